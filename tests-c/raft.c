@@ -226,20 +226,60 @@ static int no_snapshot(struct raft_fsm *fsm, struct raft_buffer **bufs, unsigned
 	return RAFT_ERROR;
 }
 
+/* The leader of `term` sends the entry `index`, which follows one of `previous_term`. */
+static void receive_entry(raft_term term, raft_index index, raft_term previous_term, raft_index committed)
+{
+	struct raft_message message = { .type = RAFT_IO_APPEND_ENTRIES, .server_id = 2, .server_address = "2" };
+	struct raft_entry *entry = raft_calloc(1, sizeof *entry);
+	*entry = (struct raft_entry){ .term = term, .type = RAFT_BARRIER, .buf = { .base = raft_malloc(8), .len = 8 } };
+	entry->batch = entry->buf.base;
+	message.append_entries = (struct raft_append_entries){
+		.term = term,
+		.prev_log_index = index - 1,
+		.prev_log_term = previous_term,
+		.leader_commit = committed,
+		.entries = entry,
+		.n_entries = 1,
+	};
+	recvCb(&io, &message);
+}
+
+static int stand_in_truncate(struct raft_io *which, struct raft_io_truncate *request, raft_index index)
+{
+	static const struct sm_conf any = { .name = "any", .flags = SM_INITIAL | SM_FINAL };
+	(void)which, (void)index;
+	sm_init(&request->sm, is_any, NULL, &any, "truncate", 0);
+	return 0;
+}
+
+static void a_follower_applies_while_it_writes(void)
+{
+	start_on_stand_in();
+	io.truncate = stand_in_truncate;
+	receive_entry(5, 2, 1, 1);
+	appending->cb(appending, 0);
+	receive_entry(5, 3, 5, 2);
+	CHECK_INT(raft.last_applied, 2);
+	CHECK_INT(acknowledged, 2);
+	appending->cb(appending, 0);
+	CHECK_INT(raft.last_applied, 2);
+
+	/* The next leader has committed another entry 3. The follower applies neither the old one nor, before it is stored, the new one. */
+	receive_entry(6, 3, 5, 3);
+	CHECK_INT(raft.last_applied, 2);
+	appending->cb(appending, 0);
+	CHECK_INT(raft.last_applied, 3);
+	CHECK_INT(logTermOf(raft.log, 3), 6);
+}
+
 /* A follower that is told of an entry, then that it is committed, and has to take a snapshot behind it. */
 static void a_snapshot_that_cannot_be_begun(void)
 {
 	struct raft_message message = { .type = RAFT_IO_APPEND_ENTRIES, .server_id = 2, .server_address = "2" };
-	struct raft_entry *entry = raft_calloc(1, sizeof *entry);
 	start_on_stand_in();
 	raft.fsm->snapshot = no_snapshot;
 	snapshot_is_due = true;
-	*entry = (struct raft_entry){ .term = 5, .type = RAFT_BARRIER, .buf = { .base = raft_malloc(8), .len = 8 } };
-	entry->batch = entry->buf.base;
-	message.append_entries = (struct raft_append_entries){
-		.term = 5, .prev_log_index = 1, .prev_log_term = 1, .leader_commit = 1, .entries = entry, .n_entries = 1
-	};
-	recvCb(&io, &message);
+	receive_entry(5, 2, 1, 1);
 	appending->cb(appending, 0);
 	CHECK_INT(raft.last_stored, 2);
 	message.append_entries = (struct raft_append_entries){ .term = 5, .prev_log_index = 2, .prev_log_term = 5, .leader_commit = 2 };
@@ -647,6 +687,7 @@ int main(int argc, char **argv)
 	static const struct test tests[] = {
 		{ "an_entry_that_comes_again", an_entry_that_comes_again, 0 },
 		{ "a_snapshot_that_finds_no_room", a_snapshot_that_finds_no_room, 0 },
+		{ "a_follower_applies_while_it_writes", a_follower_applies_while_it_writes, 0 },
 		{ "a_snapshot_that_cannot_be_begun", a_snapshot_that_cannot_be_begun, 0 },
 		{ "a_leader_again_amid_a_transfer", a_leader_again_amid_a_transfer, 0 },
 		{ "a_snapshot_that_cannot_be_read", a_snapshot_that_cannot_be_read, 0 },
