@@ -2,10 +2,14 @@
 //!
 //! `vendor/fetch` puts the engine's patched source into vendor/dqlite; what is there is compiled as it is.
 
+#[path = "build-steps/header.rs"]
+mod header;
+#[path = "build-steps/linker.rs"]
+mod linker;
+
 use std::env;
 use std::error::Error;
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -26,23 +30,6 @@ const DEFINED: &[&str] = &[
 
 /// Needs a test framework and is no part of the library.
 const LEFT_OUT: &str = "src/raft/fixture.c";
-
-/// Functions of the C library and of libuv that the linker replaces by `__wrap_<name>`, in everything that it links into this
-/// library: no patch reaches libuv, SQLite and Rust's standard library.
-///
-/// * `abort`, `__assert_fail`: an assertion ends the node and not the process (vendor/glue/node/assertions.c).
-/// * `uv__threadpool_cleanup`: the process's end does not wait for a running statement (the same file).
-/// * `epoll_pwait`: a caller may run the loop while its thread sleeps (vendor/glue/node/loop_lock.c).
-/// * `malloc` and its relatives, `__cxa_thread_atexit_impl`: small allocations have a reserve
-///   (vendor/glue/node/memory_reserve.c, docs/adr/0011).
-/// * everything that opens or closes a descriptor, and `uv_async_send`: descriptors 0 to 2 stay the host's, and so do others that
-///   it opens after it has closed the library's (vendor/glue/node/descriptors.c, wakeups.c).
-/// * `fsync`: some file systems cannot sync a directory (vendor/glue/storage/directory_sync.c).
-#[rustfmt::skip] // scripts/leave-one-out reads it as one line
-const WRAPPED: &[&str] = &["abort", "__assert_fail", "uv__threadpool_cleanup", "epoll_pwait", "malloc", "calloc", "realloc", "free", "malloc_usable_size", "__cxa_thread_atexit_impl", "open64", "socket", "socketpair", "accept4", "eventfd", "epoll_create1", "pipe2", "memfd_create", "mkstemp64", "opendir", "scandir64", "getaddrinfo", "uv_loop_init", "uv_fs_mkstemp", "fcntl", "fcntl64", "close", "uv__close", "uv__close_nocheckstdio", "uv__close_nocancel", "uv_async_send", "uv_write", "fsync"];
-
-/// The number grows when programs for an older library would no longer run with a new one.
-const SONAME: &str = "libdqlitepy.so.0";
 
 /// Fixes to leave out of this build, with commas between. Only the leave-one-out check sets it (scripts/leave-one-out).
 const WITHOUT: &str = "DQLITEPY_WITHOUT";
@@ -96,9 +83,9 @@ fn build() -> Result<()> {
 
     compile(&engine, &root.join("vendor/glue"), &flags)?;
     bind(&root, &engine, &out, &flags)?;
-    write_header(&root, &out)?;
-    link(&without);
-    link_soname(&out)
+    header::write(&root, &out)?;
+    linker::configure(&without);
+    linker::link_soname(&out)
 }
 
 /// vendor/dqlite, or a copy that lacks the patches of `without`.
@@ -221,116 +208,5 @@ fn bind(root: &Path, engine: &Path, out: &Path, flags: &[String]) -> Result<()> 
         .layout_tests(false)
         .generate()?
         .write_to_file(out.join("bindings.rs"))?;
-    Ok(())
-}
-
-/// The C header as the sources say it. A test compares it with include/dqlitepy.h; `make header` copies it there.
-fn write_header(root: &Path, out: &Path) -> Result<()> {
-    println!("cargo:rerun-if-changed=cbindgen.toml");
-    println!("cargo:rerun-if-changed=src/ffi");
-    let config = cbindgen::Config::from_file(root.join("cbindgen.toml"))?;
-    // cbindgen follows the `mod` lines from there.
-    let builder = cbindgen::Builder::new()
-        .with_config(config)
-        .with_src(root.join("src/ffi/mod.rs"));
-    let mut generated = Vec::new();
-    builder.generate()?.write(&mut generated);
-    let text = with_topics(without_safety(&String::from_utf8(generated)?))?;
-    let text = text.replace("@VERSION@", &env::var("CARGO_PKG_VERSION")?);
-    let header = out.join("dqlitepy.h");
-    fs::write(&header, text)?;
-    println!("cargo:rustc-env=DQLITEPY_GENERATED_HEADER={}", header.display());
-    Ok(())
-}
-
-/// The first function of each topic of the header, in the order of src/ffi/mod.rs, and the heading in front of it.
-const TOPICS: &[(&str, &str)] = &[
-    ("dqlitepy_last_error", "Errors, memory, versions"),
-    (
-        "dqlitepy_node_create",
-        "Nodes: create, start, stop, and SQL on one database",
-    ),
-    ("dqlitepy_node_set_bind_address", "Options of nodes, before their start"),
-    (
-        "dqlitepy_client_create",
-        "Clients: the members of a cluster and their roles",
-    ),
-    (
-        "dqlitepy_session_open",
-        "Sessions: databases and transactions, any number at once",
-    ),
-    ("dqlitepy_statement_parameter_count", "Prepared statements"),
-    ("dqlitepy_rows_step", "Rows of a result"),
-    ("dqlitepy_session_dump", "Copies of whole databases"),
-    (
-        "dqlitepy_queue_open",
-        "Queues: the same calls without blocking, for event loops",
-    ),
-    ("dqlitepy_directory_inspect", "Data directories, log, metrics"),
-    ("dqlitepy_set_tls", "TLS: who may connect"),
-];
-
-fn with_topics(mut header: String) -> Result<String> {
-    for (function, title) in TOPICS {
-        let comment = header
-            .find(&format!("{function}("))
-            .and_then(|at| header[..at].rfind("/**"))
-            .ok_or_else(|| format!("the header has no function {function}"))?;
-        header.insert_str(comment, &format!("/* ======== {title} ======== */\n\n"));
-    }
-    Ok(header)
-}
-
-/// Rust's safety sections repeat, for Rust's tools, what the comment above them says of each pointer.
-fn without_safety(header: &str) -> String {
-    let mut text = String::new();
-    let mut skipping = false;
-    for line in header.lines() {
-        if line == " * # Safety" {
-            skipping = true;
-            if text.ends_with(" *\n") {
-                text.truncate(text.len() - " *\n".len());
-            }
-        }
-        skipping &= line != " */";
-        if !skipping {
-            text.push_str(line);
-            text.push('\n');
-        }
-    }
-    text
-}
-
-fn link(without: &[String]) {
-    for symbol in WRAPPED {
-        if !without.iter().any(|name| name == symbol) {
-            // The linker reads the engine's archive before the standard library and SQLite. Where only they call the
-            // function, it would not take the replacement without being told to.
-            println!("cargo:rustc-link-arg=-Wl,--wrap={symbol},-u,__wrap_{symbol}");
-        }
-    }
-    // benches/engine.rs lets the engine listen where the glue does not.
-    println!("cargo:rustc-link-arg-benches=-Wl,--wrap=dqlite_node_set_bind_address");
-    // For packages that link this one (fuzz/): their programs need the same.
-    println!("cargo:wrapped={}", WRAPPED.join(","));
-    // SQLite's mathematical functions.
-    println!("cargo:rustc-link-lib=m");
-    // A symbol that nobody defines is found here and not by the first user.
-    // The fuzzer's runtime is linked into its programs only.
-    if env::var_os("CARGO_CFG_FUZZING").is_none() {
-        println!("cargo:rustc-cdylib-link-arg=-Wl,-z,defs");
-    }
-    // The engine's threads and the pthread_atfork handler outlive a dlclose.
-    println!("cargo:rustc-cdylib-link-arg=-Wl,-z,nodelete");
-    println!("cargo:rustc-cdylib-link-arg=-Wl,-soname,{SONAME}");
-}
-
-/// Makes the SONAME a link to the library in cargo's folder, where programs find it that were linked against target/release.
-fn link_soname(out: &Path) -> Result<()> {
-    // OUT_DIR is <profile>/build/<package>/out.
-    let link = out.ancestors().nth(3).ok_or("OUT_DIR has no parents")?.join(SONAME);
-    if fs::read_link(&link).is_err() {
-        symlink("libdqlitepy.so", link)?;
-    }
     Ok(())
 }

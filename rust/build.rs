@@ -25,7 +25,7 @@ fn main() -> Result<()> {
     let top = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?)
         .join("..")
         .canonicalize()?;
-    for source in ["Cargo.lock", "build.rs", "src", "vendor"] {
+    for source in ["Cargo.lock", "build.rs", "build-steps", "src", "vendor"] {
         println!("cargo::rerun-if-changed={}", top.join(source).display());
     }
     let out = PathBuf::from(env::var("OUT_DIR")?);

@@ -1,0 +1,84 @@
+//! Generates the C header from src/ffi.
+
+use std::env;
+use std::fs;
+use std::path::Path;
+
+use crate::Result;
+
+/// The C header as the sources say it. A test compares it with include/dqlitepy.h; `make header` copies it there.
+pub(crate) fn write(root: &Path, out: &Path) -> Result<()> {
+    println!("cargo:rerun-if-changed=cbindgen.toml");
+    println!("cargo:rerun-if-changed=src/ffi");
+    let config = cbindgen::Config::from_file(root.join("cbindgen.toml"))?;
+    // cbindgen follows the `mod` lines from there.
+    let builder = cbindgen::Builder::new()
+        .with_config(config)
+        .with_src(root.join("src/ffi/mod.rs"));
+    let mut generated = Vec::new();
+    builder.generate()?.write(&mut generated);
+    let text = with_topics(without_safety(&String::from_utf8(generated)?))?;
+    let text = text.replace("@VERSION@", &env::var("CARGO_PKG_VERSION")?);
+    let header = out.join("dqlitepy.h");
+    fs::write(&header, text)?;
+    println!("cargo:rustc-env=DQLITEPY_GENERATED_HEADER={}", header.display());
+    Ok(())
+}
+
+/// The first function of each topic of the header, in the order of src/ffi/mod.rs, and the heading in front of it.
+const TOPICS: &[(&str, &str)] = &[
+    ("dqlitepy_last_error", "Errors, memory, versions"),
+    (
+        "dqlitepy_node_create",
+        "Nodes: create, start, stop, and SQL on one database",
+    ),
+    ("dqlitepy_node_set_bind_address", "Options of nodes, before their start"),
+    (
+        "dqlitepy_client_create",
+        "Clients: the members of a cluster and their roles",
+    ),
+    (
+        "dqlitepy_session_open",
+        "Sessions: databases and transactions, any number at once",
+    ),
+    ("dqlitepy_statement_parameter_count", "Prepared statements"),
+    ("dqlitepy_rows_step", "Rows of a result"),
+    ("dqlitepy_session_dump", "Copies of whole databases"),
+    (
+        "dqlitepy_queue_open",
+        "Queues: the same calls without blocking, for event loops",
+    ),
+    ("dqlitepy_directory_inspect", "Data directories, log, metrics"),
+    ("dqlitepy_set_tls", "TLS: who may connect"),
+];
+
+fn with_topics(mut header: String) -> Result<String> {
+    for (function, title) in TOPICS {
+        let comment = header
+            .find(&format!("{function}("))
+            .and_then(|at| header[..at].rfind("/**"))
+            .ok_or_else(|| format!("the header has no function {function}"))?;
+        header.insert_str(comment, &format!("/* ======== {title} ======== */\n\n"));
+    }
+    Ok(header)
+}
+
+/// Rust's safety sections repeat, for Rust's tools, what the comment above them says of each pointer.
+fn without_safety(header: &str) -> String {
+    let mut text = String::new();
+    let mut skipping = false;
+    for line in header.lines() {
+        if line == " * # Safety" {
+            skipping = true;
+            if text.ends_with(" *\n") {
+                text.truncate(text.len() - " *\n".len());
+            }
+        }
+        skipping &= line != " */";
+        if !skipping {
+            text.push_str(line);
+            text.push('\n');
+        }
+    }
+    text
+}
