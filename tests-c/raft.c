@@ -226,17 +226,17 @@ static int no_snapshot(struct raft_fsm *fsm, struct raft_buffer **bufs, unsigned
 	return RAFT_ERROR;
 }
 
-/* The leader of `term` sends the entry `index`, which follows one of `previous_term`. */
-static void receive_entry(raft_term term, raft_index index, raft_term previous_term, raft_index committed)
+/* The leader of `term` sends the entry `index`, whose own term is `of_entry`. */
+static void receive_entry(raft_term term, raft_index index, raft_term of_entry, raft_index committed)
 {
 	struct raft_message message = { .type = RAFT_IO_APPEND_ENTRIES, .server_id = 2, .server_address = "2" };
 	struct raft_entry *entry = raft_calloc(1, sizeof *entry);
-	*entry = (struct raft_entry){ .term = term, .type = RAFT_BARRIER, .buf = { .base = raft_malloc(8), .len = 8 } };
+	*entry = (struct raft_entry){ .term = of_entry, .type = RAFT_BARRIER, .buf = { .base = raft_malloc(8), .len = 8 } };
 	entry->batch = entry->buf.base;
 	message.append_entries = (struct raft_append_entries){
 		.term = term,
 		.prev_log_index = index - 1,
-		.prev_log_term = previous_term,
+		.prev_log_term = logTermOf(raft.log, index - 1),
 		.leader_commit = committed,
 		.entries = entry,
 		.n_entries = 1,
@@ -256,7 +256,7 @@ static void a_follower_applies_while_it_writes(void)
 {
 	start_on_stand_in();
 	io.truncate = stand_in_truncate;
-	receive_entry(5, 2, 1, 1);
+	receive_entry(5, 2, 5, 1);
 	appending->cb(appending, 0);
 	receive_entry(5, 3, 5, 2);
 	CHECK_INT(raft.last_applied, 2);
@@ -265,7 +265,7 @@ static void a_follower_applies_while_it_writes(void)
 	CHECK_INT(raft.last_applied, 2);
 
 	/* The next leader has committed another entry 3. The follower applies neither the old one nor, before it is stored, the new one. */
-	receive_entry(6, 3, 5, 3);
+	receive_entry(6, 3, 6, 3);
 	CHECK_INT(raft.last_applied, 2);
 	appending->cb(appending, 0);
 	CHECK_INT(raft.last_applied, 3);
@@ -279,7 +279,7 @@ static void a_snapshot_that_cannot_be_begun(void)
 	start_on_stand_in();
 	raft.fsm->snapshot = no_snapshot;
 	snapshot_is_due = true;
-	receive_entry(5, 2, 1, 1);
+	receive_entry(5, 2, 5, 1);
 	appending->cb(appending, 0);
 	CHECK_INT(raft.last_stored, 2);
 	message.append_entries = (struct raft_append_entries){ .term = 5, .prev_log_index = 2, .prev_log_term = 5, .leader_commit = 2 };
@@ -414,19 +414,7 @@ static void keep(raft_index last)
 
 static void send_barrier(raft_index index, raft_term of_entry, raft_index committed, int status)
 {
-	struct raft_message message = { .type = RAFT_IO_APPEND_ENTRIES, .server_id = 2, .server_address = "2" };
-	struct raft_entry *entry = raft_calloc(1, sizeof *entry);
-	*entry = (struct raft_entry){ .term = of_entry, .type = RAFT_BARRIER, .buf = { .base = raft_malloc(8), .len = 8 } };
-	entry->batch = entry->buf.base;
-	message.append_entries = (struct raft_append_entries){
-		.term = 7,
-		.prev_log_index = index - 1,
-		.prev_log_term = logTermOf(raft.log, index - 1),
-		.leader_commit = committed,
-		.entries = entry,
-		.n_entries = 1,
-	};
-	recvCb(&io, &message);
+	receive_entry(7, index, of_entry, committed);
 	appending->cb(appending, status);
 }
 
