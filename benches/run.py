@@ -144,6 +144,7 @@ class Run:
         disk = {"round": number, "where": "disk", "subject": "ours"}
         self.load(disk)
         self.measure(disk, "three-nodes", self.subjects["ours"], self.place.fresh("disk", "three"))
+        self.measure(disk, "failover", self.subjects["ours"], self.place.fresh("disk", "three"))
         for subject, library in subjects if self.outside else ():
             for where, placed in (("one processor", {"preexec_fn": stay_on_one_processor}), ("tmpfs", {})):
                 self.remote({"round": number, "where": where, "subject": subject}, library, placed)
@@ -151,11 +152,13 @@ class Run:
                     self.replicated({"round": number, "where": where, "subject": subject}, library, placed)
 
     def load(self, context):
-        """A file of rows. On this system, because the peer's has no Python."""
+        """A batch, a file and a script of rows. The last two on this system, because the peer's has no Python."""
+        rows = min(300_000, int(self.seconds * 2_000_000))
+        self.measure(context, "batch", self.subjects["ours"], self.place.fresh("disk", "batch"), rows)
         folder = BUILD / f"load-{os.getpid()}"
         try:
-            done = subprocess.run([sys.executable, TOP / "benches/load.py", self.library, folder], stdout=subprocess.PIPE, text=True,
-                                  timeout=600, check=True)
+            done = subprocess.run([sys.executable, TOP / "benches/load.py", self.library, folder, str(rows)], stdout=subprocess.PIPE,
+                                  text=True, timeout=600, check=True)
             self.keep(context, done.stdout)
         finally:
             shutil.rmtree(folder, ignore_errors=True)

@@ -56,6 +56,12 @@ struct library {
 	int (*session_open)(handle, const char *, handle *);
 	int (*session_exec)(handle, const char *, int64_t, int64_t *, int64_t *);
 	int (*session_query)(handle, const char *, int64_t, handle *);
+	int (*session_prepare)(handle, const char *, int64_t, handle *, uint64_t *);
+	int (*statement_bind_int64)(handle, int, int64_t);
+	int (*statement_bind_double)(handle, int, double);
+	int (*statement_bind_text)(handle, int, const char *, int64_t);
+	int (*statement_add_batch)(handle);
+	int (*statement_exec_batch)(handle, int64_t *);
 	int (*rows_step)(handle);
 	int (*rows_close)(handle);
 	int (*session_close)(handle);
@@ -136,6 +142,11 @@ void snapshots_end(struct snapshots *found);
 
 /* `path` is that of the library, for the other processes. */
 int mode_three_nodes(const struct library *library, const char *path, const char *dir, double seconds);
+int mode_failover(const struct library *library, const char *path, const char *dir);
+
+/* --- batch.c --- */
+
+int mode_batch(const struct library *library, const char *dir, long rows);
 
 /* --- growth.c --- */
 

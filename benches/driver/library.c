@@ -46,6 +46,12 @@ void library_load(struct library *library, const char *path)
 	FIND(session_open, false);
 	FIND(session_exec, false);
 	FIND(session_query, false);
+	FIND(session_prepare, false);
+	FIND(statement_bind_int64, false);
+	FIND(statement_bind_double, false);
+	FIND(statement_bind_text, false);
+	FIND(statement_add_batch, false);
+	FIND(statement_exec_batch, false);
 	FIND(rows_step, false);
 	FIND(rows_close, false);
 	FIND(session_close, false);

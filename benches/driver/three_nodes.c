@@ -1,9 +1,13 @@
-/* An INSERT on three nodes, each a process with its log on the disk, beside the disk writes and round trips that it needs. */
+/*
+ * Three nodes, each a process with its log on the disk: an INSERT beside the disk writes and round trips that it needs, and the first
+ * INSERT after the leader has gone silent.
+ */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <fcntl.h>
 #include <netinet/tcp.h>
 #include <poll.h>
+#include <signal.h>
 #include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -20,6 +24,8 @@ enum { SENT = 4200, ANSWERED = 48, WRITTEN = 8192, LOG = 8 << 20, FOLLOWERS = 2 
 
 /* Calls of one subject before it is the other one's turn. */
 enum { BLOCK = 50 };
+
+static const char INSERT[] = "INSERT INTO bench(a, b) VALUES (42, 'text value')";
 
 extern char **environ;
 
@@ -144,14 +150,16 @@ static void floor_insert(struct floor *floor)
 
 struct member {
 	pid_t pid;
+	char address[64];
 	int ends; /* its standard input: it stops when this is closed */
 };
 
+/* Without a `leader` it founds the cluster. */
 static struct member member_start(const char *path, const char *dir, int number, const char *leader)
 {
-	char folder[512], address[64];
+	char folder[512];
 	int in[2], out[2];
-	struct member member;
+	struct member member = { 0 };
 	posix_spawn_file_actions_t actions;
 	snprintf(folder, sizeof folder, "%s/%d", dir, number);
 	char *const words[] = { "driver", "serve", (char *)path, folder, (char *)leader, NULL };
@@ -167,10 +175,11 @@ static struct member member_start(const char *path, const char *dir, int number,
 	posix_spawn_file_actions_destroy(&actions);
 	close(in[0]);
 	close(out[1]);
-	if (read(out[0], address, sizeof address) <= 0) {
+	if (read(out[0], member.address, sizeof member.address - 1) <= 0) {
 		die("members", "one did not start");
 	}
 	close(out[0]);
+	member.address[strcspn(member.address, "\n")] = '\0';
 	member.ends = in[1];
 	return member;
 }
@@ -187,13 +196,22 @@ static int voters(const struct library *library, handle client)
 	return count;
 }
 
+static void await_voters(const struct library *library, const char *address)
+{
+	handle client;
+	must(library, "client", library->client_create(address, &client));
+	for (int i = 0; i < 1000 && voters(library, client) < 1 + FOLLOWERS; i++) {
+		usleep(10 * 1000);
+	}
+	library->client_close(client);
+}
+
 int mode_three_nodes(const struct library *library, const char *path, const char *dir, double seconds)
 {
 	char address[64], folder[512];
 	struct floor floor = { .owed = { 0 } };
 	struct timing ours = { 0 }, bare = { 0 };
 	struct member members[FOLLOWERS];
-	handle client;
 	mkdir(dir, 0700);
 	/* Before there are threads, because they fork. */
 	for (int i = 0; i < FOLLOWERS; i++) {
@@ -206,16 +224,13 @@ int mode_three_nodes(const struct library *library, const char *path, const char
 	for (int i = 0; i < FOLLOWERS; i++) {
 		members[i] = member_start(path, dir, i + 2, address);
 	}
-	must(library, "client", library->client_create(address, &client));
-	for (int i = 0; i < 1000 && voters(library, client) < 1 + FOLLOWERS; i++) {
-		usleep(10 * 1000);
-	}
+	await_voters(library, address);
 	double end = now() + 2 * seconds;
 	for (bool warm = false; !warm || now() < end; warm = true) {
 		for (int i = 0; i < 2 * BLOCK; i++) {
 			double began = now();
 			if (i < BLOCK) {
-				run(library, node, "INSERT INTO bench(a, b) VALUES (42, 'text value')");
+				run(library, node, INSERT);
 			} else {
 				floor_insert(&floor);
 			}
@@ -228,13 +243,46 @@ int mode_three_nodes(const struct library *library, const char *path, const char
 	}
 	timing_print(&ours, "three_nodes", "library", "");
 	timing_print(&bare, "three_nodes", "floor", "");
-	library->client_close(client);
 	for (int i = 0; i < FOLLOWERS; i++) {
 		close(members[i].ends);
 		waitpid(members[i].pid, NULL, 0);
 		close(floor.followers[i].fd);
 	}
 	library->node_stop(node);
+	library->node_destroy(node);
+	return 0;
+}
+
+/* A stopped process is as silent as a host that has disappeared, and needs no network namespace. */
+int mode_failover(const struct library *library, const char *path, const char *dir)
+{
+	char address[64], folder[512];
+	int64_t id, changed;
+	mkdir(dir, 0700);
+	struct member leader = member_start(path, dir, 1, NULL), other = member_start(path, dir, 2, leader.address);
+	snprintf(folder, sizeof folder, "%s/3", dir);
+	handle node = node_beside(library, folder, leader.address, address);
+	must(library, "join", library->node_start(node));
+	must(library, "open_db", library->node_open_db(node, "bench.db"));
+	await_voters(library, leader.address);
+	/* New voters take part in the heartbeats after some tenths of a second. */
+	for (double end = now() + 1.5; now() < end;) {
+		run(library, node, INSERT);
+	}
+	double began = now();
+	kill(leader.pid, SIGSTOP);
+	waitpid(leader.pid, NULL, WUNTRACED);
+	int rc;
+	do {
+		rc = library->node_exec(node, INSERT, &id, &changed);
+	} while (rc != 0 && now() - began < 60);
+	double took = now() - began;
+	kill(leader.pid, SIGKILL);
+	kill(other.pid, SIGKILL);
+	waitpid(leader.pid, NULL, 0);
+	waitpid(other.pid, NULL, 0);
+	must(library, "a write after the failover", rc);
+	printf("failover seconds=%.3f\n", took);
 	library->node_destroy(node);
 	return 0;
 }
