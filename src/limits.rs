@@ -181,6 +181,11 @@ pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(20);
 pub(crate) const PIPELINE: usize = 128;
 pub(crate) const PIPELINE_BYTES: usize = 64 << 10;
 
+/// Bytes of values or SQL in one bulk request: some milliseconds of work for the leader.
+pub(crate) const BULK_BYTES: usize = 64 << 10;
+/// Smaller batches are quicker without a bulk request, which always goes to the leader's thread pool.
+pub(crate) const BULK_SETS: usize = 16;
+
 /// The highest number that SQLite lets a parameter have, in the engine's build.
 pub(crate) const PARAMETERS: usize = 32_766;
 

@@ -152,6 +152,18 @@ impl Conn {
         Ok(())
     }
 
+    /// Like `call`, for a request with a condition.
+    pub(crate) fn call_when(
+        &mut self,
+        request: &Request<'_>,
+        when: When,
+        deadline: Instant,
+    ) -> Result<Response<'_>, Broken> {
+        self.queue(request, when)?;
+        self.flush(request.name(), deadline)?;
+        self.answer(request.name(), deadline)
+    }
+
     fn make_room_for(&mut self, request: &Request<'_>) -> Result<(), Broken> {
         let size = request.room();
         self.out.try_reserve(size).map_err(|_| {

@@ -387,6 +387,34 @@ fn what_nobody_asked_for_is_no_answer_to_a_batch() {
     assert_eq!(batch(), Err(Kind::Retry));
 }
 
+/// Such a leader would run only the first statement of a bulk request.
+#[test]
+fn a_leader_without_bulk_requests_gets_each_statement() {
+    let inserts = Arc::new(AtomicU32::new(0));
+    let (seen, questions) = (Arc::clone(&inserts), AtomicU32::new(0));
+    let address = leader(move |_, request| {
+        Some(match (request, sql(request)) {
+            (Request::Prepare { .. }, _) => statement(0, 1),
+            (Request::Query { .. }, _) => rows(1, &[], COMPLETE),
+            (_, QUESTION) if questions.fetch_add(1, Ordering::Relaxed) == 0 => failure(12, "not wanted"),
+            (_, QUESTION) => failure(1, "no such savepoint"),
+            (Request::Exec { params, .. }, _) | (Request::ExecSql { params, .. }, "INSERT INTO t VALUES (1)") => {
+                seen.fetch_add(u32::from(params.len() <= 1), Ordering::Relaxed);
+                result(1)
+            }
+            _ => result(0),
+        })
+    });
+    let session = session(&address, 20_000);
+    let insert = session.prepare("INSERT INTO t VALUES (?)").unwrap().0.unwrap();
+    (0..100).for_each(|_| insert.add_batch().unwrap());
+    assert_eq!(insert.exec_batch().unwrap(), 100);
+    session
+        .load_script(&"INSERT INTO t VALUES (1);".repeat(50), &mut |_, _| true)
+        .unwrap();
+    assert_eq!(inserts.load(Ordering::Relaxed), 150);
+}
+
 /// The transaction of a batch breaks between two of its sets: those that are left must not be committed each by itself.
 #[test]
 fn what_is_left_of_a_batch_that_breaks_does_not_run_alone() {

@@ -3,6 +3,7 @@
 mod attempt;
 mod backup;
 mod bound;
+mod bulk;
 mod cache;
 mod cascade;
 mod failed;

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use crate::client::Conn;
 use crate::db::attempt::{changes, take_rows};
+use crate::db::bulk;
 use crate::db::cache::Prepared;
 use crate::db::failed::{Failed, code, ended, may_end_transaction, not_run};
 use crate::db::session::{Attempt, Changes, Session, Sets};
@@ -39,9 +40,14 @@ impl Session {
     ) -> Result<i64> {
         self.run(statement, deadline, |session| {
             if statement.rows || !session.is_conditional(deadline)? {
-                session.one_by_one(statement, sets, deadline)
+                return session.one_by_one(statement, sets, deadline);
+            }
+            let prepared = session.prepared(statement, deadline)?;
+            let many = sets.size_hint().0 >= limits::BULK_SETS && prepared.parameters > 0 && bulk::fits(statement);
+            if many && session.knows_bulk(deadline)? {
+                session.bulk_sets(statement, prepared, sets, deadline)
             } else {
-                session.pipeline(statement, sets, deadline)
+                session.pipeline(statement, prepared, sets, deadline)
             }
         })
     }
@@ -122,8 +128,14 @@ impl Session {
         Ok(total)
     }
 
-    fn pipeline(&mut self, statement: &Statement<'_>, sets: Sets<'_, '_>, deadline: Instant) -> Attempt<i64> {
-        let Prepared { db, id: stmt, .. } = self.prepared(statement, deadline)?;
+    fn pipeline(
+        &mut self,
+        statement: &Statement<'_>,
+        prepared: Prepared,
+        sets: Sets<'_, '_>,
+        deadline: Instant,
+    ) -> Attempt<i64> {
+        let Prepared { db, id: stmt, .. } = prepared;
         let conn = self.conn()?;
         let mut total = 0_i64;
         let (mut failed, mut outlived) = (None, false);
@@ -183,27 +195,26 @@ impl Session {
         } else {
             When::InTransaction
         };
-        let conn = self.conn()?;
-        let answer = conn
-            .queue(&exec_sql("RELEASE dqlitepy_nowhere"), when)
-            .and_then(|()| conn.flush("EXEC_SQL", deadline))
-            .and_then(|()| conn.answer("EXEC_SQL", deadline))
-            .map_err(|broken| not_run(&broken))?;
-        let heeded = matches!(
-            answer,
-            Response::Failure {
-                code: code::NOT_OPEN,
-                ..
-            }
-        );
+        let heeded = self.probe(when, deadline)? == Some(code::NOT_OPEN);
         self.conditional = Some(heeded);
         Ok(heeded)
     }
+
+    /// Sends a statement that always fails and changes nothing. Returns the code of the failure.
+    pub(super) fn probe(&mut self, when: When, deadline: Instant) -> Attempt<Option<u64>> {
+        let answer = self
+            .conn()?
+            .call_when(&exec_sql("RELEASE dqlitepy_nowhere"), when, deadline);
+        Ok(match answer.map_err(|broken| not_run(&broken))? {
+            Response::Failure { code, .. } => Some(code),
+            _ => None,
+        })
+    }
 }
 
-fn size_of_set(set: &[Value<'_>]) -> usize {
+pub(super) fn size_of_set(set: &[Value<'_>]) -> usize {
     let size = |value: &Value<'_>| match value {
-        Value::Text(bytes) | Value::Blob(bytes) | Value::Iso8601(bytes) => bytes.len(),
+        Value::Text(bytes) | Value::Blob(bytes) | Value::Iso8601(bytes) => 8 + bytes.len(),
         _ => 8,
     };
     set.iter().map(size).sum()

@@ -53,6 +53,8 @@ pub(crate) struct Session {
     pub(super) cache: Cache,
     /// Whether the server heeds conditions; None until it was asked.
     pub(super) conditional: Option<bool>,
+    /// The same for bulk requests.
+    pub(super) bulk: Option<bool>,
     /// The connection has what a new one would not: temporary objects, settings.
     tainted: bool,
     transaction: Transaction,
@@ -99,6 +101,7 @@ impl Session {
             address: String::new(),
             cache: Cache::default(),
             conditional: None,
+            bulk: None,
             tainted: false,
             transaction: Transaction::None,
             outlived: false,

@@ -291,8 +291,13 @@ fn nothing_of_a_batch_is_kept_when_one_of_it_ends_the_transaction() {
         ("strict", "INSERT INTO strict VALUES (?)", 2067),
         ("watched", "INSERT INTO watched VALUES (?)", 1811),
     ];
-    // The last pair as if the leader were another program's.
-    for (session, foreign) in [(&session, false), (&remote, false), (&session, true), (&remote, true)] {
+    // A leader of this release, one without bulk requests, and another program's.
+    let leaders = [(None, false), (Some(false), false), (None, true)];
+    for (session, (bulk, foreign)) in leaders
+        .into_iter()
+        .flat_map(|leader| [(&session, leader), (&remote, leader)])
+    {
+        session.core.lock().bulk = bulk;
         for (table, sql, code) in cases {
             for inside in [false, true] {
                 if foreign {
@@ -351,6 +356,7 @@ fn a_large_set_behind_many_that_fail_is_no_deadlock() {
     session.exec(&check).unwrap();
     let large = vec![7; 30_000_000];
     let insert = prepare(&session, "INSERT INTO t VALUES (?)");
+    session.core.lock().bulk = Some(false);
     for value in std::iter::repeat_n(Value::Integer(1), 120).chain([Value::Blob(&large)]) {
         insert.bind(1, value).unwrap();
         insert.add_batch().unwrap();

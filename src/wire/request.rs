@@ -26,6 +26,8 @@ pub(crate) enum When {
     Always = 0,
     InTransaction = 1,
     OutsideTransaction = 2,
+    /// Inside a transaction, and the values hold further statements. [protocol 5.4]
+    Bulk = 3,
 }
 
 /// Why a request must not reach the engine, as a FAILURE says it.

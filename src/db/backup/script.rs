@@ -2,10 +2,12 @@
 //! that not every statement waits for the disks of a majority.
 
 use crate::db::backup::Task;
+use crate::db::bulk;
 use crate::db::failed::promising_nothing;
 use crate::db::sql::{Kind as Sql, Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
+use crate::memory;
 
 /// What an error message shows of a statement.
 const EXCERPT: usize = 60;
@@ -21,9 +23,17 @@ pub(super) fn load(task: &mut Task<'_>, sql: &str) -> Result<()> {
         kept: 0,
     };
     script.task.watch.at(0, sql.len() as u64)?;
-    for statement in statements(sql) {
-        let run = script.step(&statement);
-        run.map_err(|error| script.explain(error, Some(&statement)))?;
+    let (mut rest, mut group) = (statements(sql).peekable(), Vec::new());
+    while let Some(first) = rest.next() {
+        let (fits, mut bytes) = (bulk::fits(&first), first.text.len());
+        group.clear();
+        group.push(first);
+        while let Some(next) = rest.next_if(|next| fits && bytes < limits::BULK_BYTES && bulk::fits(next)) {
+            bytes += next.text.len();
+            memory::reserve(&mut group, 1, "statements").map_err(|error| script.explain(error, group.first()))?;
+            group.push(next);
+        }
+        script.run(&group)?;
     }
     let ended = script.end();
     ended.map_err(|error| script.explain(error, None))
@@ -44,7 +54,29 @@ struct Script<'t, 'a> {
 }
 
 impl Script<'_, '_> {
-    fn step(&mut self, statement: &Statement<'_>) -> Result<()> {
+    /// Runs a single statement, or several that fit into a bulk request.
+    fn run(&mut self, mut group: &[Statement<'_>]) -> Result<()> {
+        while let [first, others @ ..] = group {
+            self.prepare_transaction(first)
+                .map_err(|error| self.explain(error, Some(first)))?;
+            let deadline = self.task.deadline();
+            let (count, result) = if others.is_empty() {
+                let result = self.task.own.exec(first, deadline).map(drop);
+                (usize::from(result.is_ok()), result)
+            } else {
+                self.task.own.exec_some(first, others, deadline)
+            };
+            let (done, left) = group.split_at(count);
+            self.done += count as u64;
+            result.map_err(|error| self.explain(error, left.first()))?;
+            self.note(done).map_err(|error| self.explain(error, done.last()))?;
+            group = left;
+        }
+        Ok(())
+    }
+
+    /// Ends and begins the transactions of the load as this statement needs them.
+    fn prepare_transaction(&mut self, statement: &Statement<'_>) -> Result<()> {
         if self.ours && (stands_alone(statement) || self.bytes >= limits::LOAD_TRANSACTION) {
             self.commit()?;
         }
@@ -58,16 +90,21 @@ impl Script<'_, '_> {
             self.task.exec("BEGIN IMMEDIATE")?;
             (self.ours, self.bytes) = (true, 0);
         }
-        let deadline = self.task.deadline();
-        self.task.own.exec(statement, deadline)?;
-        self.has_settings |= statement.taints_session();
-        self.done += 1;
-        self.bytes += statement.text.len();
+        Ok(())
+    }
+
+    /// Counts statements that have succeeded, and reports the progress.
+    fn note(&mut self, done: &[Statement<'_>]) -> Result<()> {
+        let mut end = 0;
+        for statement in done {
+            self.has_settings |= statement.taints_session();
+            self.bytes += statement.text.len();
+            end = self.offset(statement) + statement.text.len();
+        }
         if !self.task.own.in_transaction() {
             self.kept = self.done;
         }
         // All of it is done only when the last transaction is.
-        let end = self.offset(statement) + statement.text.len();
         let before_end = end.min(self.sql.len().saturating_sub(1));
         self.task.watch.at(before_end as u64, self.sql.len() as u64)
     }

@@ -22,6 +22,7 @@ impl Session {
         self.conn = None;
         self.cache.clear();
         self.conditional = None;
+        self.bulk = None;
     }
 
     pub(super) fn connect(&mut self, deadline: Instant) -> Result<()> {
