@@ -397,22 +397,26 @@ static dqlitepy_handle node_that_blocks(const char **pipe, const char **kept)
 	return node;
 }
 
-/* The disk answers: with what was there, or with nothing. */
-static void answer(const char *pipe, const char *with)
+/* Waits until a start has reached the pipe. The start then blocks until the returned descriptor is closed. */
+static int await_reader(const char *pipe)
 {
-	char bytes[4096];
 	int to = -1;
 	double start = now();
 	while ((to = open(pipe, O_WRONLY | O_NONBLOCK)) < 0) {
 		usleep(1000);
 		CHECK_WITHIN(start, 10);
 	}
-	if (with != NULL) {
-		int from = open(with, O_RDONLY);
-		ssize_t size = read(from, bytes, sizeof bytes);
-		CHECK(size > 0 && write(to, bytes, (size_t)size) == size);
-		close(from);
-	}
+	return to;
+}
+
+/* The disk answers with the content of the file `with`. */
+static void answer(const char *pipe, const char *with)
+{
+	char bytes[4096];
+	int to = await_reader(pipe), from = open(with, O_RDONLY);
+	ssize_t size = read(from, bytes, sizeof bytes);
+	CHECK(size > 0 && write(to, bytes, (size_t)size) == size);
+	close(from);
 	close(to);
 }
 
@@ -491,12 +495,13 @@ static void a_start_that_blocks_can_be_destroyed(void)
 	CHECK_OK(dqlitepy_node_set_stop_timeout(node, 400));
 	begin(&call, run_start, node, NULL);
 	WAIT_UNTIL(10, is_starting, &node);
+	int blocking = await_reader(pipe);
 	double start = now();
 	dqlitepy_node_destroy(node);
 	CHECK_WITHIN(start, 3);
 	CHECK_RC(dqlitepy_node_start(node), DQLITEPY_NOTFOUND);
 	/* It fails: half a description is none. */
-	answer(pipe, NULL);
+	close(blocking);
 	CHECK(pthread_join(call.thread, NULL) == 0);
 	CHECK(call.code != DQLITEPY_OK);
 	CHECK(rename(kept, pipe) == 0);
