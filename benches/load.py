@@ -1,7 +1,7 @@
 """Loads rows from a file and from a script with the library, and the same rows with Python's sqlite3, in turns.
 
-load.py LIBRARY DIRECTORY ROWS prints a line of key=value pairs for each, as the driver does. The driver measures the library's batch,
-because ctypes would take longer than the calls that bind the values.
+load.py LIBRARY DIRECTORY ROWS prints a line of key=value pairs for each, as the driver does.
+The driver measures the library's batch, because ctypes would take longer than the calls that bind the values.
 """
 
 import ctypes

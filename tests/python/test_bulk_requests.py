@@ -3,8 +3,8 @@
 import struct
 
 import pytest
-
 import support
+
 import wire
 from wire import Failure, Wire, text, word
 
