@@ -34,7 +34,7 @@ deb: setup ## Debian packages in build/dist
 arm64: setup ## cross-build the library and the wheel for ARM64 (root only, in a Debian system of its own)
 	packaging/arm64
 
-check-install: setup ## try every way of installing the library, in minimal systems (root only, an hour)
+check-install: setup ## try every way of installing the library, in minimal systems (root only, two hours)
 	packaging/check
 
 upgrade: ## move to another dqlite: VERSION=1.18.8, VERSION=newest, or VERSION=path/of/a/source
