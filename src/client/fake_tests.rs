@@ -52,6 +52,8 @@ pub(super) struct World {
 pub(super) enum Fault {
     /// Takes connections and never says a word.
     Hangs,
+    /// Never answers ASSIGN, as a leader whose member needs long to catch up.
+    PromotesSlowly,
     /// Closes every connection at once.
     Closes,
     /// Names another leader than the others do.
@@ -182,7 +184,10 @@ fn serve(me: u64, mut stream: TcpStream, world: &Mutex<World>) {
         let answer = {
             let mut world = world.lock();
             world.note(me, &request);
-            let hangs = world.faults.get(&me) == Some(&Fault::Hangs);
+            let hangs = matches!(
+                (world.faults.get(&me), &request),
+                (Some(Fault::Hangs), _) | (Some(Fault::PromotesSlowly), Request::Assign { .. })
+            );
             if hangs {
                 Some(Vec::new())
             } else {

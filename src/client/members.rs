@@ -146,10 +146,12 @@ impl Client {
         if find_same(&self.members(deadline)?, id, &address)?.is_none() {
             self.take_in(id, &address, deadline)?;
         }
+        // Asked first, because catching up for the role may use all the time that is left.
+        let is_second = self.members(deadline)?.len() == 2;
         let _ = take_role(&self.connector, id, targets, deadline);
         // go-dqlite leaves the second node of a cluster without data, because two voters tolerate no more failures than one.
         // But whoever lists two nodes wants the data on both.
-        if targets.voters > 1 && self.members(deadline)?.len() == 2 {
+        if targets.voters > 1 && is_second {
             let _ = change::assign(&self.connector, id, Role::Voter, deadline);
         }
         Ok(())

@@ -50,6 +50,16 @@ fn a_member_that_cannot_be_promoted_is_a_member_all_the_same() {
 }
 
 #[test]
+fn a_node_has_joined_although_it_catches_up_beyond_the_deadline() {
+    let (fake, new) = (Fake::new("VV"), newcomer());
+    fake.fault(1, Fault::PromotesSlowly);
+    let client = client(&fake);
+    client.set_timeout(3000);
+    assert_eq!(client.enter(3, &address(new.address(1)), Targets::default()), Ok(()));
+    assert_eq!(fake.roles(), "VVP");
+}
+
+#[test]
 fn lost_answers_and_other_changes_do_not_matter() {
     let (fake, new) = (Fake::new("V"), newcomer());
     fake.world().busy = 3;
