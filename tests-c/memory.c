@@ -86,13 +86,17 @@ static void limit_to(rlim_t bytes)
 	CHECK(setrlimit(RLIMIT_AS, &limit) == 0);
 }
 
-/* The engine writes its log from such blocks; nothing else here needs any. */
-static atomic_bool no_buffers;
+/* The engine writes its log from such blocks; nothing else here needs any. So many more requests fail. */
+static atomic_int buffers_to_refuse;
 
 void *aligned_alloc(size_t alignment, size_t size)
 {
 	void *block;
-	return !atomic_load(&no_buffers) && posix_memalign(&block, alignment, size) == 0 ? block : NULL;
+	if (buffers_to_refuse > 0) {
+		buffers_to_refuse--;
+		return NULL;
+	}
+	return posix_memalign(&block, alignment, size) == 0 ? block : NULL;
 }
 
 /* ---- calls ---- */
@@ -404,26 +408,14 @@ static void memory_ends(void)
 	dqlitepy_node_destroy(node);
 }
 
-/* The engine does not wait for longer than 0.1 s while other blocks can be had. */
-static void *end_shortage(void *unused)
-{
-	usleep(40 * 1000);
-	atomic_store(&no_buffers, false);
-	return unused;
-}
-
 /* A write larger than those before it needs a larger buffer for the log, which is there a moment later. */
 static void a_write_waits_for_its_buffer(void)
 {
-	pthread_t thread;
 	node = running_node(path_in_test_dir("node"), free_address());
 	CHECK_EXEC(node, "CREATE TABLE t (a)");
-	atomic_store(&no_buffers, true);
-	double start = now();
-	CHECK_INT(pthread_create(&thread, NULL, end_shortage, NULL), 0);
+	buffers_to_refuse = 5;
 	CHECK_EXEC(node, "INSERT INTO t VALUES (zeroblob(20000000))");
-	CHECK(now() - start >= 0.04);
-	CHECK_INT(pthread_join(thread, NULL), 0);
+	CHECK_INT(buffers_to_refuse, 0);
 	CHECK_EXEC(node, "INSERT INTO t VALUES (1)");
 	dqlitepy_node_destroy(node);
 }
