@@ -20,7 +20,9 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
+#include <sys/socket.h>
 #include <sys/syscall.h>
+#include <sys/uio.h>
 #include <sys/vfs.h>
 #include <unistd.h>
 
@@ -472,6 +474,36 @@ static void links_break_in_silence(void)
 	remove_dir(dir);
 }
 
+/* The next socket that libuv writes to on this thread breaks just before. */
+static __thread bool breaks_socket;
+
+ssize_t write(int fd, const void *bytes, size_t size)
+{
+	if (breaks_socket && shutdown(fd, SHUT_WR) == 0)
+		breaks_socket = false;
+	return writev(fd, &(struct iovec){ (void *)bytes, size }, 1);
+}
+
+/*
+ * The same without any write to the log. The request just fits into the session's buffer of 64 KiB. The error repeats the name and
+ * does not fit, so it goes through the socket.
+ */
+static void answers_break_in_silence(void)
+{
+	static char sql[(64 << 10) - 16] = "SELECT ";
+	dqlitepy_handle node = running_node(path_in_test_dir("node"), free_address());
+	CHECK(signal(SIGPIPE, SIG_DFL) != SIG_ERR);
+	memset(sql + 7, 'x', sizeof sql - 8);
+	breaks_socket = true;
+	for (double start = now(); breaks_socket; CHECK_WITHIN(start, 30)) {
+		char *json = NULL;
+		usleep(1000); /* a request runs on this thread only while the loop sleeps */
+		CHECK(dqlitepy_node_query(node, sql, &json) != DQLITEPY_OK);
+	}
+	CHECK_JSON(node, "SELECT 1 AS a", "[{\"a\":1}]");
+	dqlitepy_node_destroy(node);
+}
+
 /* A write beyond the limit for files raises SIGXFSZ in the thread that writes. It would end the test. */
 static void limits_break_in_silence(void)
 {
@@ -591,6 +623,7 @@ int main(int argc, char **argv)
 		{ "an_assertion_spares_the_caller", an_assertion_spares_the_caller, 60 },
 		{ "signals_stay_the_hosts", signals_stay_the_hosts, 0 },
 		{ "links_break_in_silence", links_break_in_silence, 60 },
+		{ "answers_break_in_silence", answers_break_in_silence, 60 },
 		{ "limits_break_in_silence", limits_break_in_silence, 60 },
 		{ "callers_do_not_keep_the_engine_waiting", callers_do_not_keep_the_engine_waiting, 0 },
 		{ "stops_under_callers", stops_under_callers, 60 },
