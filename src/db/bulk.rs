@@ -38,7 +38,7 @@ impl Session {
         Ok(known)
     }
 
-    /// Runs a prepared statement that has parameters for all sets. Returns the sum of the changed rows.
+    /// Runs a prepared statement once for each set; it must have a parameter. Returns the sum of the changed rows.
     pub(super) fn bulk_sets(
         &mut self,
         statement: &Statement<'_>,
