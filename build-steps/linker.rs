@@ -17,7 +17,7 @@ use crate::Result;
 ///   (vendor/glue/node/memory_reserve.c, docs/adr/0011).
 /// * everything that opens or closes a descriptor, and `uv_async_send`: descriptors 0 to 2 stay the host's, and so do others that
 ///   it opens after it has closed the library's (vendor/glue/node/descriptors.c, wakeups.c).
-/// * `uv_write`: a caller's thread looks for SIGPIPE only after it has written (vendor/glue/connections/local_requests.c).
+/// * `uv_write`: a caller's thread notes and completes its writes (vendor/glue/connections/caller_writes.c).
 /// * `fsync`: some file systems cannot sync a directory (vendor/glue/storage/directory_sync.c).
 const WRAPPED: &[&str] = &[
     "abort",

@@ -2,7 +2,7 @@
  * Hosts that close descriptors: daemons close 0 to 2 and may go on printing, some close everything. What they print never
  * reaches a file or socket of the library, and what they open afterwards is never written to or closed by it.
  */
-#include "check.h"
+#include "three_nodes.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -122,10 +122,39 @@ static void each_descriptor(void (*look)(int))
 
 static void note(int fd) { was_open[fd] = true; }
 
+static void keep_open(int fd)
+{
+	int copy = fcntl(fd, F_DUPFD_CLOEXEC, MOST / 2);
+	if (copy >= 0 && copy < MOST)
+		note(copy);
+}
+
 static void close_new(int fd)
 {
 	if (!was_open[fd])
 		close(fd);
+}
+
+static const char text[] = "the host's own";
+
+static void open_files(int fds[], int files)
+{
+	for (int i = 0; i < files; i++) {
+		char name[40];
+		snprintf(name, sizeof name, "file%d", i);
+		fds[i] = open(path_in_test_dir(name), O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+		CHECK(fds[i] >= 0 && write(fds[i], text, sizeof text) == sizeof text);
+	}
+}
+
+static void check_files(const int fds[], int files)
+{
+	for (int i = 0; i < files; i++) {
+		char found[100];
+		struct stat stat;
+		CHECK(fstat(fds[i], &stat) == 0 && stat.st_size == sizeof text);
+		CHECK(pread(fds[i], found, sizeof found, 0) == sizeof text && memcmp(found, text, sizeof text) == 0);
+	}
 }
 
 /* As `os.closerange(3, 1024)` does, but for what the test needs itself; the host opens files of its own then. */
@@ -133,18 +162,12 @@ static void closes_all(int files)
 {
 	const char *dir = path_in_test_dir("node"), *address = free_address();
 	static int fds[MOST];
-	static const char text[] = "the host's own";
 	each_descriptor(note);
 	dqlitepy_handle node = running_node(dir, address), other = 0, session = 0;
 	CHECK_EXEC(node, "CREATE TABLE t(a); INSERT INTO t VALUES(1)");
 	CHECK_OK(dqlitepy_session_open(node, "test.db", &session));
 	each_descriptor(close_new);
-	for (int i = 0; i < files; i++) {
-		char name[40];
-		snprintf(name, sizeof name, "file%d", i);
-		fds[i] = open(path_in_test_dir(name), O_RDWR | O_CREAT | O_CLOEXEC, 0600);
-		CHECK(fds[i] >= 0 && write(fds[i], text, sizeof text) == sizeof text);
-	}
+	open_files(fds, files);
 	for (int i = 0; i < 3; i++) {
 		double start = now();
 		CHECK(dqlitepy_node_exec(node, "INSERT INTO t VALUES(2)", NULL, NULL) != DQLITEPY_OK);
@@ -158,12 +181,7 @@ static void closes_all(int files)
 	CHECK_OK(dqlitepy_session_close(session));
 	dqlitepy_node_destroy(node);
 	CHECK_EXEC(other, "INSERT INTO t VALUES(1)");
-	for (int i = 0; i < files; i++) {
-		char found[100];
-		struct stat stat;
-		CHECK(fstat(fds[i], &stat) == 0 && stat.st_size == sizeof text);
-		CHECK(pread(fds[i], found, sizeof found, 0) == sizeof text && memcmp(found, text, sizeof text) == 0);
-	}
+	check_files(fds, files);
 	dqlitepy_node_destroy(other);
 	/* And it starts again. */
 	node = running_node(dir, address);
@@ -173,6 +191,26 @@ static void closes_all(int files)
 
 static void closes_everything(void) { closes_all(0); }
 static void closes_everything_and_opens_files(void) { closes_all(60); }
+
+/* A statement that has proved quick runs on its caller's thread, which then writes to the followers' connections. */
+static void closes_everything_between_writes(void)
+{
+	enum { FILES = 300 };
+	static int fds[FILES];
+	each_descriptor(note);
+	start_cluster();
+	CHECK_OK(dqlitepy_node_open_db(nodes[0], "test.db"));
+	CHECK_EXEC(nodes[0], "CREATE TABLE t(a)");
+	for (int i = 0; i < 20; i++)
+		CHECK_EXEC(nodes[0], "INSERT INTO t VALUES(1)");
+	/* As a child process would, copies keep the connections open, so that no loop wakes up. */
+	each_descriptor(keep_open);
+	each_descriptor(close_new);
+	open_files(fds, FILES);
+	CHECK(dqlitepy_node_exec(nodes[0], "INSERT INTO t VALUES(1)", NULL, NULL) != DQLITEPY_OK);
+	check_files(fds, FILES);
+	end_cluster();
+}
 
 /* ---- children ---- */
 
@@ -211,6 +249,7 @@ int main(int argc, char **argv)
 		{ "a_host_without_standard_files", a_host_without_standard_files, 60 },
 		{ "closes_everything", closes_everything, 60 },
 		{ "closes_everything_and_opens_files", closes_everything_and_opens_files, 60 },
+		{ "closes_everything_between_writes", closes_everything_between_writes, 60 },
 		{ "a_child_outlives_its_host", a_child_outlives_its_host, 0 },
 		{ NULL, NULL, 0 },
 	};

@@ -237,11 +237,6 @@ void dqlite_fail(const char *assertion, const char *file, unsigned line, const c
 	check_fail(file, (int)line, "an assertion of the engine's: %s", assertion);
 }
 
-unsigned glue_crc32(const void *data, size_t size, unsigned init)
-{
-	return byteCrc32(data, size, init);
-}
-
 void *glue_log_buffer(size_t alignment, size_t size)
 {
 	return raft_aligned_alloc(alignment, size);

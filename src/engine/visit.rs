@@ -2,7 +2,7 @@
 
 use std::ffi::{c_uint, c_void};
 use std::io;
-use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr::{self, NonNull};
@@ -136,8 +136,8 @@ impl Path {
     /// Has the engine begin with one whole request, while nothing else is under way on the connection. None: it did not,
     /// and the socket is the way. Otherwise so many bytes of the answer are there; what they lack comes by the socket.
     ///
-    /// `sent` is the number of bytes that were written to the socket before.
-    pub(crate) fn ask(&self, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize> {
+    /// `sent` is the number of bytes that were written to `socket`, the caller's end, before.
+    pub(crate) fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize> {
         let node = self.engine.node.read();
         let Raw(raw) = (*node)?;
         let mut room = answer.len();
@@ -147,6 +147,7 @@ impl Path {
             sys::glue_node_ask(
                 raw.as_ptr(),
                 self.raw.as_ptr(),
+                socket.as_raw_fd(),
                 sent,
                 request.as_ptr(),
                 request.len(),

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -38,8 +38,8 @@ const ANSWER: Duration = Duration::from_secs(1);
 pub(crate) trait Shortcut: Send + Sync {
     /// Has the other end begin with one whole request. None: it did not, and the stream is the way. Otherwise so many bytes
     /// of the answer are there; what they lack comes by the stream. `sent` is the number of bytes that went by the stream
-    /// before: the other end begins only if it has read them all.
-    fn ask(&self, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize>;
+    /// before: the other end begins only if it has read them all. `socket` is this end of the stream.
+    fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize>;
 }
 
 /// A connection. One thread reads or writes at a time; any thread may wake it.
@@ -323,7 +323,12 @@ impl Stream {
         if self.shared.woken.load(Ordering::Acquire) {
             return None;
         }
-        shortcut.ask(self.sent.load(Ordering::Relaxed), request, answer)
+        shortcut.ask(
+            self.shared.socket.as_fd(),
+            self.sent.load(Ordering::Relaxed),
+            request,
+            answer,
+        )
     }
 
     /// At least one byte into `buffer`, or an error of one of the causes that [`Cause`] tells

@@ -1,5 +1,6 @@
 //! The way to the engine for sessions of this process.
 
+use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Weak};
 
 use super::Instance;
@@ -12,8 +13,8 @@ use crate::net::{Address, Shortcut, Stream};
 pub(super) struct Past(pub(super) engine::visit::Path);
 
 impl Shortcut for Past {
-    fn ask(&self, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize> {
-        self.0.ask(sent, request, answer)
+    fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize> {
+        self.0.ask(socket, sent, request, answer)
     }
 }
 

@@ -1,0 +1,292 @@
+/*
+ * The path of a write through three nodes: which thread does which part, how many system calls it takes, and what happens when a
+ * part fails while the caller's thread does the loop's work.
+ *
+ * The functions at the top come before libc's, for the library too. The main thread is the only caller.
+ */
+#include "three_nodes.h"
+
+#include <dlfcn.h>
+#include <errno.h>
+#include <linux/magic.h>
+#include <stdarg.h>
+#include <stdatomic.h>
+#include <stdbool.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/mman.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <sys/uio.h>
+#include <sys/vfs.h>
+#include <unistd.h>
+
+#define REAL(name) (__extension__(__typeof__(name) *) dlsym(RTLD_NEXT, #name))
+
+enum { WRITES = 200, ATTEMPTS = 20, ACKNOWLEDGEMENT = 2, POPULATE_WRITE = 23 };
+
+/* The first words of a follower's answer. */
+struct answer {
+	uint64_t type, size, term, rejected, index, features;
+};
+
+static _Thread_local bool is_caller;
+static atomic_int first_loop;
+static atomic_long wakeups, socket_reads, prefaults;
+
+/* On the caller's thread. A fault happens once, and is NONE afterwards. */
+static enum fault { NONE, LATER_TERM, RESET, SHORT_WRITE, BUSY_DISK } fault;
+static bool has_sent, loses_answers;
+static long syncs, sent_first;
+
+static bool strikes(enum fault which)
+{
+	if (!is_caller || fault != which)
+		return false;
+	fault = NONE;
+	return true;
+}
+
+int epoll_pwait(int fd, struct epoll_event *events, int n, int timeout, const sigset_t *mask)
+{
+	int none = 0;
+	atomic_compare_exchange_strong(&first_loop, &none, fd);
+	wakeups += fd == first_loop;
+	return REAL(epoll_pwait)(fd, events, n, timeout, mask);
+}
+
+ssize_t read(int fd, void *bytes, size_t size)
+{
+	struct stat file;
+	socket_reads += fstat(fd, &file) == 0 && S_ISSOCK(file.st_mode);
+	return REAL(read)(fd, bytes, size);
+}
+
+ssize_t recv(int fd, void *bytes, size_t size, int flags)
+{
+	struct answer answer;
+	ssize_t n = REAL(recv)(fd, bytes, size, flags);
+	if (!is_caller || n < (ssize_t)sizeof answer)
+		return n;
+	memcpy(&answer, bytes, sizeof answer);
+	if (answer.type != ACKNOWLEDGEMENT || answer.size != sizeof answer - 16)
+		return n;
+	if (strikes(RESET)) {
+		shutdown(fd, SHUT_RDWR);
+		errno = ECONNRESET;
+		return -1;
+	}
+	answer.term += strikes(LATER_TERM);
+	answer.index = loses_answers ? 0 : answer.index;
+	memcpy(bytes, &answer, sizeof answer);
+	return n;
+}
+
+ssize_t writev(int fd, const struct iovec *parts, int n)
+{
+	static unsigned cuts;
+	if (is_caller)
+		has_sent = true;
+	if (n != 2 || !strikes(SHORT_WRITE))
+		return REAL(writev)(fd, parts, n);
+	/* In turns: inside the header, behind it, and inside the entry. */
+	unsigned cut = cuts++ % 3;
+	struct iovec less[] = { { parts[0].iov_base, parts[0].iov_len - (cut == 0) }, { parts[1].iov_base, cut == 2 } };
+	return REAL(writev)(fd, less, 2);
+}
+
+int fdatasync(int fd)
+{
+	if (is_caller)
+		syncs++;
+	return REAL(fdatasync)(fd);
+}
+
+int madvise(void *start, size_t size, int advice)
+{
+	prefaults += advice == POPULATE_WRITE ? (long)size : 0;
+	return (int)syscall(SYS_madvise, start, size, advice);
+}
+
+long syscall(long number, ...)
+{
+	long a[6];
+	va_list rest;
+	va_start(rest, number);
+	for (int i = 0; i < 6; i++)
+		a[i] = va_arg(rest, long);
+	va_end(rest);
+	if (number == SYS_io_submit && strikes(BUSY_DISK)) {
+		errno = EAGAIN;
+		return -1;
+	}
+	if (number == SYS_io_submit && is_caller)
+		sent_first += has_sent;
+	return REAL(syscall)(number, a[0], a[1], a[2], a[3], a[4], a[5]);
+}
+
+static long acknowledged, unknown;
+
+static int insert(void)
+{
+	has_sent = false;
+	int code = dqlitepy_node_exec(nodes[0], "INSERT INTO t VALUES (1)", NULL, NULL);
+	acknowledged += code == DQLITEPY_OK;
+	unknown += code == DQLITEPY_UNKNOWN;
+	return code;
+}
+
+static void insert_many(int count)
+{
+	for (int i = 0; i < count; i++)
+		CHECK_OK(insert());
+}
+
+/* The first node leads. */
+static void begin(void)
+{
+	struct statfs fs;
+	if (statfs(test_dir(), &fs) != 0 || (fs.f_type != EXT4_SUPER_MAGIC && fs.f_type != XFS_SUPER_MAGIC))
+		check_skip("the file system of %s has no asynchronous writes", test_dir());
+	start_cluster();
+	CHECK_OK(dqlitepy_node_open_db(nodes[0], "test.db"));
+	CHECK_EXEC(nodes[0], "CREATE TABLE t(a)");
+	is_caller = true;
+	insert_many(50);
+}
+
+static int has_moved_to(void *id)
+{
+	return dqlitepy_client_transfer(client, *(unsigned *)id) == DQLITEPY_OK;
+}
+
+/* Each member has every acknowledged row once. */
+static void end(void)
+{
+	char sql[100];
+	is_caller = false;
+	snprintf(sql, sizeof sql, "SELECT count(*) BETWEEN %ld AND %ld AS ok FROM t", acknowledged, acknowledged + unknown);
+	for (unsigned id = NODES; id > 0; id--) {
+		WAIT_UNTIL(20, has_moved_to, &id);
+		CHECK_JSON(nodes[0], sql, "[{\"ok\":1}]");
+	}
+	end_cluster();
+}
+
+/* A busy machine makes callers leave more to the loop, so the best of some attempts counts. */
+static void check_fewer(atomic_long *counter, long limit)
+{
+	long count = limit;
+	for (int i = 0; i < ATTEMPTS && count >= limit; i++) {
+		*counter = 0;
+		insert_many(WRITES);
+		count = *counter;
+	}
+	if (count >= limit)
+		check_fail(__FILE__, __LINE__, "%ld calls for %d writes", count, WRITES);
+}
+
+/* Writes until the fault has struck, and returns the code of that write. */
+static int insert_with(enum fault which)
+{
+	int code = DQLITEPY_OK;
+	fault = which;
+	for (int i = 0; i < ATTEMPTS * WRITES && fault != NONE && code == DQLITEPY_OK; i++)
+		code = insert();
+	CHECK_INT(fault, NONE);
+	return code;
+}
+
+static void the_leaders_loop_sleeps_during_writes(void)
+{
+	begin();
+	check_fewer(&wakeups, WRITES * 3 / 4);
+	end();
+}
+
+/* A write is four messages. In parts, the two followers alone would read eight times. */
+static void a_message_takes_one_read(void)
+{
+	begin();
+	check_fewer(&socket_reads, 5 * WRITES);
+	end();
+}
+
+static void an_entry_is_sent_before_it_is_written(void)
+{
+	begin();
+	for (int i = 0; i < ATTEMPTS && sent_first < WRITES / 2; i++)
+		insert_many(WRITES);
+	CHECK(sent_first >= WRITES / 2);
+	end();
+}
+
+/* Each write takes a page for the log and one for the WAL, on each member. */
+static void memory_grows_in_large_steps(void)
+{
+	begin();
+	insert_many(2 * WRITES);
+	CHECK(prefaults >= acknowledged * NODES * 4096);
+	CHECK(prefaults <= acknowledged * NODES * 4096 * 4);
+	end();
+}
+
+static void callers_store_no_terms(void)
+{
+	begin();
+	int code = insert_with(LATER_TERM);
+	CHECK(code == DQLITEPY_OK || code == DQLITEPY_UNKNOWN);
+	CHECK_INT(syncs, 0);
+	end();
+}
+
+static void writes_survive(enum fault which)
+{
+	begin();
+	for (int i = 0; i < 6; i++) {
+		CHECK_OK(insert_with(which));
+		insert_many(20);
+	}
+	end();
+}
+
+static void a_socket_takes_a_part_of_an_entry(void) { writes_survive(SHORT_WRITE); }
+static void the_disk_is_busy_after_the_entry_was_sent(void) { writes_survive(BUSY_DISK); }
+
+static void a_connection_is_reset_under_the_caller(void)
+{
+	begin();
+	CHECK_OK(insert_with(RESET));
+	insert_many(WRITES);
+	end();
+}
+
+/* The caller hears of no progress. It hands the wait over to the loop, which gets the answers to raft's next heartbeat. */
+static void the_loop_takes_over_from_a_waiting_caller(void)
+{
+	begin();
+	loses_answers = true;
+	insert_many(8);
+	end();
+}
+
+int main(int argc, char **argv)
+{
+	static const struct test tests[] = {
+		{ "the_leaders_loop_sleeps_during_writes", the_leaders_loop_sleeps_during_writes, 90 },
+		{ "a_message_takes_one_read", a_message_takes_one_read, 90 },
+		{ "an_entry_is_sent_before_it_is_written", an_entry_is_sent_before_it_is_written, 90 },
+		{ "memory_grows_in_large_steps", memory_grows_in_large_steps, 90 },
+		{ "callers_store_no_terms", callers_store_no_terms, 90 },
+		{ "a_socket_takes_a_part_of_an_entry", a_socket_takes_a_part_of_an_entry, 90 },
+		{ "the_disk_is_busy_after_the_entry_was_sent", the_disk_is_busy_after_the_entry_was_sent, 90 },
+		{ "a_connection_is_reset_under_the_caller", a_connection_is_reset_under_the_caller, 90 },
+		{ "the_loop_takes_over_from_a_waiting_caller", the_loop_takes_over_from_a_waiting_caller, 90 },
+		{ NULL, NULL, 0 },
+	};
+	return check_main(argc, argv, tests);
+}
