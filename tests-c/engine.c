@@ -20,6 +20,7 @@
 #include "raft/uv_encoding.h"
 #include "raft/uv_fs.h"
 #include "raft/uv_os.h"
+#include "raft/uv_writer.h"
 
 jmp_buf lost;
 bool asserts;
@@ -357,11 +358,11 @@ void glue_log_is_free(struct uv_loop_s *loop)
 	(void)loop;
 }
 
-struct UvWriter *glue_io_awaited(aio_context_t aio, bool *ended)
+bool glue_write_has_ended(struct UvWriter *writer, int events)
 {
-	(void)aio;
-	*ended = false;
-	return NULL;
+	uint64_t count;
+	(void)events;
+	return read(writer->event_fd, &count, sizeof count) == sizeof count;
 }
 
 int glue_io_destroy(aio_context_t aio)

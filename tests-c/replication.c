@@ -36,7 +36,8 @@ struct answer {
 
 static _Thread_local bool is_caller;
 static atomic_int first_loop;
-static atomic_long wakeups, socket_reads, prefaults;
+static atomic_long wakeups, socket_reads, result_calls, prefaults;
+static atomic_bool slow_threads;
 
 /* On the caller's thread. A fault happens once, and is NONE afterwards. */
 static enum fault { NONE, LATER_TERM, RESET, SHORT_WRITE, BUSY_DISK } fault;
@@ -62,7 +63,10 @@ int epoll_pwait(int fd, struct epoll_event *events, int n, int timeout, const si
 ssize_t read(int fd, void *bytes, size_t size)
 {
 	struct stat file;
-	socket_reads += fstat(fd, &file) == 0 && S_ISSOCK(file.st_mode);
+	bool is_open = fstat(fd, &file) == 0;
+	socket_reads += is_open && S_ISSOCK(file.st_mode);
+	/* An eventfd has no file type. */
+	result_calls += is_open && (file.st_mode & S_IFMT) == 0;
 	return REAL(read)(fd, bytes, size);
 }
 
@@ -124,6 +128,9 @@ long syscall(long number, ...)
 		errno = EAGAIN;
 		return -1;
 	}
+	result_calls += number == SYS_io_getevents;
+	if (number == SYS_io_getevents && slow_threads && !is_caller)
+		usleep(30 * 1000);
 	if (number == SYS_io_submit && is_caller)
 		sent_first += has_sent;
 	return REAL(syscall)(number, a[0], a[1], a[2], a[3], a[4], a[5]);
@@ -216,6 +223,14 @@ static void a_message_takes_one_read(void)
 	end();
 }
 
+/* Otherwise each of the three members would read an eventfd and call io_getevents. */
+static void results_of_writes_take_no_system_call(void)
+{
+	begin();
+	check_fewer(&result_calls, 2 * WRITES);
+	end();
+}
+
 static void an_entry_is_sent_before_it_is_written(void)
 {
 	begin();
@@ -257,6 +272,13 @@ static void writes_survive(enum fault which)
 static void a_socket_takes_a_part_of_an_entry(void) { writes_survive(SHORT_WRITE); }
 static void the_disk_is_busy_after_the_entry_was_sent(void) { writes_survive(BUSY_DISK); }
 
+/* A thread repeats the refused write. Its result waits in the kernel's ring while the caller and the loop look for their own. */
+static void a_result_is_left_to_the_thread_that_wrote(void)
+{
+	slow_threads = true;
+	writes_survive(BUSY_DISK);
+}
+
 static void a_connection_is_reset_under_the_caller(void)
 {
 	begin();
@@ -279,11 +301,13 @@ int main(int argc, char **argv)
 	static const struct test tests[] = {
 		{ "the_leaders_loop_sleeps_during_writes", the_leaders_loop_sleeps_during_writes, 90 },
 		{ "a_message_takes_one_read", a_message_takes_one_read, 90 },
+		{ "results_of_writes_take_no_system_call", results_of_writes_take_no_system_call, 90 },
 		{ "an_entry_is_sent_before_it_is_written", an_entry_is_sent_before_it_is_written, 90 },
 		{ "memory_grows_in_large_steps", memory_grows_in_large_steps, 90 },
 		{ "callers_store_no_terms", callers_store_no_terms, 90 },
 		{ "a_socket_takes_a_part_of_an_entry", a_socket_takes_a_part_of_an_entry, 90 },
 		{ "the_disk_is_busy_after_the_entry_was_sent", the_disk_is_busy_after_the_entry_was_sent, 90 },
+		{ "a_result_is_left_to_the_thread_that_wrote", a_result_is_left_to_the_thread_that_wrote, 90 },
 		{ "a_connection_is_reset_under_the_caller", a_connection_is_reset_under_the_caller, 90 },
 		{ "the_loop_takes_over_from_a_waiting_caller", the_loop_takes_over_from_a_waiting_caller, 90 },
 		{ NULL, NULL, 0 },
