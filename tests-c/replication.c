@@ -2,13 +2,14 @@
  * The path of a write through three nodes: which thread does which part, how many system calls it takes, and what happens when a
  * part fails while the caller's thread does the loop's work.
  *
- * The functions at the top come before libc's, for the library too. The main thread is the only caller.
+ * The functions at the top come before libc's, for the library too. The main thread is the caller.
  */
 #include "three_nodes.h"
 
 #include <dlfcn.h>
 #include <errno.h>
 #include <linux/magic.h>
+#include <pthread.h>
 #include <stdarg.h>
 #include <stdatomic.h>
 #include <stdbool.h>
@@ -18,9 +19,11 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
+#include <sys/time.h>
 #include <sys/uio.h>
 #include <sys/vfs.h>
 #include <unistd.h>
@@ -38,18 +41,34 @@ static _Thread_local bool is_caller;
 static atomic_int first_loop;
 static atomic_long wakeups, socket_reads, result_calls, prefaults;
 static atomic_bool slow_threads;
+/* Loops wait in io_submit while the disk is frozen. The caller freezes it when its statement next asks for the time. */
+static atomic_bool is_frozen;
+static atomic_int frozen_loops;
+static void (*amid_statement)(void);
 
-/* On the caller's thread. A fault happens once, and is NONE afterwards. */
-static enum fault { NONE, LATER_TERM, RESET, SHORT_WRITE, BUSY_DISK } fault;
-static bool has_sent, loses_answers;
-static long syncs, sent_first;
+/* A fault happens once, on the caller's thread or the one that submits its writes, and is NONE afterwards. */
+enum fault { NONE, LATER_TERM, RESET, SHORT_WRITE, BUSY_DISK };
+static _Atomic enum fault fault;
+static atomic_bool has_sent;
+static atomic_long sent_first;
+static bool loses_answers;
+static long syncs;
+
+static bool is_thread(const char *wanted)
+{
+	char name[16];
+	return prctl(PR_GET_NAME, name) == 0 && strcmp(name, wanted) == 0;
+}
+
+static int has_thawed(void *nothing)
+{
+	(void)nothing;
+	return !is_frozen;
+}
 
 static bool strikes(enum fault which)
 {
-	if (!is_caller || fault != which)
-		return false;
-	fault = NONE;
-	return true;
+	return (is_caller || is_thread("dqlite-submit")) && atomic_compare_exchange_strong(&fault, &which, NONE);
 }
 
 int epoll_pwait(int fd, struct epoll_event *events, int n, int timeout, const sigset_t *mask)
@@ -110,6 +129,13 @@ int fdatasync(int fd)
 	return REAL(fdatasync)(fd);
 }
 
+int gettimeofday(struct timeval *time, void *zone)
+{
+	if (is_caller && amid_statement != NULL)
+		amid_statement();
+	return REAL(gettimeofday)(time, zone);
+}
+
 int madvise(void *start, size_t size, int advice)
 {
 	prefaults += advice == POPULATE_WRITE ? (long)size : 0;
@@ -131,7 +157,13 @@ long syscall(long number, ...)
 	result_calls += number == SYS_io_getevents;
 	if (number == SYS_io_getevents && slow_threads && !is_caller)
 		usleep(30 * 1000);
-	if (number == SYS_io_submit && is_caller)
+	if (number == SYS_io_submit && is_frozen && is_thread("dqlite-loop")) {
+		frozen_loops++;
+		WAIT_UNTIL(20, has_thawed, NULL);
+	}
+	/* No caller may submit a write itself. */
+	CHECK(number != SYS_io_submit || !is_caller);
+	if (number == SYS_io_submit && is_thread("dqlite-submit"))
 		sent_first += has_sent;
 	return REAL(syscall)(number, a[0], a[1], a[2], a[3], a[4], a[5]);
 }
@@ -296,6 +328,57 @@ static void the_loop_takes_over_from_a_waiting_caller(void)
 	end();
 }
 
+static pthread_t writer;
+
+static void *write_once(void *nothing)
+{
+	insert();
+	return nothing;
+}
+
+static int have_followers_frozen(void *nothing)
+{
+	(void)nothing;
+	return frozen_loops >= NODES - 1;
+}
+
+static void freeze_followers(void)
+{
+	amid_statement = NULL;
+	is_frozen = true;
+	CHECK_INT(pthread_create(&writer, NULL, write_once, NULL), 0);
+	WAIT_UNTIL(20, have_followers_frozen, NULL);
+}
+
+/* The follower's loop takes the loop lock and waits for its disk while the read runs without that lock. */
+static void a_local_read_ends_while_the_disk_stalls(void)
+{
+	static const char sql[] = "SELECT unixepoch() > 0 AS ok";
+	int code = DQLITEPY_OK;
+	if (getenv("CHECK_UNDER"))
+		check_skip("under this tool no read is quick enough for its caller's thread");
+	begin();
+	CHECK_OK(dqlitepy_node_open_db(nodes[1], "test.db"));
+	CHECK_OK(dqlitepy_node_set_read_mode(nodes[1], DQLITEPY_READ_BOUNDED, 60 * 1000));
+	for (int i = 0; i < WRITES; i++)
+		CHECK_JSON(nodes[1], sql, "[{\"ok\":1}]");
+	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_CALLS, 1000));
+	amid_statement = freeze_followers;
+	for (int i = 0; i < ATTEMPTS * WRITES && !is_frozen; i++) {
+		char *rows = NULL;
+		double start = now();
+		code = dqlitepy_node_query(nodes[1], sql, &rows);
+		CHECK_WITHIN(start, 1.5);
+		dqlitepy_free(rows);
+	}
+	CHECK(is_frozen && (code == DQLITEPY_OK || code == DQLITEPY_TIMEOUT));
+	is_frozen = false;
+	CHECK_INT(pthread_join(writer, NULL), 0);
+	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_CALLS, 30000));
+	CHECK_JSON(nodes[1], sql, "[{\"ok\":1}]");
+	end();
+}
+
 int main(int argc, char **argv)
 {
 	static const struct test tests[] = {
@@ -310,6 +393,7 @@ int main(int argc, char **argv)
 		{ "a_result_is_left_to_the_thread_that_wrote", a_result_is_left_to_the_thread_that_wrote, 90 },
 		{ "a_connection_is_reset_under_the_caller", a_connection_is_reset_under_the_caller, 90 },
 		{ "the_loop_takes_over_from_a_waiting_caller", the_loop_takes_over_from_a_waiting_caller, 90 },
+		{ "a_local_read_ends_while_the_disk_stalls", a_local_read_ends_while_the_disk_stalls, 90 },
 		{ NULL, NULL, 0 },
 	};
 	return check_main(argc, argv, tests);

@@ -19,6 +19,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
@@ -123,14 +124,18 @@ static void nobody_is_woken(void)
 	remove_dir(dir);
 }
 
+static const char *disk_dir(void)
+{
+	struct statfs fs;
+	if (statfs(test_dir(), &fs) != 0 || (fs.f_type != EXT4_SUPER_MAGIC && fs.f_type != XFS_SUPER_MAGIC))
+		check_skip("the file system of %s has no asynchronous writes", test_dir());
+	return path_in_test_dir("node");
+}
+
 /* On a disk, the caller waits for its write itself. */
 static void nobody_is_woken_for_a_write(void)
 {
-	const char *dir = path_in_test_dir("node");
-	struct statfs fs;
-	dqlitepy_handle node = running_node(dir, free_address());
-	if (statfs(dir, &fs) != 0 || (fs.f_type != EXT4_SUPER_MAGIC && fs.f_type != XFS_SUPER_MAGIC))
-		check_skip("the file system of %s has no asynchronous writes", dir);
+	dqlitepy_handle node = running_node(disk_dir(), free_address());
 	CHECK_EXEC(node, "CREATE TABLE t(a)");
 	/* A busy disk takes longer than a caller waits for it. */
 	if (!getenv("CHECK_UNDER"))
@@ -296,8 +301,8 @@ static void arithmetic_is_the_engines(void)
 
 /* ---- the log ---- */
 
-static atomic_bool log_fails, log_stalls;
-static atomic_int failed_on;
+static atomic_bool log_fails, log_stalls, failed_here;
+static const char *expected_thread;
 
 /* In the place of io_getevents: the disk writes, and the kernel tells nobody. */
 static long stall(const struct timespec *timeout)
@@ -321,7 +326,8 @@ long syscall(long number, ...)
 	if (atomic_load(&real) == NULL)
 		atomic_store(&real, (long (*)(long, ...))dlsym(RTLD_NEXT, "syscall"));
 	if (number == SYS_io_submit && atomic_exchange(&log_fails, false)) {
-		atomic_store(&failed_on, (int)atomic_load(&real)(SYS_gettid));
+		char name[16];
+		atomic_store(&failed_here, prctl(PR_GET_NAME, name) == 0 && strcmp(name, expected_thread) == 0);
 		return 0;
 	}
 	if (number == SYS_io_getevents && atomic_load(&log_stalls) && a[4] != 0)
@@ -374,9 +380,11 @@ static void a_stalled_disk_keeps_nobody(void)
 	dqlitepy_node_destroy(node);
 }
 
-static void an_assertion_spares_the_caller(void)
+/* The write fails on a thread of this name. */
+static void fail_while_writing(const char *dir, const char *thread)
 {
-	const char *dir = path_in_test_dir("node"), *address = free_address();
+	const char *address = free_address();
+	expected_thread = thread;
 	dqlitepy_handle node = running_node(dir, address);
 	dqlitepy_handle other = running_node(path_in_test_dir("other"), free_address());
 	CHECK_EXEC(node, "CREATE TABLE t(a)");
@@ -387,7 +395,7 @@ static void an_assertion_spares_the_caller(void)
 		many(node, "INSERT INTO t VALUES (1)", 100);
 		atomic_store(&log_fails, true);
 		CHECK_EXEC_FAILS(node, "INSERT INTO t VALUES (2)", DQLITEPY_UNKNOWN, "assertion");
-		here = atomic_load(&failed_on) == (int)syscall(SYS_gettid);
+		here = atomic_load(&failed_here);
 		CHECK_EXEC_FAILS(node, "INSERT INTO t VALUES (2)", DQLITEPY_INTERNAL, "is lost");
 		CHECK_EXEC(other, "INSERT INTO t VALUES (1)");
 		double start = now();
@@ -401,6 +409,20 @@ static void an_assertion_spares_the_caller(void)
 	many(other, "INSERT INTO t VALUES (1)", 100);
 	dqlitepy_node_destroy(node);
 	dqlitepy_node_destroy(other);
+}
+
+/* Callers write to a log in memory themselves. */
+static void an_assertion_spares_the_caller(void)
+{
+	const char *dir = memory_dir();
+	CHECK_INT(prctl(PR_SET_NAME, "caller"), 0);
+	fail_while_writing(dir, "caller");
+	remove_dir(dir);
+}
+
+static void an_assertion_of_the_submitter_ends_the_call(void)
+{
+	fail_while_writing(disk_dir(), "dqlite-submit");
 }
 
 /* ---- signals ---- */
@@ -621,6 +643,7 @@ int main(int argc, char **argv)
 		{ "nice_threads_are_spared", nice_threads_are_spared, 0 },
 		{ "arithmetic_is_the_engines", arithmetic_is_the_engines, 0 },
 		{ "an_assertion_spares_the_caller", an_assertion_spares_the_caller, 60 },
+		{ "an_assertion_of_the_submitter_ends_the_call", an_assertion_of_the_submitter_ends_the_call, 60 },
 		{ "signals_stay_the_hosts", signals_stay_the_hosts, 0 },
 		{ "links_break_in_silence", links_break_in_silence, 60 },
 		{ "answers_break_in_silence", answers_break_in_silence, 60 },

@@ -10,6 +10,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 import harness  # noqa: E402
+import lossy_disk  # noqa: E402
 from skips import pytest_sessionfinish  # noqa: E402, F401
 
 # Longer than any test's own deadlines add up to; a hang shows where it is.
@@ -54,3 +55,22 @@ def cluster(network, tmp_path):
     finally:
         for one in made:
             one.close()
+
+
+@pytest.fixture(scope="session")
+def disk_program(tmp_path_factory):
+    try:
+        return lossy_disk.build(tmp_path_factory.mktemp("program"))
+    except lossy_disk.Missing as reason:
+        pytest.skip(str(reason))
+
+
+@pytest.fixture(params=["ext4", "xfs"])
+def make_disk(disk_program, request):
+    def make(mount_point):
+        try:
+            return lossy_disk.LossyDisk(disk_program, mount_point, request.param)
+        except lossy_disk.Missing as reason:
+            pytest.skip(str(reason))
+
+    return make

@@ -3,10 +3,13 @@
 import mmap
 import os
 import shutil
+import signal
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 SECONDS = 60.0  # for anything that the kernel does
 
@@ -119,9 +122,41 @@ class LossyDisk:
         self._wait(lambda: self._ask(self.process, "on") == "ok", "the loop device is closed")
         self._mount()
 
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """As for a snapshot of the disk: every write waits before it reaches the file system."""
+        self._run("fsfreeze", "--freeze", str(self.mount_point))
+        try:
+            yield
+        finally:
+            self._run("fsfreeze", "--unfreeze", str(self.mount_point))
+
+    @contextmanager
+    def stalled(self) -> Iterator[None]:
+        """The disk answers no request, and the file system waits for it with its journal."""
+        self.process.send_signal(signal.SIGSTOP)
+        sync = subprocess.Popen(["sync", "--file-system", str(self.files)])
+        try:
+            state = Path(f"/proc/{sync.pid}/stat")
+            self._wait(lambda: state.read_text().rpartition(")")[2].split()[0] in "DZ", "sync waits for the disk")
+            yield
+        finally:
+            self.process.send_signal(signal.SIGCONT)
+            sync.wait(SECONDS)
+
     def close(self) -> None:
         """Unmounts the file system, then ends the disk."""
         for process in (self.holder, self.process):
             assert process.stdin
             process.stdin.close()
             process.wait(SECONDS)
+
+
+@contextmanager
+def node_on_disk(cluster: Any, make_disk: Callable[[Path], LossyDisk]) -> Iterator[tuple[Any, LossyDisk]]:
+    """The first node of a cluster (harness.py) that has not started, with its data directory on such a disk, and the disk."""
+    with make_disk(cluster.work / "disk") as disk, cluster:
+        enter = cluster.net.enter
+        cluster.net.enter = lambda number: [*enter(number), *(disk.enter[1:] if number == 1 else [])]
+        cluster[1].dir = disk.mount_point / "data"
+        yield cluster[1], disk

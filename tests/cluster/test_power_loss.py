@@ -9,12 +9,11 @@ import os
 import random
 import shutil
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 
 import lossy_disk
 import pytest
 from harness import wait_until
-from lossy_disk import LossyDisk
+from lossy_disk import node_on_disk
 from storm import ROWS, Storm
 
 ROUNDS = int(os.environ.get("ROUNDS", "3"))
@@ -27,25 +26,6 @@ OPTIONS = {"snapshot_params": [100, 100, 0], "auto_recovery": 0}
 OTHERS = ("second.db", "third.db")
 REQUESTS, START = 200, 40  # the power fails after fewer writes and flushes; during a start
 BLOCK = 4096
-
-
-@pytest.fixture(scope="session")
-def program(tmp_path_factory):
-    try:
-        return lossy_disk.build(tmp_path_factory.mktemp("program"))
-    except lossy_disk.Missing as reason:
-        pytest.skip(str(reason))
-
-
-@pytest.fixture(params=["ext4", "xfs"])
-def make_disk(program, request):
-    def make(mount_point):
-        try:
-            return LossyDisk(program, mount_point, request.param)
-        except lossy_disk.Missing as reason:
-            pytest.skip(str(reason))
-
-    return make
 
 
 def cut_power(disk, rng, requests):
@@ -118,17 +98,6 @@ def check(storm, node, known=frozenset(), others=()):
     return set(held["rows"])
 
 
-@contextmanager
-def node_on_disk(make_cluster, make_disk, size=1):
-    """The first node of a cluster, whose data directory is on such a disk, and the disk."""
-    made = make_cluster(size, options=OPTIONS)
-    with make_disk(made.work / "disk") as disk, made:
-        enter = made.net.enter
-        made.net.enter = lambda number: [*enter(number), *(disk.enter[1:] if number == 1 else [])]
-        made[1].dir = disk.mount_point / "data"
-        yield made[1], disk
-
-
 def write_to_others(node):
     for db in OTHERS:
         node.open_db(db).exec("CREATE TABLE IF NOT EXISTS rows(k TEXT, v TEXT)")
@@ -138,7 +107,7 @@ def write_to_others(node):
 
 def run(make_cluster, make_disk, seed, cuts):
     rng, rows = random.Random(seed), set()
-    with node_on_disk(make_cluster, make_disk) as (node, disk):
+    with node_on_disk(make_cluster(1, options=OPTIONS), make_disk) as (node, disk):
         storm = Storm(node.cluster, seed, LOAD, print)
         storm.prepare()
         write_to_others(node)
@@ -166,7 +135,7 @@ def test_a_node_keeps_what_it_acknowledged(cluster, make_disk):
 def test_the_first_start(cluster, make_disk):
     """It is interrupted after any number of writes and flushes, and the next one succeeds."""
     rng = random.Random(SEED)
-    with node_on_disk(cluster, make_disk) as (node, disk):
+    with node_on_disk(cluster(1, options=OPTIONS), make_disk) as (node, disk):
         for requests in rng.sample(range(START), min(ROUNDS, START)):
             cut_start(disk, node, rng, requests)
             node.start().open_db().exec("CREATE TABLE rows(k TEXT)")
@@ -181,7 +150,7 @@ def test_the_first_start(cluster, make_disk):
 def test_a_member_of_three(cluster, make_disk):
     """It comes back, and in the end all hold the same."""
     rng = random.Random(SEED)
-    with node_on_disk(cluster, make_disk, size=3) as (node, disk):
+    with node_on_disk(cluster(3, options=OPTIONS), make_disk) as (node, disk):
         storm = Storm(node.cluster, SEED, {"rows": (1, 50.0), "bank": (1, 10.0), "large": (1, 2.0)}, print)
         storm.prepare()
         for _ in range(ROUNDS):
