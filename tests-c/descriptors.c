@@ -209,7 +209,9 @@ static void closes_everything_between_writes(void)
 	open_files(fds, FILES);
 	CHECK(dqlitepy_node_exec(nodes[0], "INSERT INTO t VALUES(1)", NULL, NULL) != DQLITEPY_OK);
 	check_files(fds, FILES);
+	double start = now();
 	end_cluster();
+	CHECK_WITHIN(start, 20.0);
 }
 
 /* ---- children ---- */
