@@ -41,9 +41,10 @@ static _Thread_local bool is_caller;
 static atomic_int first_loop;
 static atomic_long wakeups, socket_reads, result_calls, prefaults;
 static atomic_bool slow_threads;
-/* Loops wait in io_submit while the disk is frozen. The caller freezes it when its statement next asks for the time. */
+/* Loops wait in io_submit while the disk is frozen. */
 static atomic_bool is_frozen;
 static atomic_int frozen_loops;
+/* Runs when a statement on the caller's thread asks for the time. */
 static void (*amid_statement)(void);
 
 /* A fault happens once, on the caller's thread or the one that submits its writes, and is NONE afterwards. */

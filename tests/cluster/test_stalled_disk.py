@@ -1,4 +1,4 @@
-"""The leader's disk stops answering for some time (lossy_disk.py): calls end by their deadline, and nothing is lost or doubled."""
+"""The leader's disk stops answering (lossy_disk.py): calls end by their deadline, and no write is lost or doubled."""
 
 import itertools
 
