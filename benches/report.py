@@ -19,6 +19,7 @@ class Row:
     peer_target: float | None = None  # at least so many times better than the peer
     more_is_better: bool = False
     sqlite_target: float | None = None  # at most so many times plain SQLite
+    worst: bool = False  # only the round with the largest number
 
 
 def call(label, name, where, floor_target, peer_target, field="p50_us", unit="us", scale=1.0, sqlite_target=None):
@@ -54,6 +55,7 @@ ROWS = [
     *(Row(f"loading a {kind}, disk", "rows/s", "disk", {"call": f"load_{kind}", "who": "library"}, "ops_s", more_is_better=True,
           sqlite_target=0.5) for kind in ("file", "script", "batch")),
     Row("next write after the leader goes silent", "s", "disk", {"mode": "failover"}, "seconds"),
+    Row("the same, in the worst round", "s", "disk", {"mode": "failover"}, "seconds", worst=True),
     Row("refused of them, tmpfs", "calls", "tmpfs", {"call": "insert_8threads"}, "refused"),
     outside("SELECT 1 from another process, by the library's client", "one processor", "library", 1.25, 2),
     outside("SELECT 1 from another process, bare bytes through the door", "one processor", "bare", 1.25, None),
@@ -117,6 +119,8 @@ def collect(records):
     results = []
     for row in ROWS:
         ours = values(records, row, "ours", row.pick)
+        if row.worst and ours:
+            ours = {0: max(ours.values())}
         floor = values(records, row, "ours", {**row.pick, **row.floor}) if row.floor else {}
         sqlite = values(records, row, "ours", {**row.pick, "who": "sqlite"}) if row.pick.get("who") == "library" else {}
         if ours:
