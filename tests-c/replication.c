@@ -356,8 +356,6 @@ static void a_local_read_ends_while_the_disk_stalls(void)
 {
 	static const char sql[] = "SELECT unixepoch() > 0 AS ok";
 	int code = DQLITEPY_OK;
-	if (getenv("CHECK_UNDER"))
-		check_skip("under this tool no read is quick enough for its caller's thread");
 	begin();
 	CHECK_OK(dqlitepy_node_open_db(nodes[1], "test.db"));
 	CHECK_OK(dqlitepy_node_set_read_mode(nodes[1], DQLITEPY_READ_BOUNDED, 60 * 1000));
