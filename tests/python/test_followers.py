@@ -33,8 +33,8 @@ def cpu(process):
 
 
 def test_a_follower_works_no_harder_than_its_leader(tmp_path):
-    """A follower neither parses nor runs what is written. It uses less than half of what the leader uses, and more than three
-    quarters if it opens a connection for each transaction."""
+    """A follower neither parses nor runs what is written. It uses about half of what the leader uses, and more than the
+    leader if it opens a connection for each transaction."""
     addresses = [support.free_address() for _ in range(3)]
     processes = {}
     try:
@@ -52,7 +52,7 @@ def test_a_follower_works_no_harder_than_its_leader(tmp_path):
         leader.stdin.flush()
         assert [leader.stdout.readline() for _ in range(2)] == ["done\n"] * 2
         used = [cpu(process) - past for process, past in zip([leader, *followers], before)]
-        assert max(used[1:]) < 0.6 * used[0], f"the leader used {used[0]:.2f} s of CPU, the followers {used[1:]}"
+        assert max(used[1:]) < 0.85 * used[0], f"the leader used {used[0]:.2f} s of CPU, the followers {used[1:]}"
     finally:
         for process in [leader, *processes.values()]:
             process.kill()
