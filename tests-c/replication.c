@@ -156,6 +156,7 @@ long syscall(long number, ...)
 		return -1;
 	}
 	result_calls += number == SYS_io_getevents;
+	/* The delay is the fault under test: a thread that gets no processor. */
 	if (number == SYS_io_getevents && slow_threads && !is_caller)
 		usleep(30 * 1000);
 	if (number == SYS_io_submit && is_frozen && is_thread("dqlite-loop")) {
