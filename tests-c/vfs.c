@@ -531,5 +531,7 @@ int main(int argc, char **argv)
 		{ "readers_beside_writers", readers_beside_writers, 0 },
 		{ NULL, NULL, 0 },
 	};
+	/* The limit of the heap has no effect without it. */
+	sqlite3_config(SQLITE_CONFIG_MEMSTATUS, 1);
 	return check_main(argc, argv, tests);
 }

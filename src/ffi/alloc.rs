@@ -189,8 +189,9 @@ fn from_reserve(bytes: &[u8]) -> *mut c_char {
 
 /// How much room a finished text may keep: it does not live long, and to take a huge page apart costs as much as the page.
 fn worth(size: usize) -> usize {
+    const SHORT: usize = 128;
     if size < HUGE / 4 {
-        return size * 2;
+        return (size * 2).max(SHORT);
     }
     size.next_multiple_of(HUGE)
 }

@@ -14,7 +14,7 @@ use crate::wire::{Malformed, Rows, Value};
 pub(crate) struct JsonArray {
     out: Text,
     /// What stands before the value of each column: `,{"first":`, then `,"next":`.
-    keys: Vec<Box<[u8]>>,
+    keys: Vec<Vec<u8>>,
     rows: u64,
 }
 
@@ -103,7 +103,7 @@ pub(crate) fn members<'a>(list: impl IntoIterator<Item = (u64, &'a str, u64)>) -
 }
 
 /// None without memory for it: a name may be as long as the statement.
-fn key(name: &[u8], first: bool) -> Option<Box<[u8]>> {
+fn key(name: &[u8], first: bool) -> Option<Vec<u8>> {
     let mut key = Text::default();
     if !key.can_take(name.len().saturating_mul(2)) {
         return None;
@@ -111,7 +111,7 @@ fn key(name: &[u8], first: bool) -> Option<Box<[u8]>> {
     key.put(if first { b",{" } else { b"," });
     string(&mut key, name);
     key.push(b':');
-    (!key.is_cut()).then(|| key.into_vec().into())
+    (!key.is_cut()).then(|| key.into_vec())
 }
 
 #[inline(always)]

@@ -13,6 +13,9 @@ pub(super) struct Text {
 /// So much room is made at a time: what is filled with zeros first should still be in the cache when it is written.
 const STEP: usize = 16 << 10;
 
+/// The least room, so that a short text needs one allocation.
+const FIRST: usize = 64;
+
 /// Past `LONG` bytes a text takes what the allocator has for large buffers, room without copies and in huge pages: the
 /// fourth part of one in small pages costs as much.
 const LONG: usize = 256 << 10;
@@ -35,7 +38,7 @@ impl Text {
     /// Expects about so many bytes in all.
     pub(super) fn expect(&mut self, size: usize) {
         // Without the memory it is made in steps.
-        let _ = self.bytes.try_reserve(size);
+        let _ = self.bytes.try_reserve(size.max(FIRST));
     }
 
     /// Whether there is memory for so many bytes more, and for an end.
@@ -71,7 +74,7 @@ impl Text {
     fn make_room(&mut self, piece: usize) {
         let mut end = self.len + piece;
         if end > self.bytes.capacity() {
-            let (size, had) = (if end > LONG { end.max(LARGE) } else { end }, self.bytes.len());
+            let (size, had) = (end.max(if end > LONG { LARGE } else { FIRST }), self.bytes.len());
             if self.bytes.try_reserve(size - had).is_err() && self.bytes.try_reserve_exact(end - had).is_err() {
                 // The rest goes over what is there, which `can_take` has made larger than any piece.
                 (self.cut, self.len, end) = (true, 0, piece);
