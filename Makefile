@@ -4,7 +4,7 @@ CARGO := scripts/cargo
 # Recipes of one run share target/ and ports, so they follow one another; cargo and cc use all processors by themselves.
 .NOTPARALLEL:
 .PHONY: all lib static header demo test asan cluster-test storm power-loss peer-test setup fmt clean distclean help
-.PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-tls
+.PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-tls hot-functions
 .PHONY: cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
 .PHONY: shell wheel python-test install uninstall deb arm64 check-install upgrade lint
 
@@ -116,6 +116,9 @@ bench-tls: shell ## what TLS costs against plain TCP, also when the leader is lo
 bench-instructions: lib ## instructions per call against benches/instructions.json; WRITE=--write renews it
 	build/venv/bin/python benches/instructions.py $(WRITE) || [ $$? = 77 ]
 
+hot-functions: setup ## renew the list of functions that the linker places together (needs perf)
+	build/venv/bin/python benches/hot_functions.py
+
 setup: ## get what is missing: packages (as root), the engine's sources, crates, a Python environment
 	@scripts/setup
 
@@ -123,7 +126,7 @@ fmt: ## format the Rust sources
 	$(CARGO) fmt
 
 clean: ## remove what was built
-	rm -rf target build/static build/asan build/tsan build/leave-one-out build/upgrade build/dist build/check build/fuzz build/kill9 build/logs build/libdqlitepy.a
+	rm -rf target build/static build/asan build/tsan build/leave-one-out build/upgrade build/dist build/check build/fuzz build/hot-functions build/kill9 build/logs build/libdqlitepy.a
 
 distclean: clean ## also what was downloaded
 	rm -rf build vendor/dqlite vendor/sqlite vendor/.fetch

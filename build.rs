@@ -4,6 +4,8 @@
 
 #[path = "build-steps/header.rs"]
 mod header;
+#[path = "build-steps/hot_functions.rs"]
+mod hot_functions;
 #[path = "build-steps/linker.rs"]
 mod linker;
 
@@ -85,6 +87,7 @@ fn build() -> Result<()> {
     bind(&root, &engine, &out, &flags)?;
     header::write(&root, &out)?;
     linker::configure(&without);
+    hot_functions::place(&root, &out)?;
     linker::link_soname(&out)
 }
 
