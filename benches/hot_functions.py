@@ -30,8 +30,8 @@ def sampled_symbols(library: Path) -> list[str]:
         record = ["perf", "record", "--quiet", "--event=cpu-clock", "--freq=10000", f"--output={data}"]
         inserts = [driver, "three-nodes", str(library), f"{folder}/nodes"]
         subprocess.run([*record, *inserts], check=True, env={**os.environ, "BENCH_SECONDS": "15"})
-        report = ["perf", "report", "--stdio", "--no-demangle", "--fields=sample,sym", f"--dsos={library.name}", f"--input={data}"]
-        text = subprocess.run(report, check=True, stdout=subprocess.PIPE, text=True).stdout
+        report = ["perf", "report", "--stdio", "--no-demangle", "--fields=sample,sym", f"--dsos={library.name}"]
+        text = subprocess.run([*report, f"--input={data}"], check=True, stdout=subprocess.PIPE, text=True).stdout
     return [name for count, name in re.findall(r"^ *(\d+) +\[\.\] (\S+)", text, re.MULTILINE) if int(count) >= LEAST_SAMPLES]
 
 
