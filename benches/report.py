@@ -75,8 +75,8 @@ ROWS = [
     Row("library", "MB", "tmpfs", {"mode": "start"}, "library_bytes", 1e-6),
     Row("idle node: memory", "MB", "tmpfs", {"mode": "start"}, "idle_kb", 1 / 1024),
     Row("idle node: threads of the process", "", "tmpfs", {"mode": "start"}, "idle_threads"),
-    Row("idle node: CPU", "us/s", "tmpfs", {"mode": "start"}, "idle_cpu_us_s"),
-    Row("three idle nodes of a cluster: CPU", "us/s", "tmpfs", {"mode": "idle_cluster"}, "cpu_us_s"),
+    Row("idle node: CPU", "us/s", "tmpfs", {"mode": "start"}, "idle_cpu_us_s", peer_target=1),
+    Row("three idle nodes of a cluster: CPU", "us/s", "tmpfs", {"mode": "idle_cluster"}, "cpu_us_s", peer_target=1),
 ]
 
 
