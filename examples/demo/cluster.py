@@ -35,7 +35,8 @@ def write(node, name, stopping):
             node.exec(f"INSERT INTO rows (k) VALUES ('{key}')")
         except DqliteError:
             continue
-        print("acknowledged", key, began, time.monotonic(), flush=True)
+        # One write, because the kill can come between the pieces that an unbuffered print makes.
+        os.write(1, f"acknowledged {key} {began} {time.monotonic()}\n".encode())
 
 
 def serve(number, directory, addresses):
