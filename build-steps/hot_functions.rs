@@ -1,7 +1,7 @@
 //! Places the functions that every write runs next to each other in the shared library.
 //!
-//! A node runs them after each wake-up with cold caches. Scattered over megabytes of code, nearly each of them misses the
-//! processor's table of pages. `benches/hot_functions.py` makes the list; a name that no longer exists does no harm.
+//! A node runs them after each wake-up with cold caches. Scattered over megabytes of code, they cause many misses in
+//! the instruction TLB. `make hot-functions` renews the list; a name that no longer exists does no harm.
 
 use std::env;
 use std::fmt::Write;
@@ -13,7 +13,7 @@ use crate::Result;
 
 const LIST: &str = "build-steps/hot_functions.txt";
 
-/// Passes a linker script to cargo, if the linker accepts it. GNU ld and lld do; gold and mold do not.
+/// Passes a linker script to cargo, if the linker accepts it. GNU ld and lld do; gold does not.
 pub(crate) fn place(root: &Path, out: &Path) -> Result<()> {
     println!("cargo:rerun-if-changed={LIST}");
     let mut text = String::from("SECTIONS { .text.hot : {\n");

@@ -37,7 +37,7 @@ report no_executable_stack "$(readelf -lW "$LIB" | awk '/GNU_STACK/ && $7 ~ /E/ 
 report no_text_relocations "$(readelf -d "$LIB" | grep TEXTREL)"
 report no_paths_in_it "$(readelf -d "$LIB" | grep -E 'RPATH|RUNPATH')"
 
-# The section has about 400 kB. Much less means that the list names functions that no longer exist.
+# The functions of build-steps/hot_functions.txt take about 400 kB. Much less means that the linker did not place them.
 if readelf -W -S -p .comment "$LIB" | grep -qE 'gold-version|mold '; then
   echo 'skip hot_functions_are_together: this linker does not accept the script'
 else

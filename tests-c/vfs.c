@@ -531,7 +531,7 @@ int main(int argc, char **argv)
 		{ "readers_beside_writers", readers_beside_writers, 0 },
 		{ NULL, NULL, 0 },
 	};
-	/* The limit of the heap has no effect without it. */
+	/* a_follower_without_memory limits the heap, which works only if SQLite counts its memory. */
 	sqlite3_config(SQLITE_CONFIG_MEMSTATUS, 1);
 	return check_main(argc, argv, tests);
 }
