@@ -257,7 +257,19 @@ impl Conn {
         self.count(Count::BytesReceived, came);
         self.count(Count::BytesSent, self.out.len());
         self.out.clear();
+        if self.stream.is_woken() {
+            self.discard_failure();
+        }
         true
+    }
+
+    /// The engine stops the statement of a connection that another thread has ended, and reports that as SQLite's error.
+    /// The ended socket would not deliver it. Without it the next read fails, and the call returns why it was ended.
+    fn discard_failure(&mut self) {
+        let header = self.buffer[self.filled.clone()].first_chunk().map(Header::parse);
+        if header.is_some_and(Header::is_failure) {
+            self.filled = 0..0;
+        }
     }
 
     /// Sends what is queued. All that was sent before has to be answered.

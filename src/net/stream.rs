@@ -320,7 +320,7 @@ impl Stream {
     /// may be unanswered.
     pub(crate) fn ask(&self, request: &[u8], answer: &mut [u8]) -> Option<usize> {
         let shortcut = self.shortcut.as_ref()?;
-        if self.shared.woken.load(Ordering::Acquire) {
+        if self.is_woken() {
             return None;
         }
         shortcut.ask(
@@ -435,6 +435,11 @@ impl Stream {
         self.shared.wake();
     }
 
+    /// Whether another thread has ended the stream.
+    pub(crate) fn is_woken(&self) -> bool {
+        self.shared.woken.load(Ordering::Acquire)
+    }
+
     pub(crate) fn waker(&self) -> Waker {
         Waker(Arc::downgrade(&self.shared))
     }
@@ -460,7 +465,7 @@ impl Stream {
     }
 
     fn ended(&self, error: io::Error) -> io::Error {
-        if self.shared.woken.load(Ordering::Acquire) {
+        if self.is_woken() {
             io::ErrorKind::ConnectionAborted.into()
         } else {
             error

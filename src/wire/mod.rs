@@ -92,4 +92,9 @@ impl Header {
     pub(crate) fn body_len(self) -> u64 {
         u64::from(self.words) * 8
     }
+
+    /// Whether a response with this header is a FAILURE.
+    pub(crate) fn is_failure(self) -> bool {
+        self.kind == response::FAILURE
+    }
 }
