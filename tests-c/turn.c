@@ -518,9 +518,12 @@ static void answers_break_in_silence(void)
 	memset(sql + 7, 'x', sizeof sql - 8);
 	breaks_socket = true;
 	for (double start = now(); breaks_socket; CHECK_WITHIN(start, 30)) {
-		char *json = NULL;
+		/* A new session each time, because an answer from the loop's thread enlarges the buffer for good. */
+		dqlitepy_handle session = 0;
+		CHECK_OK(dqlitepy_session_open(node, "test.db", &session));
 		usleep(1000); /* a request runs on this thread only while the loop sleeps */
-		CHECK(dqlitepy_node_query(node, sql, &json) != DQLITEPY_OK);
+		CHECK(dqlitepy_session_exec(session, sql, -1, NULL, NULL) != DQLITEPY_OK);
+		dqlitepy_session_close(session);
 	}
 	CHECK_JSON(node, "SELECT 1 AS a", "[{\"a\":1}]");
 	dqlitepy_node_destroy(node);
