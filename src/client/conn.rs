@@ -17,6 +17,8 @@ const KEPT: usize = 1 << 20;
 /// Up to here a body is copied out of the buffer rather than taken with it: a part of many small rows is some 64 KiB.
 const COPIED: usize = 128 << 10;
 
+const WOKEN: &str = "the call was ended by another thread";
+
 /// A connection on which the protocol was agreed. After a [`Broken`] it is of no use any more.
 pub(crate) struct Conn {
     stream: Stream,
@@ -299,6 +301,8 @@ impl Conn {
         };
         let (cause, reason) = match spoke {
             None => return Ok(()),
+            // A socket that another thread has shut looks like one that the node has closed.
+            Some(_) if self.stream.is_woken() => (Cause::Woken, WOKEN),
             Some(true) => (Cause::Other, "the node says what nobody has asked for"),
             Some(false) => (Cause::Closed, "the node has closed the connection"),
         };
@@ -394,7 +398,7 @@ impl Conn {
                 },
                 Cause::TimedOut => broken(cause, "no answer before the deadline".to_owned()),
                 Cause::Closed => broken(cause, "the node closed the connection".to_owned()),
-                Cause::Woken => broken(cause, "the call was ended by another thread".to_owned()),
+                Cause::Woken => broken(cause, WOKEN.to_owned()),
                 Cause::TooLong | Cause::NoMemory | Cause::Other => broken(cause, format!("receiving: {error}")),
             });
         }

@@ -82,7 +82,7 @@ impl Session {
             let marked = conn.call(&Request::ExecSql { db, sql, params }, deadline).map(drop);
             marked.map_err(|broken| {
                 self.disconnect();
-                broken.into_error()
+                self.wake.check().err().unwrap_or_else(|| broken.into_error())
             })?;
         }
         Ok(())
