@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/eventfd.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/select.h>
@@ -718,17 +719,34 @@ static int can_write(void *node)
 	return dqlitepy_node_exec(*(dqlitepy_handle *)node, "INSERT INTO t VALUES(-1, NULL); DELETE FROM t WHERE a = -1", NULL, NULL) == 0;
 }
 
-/* The node may give some back until it has finished a segment. */
-static int has_none_for_a_queue(void *unused)
+/* A failed write ends all connections. The log may take their descriptors, and the next call would wait until its deadline. */
+static void reconnect_beyond_limit(dqlitepy_handle node, dqlitepy_handle session, struct rlimit many, struct rlimit few)
 {
-	dqlitepy_handle queue = 0;
-	(void)unused;
-	while (open("/dev/null", O_RDONLY | O_CLOEXEC) >= 0)
-		;
-	if (dqlitepy_queue_open(0, &queue) != DQLITEPY_OK)
-		return 1;
-	CHECK_OK(dqlitepy_queue_close(queue));
-	return 0;
+	CHECK(setrlimit(RLIMIT_NOFILE, &many) == 0);
+	CHECK_JSON(node, "SELECT 1 AS a", "[{\"a\":1}]");
+	CHECK_OK(dqlitepy_session_exec(session, "SELECT 1", -1, NULL, NULL));
+	CHECK(setrlimit(RLIMIT_NOFILE, &few) == 0);
+}
+
+/* A session that cannot connect names the reason by its deadline, and connects once descriptors are back. */
+static void connects_without_descriptors(void)
+{
+	dqlitepy_handle node = 0, session = 0;
+	struct rlimit many;
+	CHECK_OK(dqlitepy_node_create(1, free_address(), path_in_test_dir("node"), &node));
+	CHECK_OK(dqlitepy_node_set_timeout(node, 3000));
+	CHECK_OK(dqlitepy_node_start(node));
+	CHECK(getrlimit(RLIMIT_NOFILE, &many) == 0);
+	CHECK(setrlimit(RLIMIT_NOFILE, &(struct rlimit){ 3, many.rlim_max }) == 0);
+	double start = now();
+	CHECK_RC(dqlitepy_session_open(node, "test.db", &session), DQLITEPY_NOLEADER);
+	CHECK_WITHIN(start, 4.0);
+	CHECK_ERROR_HAS("Too many open files");
+	CHECK(setrlimit(RLIMIT_NOFILE, &many) == 0);
+	CHECK_OK(dqlitepy_session_open(node, "test.db", &session));
+	CHECK_OK(dqlitepy_session_exec(session, "SELECT 1", -1, NULL, NULL));
+	CHECK_OK(dqlitepy_session_close(session));
+	dqlitepy_node_destroy(node);
 }
 
 /* A node that runs, in a process that has no descriptor left: it writes beyond the end of its log's segments, snapshots are due,
@@ -765,10 +783,13 @@ static void runs_without_descriptors(void)
 			check_fail(__FILE__, __LINE__, "%s: %d, %s", sql, rc, last_error_text());
 		done[i] = rc == DQLITEPY_OK;
 		written += rc == DQLITEPY_OK;
+		if (rc != DQLITEPY_OK)
+			reconnect_beyond_limit(node, session, old, few);
 	}
 	/* Those that the node gives back it gets again. */
 	CHECK(written > ROWS_WRITTEN / 2);
-	WAIT_UNTIL(10, has_none_for_a_queue, NULL);
+	/* The node still closes files in the background. Below this limit it has none. */
+	CHECK(setrlimit(RLIMIT_NOFILE, &(struct rlimit){ 3, old.rlim_max }) == 0);
 	CHECK_RC(dqlitepy_queue_open(0, &out), DQLITEPY_INTERNAL);
 	CHECK_ERROR_HAS("descriptor");
 	CHECK(dqlitepy_session_dump(session, path_in_test_dir("dump"), NULL, NULL) != DQLITEPY_OK);
@@ -789,6 +810,38 @@ static void runs_without_descriptors(void)
 	CHECK_OK(dqlitepy_node_start(node));
 	CHECK_OK(dqlitepy_node_open_db(node, "test.db"));
 	check_numbers(node, done, ROWS_WRITTEN);
+	dqlitepy_node_destroy(node);
+}
+
+static int is_there(void *path)
+{
+	return access(path, F_OK) == 0;
+}
+
+static int is_gone(void *path)
+{
+	return !is_there(path);
+}
+
+/* The node's spare descriptor is the only one below the limit that can become free. */
+static void a_segment_is_finished_with_the_spare_descriptor(void)
+{
+	dqlitepy_handle node = running_node(path_in_test_dir("node"), free_address());
+	struct rlimit many;
+	int spare = 3;
+	CHECK_EXEC(node, "CREATE TABLE t(filling)");
+	WAIT_UNTIL(10, is_there, (void *)path_in_test_dir("node/open-3"));
+	while (fcntl(spare, F_GETFL) != O_PATH)
+		CHECK(++spare < 200);
+	CHECK(getrlimit(RLIMIT_NOFILE, &many) == 0);
+	CHECK(setrlimit(RLIMIT_NOFILE, &(struct rlimit){ (rlim_t)spare + 1, many.rlim_max }) == 0);
+	while (open("/dev/null", O_RDONLY | O_CLOEXEC) >= 0)
+		;
+	for (int i = 0; i < 13; i++) /* a little more than the first segment holds */
+		CHECK_EXEC(node, "INSERT INTO t VALUES(randomblob(700000))");
+	WAIT_UNTIL(5, is_gone, (void *)path_in_test_dir("node/open-1"));
+	CHECK(setrlimit(RLIMIT_NOFILE, &many) == 0);
+	CHECK_JSON(node, "SELECT count(*) AS n FROM t", "[{\"n\":13}]");
 	dqlitepy_node_destroy(node);
 }
 
@@ -844,6 +897,37 @@ static void a_segment_waits_for_a_descriptor(void)
 	dqlitepy_node_destroy(node);
 	node = running_node(dir, address);
 	CHECK_JSON(node, "SELECT count(*) AS n FROM t", "[{\"n\":30}]");
+	dqlitepy_node_destroy(node);
+}
+
+/* Replaces libc's function, too. Each log segment asks for an eventfd before its first write. */
+static atomic_int refuses_eventfds, refused_eventfds;
+
+int eventfd(unsigned count, int flags)
+{
+	if (!refuses_eventfds)
+		return (int)syscall(SYS_eventfd2, count, flags);
+	refused_eventfds++;
+	errno = EMFILE;
+	return -1;
+}
+
+static void a_segment_is_written_without_an_eventfd(void)
+{
+	const char *dir = path_in_test_dir("node"), *address = free_address();
+	dqlitepy_handle node = running_node(dir, address);
+	CHECK_EXEC(node, "CREATE TABLE t(a, filling)");
+	refuses_eventfds = 1;
+	for (int i = 0; i < 30; i++) { /* 21 MB, in segments of 8 MB; the short write runs on this thread */
+		CHECK_EXEC(node, "INSERT INTO t VALUES(1, randomblob(700000))");
+		CHECK_EXEC(node, "INSERT INTO t VALUES(2, NULL)");
+	}
+	refuses_eventfds = 0;
+	CHECK(refused_eventfds >= 2);
+	CHECK_OK(dqlitepy_node_stop(node));
+	dqlitepy_node_destroy(node);
+	node = running_node(dir, address);
+	CHECK_JSON(node, "SELECT count(*) AS n FROM t", "[{\"n\":60}]");
 	dqlitepy_node_destroy(node);
 }
 
@@ -1169,8 +1253,11 @@ int main(int argc, char **argv)
 		{ "nothing_accumulates", nothing_accumulates, 60 },
 		{ "failed_starts_leave_nothing", failed_starts_leave_nothing, 0 },
 		{ "starts_without_descriptors", starts_without_descriptors, 0 },
+		{ "connects_without_descriptors", connects_without_descriptors, 60 },
 		{ "runs_without_descriptors", runs_without_descriptors, 60 },
+		{ "a_segment_is_finished_with_the_spare_descriptor", a_segment_is_finished_with_the_spare_descriptor, 60 },
 		{ "a_segment_waits_for_a_descriptor", a_segment_waits_for_a_descriptor, 0 },
+		{ "a_segment_is_written_without_an_eventfd", a_segment_is_written_without_an_eventfd, 60 },
 		{ "a_lost_node_is_alone", a_lost_node_is_alone, 0 },
 		{ "a_lost_node_that_nobody_stops", a_lost_node_that_nobody_stops, 0 },
 		{ "endless_statements_of_another_node", endless_statements_of_another_node, 100 },
