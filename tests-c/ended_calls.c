@@ -59,7 +59,7 @@ ssize_t send(int fd, const void *bytes, size_t size, int flags)
 	return sendto(fd, bytes, size, flags, NULL, 0);
 }
 
-/* The library looks for the end of a connection only if 20 us have passed since the last answer. Here they always have. */
+/* The library checks for a closed connection only 20 us or more after the last answer. This delay makes it check every time. */
 int clock_gettime(clockid_t clock, struct timespec *time)
 {
 	if (operations_left > 0)

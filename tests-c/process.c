@@ -788,7 +788,7 @@ static void runs_without_descriptors(void)
 	}
 	/* Those that the node gives back it gets again. */
 	CHECK(written > ROWS_WRITTEN / 2);
-	/* The node still closes files in the background. Below this limit it has none. */
+	/* The node still closes files in the background. With a limit of 3, no descriptor that it frees can be used again. */
 	CHECK(setrlimit(RLIMIT_NOFILE, &(struct rlimit){ 3, old.rlim_max }) == 0);
 	CHECK_RC(dqlitepy_queue_open(0, &out), DQLITEPY_INTERNAL);
 	CHECK_ERROR_HAS("descriptor");
@@ -900,7 +900,7 @@ static void a_segment_waits_for_a_descriptor(void)
 	dqlitepy_node_destroy(node);
 }
 
-/* Replaces libc's function, too. Each log segment asks for an eventfd before its first write. */
+/* The library calls this in place of libc's eventfd. Each log segment asks for an eventfd before its first write. */
 static atomic_int refuses_eventfds, refused_eventfds;
 
 int eventfd(unsigned count, int flags)
@@ -918,7 +918,7 @@ static void a_segment_is_written_without_an_eventfd(void)
 	dqlitepy_handle node = running_node(dir, address);
 	CHECK_EXEC(node, "CREATE TABLE t(a, filling)");
 	refuses_eventfds = 1;
-	for (int i = 0; i < 30; i++) { /* 21 MB, in segments of 8 MB; the short write runs on this thread */
+	for (int i = 0; i < 30; i++) { /* 21 MB, in segments of 8 MB; short writes can run on the caller's thread */
 		CHECK_EXEC(node, "INSERT INTO t VALUES(1, randomblob(700000))");
 		CHECK_EXEC(node, "INSERT INTO t VALUES(2, NULL)");
 	}

@@ -518,7 +518,7 @@ static void answers_break_in_silence(void)
 	memset(sql + 7, 'x', sizeof sql - 8);
 	breaks_socket = true;
 	for (double start = now(); breaks_socket; CHECK_WITHIN(start, 30)) {
-		/* A new session each time, because an answer from the loop's thread enlarges the buffer for good. */
+		/* A new session each time, because an answer from the loop's thread enlarges the session's buffer permanently. */
 		dqlitepy_handle session = 0;
 		CHECK_OK(dqlitepy_session_open(node, "test.db", &session));
 		usleep(1000); /* a request runs on this thread only while the loop sleeps */

@@ -266,7 +266,7 @@ impl Conn {
     }
 
     /// The engine stops the statement of a connection that another thread has ended, and reports that as SQLite's error.
-    /// The ended socket would not deliver it. Without it the next read fails, and the call returns why it was ended.
+    /// A shut socket would not deliver that error, so this drops it too: the next read fails and reports why the call ended.
     fn discard_failure(&mut self) {
         let header = self.buffer[self.filled.clone()].first_chunk().map(Header::parse);
         if header.is_some_and(Header::is_failure) {
