@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from ctypes import Array, byref, c_int, c_int64, c_void_p
+from ctypes import byref, c_int, c_int64, c_void_p
 
 from libdqlitepy import errors
 from libdqlitepy._library import Value, check, finalizer, lib, taken, text
-from libdqlitepy._values import encode
+from libdqlitepy._values import Stored, encode, storable
 
 Parameters = Sequence[object] | Mapping[str, object]
 
@@ -66,28 +66,27 @@ class Statement:
         check(lib.dqlitepy_statement_parameter_count(handle, byref(count)))
         self._count = count.value
 
-    def encode(self, parameters: Parameters, values: Array[Value] | None = None) -> Array[Value]:
-        """The parameters in the order of the statement, for bind; in an array that is there already, if one is given."""
+    def values(self, parameters: Parameters) -> list[Stored]:
+        """Returns a copy of the parameters as they are now, in the order of the statement."""
         if isinstance(parameters, Mapping):
             parameters = [self._named(index, parameters) for index in range(self._count)]
         elif isinstance(parameters, str | bytes) or not isinstance(parameters, Sequence):
             raise errors.ProgrammingError(f"the parameters must be a sequence or a mapping, not {type(parameters).__name__!r}")
         if len(parameters) != self._count:
             raise errors.ProgrammingError(f"the statement has {self._count} parameters, and {len(parameters)} were given")
-        values = values or (Value * self._count)()
-        encode(parameters, values)
-        return values
+        return [storable(value) for value in parameters]
 
-    def bind(self, values: Array[Value]) -> None:
+    def bind(self, values: Sequence[Stored]) -> None:
         if self._count:
-            check(lib.dqlitepy_statement_bind_values(self.handle, values, self._count))
+            array = (Value * self._count)()
+            encode(values, array)
+            check(lib.dqlitepy_statement_bind_values(self.handle, array, self._count))
 
-    def add_batch(self, sets: Iterable[Parameters]) -> None:
-        """Keeps all sets of parameters for a run as a batch; none if one of them is wrong."""
-        values = (Value * self._count)()
+    def add_batch(self, sets: Iterable[Sequence[Stored]]) -> None:
+        """Keeps all sets of values for a run as a batch; none if one of them is wrong."""
         try:
-            for parameters in sets:
-                self.bind(self.encode(parameters, values))
+            for values in sets:
+                self.bind(values)
                 check(lib.dqlitepy_statement_add_batch(self.handle))
         except BaseException:
             lib.dqlitepy_statement_reset(self.handle)

@@ -14,6 +14,7 @@ from libdqlitepy import errors
 from libdqlitepy._library import Value, check, lib
 
 Row = tuple[Any, ...]
+Stored = int | float | str | bytes | None
 
 _INTEGER, _FLOAT, _TEXT, _BLOB, _NULL, _UNIXTIME, _ISO8601, _BOOLEAN = 1, 2, 3, 4, 5, 9, 10, 11
 
@@ -28,37 +29,43 @@ def register_adapter(type_: type, adapter: Callable[..., object], /) -> None:
     _adapters[type_] = adapter
 
 
-def encode(parameters: Sequence[object], values: ctypes.Array[Value]) -> None:
-    """Writes the parameters into an array for C, which keeps their bytes alive."""
-    for place, value in zip(values, parameters, strict=True):
-        _set(place, value)
-
-
-def _set(place: Value, value: object) -> None:
-    if value is None:
-        place.type = _NULL
-    elif isinstance(value, int):  # bool, too
+def storable(value: object) -> Stored:
+    """Returns the value as SQLite stores it. The result is immutable, so the caller may reuse what it has passed."""
+    if value is None or isinstance(value, float):
+        return value
+    if isinstance(value, int):  # bool, too
         if not -(2**63) <= value < 2**63:
             raise OverflowError("Python int too large to convert to SQLite INTEGER")
-        place.type, place.integer = _INTEGER, value
-    elif isinstance(value, float):
-        place.type, place.real = _FLOAT, value
-    elif isinstance(value, str):
-        data = value.encode("utf-8", "surrogateescape")
-        if b"\0" in data:
+        return value
+    if isinstance(value, str):
+        if "\0" in value:
             raise errors.DataError("a text with a NUL character cannot be sent: write CAST(? AS TEXT) and pass its bytes")
-        place.type, place.data, place.size = _TEXT, data, len(data)
-    elif isinstance(value, bytes | bytearray | memoryview):
-        data = bytes(value)
-        place.type, place.data, place.size = _BLOB, data, len(data)
-    elif adapter := _adapters.get(type(value)):
-        _set(place, adapter(value))
-    elif isinstance(value, datetime.datetime):
-        _set(place, value.isoformat(" "))
-    elif isinstance(value, datetime.date | datetime.time):
-        _set(place, value.isoformat())
-    else:
-        raise errors.ProgrammingError(f"a parameter of type {type(value).__name__!r} is not supported; see register_adapter")
+        return value
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    if adapter := _adapters.get(type(value)):
+        return storable(adapter(value))
+    if isinstance(value, datetime.datetime):
+        return value.isoformat(" ")
+    if isinstance(value, datetime.date | datetime.time):
+        return value.isoformat()
+    raise errors.ProgrammingError(f"a parameter of type {type(value).__name__!r} is not supported; see register_adapter")
+
+
+def encode(parameters: Sequence[Stored], values: ctypes.Array[Value]) -> None:
+    """Writes the parameters into an array for C, which keeps their bytes alive."""
+    for place, value in zip(values, parameters, strict=True):
+        if value is None:
+            place.type = _NULL
+        elif isinstance(value, int):
+            place.type, place.integer = _INTEGER, value
+        elif isinstance(value, str):
+            data = value.encode("utf-8", "surrogateescape")
+            place.type, place.data, place.size = _TEXT, data, len(data)
+        elif isinstance(value, float):
+            place.type, place.real = _FLOAT, value
+        else:
+            place.type, place.data, place.size = _BLOB, value, len(value)
 
 
 class Page:

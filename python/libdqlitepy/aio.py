@@ -333,7 +333,7 @@ class Cursor:
     async def _execute(self, sql: str, parameters: Parameters) -> None:
         queue = self.connection._queue
         if statement := await self._prepare(sql):
-            values = statement.encode(parameters)
+            values = statement.values(parameters)
             await self._begin_for(statement)
             statement.bind(values)
             if statement.kind.counts:
@@ -359,11 +359,9 @@ class Cursor:
         """Runs a statement for all sets of parameters in one call to the cluster: for all of them, or for none."""
         async with self.connection._lock:
             if statement := await self._prepare(sql):
-                sets = list(sets)
-                for parameters in sets[:1]:
-                    statement.encode(parameters)  # a mistake is found before a transaction begins
+                batch = [statement.values(parameters) for parameters in sets]  # an iterator may reuse its row
                 await self._begin_for(statement)
-                statement.add_batch(sets)
+                statement.add_batch(batch)
                 result = await self.connection._queue.request(lib.dqlitepy_queue_statement_exec_batch, statement.handle)
                 self.rowcount = result.rows_affected
         return self

@@ -387,7 +387,7 @@ class Cursor:
         with connection._lock:
             self._reset()
             if statement := connection._prepare(sql):
-                statement.bind(statement.encode(parameters))
+                statement.bind(statement.values(parameters))
                 connection._begin_for(statement)
                 if statement.kind.counts:
                     last, self.rowcount = numbers_of(lib.dqlitepy_statement_exec, statement.handle)
@@ -401,9 +401,11 @@ class Cursor:
         connection = self.connection
         with connection._lock:
             self._reset()
-            sets = list(sets)
             if statement := connection._prepare(sql):
-                statement.add_batch(sets)
+                # An iterator may reuse its row, and may use this connection and this statement.
+                batch = [statement.values(parameters) for parameters in sets]
+                self._reset()
+                statement.add_batch(batch)
                 affected = c_int64()
                 try:
                     connection._begin_for(statement)

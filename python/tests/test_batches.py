@@ -1,0 +1,78 @@
+"""executemany stores each row as it was when the iterator gave it."""
+
+import asyncio
+
+import pytest
+
+import libdqlitepy as db
+from libdqlitepy import aio
+
+
+class Counter:
+    value = 0
+
+
+db.register_adapter(Counter, lambda counter: counter.value)
+
+
+def one_list():
+    row = [0]
+    for row[0] in range(3):
+        yield row
+
+
+def one_dict():
+    row = {}
+    for row["a"] in range(3):
+        yield row
+
+
+def one_buffer():
+    buffer = bytearray(1)
+    for buffer[0] in range(3):
+        yield (memoryview(buffer),)
+
+
+def one_adapted_object():
+    counter = Counter()
+    for counter.value in range(3):
+        yield (counter,)
+
+
+CASES = pytest.mark.parametrize(
+    ("rows", "stored"),
+    [(one_list, [0, 1, 2]), (one_dict, [0, 1, 2]), (one_buffer, [b"\0", b"\1", b"\2"]), (one_adapted_object, [0, 1, 2])],
+)
+
+
+@CASES
+def test_an_iterator_may_reuse_its_row(connection, rows, stored):
+    connection.execute("CREATE TABLE t (a)")
+    connection.executemany("INSERT INTO t VALUES (:a)", rows())
+    assert [a for (a,) in connection.execute("SELECT a FROM t")] == stored
+
+
+@CASES
+def test_an_iterator_may_reuse_its_row_with_asyncio(node, database, rows, stored):
+    async def main():
+        async with aio.connect(node, database) as connection:
+            await connection.execute("CREATE TABLE t (a)")
+            await connection.executemany("INSERT INTO t VALUES (:a)", rows())
+            return [a async for (a,) in await connection.execute("SELECT a FROM t")]
+
+    assert asyncio.run(main()) == stored
+
+
+def test_an_iterator_may_use_the_connection(connection):
+    connection.execute("CREATE TABLE t (a)")
+    many = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 50000) SELECT i FROM n"
+    unfinished = []
+
+    def rows():
+        yield (1,)
+        connection.executemany("INSERT INTO t VALUES (?)", [(2,)])
+        unfinished.append(connection.execute(many))
+        yield unfinished[0].fetchone()
+
+    connection.executemany("INSERT INTO t VALUES (?)", rows())
+    assert connection.execute("SELECT a FROM t ORDER BY a").fetchall() == [(1,), (1,), (2,)]
