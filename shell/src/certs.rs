@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use clap::Args;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
@@ -13,8 +14,26 @@ use rcgen::{
 use time::{Duration, OffsetDateTime};
 
 use crate::library::{Failure, Result};
-use crate::options::Certs;
 use crate::report;
+
+#[derive(Args, Debug)]
+pub(crate) struct Certs {
+    /// Directory for the certificates. An authority that is there already signs the new ones
+    #[arg(value_name = "DIR")]
+    pub(crate) directory: String,
+    /// Addresses of members ("db1:9001"); for a host with several names "db1,10.0.0.1"
+    #[arg(value_name = "MEMBER", required = true)]
+    pub(crate) members: Vec<String>,
+    /// Also create a certificate for a client that may use databases, but not change the membership
+    #[arg(long = "client", value_name = "NAME")]
+    pub(crate) clients: Vec<String>,
+    /// How many days the certificates are valid
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36500))]
+    pub(crate) days: u32,
+    /// A DNS name that all members share: nodes of go-dqlite ask for it instead of the host
+    #[arg(long, value_name = "NAME")]
+    pub(crate) shared_name: Option<String>,
+}
 
 const AUTHORITY_DAYS: i64 = 3650;
 /// Clocks of different hosts may differ.

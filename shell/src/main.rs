@@ -54,7 +54,7 @@ fn run(options: Options) -> Result<i32> {
     terminal::listen().map_err(|error| Failure::new(format!("listening for signals: {error}")))?;
     match options.command {
         None => run_sql(options.sql),
-        Some(Command::Status { cluster, watch }) => cluster::status(&cluster, watch),
+        Some(Command::Status(options)) => cluster::status(options),
         Some(Command::Add {
             cluster,
             address,

@@ -2,7 +2,11 @@
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::certs::Certs;
+use crate::cluster::Status;
 use crate::library::Role;
+use crate::recover::Recover;
+use crate::serve::Serve;
 
 /// A shell for replicated SQLite: SQL, the state of a cluster, diagnosis and recovery.
 #[derive(Debug, Parser)]
@@ -66,13 +70,7 @@ pub(crate) struct Sql {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show every member of a cluster: role, reachability, replication lag, databases, version
-    Status {
-        #[command(flatten)]
-        cluster: Cluster,
-        /// Show it anew every so many seconds
-        #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2")]
-        watch: Option<u32>,
-    },
+    Status(Status),
     /// Add a node to a cluster
     Add {
         #[command(flatten)]
@@ -170,69 +168,4 @@ impl From<RoleName> for Role {
             RoleName::Spare => Self::Spare,
         }
     }
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Recover {
-    /// The data directories of the remaining members; their nodes must be stopped
-    #[arg(required = true, value_name = "DIR")]
-    pub(crate) directories: Vec<String>,
-    /// The address of the recovered node from now on [default: the one that it had]
-    #[arg(long)]
-    pub(crate) address: Option<String>,
-    /// Show what would be done, and change nothing
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-    /// Write JSON
-    #[arg(long)]
-    pub(crate) json: bool,
-    #[command(flatten)]
-    pub(crate) confirm: Confirm,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Serve {
-    /// The node's data directory, created if it is missing
-    #[arg(value_name = "DIR", env = "DQLITEPY_DIR")]
-    pub(crate) directory: String,
-    /// Address at which other nodes and clients reach this node ("10.0.0.1:9001") [default: the one that the directory knows]
-    #[arg(long, env = "DQLITEPY_ADDRESS")]
-    pub(crate) address: Option<String>,
-    /// The members of a new cluster, or of one to join: the same list for each of them
-    #[arg(long, value_name = "ADDRESSES", env = "DQLITEPY_CLUSTER", default_value = "")]
-    pub(crate) cluster: String,
-    /// Address to listen on, if it is another one
-    #[arg(long, value_name = "ADDRESS", env = "DQLITEPY_BIND")]
-    pub(crate) bind: Option<String>,
-    /// The node's id [default: the one generated from its address]
-    #[arg(long, env = "DQLITEPY_ID")]
-    pub(crate) id: Option<u64>,
-    /// How many members vote; the same for each of them [default: 3]
-    #[arg(long, env = "DQLITEPY_VOTERS")]
-    pub(crate) voters: Option<u32>,
-    /// Nodes that can fail together have the same number [default: 0]
-    #[arg(long, env = "DQLITEPY_FAILURE_DOMAIN")]
-    pub(crate) failure_domain: Option<u64>,
-    /// Serve /metrics and /healthz by HTTP: a port, which listens on loopback only, or an address
-    #[arg(long, value_name = "PORT", env = "DQLITEPY_HTTP")]
-    pub(crate) http: Option<String>,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Certs {
-    /// Directory for the certificates. An authority that is there already signs the new ones
-    #[arg(value_name = "DIR")]
-    pub(crate) directory: String,
-    /// Addresses of members ("db1:9001"); for a host with several names "db1,10.0.0.1"
-    #[arg(value_name = "MEMBER", required = true)]
-    pub(crate) members: Vec<String>,
-    /// Also create a certificate for a client that may use databases, but not change the membership
-    #[arg(long = "client", value_name = "NAME")]
-    pub(crate) clients: Vec<String>,
-    /// How many days the certificates are valid
-    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36500))]
-    pub(crate) days: u32,
-    /// A DNS name that all members share: nodes of go-dqlite ask for it instead of the host
-    #[arg(long, value_name = "NAME")]
-    pub(crate) shared_name: Option<String>,
 }

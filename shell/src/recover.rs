@@ -6,13 +6,32 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use clap::Args;
 use serde_json::{Value, json};
 
 use crate::doctor;
 use crate::library::{Client, Failure, Node, Result, inspect};
-use crate::options::Recover;
+use crate::options::Confirm;
 use crate::report;
 use crate::terminal::{Bar, Unit, confirm};
+
+#[derive(Args, Debug)]
+pub(crate) struct Recover {
+    /// The data directories of the remaining members; their nodes must be stopped
+    #[arg(required = true, value_name = "DIR")]
+    pub(crate) directories: Vec<String>,
+    /// The address of the recovered node from now on [default: the one that it had]
+    #[arg(long)]
+    pub(crate) address: Option<String>,
+    /// Show what would be done, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Write JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) confirm: Confirm,
+}
 
 /// How long the other members may take to say who leads. An election takes up to 6 s.
 const LEADER_MS: u32 = 10_000;

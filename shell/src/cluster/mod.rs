@@ -4,4 +4,4 @@ mod change;
 mod status;
 
 pub(crate) use change::{add, assign, remove, transfer};
-pub(crate) use status::status;
+pub(crate) use status::{Status, status};

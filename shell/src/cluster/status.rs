@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use clap::Args;
 use serde_json::{Value, json};
 
 use crate::connect;
@@ -16,7 +17,17 @@ use crate::terminal::{Running, is_interrupted};
 /// A member that does not answer for so long counts as unreachable.
 const PATIENCE_MS: u32 = 3000;
 
-pub(crate) fn status(cluster: &Cluster, watch: Option<u32>) -> Result<i32> {
+#[derive(Args, Debug)]
+pub(crate) struct Status {
+    #[command(flatten)]
+    cluster: Cluster,
+    /// Show it anew every so many seconds
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2")]
+    watch: Option<u32>,
+}
+
+pub(crate) fn status(options: Status) -> Result<i32> {
+    let Status { cluster, watch } = options;
     let addresses = connect::prepare(&cluster.addresses, &cluster.connect)?;
     let client = Client::new(&addresses, cluster.connect.timeout_ms(10))?;
     let _running = Running::client(&client);

@@ -2,6 +2,7 @@
 
 mod http;
 mod log;
+mod options;
 
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
@@ -12,9 +13,9 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::library::{Failure, Node, Result, generate_id, inspect};
-use crate::options::Serve;
 use http::Http;
 use log::say;
+pub(crate) use options::Serve;
 
 /// How often systemd is told that a long start goes on.
 const PATIENCE: Duration = Duration::from_secs(60);
