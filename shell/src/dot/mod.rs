@@ -5,6 +5,7 @@ mod cluster;
 mod dump;
 mod files;
 mod import;
+mod restore;
 mod schema;
 mod settings;
 
@@ -35,7 +36,7 @@ macro_rules! commands {
 }
 
 const COMMANDS: &[Command] = commands! {
-    "backup" "?DB? FILE" "Write the database to FILE, which any SQLite can open" files::backup;
+    "backup" "?DB? FILE" "Write the database to FILE, which any SQLite can open" restore::backup;
     "bail" "on|off" "Stop a script at its first error. Default: on" settings::bail;
     "changes" "on|off" "Show the number of rows changed by SQL" settings::changes;
     "cluster" "" "List the members of the cluster" cluster::members;
@@ -58,7 +59,7 @@ const COMMANDS: &[Command] = commands! {
     "print" "STRING..." "Print literal STRING" settings::print;
     "quit" "" "Exit this program" never;
     "read" "FILE" "Run the SQL and the dot commands in FILE" files::read;
-    "restore" "?DB? FILE" "Load a SQLite file; --replace replaces what the database holds" files::restore;
+    "restore" "?DB? FILE" "Load a SQLite file; --replace replaces what the database holds" restore::restore;
     "schema" "?PATTERN?" "Show the CREATE statements matching PATTERN" schema::schema;
     "separator" "COL ?ROW?" "Change the column and row separators" settings::separator;
     "show" "" "Show the current settings" settings::show;
