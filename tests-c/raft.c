@@ -596,11 +596,32 @@ static void was_changed(struct raft_change *change, int status)
 	outcome = status;
 }
 
+static void lead_and_commit(void)
+{
+	lead();
+	appending->cb(appending, 0);
+	keep(2);
+}
+
+/* A former leader may have begun another change, whose majority has no member in common with that of this one. */
+static void no_change_before_an_entry_of_the_term(void)
+{
+	struct raft_change change;
+	lead();
+	appending->cb(appending, 0);
+	CHECK_INT(raft_add(&raft, &change, 4, "4", was_changed), RAFT_CANTCHANGE);
+	CHECK_INT(raft_assign(&raft, &change, 2, RAFT_SPARE, was_changed), RAFT_CANTCHANGE);
+	CHECK_INT(raft_remove(&raft, &change, 2, was_changed), RAFT_CANTCHANGE);
+	check_three_members(2);
+	keep(2);
+	CHECK_INT(raft_remove(&raft, &change, 2, was_changed), 0);
+}
+
 /* Its storage has no descriptor for the next segment. */
 static void a_change_that_the_log_refuses(void)
 {
 	struct raft_change change;
-	lead();
+	lead_and_commit();
 	refuses = true;
 	CHECK_INT(raft_add(&raft, &change, 4, "4", was_changed), RAFT_IOERR);
 	check_three_members(2);
@@ -621,8 +642,7 @@ static void a_refused_change_of_members(void)
 	struct raft_message message = { .type = RAFT_IO_APPEND_ENTRIES, .server_id = 2, .server_address = "2" };
 	struct raft_change change;
 	struct raft_entry *entry = raft_calloc(1, sizeof *entry);
-	lead();
-	appending->cb(appending, 0);
+	lead_and_commit();
 	CHECK_INT(raft_add(&raft, &change, 4, "4", was_changed), 0);
 	*entry = (struct raft_entry){ .term = 6, .type = RAFT_CHANGE };
 	CHECK_INT(configurationEncode(&raft.configuration, &entry->buf), 0);
@@ -645,8 +665,7 @@ static void a_refused_change_before_another(void)
 {
 	struct raft_change changes[2];
 	struct raft_io_append *first;
-	lead();
-	appending->cb(appending, 0);
+	lead_and_commit();
 	CHECK_INT(raft_add(&raft, &changes[0], 4, "4", was_changed), 0);
 	first = appending;
 	keep(3);
@@ -663,7 +682,7 @@ static void a_refused_change_before_another(void)
 static void a_change_that_the_disk_refuses(void)
 {
 	struct raft_change change;
-	lead();
+	lead_and_commit();
 	CHECK_INT(raft_add(&raft, &change, 4, "4", was_changed), 0);
 	appending->cb(appending, RAFT_NOSPACE);
 	CHECK_INT(outcome, RAFT_LEADERSHIPLOST);
@@ -696,6 +715,7 @@ int main(int argc, char **argv)
 		{ "a_leader_reads_nothing_old", a_leader_reads_nothing_old, 0 },
 		{ "nor_while_a_member_changes_its_release", nor_while_a_member_changes_its_release, 0 },
 		{ "a_member_of_an_earlier_release_slows_all_down", a_member_of_an_earlier_release_slows_all_down, 0 },
+		{ "no_change_before_an_entry_of_the_term", no_change_before_an_entry_of_the_term, 0 },
 		{ "a_change_that_the_log_refuses", a_change_that_the_log_refuses, 0 },
 		{ "a_change_that_the_disk_refuses", a_change_that_the_disk_refuses, 0 },
 		{ NULL, NULL, 0 },
