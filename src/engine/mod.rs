@@ -6,6 +6,7 @@ pub(crate) mod cipher;
 pub(crate) mod reserve;
 pub(crate) mod sqlite;
 mod sys;
+mod temporary_files;
 pub(crate) mod visit;
 #[cfg(sanitized)]
 mod wrong;
@@ -235,6 +236,8 @@ struct Callbacks {
     /// Why `prepare` refused, with its kind, which does not fit through C.
     refusal: Mutex<Option<Error>>,
     lost: AtomicBool,
+    /// Here because the engine's threads may need it as long as they may call back.
+    _temporary_files: temporary_files::Fallback,
 }
 
 impl Engine {
@@ -246,6 +249,7 @@ impl Engine {
             owner,
             refusal: Mutex::new(None),
             lost: AtomicBool::new(false),
+            _temporary_files: temporary_files::Fallback::new(options.dir),
         });
         let raw = sys::glue_options {
             id: options.id,

@@ -15,7 +15,7 @@ use std::sync::Once;
 use libsqlite3_sys as ffi;
 use sqlite_amalgamation as _;
 
-use crate::engine::c_string;
+use crate::engine::{c_string, temporary_files};
 use crate::error::{Error, Kind, Result};
 use crate::memory;
 
@@ -60,9 +60,11 @@ pub(crate) enum Cell<'a> {
 /// threads that start at the same time one could see that it is before what it has made.
 pub(super) fn make_ready() {
     static READY: Once = Once::new();
-    // SAFETY: it may be called at any time; if it fails, the next use of SQLite says so.
+    // SAFETY: it may be called at any time; if it fails, the next use of SQLite says so. Every use of SQLite
+    // waits for this function first, as `install` requires.
     READY.call_once(|| unsafe {
         ffi::sqlite3_initialize();
+        temporary_files::install();
     });
 }
 
@@ -93,6 +95,8 @@ impl SqliteFile {
         }
         // SAFETY: the connection is open.
         unsafe { ffi::sqlite3_busy_timeout(file.raw.as_ptr(), BUSY_MS) };
+        // The process may have neither a writable /tmp nor a data directory. These connections sort no more than a schema.
+        file.run("PRAGMA temp_store = MEMORY")?;
         if access == Access::Foreign {
             file.run("PRAGMA trusted_schema = OFF; PRAGMA cell_size_check = ON")?;
         }

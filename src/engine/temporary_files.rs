@@ -1,0 +1,109 @@
+//! Puts SQLite's temporary files into a data directory when the system has no writable directory for them.
+//!
+//! SQLite's own settings do not fit: the environment belongs to the host, and `sqlite3_temp_directory` would also override a
+//! directory that works. So the function that opens files is wrapped, in the SQLite inside this library only.
+
+use std::collections::BTreeMap;
+use std::ffi::{CString, c_char, c_int};
+use std::hash::{BuildHasher, RandomState};
+use std::os::unix::ffi::OsStringExt;
+use std::panic::catch_unwind;
+use std::path::{self, Path, PathBuf};
+use std::sync::OnceLock;
+
+use libsqlite3_sys as ffi;
+use parking_lot::Mutex;
+
+type Open =
+    unsafe extern "C" fn(*mut ffi::sqlite3_vfs, *const c_char, *mut ffi::sqlite3_file, c_int, *mut c_int) -> c_int;
+
+/// SQLite's own function.
+static OPEN: OnceLock<Open> = OnceLock::new();
+
+static DIRECTORIES: Mutex<Directories> = Mutex::new(Directories {
+    usable: Vec::new(),
+    names: BTreeMap::new(),
+});
+
+struct Directories {
+    /// Those of the running nodes. SQLite does not say for which database it opens a temporary file, so the first one that
+    /// works serves all nodes of the process.
+    usable: Vec<PathBuf>,
+    /// The file name for each directory that was ever needed. SQLite removes a temporary file as soon as it has opened it,
+    /// so one name serves all of them. It keeps the pointer to the name, so entries are never removed.
+    names: BTreeMap<PathBuf, CString>,
+}
+
+/// A directory that may take temporary files as long as this value lives.
+pub(super) struct Fallback(PathBuf);
+
+impl Fallback {
+    pub(super) fn new(dir: &Path) -> Self {
+        let dir = path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+        DIRECTORIES.lock().usable.push(dir.clone());
+        Self(dir)
+    }
+}
+
+impl Drop for Fallback {
+    fn drop(&mut self) {
+        let usable = &mut DIRECTORIES.lock().usable;
+        if let Some(index) = usable.iter().position(|dir| *dir == self.0) {
+            usable.remove(index);
+        }
+    }
+}
+
+/// Wraps the function of SQLite's file system "unix", to which the engine passes its temporary files.
+///
+/// # Safety
+/// It is called once, before any thread uses SQLite.
+pub(super) unsafe fn install() {
+    // SAFETY: the name is a string. The result is NULL or a static structure that SQLite itself writes to, and by the
+    // caller's promise nobody else uses it now.
+    if let Some(vfs) = unsafe { ffi::sqlite3_vfs_find(c"unix".as_ptr()).as_mut() }
+        && let Some(own) = vfs.xOpen
+        && OPEN.set(own).is_ok()
+    {
+        vfs.xOpen = Some(open);
+    }
+}
+
+/// SQLite's `xOpen`. A NULL `name` asks for a temporary file.
+unsafe extern "C" fn open(
+    vfs: *mut ffi::sqlite3_vfs,
+    name: *const c_char,
+    file: *mut ffi::sqlite3_file,
+    flags: c_int,
+    flags_out: *mut c_int,
+) -> c_int {
+    let Some(own) = OPEN.get() else {
+        return ffi::SQLITE_INTERNAL;
+    };
+    // SAFETY: the arguments are SQLite's, or a name that is never freed. A failed call leaves nothing in `file` to close.
+    let open_as = |name| unsafe { own(vfs, name, file, flags, flags_out) };
+    let code = open_as(name);
+    if !name.is_null() || !matches!(code, ffi::SQLITE_IOERR_GETTEMPPATH | ffi::SQLITE_CANTOPEN) {
+        return code;
+    }
+    match catch_unwind(|| open_in_fallback(open_as)) {
+        Ok(true) => ffi::SQLITE_OK,
+        _ => code,
+    }
+}
+
+fn open_in_fallback(open_as: impl Fn(*const c_char) -> c_int) -> bool {
+    // The lock keeps two threads from creating the same name at once.
+    let Directories { usable, names } = &mut *DIRECTORIES.lock();
+    usable.iter().any(|dir| {
+        let name = names.entry(dir.clone()).or_insert_with(|| file_name(dir));
+        open_as(name.as_ptr()) == ffi::SQLITE_OK
+    })
+}
+
+/// If the process is killed while the file has this name, the next start removes it, as everything that begins with `tmp-`.
+fn file_name(dir: &Path) -> CString {
+    let number = RandomState::new().hash_one(dir);
+    let path = dir.join(format!("tmp-sqlite-{number:016x}"));
+    CString::new(path.into_os_string().into_vec()).unwrap_or_default()
+}

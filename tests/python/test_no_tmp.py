@@ -1,0 +1,130 @@
+"""Statements, dumps and loads in a process that cannot write to /tmp, as in a container with a read-only root."""
+
+import os
+import sqlite3
+import subprocess
+import sys
+
+import pytest
+import support
+from conftest import ROOT
+
+# Everything that SQLite would try becomes read-only, its last choice, the working directory, too. $1 stays writable.
+SANDBOX = """
+mount --bind "$1" "$1" || exit 77
+for folder in /var/tmp /usr/tmp /tmp; do
+  if [ -d $folder ]; then mount --rbind $folder $folder && mount -o remount,bind,ro $folder || exit 77; fi
+done
+shift
+cd /tmp && exec "$@"
+"""
+
+PRELUDE = """
+import os, sqlite3, sys, threading
+import libdqlitepy
+folder, address = sys.argv[1:]
+assert not any(os.access(path, os.W_OK) for path in ("/var/tmp", "/tmp", "."))
+
+def fill(connection):
+    connection.executescript('''CREATE TABLE t (a); WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 12000)
+        INSERT INTO t SELECT hex(randomblob(500)) FROM n''')
+
+GROUPS = "SELECT count(*) FROM (SELECT a FROM t GROUP BY a)"
+
+def folders_of_temporary_files(connection):
+    rows = connection.execute("SELECT a FROM t ORDER BY a")
+    rows.fetchone()
+    links = [os.path.realpath(f"/proc/self/fd/{fd}") for fd in os.listdir("/proc/self/fd")]
+    rows.close()
+    return {os.path.dirname(link) for link in links if link.startswith(folder) and link.endswith("(deleted)")}
+"""
+
+
+@pytest.fixture
+def run(tmp_path):
+    def run(program, address, **variables):
+        environment = {name: value for name, value in os.environ.items() if name not in ("TMPDIR", "SQLITE_TMPDIR")}
+        environment |= {"PYTHONPATH": str(ROOT / "python"), **variables}
+        unshare = ["unshare", "-m", *([] if os.geteuid() == 0 else ["-r"])]
+        command = [*unshare, "sh", "-c", SANDBOX, "sh", tmp_path, sys.executable, "-c", PRELUDE + program, tmp_path, address]
+        result = subprocess.run(command, capture_output=True, text=True, timeout=240, env=environment)
+        if result.returncode == 77 or result.stderr.startswith("unshare"):
+            pytest.skip(f"this system allows no mounts of its own: {result.stderr.strip()}")
+        assert (result.returncode, result.stderr) == (0, "")
+
+    return run
+
+
+def test_large_statements_use_the_data_directory(run, address):
+    program = """
+with libdqlitepy.Node(address, folder + "/node") as node:
+    app = libdqlitepy.connect(node, "app.db")
+    fill(app)
+    assert app.execute(GROUPS).fetchall() == [(12000,)]
+    assert folders_of_temporary_files(app) == {folder + "/node"}
+
+    counts = []
+    def count():
+        counts.append(libdqlitepy.connect(node, "app.db").execute(GROUPS).fetchall())
+    threads = [threading.Thread(target=count) for _ in range(4)]
+    [thread.start() for thread in threads], [thread.join() for thread in threads]
+    assert counts == [[(12000,)]] * 4
+
+    app.executescript("CREATE TEMP TABLE copy AS SELECT * FROM t; DROP TABLE copy; CREATE INDEX i ON t (a); VACUUM")
+    assert app.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+    app.dump(folder + "/dump.db")
+    loaded = libdqlitepy.connect(node, "loaded.db")
+    loaded.load_file(folder + "/dump.db")
+    assert loaded.execute("SELECT count(*) FROM t INDEXED BY i").fetchall() == [(12000,)]
+    assert not [name for name in os.listdir(folder + "/node") if "sqlite" in name]
+
+    # Neither the environment nor the host's SQLite has changed.
+    assert os.system('test -z "$TMPDIR$SQLITE_TMPDIR"') == 0
+    host = sqlite3.connect(folder + "/host.db")
+    fill(host)
+    try:
+        host.execute(GROUPS)
+        raise AssertionError("the host's SQLite has found a temporary directory")
+    except sqlite3.OperationalError as error:
+        assert "disk I/O error" in str(error)
+"""
+    run(program, address)
+
+
+def test_a_writable_temporary_directory_is_preferred(run, address, tmp_path):
+    (tmp_path / "scratch").mkdir()
+    program = """
+with libdqlitepy.Node(address, folder + "/node") as node:
+    app = libdqlitepy.connect(node, "app.db")
+    fill(app)
+    assert folders_of_temporary_files(app) == {folder + "/scratch"}
+"""
+    run(program, address, TMPDIR=str(tmp_path / "scratch"))
+
+
+def test_the_directory_of_a_stopped_node_is_not_used(run, address):
+    program = f"""
+first = libdqlitepy.Node("{support.free_address()}", folder + "/first")
+first.start()
+with libdqlitepy.Node(address, folder + "/second") as node:
+    first.stop()
+    app = libdqlitepy.connect(node, "app.db")
+    fill(app)
+    assert folders_of_temporary_files(app) == {{folder + "/second"}}
+"""
+    run(program, address)
+
+
+def test_a_client_without_a_node_loads_and_dumps(run, node, address, tmp_path):
+    """A load sorts the file's schema, and this one is too large for SQLite's cache."""
+    source = sqlite3.connect(tmp_path / "source.db")
+    for number in range(8):
+        source.execute(f"CREATE VIEW v{number} AS SELECT '{'x' * 500_000}' AS a")
+    source.close()
+    program = """
+app = libdqlitepy.connect(addresses=[address], database="app.db")
+app.load_file(folder + "/source.db")
+app.dump(folder + "/dump.db")
+assert sqlite3.connect(folder + "/dump.db").execute("SELECT length(a) FROM v7").fetchall() == [(500_000,)]
+"""
+    run(program, address)
