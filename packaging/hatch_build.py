@@ -1,7 +1,8 @@
-"""Adds the native library to the wheel, and a stub where dqlitepy 0.1.0 looks for its library.
+"""Adds the pinned C sources to the sdist, and the native library and the program dqlitepy to the wheel.
 
-The stub contains no code. It depends on the real file in the package libdqlitepy, so both packages use one copy, and a
-later dqlitepy that brings its own library overwrites only the stub.
+The wheel also gets a stub where dqlitepy 0.1.0 looks for its library. The stub contains no code. It depends on the real file
+in the package libdqlitepy, so both packages use one copy, and a later dqlitepy that brings its own library overwrites only
+the stub.
 """
 
 # Lets older Pythons come as far as the message for them.
@@ -11,6 +12,7 @@ import os
 import platform
 import re
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +22,16 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 MACHINES = {"X86-64": ("x86_64", "linux-amd64"), "AArch64": ("aarch64", "linux-arm64")}
 
 
-class NativeLibrary(BuildHookInterface):
+class NativeParts(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        if self.target_name == "sdist":
+            for lock in ("dqlite.lock", "sqlite3.lock"):
+                archive = Path(output(Path(self.root) / "vendor/download", lock))
+                build_data["force_include"][str(archive)] = f"vendor/.fetch/{archive.name}"
+        else:
+            self.add_to_wheel(version, build_data)
+
+    def add_to_wheel(self, version: str, build_data: dict[str, Any]) -> None:
         if version == "editable":
             raise SystemExit("libdqlitepy: editable installs are not supported; use `pip install .`")
         # pip compares them only after the build, which takes minutes.
@@ -30,18 +40,22 @@ class NativeLibrary(BuildHookInterface):
             raise SystemExit(f"libdqlitepy needs Python {supported}, and this is {python}. What to do: use another Python")
         root = Path(self.root)
         library = Path(output(root / "packaging/library"))
-        header = output("readelf", "--wide", "--file-header", "--dynamic", "--version-info", library)
-        machine, dqlitepy_folder = MACHINES[found(r"Machine:.*?(X86-64|AArch64)", header)]
-        glibc = max(tuple(map(int, numbers)) for numbers in re.findall(r"Name: GLIBC_(\d+)\.(\d+)", header))
+        program = Path(output(root / "packaging/program"))
+        header, program_header = headers(library), headers(program)
+        machine, dqlitepy_folder = machine_of(header)
+        if machine_of(program_header)[0] != machine:
+            raise SystemExit(f"libdqlitepy: {program} is not for {machine}. What to do: name one in DQLITEPY_PREBUILT_SHELL")
+        glibc = max(tuple(map(int, numbers)) for numbers in re.findall(r"Name: GLIBC_(\d+)\.(\d+)", header + program_header))
 
         stub = root / "build/stub" / machine / "libdqlitepy.so"
         stub.parent.mkdir(parents=True, exist_ok=True)
         link_stub(library, machine, stub)
         licenses = root / "build/stub/LICENSES.txt"
-        licenses.write_text(output(root / "packaging/licenses"))
+        licenses.write_text(output(sys.executable, root / "packaging/licenses"), encoding="utf-8")
 
         build_data["pure_python"] = False
         build_data["tag"] = f"py3-none-manylinux_{glibc[0]}_{glibc[1]}_{machine}"
+        build_data["shared_scripts"][str(program)] = "dqlitepy"
         build_data["force_include"] |= {
             str(library): "libdqlitepy/" + found(r"soname: \[(.+?)\]", header),
             str(stub): f"dqlitepy/_lib/{dqlitepy_folder}/libdqlitepy.so",
@@ -49,6 +63,15 @@ class NativeLibrary(BuildHookInterface):
             str(licenses): "libdqlitepy/LICENSES.txt",
             str(root / "vendor/dqlite/LICENSE"): "libdqlitepy/LICENSE.dqlite",
         }
+
+
+def headers(file: Path) -> str:
+    # Other locales translate the names of the fields.
+    return output("env", "LC_ALL=C", "readelf", "--wide", "--file-header", "--dynamic", "--version-info", file)
+
+
+def machine_of(header: str) -> tuple[str, str]:
+    return MACHINES[found(r"Machine:.*?(X86-64|AArch64)", header)]
 
 
 def link_stub(library: Path, machine: str, stub: Path) -> None:
@@ -65,9 +88,9 @@ def link_stub(library: Path, machine: str, stub: Path) -> None:
 def output(*command: str | Path) -> str:
     """What the command prints. If it fails it has said why, and a traceback below would only hide that."""
     try:
-        return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
+        return subprocess.run(command, check=True, stdout=subprocess.PIPE, encoding="utf-8").stdout.strip()
     except subprocess.CalledProcessError:
-        raise SystemExit("libdqlitepy: the wheel cannot be built; the reason is above") from None
+        raise SystemExit("libdqlitepy: the package cannot be built; the reason is above") from None
     except OSError as error:  # Windows, which cannot run a shell script
         raise SystemExit(f"libdqlitepy: {command[0]} does not run here ({error}). It can only be built on Linux") from None
 
@@ -75,5 +98,5 @@ def output(*command: str | Path) -> str:
 def found(pattern: str, text: str) -> str:
     match = re.search(pattern, text)
     if not match:
-        raise SystemExit(f"libdqlitepy: readelf shows no {pattern} in the built library")
+        raise SystemExit(f"libdqlitepy: readelf shows no {pattern} in a built file")
     return match[1]
