@@ -26,7 +26,8 @@ folder, address = sys.argv[1:]
 assert not any(os.access(path, os.W_OK) for path in ("/var/tmp", "/tmp", "."))
 
 def fill(connection):
-    connection.executescript('''CREATE TABLE t (a); WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 12000)
+    connection.executescript('''CREATE TABLE t (a);
+        WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 12000)
         INSERT INTO t SELECT hex(randomblob(500)) FROM n''')
 
 GROUPS = "SELECT count(*) FROM (SELECT a FROM t GROUP BY a)"

@@ -14,7 +14,9 @@ for folder in usr etc; do
 done
 set -e
 place() { mkdir -p "${1%/*}" && echo content > "$1"; }
-remove_libclang() { find /usr/lib* /usr/local/lib* /usr/local/llvm* -maxdepth 3 -name 'libclang*.so*' -delete 2> /dev/null || true; }
+remove_libclang() {
+  find /usr/lib* /usr/local/lib* /usr/local/llvm* -maxdepth 3 -name 'libclang*.so*' -delete 2> /dev/null || true
+}
 unset LIBCLANG_PATH LD_LIBRARY_PATH LIBRARY_PATH SSL_CERT_FILE
 export LLVM_CONFIG_PATH=/nowhere
 """
@@ -47,7 +49,7 @@ def check(tmp_path):
         pytest.param("place $WORK/l/libclang-20.so; export LD_LIBRARY_PATH=/nowhere:$WORK/l", id="LD_LIBRARY_PATH"),
         pytest.param("place $WORK/l/libclang.so; export LIBCLANG_PATH=$WORK/l", id="LIBCLANG_PATH"),
         pytest.param(
-            "place $WORK/l/lib/libclang.so; LLVM_CONFIG_PATH=$WORK/config; echo 'echo $WORK/l' > $WORK/config; chmod +x $WORK/config",
+            "place $WORK/l/lib/libclang.so; LLVM_CONFIG_PATH=$WORK/c; echo 'echo $WORK/l' > $WORK/c; chmod +x $WORK/c",
             id="llvm-config",
         ),
     ],

@@ -129,7 +129,9 @@ def test_the_makers_archive_is_taken_however_it_is_packed(checkout, top):
 
 def test_a_system_without_apt_and_curl(checkout):
     (checkout.top / "few").mkdir()
-    programs = "awk basename bash cat chmod cut dirname find grep gzip head ls mkdir mktemp mv rm sed sha256sum sort tail tar xargs"
+    programs = (
+        "awk basename bash cat chmod cut dirname find grep gzip head ls mkdir mktemp mv rm sed sha256sum sort tail tar xargs"
+    )
     for name in programs.split():
         (checkout.top / "few" / name).symlink_to(shutil.which(name))
     checkout.serve("dqlite", pinned_files("dqlite"))
@@ -143,7 +145,9 @@ def test_a_system_without_apt_and_curl(checkout):
     "change", [{"src/server.c": b"changed"}, {"src/added.c": b""}, {"src/link.c": "server.c"}, {"LICENSE": None}], ids=str
 )
 def test_other_content_is_refused(checkout, change):
-    checkout.serve("dqlite", {name: content for name, content in (pinned_files("dqlite") | change).items() if content is not None})
+    checkout.serve(
+        "dqlite", {name: content for name, content in (pinned_files("dqlite") | change).items() if content is not None}
+    )
     said = checkout.run("fetch", code=1)
     assert all(reason in said for reason in ("apt: E: no network", "/missing: ", "404", ".tar.gz?r=1: it"))
     assert checkout.engine() == {}
