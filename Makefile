@@ -6,7 +6,7 @@ CARGO := scripts/cargo
 .PHONY: all lib static header demo test asan cluster-test storm power-loss peer-test setup fmt clean distclean help
 .PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-tls hot-functions
 .PHONY: cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
-.PHONY: shell wheel python-test install uninstall deb arm64 check-install upgrade lint
+.PHONY: shell wheel dist python-test install uninstall deb arm64 check-install upgrade lint
 
 all: lib ## the shared library (default)
 
@@ -22,7 +22,10 @@ shell: lib ## target/release/dqlitepy, the command-line program
 wheel: setup ## build/dist/libdqlitepy-*.whl, for pip
 	packaging/wheel
 
-install: ## into PREFIX (/usr/local): libraries, header, pkg-config, CMake, man pages; DESTDIR= and LIBDIR= as usual
+dist: ## build/dist: a source archive and an sdist that contain the pinned C sources
+	packaging/dist
+
+install: ## into PREFIX (/usr/local): libraries, header, pkg-config, CMake, man pages, the program if built; DESTDIR= and LIBDIR= as usual
 	packaging/install install
 
 uninstall: ## remove what install put there, with the same PREFIX, DESTDIR and LIBDIR
