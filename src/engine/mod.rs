@@ -3,6 +3,7 @@
 //! vendor/glue keeps the engine's call order and catches its assertions; here its functions become values with owners.
 
 pub(crate) mod cipher;
+mod regexp;
 pub(crate) mod reserve;
 pub(crate) mod sqlite;
 mod sys;
@@ -286,6 +287,7 @@ impl Engine {
             left: Some(visit::left),
         };
         sqlite::make_ready();
+        regexp::provide();
         let mut node = ptr::null_mut();
         let mut reason = [0 as c_char; sys::GLUE_ERRMSG_SIZE as usize];
         // SAFETY: all pointers live through the call; the strings are copied by it; `callbacks` is boxed, so its address

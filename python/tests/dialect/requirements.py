@@ -17,11 +17,11 @@ OPEN = """
     foreign_key_constraint_option_reflection_onupdate has_temp_table index_ddl_if_exists indexes_check_column_order
     indexes_with_expressions infinity_floats inline_check_constraint_reflection intersect json_type
     legacy_unconditional_json_extract nullsordering nvarchar_types percent_schema_names
-    precision_numerics_retains_significant_digits reflect_table_options reflects_pk_names repeated_column_foreign_keys
-    repeated_remote_col_foreign_keys savepoints server_defaults skip_autocommit_rollback supports_bitwise_and
-    supports_bitwise_not supports_bitwise_or supports_bitwise_shift supports_bitwise_xor table_ddl_if_exists
-    temp_table_names temporary_views timestamp_microseconds tuple_in unicode_ddl update_from uuid_data_type views
-    window_functions window_range window_range_numeric
+    precision_numerics_retains_significant_digits reflect_table_options reflects_pk_names regexp_match
+    repeated_column_foreign_keys repeated_remote_col_foreign_keys savepoints server_defaults skip_autocommit_rollback
+    supports_bitwise_and supports_bitwise_not supports_bitwise_or supports_bitwise_shift supports_bitwise_xor
+    table_ddl_if_exists temp_table_names temporary_views timestamp_microseconds tuple_in unicode_ddl update_from uuid_data_type
+    views window_functions window_range window_range_numeric
 """
 
 CLOSED = {
@@ -56,7 +56,6 @@ CLOSED = {
     # A cluster lacks it (docs/sql.md, docs/python.md).
     "the databases of a cluster cannot be attached": """cross_schema_fk_reflection default_schema_name_switch
         schema_create_delete schemas""",
-    "SQL runs on the leader, where no function of Python can be called": "regexp_match",
 }
 
 

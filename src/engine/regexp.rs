@@ -1,0 +1,135 @@
+//! The SQL function `regexp(pattern, text)`, which SQLite calls for `text REGEXP pattern`.
+
+mod pattern;
+
+use std::ffi::{c_int, c_void};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{ptr, slice};
+
+use libsqlite3_sys as ffi;
+
+use crate::engine::sys;
+use pattern::{Pattern, Stopped};
+
+/// How many compiled patterns a connection keeps, and how many bytes besides those of the newest one.
+const KEPT: usize = 32;
+const KEPT_BYTES: usize = 8 << 20;
+
+/// The compiled patterns of a connection with their texts. The one that was used last is the last.
+#[derive(Default)]
+struct Patterns(Vec<(Vec<u8>, Pattern)>);
+
+enum Failure {
+    Pattern(String),
+    NoMemory,
+    Stopped,
+}
+
+impl Patterns {
+    fn is_match(&mut self, pattern: &[u8], text: &[u8], stop: &mut dyn FnMut() -> bool) -> Result<bool, Failure> {
+        if stop() {
+            return Err(Failure::Stopped);
+        }
+        let mut entry = match self.0.iter().rposition(|(known, _)| known == pattern) {
+            Some(at) => self.0.remove(at),
+            None => {
+                let compiled = self.compile(pattern)?;
+                (pattern.to_vec(), compiled)
+            }
+        };
+        let found = entry.1.is_match(text, stop);
+        self.0.push(entry);
+        found.map_err(|Stopped| Failure::Stopped)
+    }
+
+    fn compile(&mut self, pattern: &[u8]) -> Result<Pattern, Failure> {
+        while self.0.len() >= KEPT || self.0.iter().map(|(_, kept)| kept.size()).sum::<usize>() > KEPT_BYTES {
+            self.0.remove(0);
+        }
+        // The crate ends the process if an allocation fails.
+        // SAFETY: any size is allowed.
+        if !unsafe { sys::glue_memory_has(3 * pattern::LARGEST) } {
+            return Err(Failure::NoMemory);
+        }
+        Pattern::new(pattern).map_err(Failure::Pattern)
+    }
+}
+
+/// Lets the engine's connections define the function (vendor/glue/gateway/regexp.c).
+pub(super) fn provide() {
+    // SAFETY: the function stays valid for the life of the process.
+    unsafe { sys::glue_regexp_provide(Some(define)) }
+}
+
+/// Defines the function on a connection, or removes it. Returns SQLite's code.
+///
+/// # Safety
+/// `conn` is an open connection of the engine.
+unsafe extern "C" fn define(conn: *mut c_void, defined: bool) -> c_int {
+    // Members of other releases lack the function, so nothing that is stored may depend on it.
+    let flags = ffi::SQLITE_UTF8 | ffi::SQLITE_DIRECTONLY;
+    let (conn, name) = (conn.cast(), c"regexp".as_ptr());
+    if !defined {
+        // SAFETY: the caller's promise.
+        return unsafe {
+            ffi::sqlite3_create_function_v2(conn, name, 2, flags, ptr::null_mut(), None, None, None, None)
+        };
+    }
+    let patterns = Box::into_raw(Box::<Patterns>::default()).cast();
+    // SAFETY: the caller's promise. SQLite owns `patterns` from now on, also after a failure, and passes it to `release` once.
+    unsafe { ffi::sqlite3_create_function_v2(conn, name, 2, flags, patterns, Some(regexp), None, None, Some(release)) }
+}
+
+/// # Safety
+/// `patterns` is the box that `define` has made, and is not used afterwards.
+unsafe extern "C" fn release(patterns: *mut c_void) {
+    // SAFETY: the caller's promise.
+    drop(unsafe { Box::from_raw(patterns.cast::<Patterns>()) });
+}
+
+/// # Safety
+/// SQLite calls it as `define` has registered it.
+unsafe extern "C" fn regexp(context: *mut ffi::sqlite3_context, _: c_int, values: *mut *mut ffi::sqlite3_value) {
+    // SAFETY: there are two values, which live through the call. A connection runs one function at a time, so nobody else uses
+    // its patterns.
+    let (pattern, text, patterns, conn) = unsafe {
+        (
+            text_of(*values),
+            text_of(*values.add(1)),
+            &mut *ffi::sqlite3_user_data(context).cast::<Patterns>(),
+            ffi::sqlite3_context_db_handle(context),
+        )
+    };
+    // The result is NULL. If a conversion found no memory, SQLite fails the statement by itself.
+    let (Some(pattern), Some(text)) = (pattern, text) else {
+        return;
+    };
+    // SAFETY: this thread runs the connection's statement.
+    let mut stop = || unsafe { sys::glue_function_must_stop(conn.cast()) };
+    let found = catch_unwind(AssertUnwindSafe(|| patterns.is_match(pattern, text, &mut stop)))
+        .unwrap_or_else(|_| Err(Failure::Pattern("a bug in libdqlitepy; please report it".to_owned())));
+    // SAFETY: the context is valid during the call, and SQLite copies the message.
+    unsafe {
+        match found {
+            Ok(found) => ffi::sqlite3_result_int(context, found.into()),
+            Err(Failure::NoMemory) => ffi::sqlite3_result_error_nomem(context),
+            Err(Failure::Stopped) => ffi::sqlite3_result_error_code(context, ffi::SQLITE_INTERRUPT),
+            Err(Failure::Pattern(reason)) => {
+                let message = format!("REGEXP: {reason}");
+                ffi::sqlite3_result_error(context, message.as_ptr().cast(), message.len() as c_int);
+            }
+        }
+    }
+}
+
+/// Returns a value as text; None for NULL.
+///
+/// # Safety
+/// `value` is an argument of the running function, and the result is not used after its end.
+unsafe fn text_of<'a>(value: *mut ffi::sqlite3_value) -> Option<&'a [u8]> {
+    // SAFETY: the caller's promise. The size is read after the conversion, so it is that of the text.
+    unsafe {
+        let text = ffi::sqlite3_value_text(value);
+        (!text.is_null()).then(|| slice::from_raw_parts(text, ffi::sqlite3_value_bytes(value).unsigned_abs() as usize))
+    }
+}
