@@ -1360,6 +1360,7 @@ int dqlitepy_session_set_timeout(dqlitepy_handle session, unsigned int msecs);
  * database.
  *
  * The leader also waits by itself before it says that the database is locked (dqlitepy_node_set_busy_timeout).
+ * `PRAGMA busy_timeout` limits both waits together; the later of the two settings holds.
  *
  * @param session the session
  * @param msecs milliseconds (default: 10000); 0: one attempt
@@ -1402,18 +1403,35 @@ int dqlitepy_session_set_read_mode(dqlitepy_handle session,
  * The node of this process learns of a change when it applies it; a read that the leader answers, or this node in any read
  * mode, sees it then. Other calls on the session run meanwhile.
  *
- * @param session a session on a node of this process
+ * A session without a node, or on a spare or a removed member, asks the leader every 50 ms instead. Its versions may be
+ * higher than those of the members, and its first call, and the first with a new leader, may return without a change.
+ *
+ * @param session the session
  * @param since the version that the caller knows; 0 returns at once unless the database was never written to
  * @param version_out receives the new version, larger than `since`; 0 on failure
- * @note Blocks until the database changes, for the session's timeout at most. dqlitepy_queue_session_await_change does not
- *   block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the session has no node in this process, or is
- *   closed), DQLITEPY_TIMEOUT (no change), DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED or DQLITEPY_INTERRUPTED
+ * @note Blocks until the database changes. After the session's timeout it asks the leader once more, as
+ *   dqlitepy_session_database_version does. dqlitepy_queue_session_await_change does not block.
+ * @return DQLITEPY_OK, DQLITEPY_TIMEOUT (no change), DQLITEPY_INTERRUPTED, or as dqlitepy_session_database_version
  * @since 0.2.0
  */
 int dqlitepy_session_await_change(dqlitepy_handle session,
                                   uint64_t since,
                                   uint64_t *version_out);
+
+/**
+ * Returns the version of the session's database, as dqlitepy_session_await_change reports it. The version covers every
+ * write that was acknowledged before the call.
+ *
+ * @param session the session
+ * @param version_out receives the version; 0 on failure
+ * @note Blocks until the leader has answered, 3 s at most. Other calls on the session run meanwhile.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOLEADER (no leader confirms the version, or the node
+ *   has not caught up), DQLITEPY_MISUSE (the session is closed, or would have to ask a leader of go-dqlite),
+ *   DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
+ * @since 0.2.0
+ */
+int dqlitepy_session_database_version(dqlitepy_handle session,
+                                      uint64_t *version_out);
 
 /**
  * Limits the size of the rows that one statement may return.
@@ -2056,14 +2074,15 @@ int dqlitepy_queue_session_exec(dqlitepy_handle queue,
  * tail.
  *
  * The request has no time limit and occupies no thread, and other requests on the session run meanwhile. It ends with a
- * change, with dqlitepy_queue_cancel, or with DQLITEPY_SHUTDOWN when the node stops.
+ * change, with dqlitepy_queue_cancel, with DQLITEPY_SHUTDOWN when the node stops or a session without a node is closed,
+ * or with DQLITEPY_MISUSE if it would have to ask a leader of go-dqlite.
  *
  * @param queue the queue
  * @param token returns with the result
- * @param session a session on a node of this process
+ * @param session the session
  * @param since as for dqlitepy_session_await_change
  * @note Does not block.
- * @return as described for dqlitepy_queue_open, also DQLITEPY_MISUSE (the session has no node in this process) and
+ * @return as described for dqlitepy_queue_open, also DQLITEPY_MISUSE (the session is closed) and
  *   DQLITEPY_STOPPED
  * @since 0.2.0
  */

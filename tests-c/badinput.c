@@ -431,7 +431,7 @@ static void sql_errors(void)
 	CHECK_EXEC_FAILS(node, "SELECT abs(-9223372036854775808)", 1001, "integer overflow");
 	CHECK_EXEC_FAILS(node, "COMMIT", 1001, "no transaction");
 	CHECK_EXEC_FAILS(node, "ATTACH 'x.db' AS x", 1023, "not authorized");
-	CHECK_EXEC_FAILS(node, "PRAGMA journal_mode = DELETE", 1023, "not authorized");
+	CHECK_EXEC_FAILS(node, "PRAGMA locking_mode = EXCLUSIVE", 1023, "not authorized");
 	CHECK_EXEC_FAILS(node, "SELECT 'unfinished", 1001, "unrecognized token");
 	/* An error in the middle: the message, and what came before stays. */
 	CHECK_EXEC_FAILS(node, "INSERT INTO t VALUES(5, 5, 5); INSERT INTO t VALUES(5, 5, 5); INSERT INTO t VALUES(6, 6, 6)",

@@ -157,6 +157,7 @@ static const struct callee {
 	CALLEE(session_set_max_result, "ieU"),
 	CALLEE(session_set_read_mode, "ieiu"),
 	CALLEE(session_await_change, "ieUo"),
+	CALLEE(session_database_version, "ieo"),
 	CALLEE(session_leader, "ieT"),
 	CALLEE(session_last_error, "te"),
 	CALLEE(session_error_code, "ke"),

@@ -175,9 +175,10 @@ static void errors(void)
 	CHECK_OK(dqlitepy_session_open_addresses(members, "test.db", &session));
 	CHECK_OK(dqlitepy_session_set_read_mode(session, DQLITEPY_READ_LINEARIZABLE, 0));
 	CHECK_INT(number(session, "SELECT count(*) FROM t"), 0);
-	uint64_t version = 1;
-	CHECK_RC(dqlitepy_session_await_change(session, 0, &version), DQLITEPY_MISUSE);
-	CHECK_INT(version, 0);
+	uint64_t version = 0, current = 0;
+	CHECK_OK(dqlitepy_session_await_change(session, 0, &version));
+	CHECK_OK(dqlitepy_session_database_version(session, &current));
+	CHECK(version > 0 && current >= version);
 	end_cluster();
 }
 

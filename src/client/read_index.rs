@@ -3,6 +3,8 @@
 //! The node asks the leader how much of the log is committed. Once it has applied as much, it has every write that was acknowledged
 //! before the question. Reads that need this at the same time share one question.
 
+mod changes;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -16,6 +18,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::net::sys;
 use crate::wire::{Request, Response};
+use changes::{Feed, Polls};
 
 /// FAILURE codes. [protocol 8]
 const NOT_LEADER: u64 = 10250;
@@ -92,6 +95,7 @@ pub(crate) struct ReadIndex {
     questions: Mutex<Questions>,
     /// Notified when a question has ended.
     answered: Condvar,
+    polls: Polls,
 }
 
 #[derive(Default)]
@@ -122,6 +126,7 @@ impl ReadIndex {
             refreshes: AtomicBool::new(false),
             questions: Mutex::default(),
             answered: Condvar::new(),
+            polls: Polls::default(),
         }
     }
 
@@ -159,6 +164,7 @@ impl ReadIndex {
         drop(conn);
         self.answered.notify_all();
         self.replica.close();
+        self.end_polls();
     }
 
     /// How old this node's copy may be; None if that is not known.
@@ -192,6 +198,10 @@ impl ReadIndex {
     pub(crate) fn listen(self: &Arc<Self>) {
         let is_new = !self.listens();
         self.listened_at.advance(Moment::now());
+        self.start_polling();
+        if !self.has_node() {
+            return;
+        }
         // With the lock, because the thread may be about to end.
         let _questions = self.questions.lock();
         self.refresh();
@@ -206,6 +216,7 @@ impl ReadIndex {
 
     fn ask_and_apply(&self, since: Moment, deadline: Instant) -> Result<()> {
         let (asked_at, index) = self.answer(since, deadline)?;
+        self.set_feed(if index == 0 { Feed::Polling } else { Feed::Log });
         if index == 0 {
             return Err(behind("the leader sends it no data: it is a spare, or no member"));
         }
@@ -273,6 +284,9 @@ impl ReadIndex {
                 Ok(Response::Failure {
                     code: UNKNOWN_REQUEST, ..
                 }) => {
+                    if self.listens() {
+                        self.find_feed(&mut conn, deadline);
+                    }
                     return Err(behind(
                         "the leader is a node of go-dqlite or of an earlier release, which does not say how much is committed",
                     ));
@@ -306,11 +320,11 @@ impl ReadIndex {
         }
     }
 
-    fn refresh_while_wanted(&self) {
+    fn refresh_while_wanted(self: &Arc<Self>) {
         let mut age = u64::MAX;
         loop {
             age = age.min(self.wanted_age.load(Ordering::Relaxed));
-            if self.replica.is_awaited() {
+            if !self.replica.awaited().is_empty() {
                 self.listened_at.advance(Moment::now());
             }
             let mut questions = self.questions.lock();
@@ -346,6 +360,9 @@ impl ReadIndex {
             };
             let asked = self.ask_and_apply(Moment::now(), Instant::now() + limits::CATCH_UP);
             self.questions.lock().unusable = asked.err();
+            if self.listens() {
+                self.start_polling();
+            }
         }
     }
 }

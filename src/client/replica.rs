@@ -14,8 +14,9 @@ use parking_lot::{Condvar, Mutex};
 use crate::client::wake::{Wake, WakeSlot};
 use crate::error::{Error, Kind, Result};
 
-/// Called once, with the new version of the database; dropped without a call when the node stops. It must not block.
-pub(crate) type Changed = Box<dyn FnOnce(u64) + Send>;
+/// Called once, with the new version of the database or the reason why none will come; dropped without a call when the node
+/// stops. It must not block.
+pub(crate) type Changed = Box<dyn FnOnce(Result<u64>) + Send>;
 
 /// Whether a database has changed.
 pub(crate) enum Change {
@@ -100,9 +101,36 @@ impl Replica {
         }
     }
 
-    /// Somebody waits for a change.
-    pub(super) fn is_awaited(&self) -> bool {
-        self.state.lock().databases.values().any(|it| !it.waiters.is_empty())
+    /// The leader has this version of a database, and does not send this node the log.
+    pub(super) fn changed_at_leader(&self, name: &str, version: u64) {
+        let due = self.state.lock().change(name, version);
+        call(due);
+    }
+
+    /// Ends the waits for a database whose changes cannot be learned.
+    pub(super) fn fail(&self, name: &str, error: &Error) {
+        let mut state = self.state.lock();
+        let waiters = state.databases.get_mut(name).map(|it| std::mem::take(&mut it.waiters));
+        drop(state);
+        for waiter in waiters.into_iter().flatten() {
+            (waiter.changed)(Err(error.clone()));
+        }
+    }
+
+    /// Returns the names of the databases for which somebody waits.
+    pub(super) fn awaited(&self) -> Vec<String> {
+        let state = self.state.lock();
+        let awaited = state.databases.iter().filter(|(_, it)| !it.waiters.is_empty());
+        awaited.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns the newest known version of a database.
+    pub(super) fn version(&self, name: &str) -> Result<u64> {
+        let state = self.state.lock();
+        if state.closed {
+            return Err(stopped());
+        }
+        Ok(state.databases.get(name).map_or(0, |it| it.version).max(state.restored))
     }
 
     pub(super) fn applied_index(&self) -> u64 {
@@ -169,7 +197,7 @@ impl Replica {
         let came = replies.recv_timeout(deadline.saturating_duration_since(Instant::now()));
         self.forget(name, ticket);
         match came {
-            Ok(Some(version)) => Ok(version),
+            Ok(Some(version)) => version,
             Ok(None) => call.check().and(Err(stopped())),
             Err(_) => Err(Error::new(
                 Kind::Timeout,
@@ -182,7 +210,8 @@ impl Replica {
 impl State {
     fn change(&mut self, name: &str, index: u64) -> Vec<(Changed, u64)> {
         if let Some(database) = self.databases.get_mut(name) {
-            database.version = index;
+            // A former spare applies entries that it has heard of before.
+            database.version = database.version.max(index);
             return database.due(index);
         }
         self.databases.entry(name.to_owned()).or_default().version = index;
@@ -200,7 +229,7 @@ impl Database {
 
 fn call(due: Vec<(Changed, u64)>) {
     for (changed, version) in due {
-        changed(version);
+        changed(Ok(version));
     }
 }
 
@@ -211,7 +240,7 @@ fn stopped() -> Error {
 /// Ends the wait for a change.
 struct Ended {
     waits: Weak<()>,
-    reply: Sender<Option<u64>>,
+    reply: Sender<Option<Result<u64>>>,
 }
 
 impl Wake for Ended {

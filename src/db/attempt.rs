@@ -136,7 +136,8 @@ impl Session {
 
     /// The statement as this connection knows it; nothing of it has run.
     pub(super) fn prepared(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<Prepared> {
-        if let Some(prepared) = self.cache.get(statement.text) {
+        let sql = self.text_for_leader(statement);
+        if let Some(prepared) = self.cache.get(&sql) {
             return Ok(prepared);
         }
         while let Some(Prepared { db, id: stmt, .. }) = self.cache.evict() {
@@ -145,10 +146,10 @@ impl Session {
                 .call(&request, deadline)
                 .map_err(|broken| not_run(&broken))?;
         }
-        let text = memory::copy_text(statement.text, "a statement").map_err(Failed::Refused)?;
+        let text = memory::copy_text(&sql, "a statement").map_err(Failed::Refused)?;
         let request = Request::Prepare {
             db: 0,
-            sql: statement.text.as_bytes(),
+            sql: sql.as_bytes(),
         };
         let prepared = match self
             .conn()?

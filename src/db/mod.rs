@@ -21,6 +21,7 @@ mod prepared;
 mod random_tests;
 mod reads;
 mod session;
+mod settings;
 mod shared;
 mod sql;
 mod stream;
@@ -89,9 +90,7 @@ impl Database {
         deadline: Instant,
     ) -> Result<Self> {
         let mut session = Session::new(Arc::clone(&connector), name.to_owned(), wake.child()?);
-        // A leader of ours has kept the statement waiting for all of this time; one of go-dqlite, or one with another
-        // setting, refuses it earlier. What is cut off sees to it that no second wait begins when the first one ends.
-        session.set_busy(busy - busy / 20);
+        session.busy = settings::Busy::OfNode(busy);
         session.set_reads(reads);
         endable(&mut session, |session| session.open(deadline))?;
         Ok(Self {

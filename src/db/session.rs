@@ -16,6 +16,7 @@ use crate::db::failed::{self, Failed, code};
 use crate::db::part::Part;
 use crate::db::patience::Patience;
 use crate::db::reads::{Answer, LocalCopy, Reads};
+use crate::db::settings::Busy;
 use crate::db::sql::{Kind as Sql, Statement, statements};
 use crate::db::transaction::Transaction;
 use crate::db::value::check_text;
@@ -62,7 +63,9 @@ pub(crate) struct Session {
     pub(super) outlived: bool,
     wake: Arc<WakeSlot>,
     /// How long a statement waits for another session's transaction.
-    busy: Duration,
+    pub(super) busy: Busy,
+    /// The limit for it that the leader has for the connection.
+    pub(super) sent_busy_limit: Option<Duration>,
     /// Bytes of rows that one statement may give.
     most: u64,
     reads: Arc<Reads>,
@@ -106,7 +109,8 @@ impl Session {
             transaction: Transaction::None,
             outlived: false,
             wake,
-            busy: Duration::ZERO,
+            busy: Busy::Retries(Duration::ZERO),
+            sent_busy_limit: None,
             most: u64::MAX,
             role: Role::Main,
             reads: Arc::default(),
@@ -128,6 +132,7 @@ impl Session {
     pub(super) fn on_copy(&self) -> Self {
         let mut copy = self.sibling();
         copy.role = Role::Copy;
+        copy.set_busy(Duration::ZERO);
         copy
     }
 
@@ -192,7 +197,7 @@ impl Session {
 
     /// How long a statement outside a transaction is sent again while others keep the database locked.
     pub(super) fn set_busy(&mut self, busy: Duration) {
-        self.busy = busy;
+        self.busy = Busy::Retries(busy);
     }
 
     /// How many bytes of rows a statement may give.
@@ -460,15 +465,16 @@ impl Session {
             });
         }
         check_text(statement.text)?;
-        let mut patience = Patience::new(self.busy, deadline);
+        let mut patience = Patience::new(self.busy.retries(), deadline);
         // An attempt may lose it on the way, and what is left of the attempt must not run alone.
         let inside = self.transaction.is_open();
         loop {
             self.connect(deadline)?;
-            let failed = match attempt(self) {
+            let failed = match self.send_busy_limit(statement, deadline).and_then(|()| attempt(self)) {
                 Ok(done) => {
                     self.transaction.advance(&statement.kind);
                     self.tainted |= statement.taints_session();
+                    self.note_setting(statement);
                     return Ok(done);
                 }
                 Err(failed) => failed,

@@ -19,6 +19,7 @@ use crate::limits::{self, Timeout};
 use crate::metrics::Metrics;
 
 const SQLITE_ERROR: i32 = 1;
+const BUSY_IS_SET: u64 = u64::MAX;
 
 /// How long a call that can be cancelled waits for a lock, from which nobody can wake it, before it looks whether it was: at
 /// first, and at most, for whoever looks up goes to the end of the line.
@@ -58,6 +59,7 @@ pub(crate) struct SharedSession {
     metrics: Arc<Metrics>,
     wake: Arc<WakeSlot>,
     timeout: Timeout,
+    /// A busy timeout that the next call has to set, or BUSY_IS_SET.
     busy_ms: AtomicU64,
     /// Bytes of rows that one statement may give.
     max_result: AtomicU64,
@@ -69,7 +71,9 @@ pub(crate) struct SharedSession {
     closed: AtomicBool,
     reads: Arc<Reads>,
     /// Of the node of this process that the session was opened on.
-    local: Option<Weak<ReadIndex>>,
+    local: Weak<ReadIndex>,
+    /// Takes its place in a session without a node.
+    remote: Option<Arc<ReadIndex>>,
     /// Statements that are open; so many are kept prepared.
     statements: AtomicUsize,
     last_error: Mutex<Option<Error>>,
@@ -83,7 +87,13 @@ impl SharedSession {
         let mut core = Session::new(connector, name.to_owned(), Arc::clone(&wake));
         core.set_reads(&reads);
         core.open(Instant::now() + timeout.get())?;
-        let local = core.connector().read_index();
+        let (local, remote) = match core.connector().read_index() {
+            Some(local) => (Arc::downgrade(&local), None),
+            None => {
+                let remote = Arc::new(ReadIndex::without_node(core.connector().for_call(&wake.child()?)));
+                (Arc::downgrade(&remote), Some(remote))
+            }
+        };
         Ok(Self {
             database: name.to_owned(),
             metrics: Arc::clone(core.metrics()),
@@ -96,7 +106,8 @@ impl SharedSession {
             in_transaction: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             reads,
-            local: local.as_ref().map(Arc::downgrade),
+            local,
+            remote,
             statements: AtomicUsize::new(0),
             last_error: Mutex::new(None),
         })
@@ -107,6 +118,7 @@ impl SharedSession {
         self.closed.store(true, Ordering::Release);
         self.wake
             .close(Error::new(Kind::Shutdown, "the session was closed during the call"));
+        self.remote.iter().for_each(|remote| remote.close());
         if let Some(mut core) = self.core.try_lock_for(limits::STOP.get()) {
             core.drop_connection("the session was closed");
         }
@@ -164,7 +176,19 @@ impl SharedSession {
         let deadline = self.deadline();
         let name = &self.database;
         self.wake
-            .call(|call| index.replica().wait_changed(name, since, call, deadline))
+            .call(|call| match index.replica().wait_changed(name, since, call, deadline) {
+                // A node that is cut off, or was made a spare a moment ago, hears of no change either.
+                Err(unchanged) if unchanged.kind() == Kind::Timeout => {
+                    let version = index.confirmed_version(name)?;
+                    if version > since { Ok(version) } else { Err(unchanged) }
+                }
+                ended => ended,
+            })
+    }
+
+    /// Returns the version of the database, as the leader confirms it.
+    pub(crate) fn database_version(&self) -> Result<u64> {
+        self.changes()?.confirmed_version(&self.database)
     }
 
     /// The version of the database if it is above `since`. Otherwise it will be told to what `changed` makes, unless the
@@ -187,11 +211,8 @@ impl SharedSession {
 
     fn changes(&self) -> Result<Arc<ReadIndex>> {
         self.check_open()?;
-        let local = self.local.as_ref().ok_or_else(|| {
-            Error::misuse("the session has no node in this process, which is what learns of changes: open it on a node")
-        })?;
         let stopped = || Error::new(Kind::Stopped, "the node is stopped");
-        let index = local.upgrade().ok_or_else(stopped)?;
+        let index = self.local.upgrade().ok_or_else(stopped)?;
         index.listen();
         Ok(index)
     }
@@ -315,7 +336,11 @@ impl SharedSession {
         let mut core = self.turn(deadline)?;
         self.check_free()?;
         self.wake.enter()?;
-        core.set_busy(Duration::from_millis(self.busy_ms.load(Ordering::Relaxed)));
+        // Only once, because PRAGMA busy_timeout may replace it.
+        match self.busy_ms.swap(BUSY_IS_SET, Ordering::Relaxed) {
+            BUSY_IS_SET => {}
+            ms => core.set_busy(Duration::from_millis(ms)),
+        }
         core.set_most(self.max_result());
         core.set_cached(limits::CACHED_STATEMENTS + self.statements.load(Ordering::Relaxed));
         let done = body(&mut core, deadline);

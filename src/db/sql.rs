@@ -11,6 +11,7 @@ mod token;
 use crate::error::Result;
 use crate::limits;
 use crate::memory;
+pub(super) use pragma::Setting;
 use token::{Class, Token, Tokens};
 
 /// One statement of a text.
@@ -33,6 +34,11 @@ impl Statement<'_> {
     /// temporary objects, attached databases, settings.
     pub(crate) fn taints_session(&self) -> bool {
         self.taints
+    }
+
+    /// What it asks for, if it is a PRAGMA that the session answers itself.
+    pub(super) fn setting(&self) -> Option<Setting> {
+        (self.kind == Kind::Pragma).then(|| pragma::setting(Tokens::new(self.text).skip(1)))?
     }
 
     /// It begins or ends a transaction or savepoint: it has no parameters and no rows, and is not worth preparing.
@@ -260,7 +266,7 @@ impl<'a> Iterator for Statements<'a> {
             spare: verb == Verb::Select && !seen.own_to_connection,
             taints: match verb {
                 Verb::Attach => true,
-                Verb::Pragma => pragma::sets_connection(rest.clone()),
+                Verb::Pragma => pragma::sets_connection(rest.clone()) && pragma::setting(rest.clone()).is_none(),
                 Verb::Create => seen.temp_schema || makes_temp(rest.clone()),
                 _ => false,
             },

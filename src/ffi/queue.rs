@@ -272,14 +272,15 @@ pub unsafe extern "C" fn dqlitepy_queue_session_exec(
 /// tail.
 ///
 /// The request has no time limit and occupies no thread, and other requests on the session run meanwhile. It ends with a
-/// change, with dqlitepy_queue_cancel, or with DQLITEPY_SHUTDOWN when the node stops.
+/// change, with dqlitepy_queue_cancel, with DQLITEPY_SHUTDOWN when the node stops or a session without a node is closed,
+/// or with DQLITEPY_MISUSE if it would have to ask a leader of go-dqlite.
 ///
 /// @param queue the queue
 /// @param token returns with the result
-/// @param session a session on a node of this process
+/// @param session the session
 /// @param since as for dqlitepy_session_await_change
 /// @note Does not block.
-/// @return as described for dqlitepy_queue_open, also DQLITEPY_MISUSE (the session has no node in this process) and
+/// @return as described for dqlitepy_queue_open, also DQLITEPY_MISUSE (the session is closed) and
 ///   DQLITEPY_STOPPED
 /// @since 0.2.0
 #[unsafe(no_mangle)]

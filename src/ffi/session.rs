@@ -391,6 +391,7 @@ pub extern "C" fn dqlitepy_session_set_timeout(session: dqlitepy_handle, msecs: 
 /// database.
 ///
 /// The leader also waits by itself before it says that the database is locked (dqlitepy_node_set_busy_timeout).
+/// `PRAGMA busy_timeout` limits both waits together; the later of the two settings holds.
 ///
 /// @param session the session
 /// @param msecs milliseconds (default: 10000); 0: one attempt
@@ -439,13 +440,15 @@ pub extern "C" fn dqlitepy_session_set_read_mode(session: dqlitepy_handle, mode:
 /// The node of this process learns of a change when it applies it; a read that the leader answers, or this node in any read
 /// mode, sees it then. Other calls on the session run meanwhile.
 ///
-/// @param session a session on a node of this process
+/// A session without a node, or on a spare or a removed member, asks the leader every 50 ms instead. Its versions may be
+/// higher than those of the members, and its first call, and the first with a new leader, may return without a change.
+///
+/// @param session the session
 /// @param since the version that the caller knows; 0 returns at once unless the database was never written to
 /// @param version_out receives the new version, larger than `since`; 0 on failure
-/// @note Blocks until the database changes, for the session's timeout at most. dqlitepy_queue_session_await_change does not
-///   block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the session has no node in this process, or is
-///   closed), DQLITEPY_TIMEOUT (no change), DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED or DQLITEPY_INTERRUPTED
+/// @note Blocks until the database changes. After the session's timeout it asks the leader once more, as
+///   dqlitepy_session_database_version does. dqlitepy_queue_session_await_change does not block.
+/// @return DQLITEPY_OK, DQLITEPY_TIMEOUT (no change), DQLITEPY_INTERRUPTED, or as dqlitepy_session_database_version
 /// @since 0.2.0
 ///
 /// # Safety
@@ -459,6 +462,28 @@ pub unsafe extern "C" fn dqlitepy_session_await_change(
     // SAFETY: the caller's promise.
     guard(with(unsafe { args::out(version_out, "version_out") }, |out| {
         *out = self::session(session, |session| session.await_change(since))?;
+        Ok(())
+    }))
+}
+
+/// Returns the version of the session's database, as dqlitepy_session_await_change reports it. The version covers every
+/// write that was acknowledged before the call.
+///
+/// @param session the session
+/// @param version_out receives the version; 0 on failure
+/// @note Blocks until the leader has answered, 3 s at most. Other calls on the session run meanwhile.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOLEADER (no leader confirms the version, or the node
+///   has not caught up), DQLITEPY_MISUSE (the session is closed, or would have to ask a leader of go-dqlite),
+///   DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
+/// @since 0.2.0
+///
+/// # Safety
+/// `version_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_database_version(session: dqlitepy_handle, version_out: *mut u64) -> c_int {
+    // SAFETY: the caller's promise.
+    guard(with(unsafe { args::out(version_out, "version_out") }, |out| {
+        *out = self::session(session, |session| session.database_version())?;
         Ok(())
     }))
 }

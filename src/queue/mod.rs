@@ -309,7 +309,7 @@ impl Place {
                 id,
                 queue: Arc::clone(&queue),
             };
-            Box::new(move |version| notice.end(Ok(Outcome::Version(version))))
+            Box::new(move |version| notice.end(version.map(Outcome::Version)))
         };
         // The notice waits for the lock, so the request is there when it comes.
         let mut state = queue.state.lock();

@@ -23,6 +23,7 @@ impl Session {
         self.cache.clear();
         self.conditional = None;
         self.bulk = None;
+        self.sent_busy_limit = None;
     }
 
     pub(super) fn connect(&mut self, deadline: Instant) -> Result<()> {

@@ -1,5 +1,7 @@
 //! What a PRAGMA does to its connection.
 
+use std::time::Duration;
+
 use crate::db::sql::Name;
 use crate::db::sql::token::{Class, Token};
 
@@ -34,4 +36,52 @@ pub(super) fn sets_connection<'a>(rest: impl Iterator<Item = Token<'a>>) -> bool
         }
     }
     false
+}
+
+/// A PRAGMA that the session answers itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::db) enum Setting {
+    SetJournalMode,
+    GetSynchronous,
+    SetSynchronous,
+    /// With the new time, if it sets one.
+    BusyTimeout(Option<Duration>),
+}
+
+/// The tokens of the longest such PRAGMA: `main . busy_timeout ( - 1 )`.
+const MOST_TOKENS: usize = 7;
+
+/// Reads `[main.]name`, alone or with `= value` or `(value)`. Any other text is left to the leader.
+pub(super) fn setting<'a>(rest: impl Iterator<Item = Token<'a>>) -> Option<Setting> {
+    let words: Vec<&str> = rest.take(MOST_TOKENS + 1).map(|token| token.text).collect();
+    let (name, rest) = match words.as_slice() {
+        [schema, ".", name, rest @ ..] if Name(schema) == Name("main") => (name, rest),
+        [name, rest @ ..] => (name, rest),
+        [] => return None,
+    };
+    let value = match rest {
+        [] => None,
+        ["=", value @ ..] | ["(", value @ .., ")"] => match value {
+            [value] | ["+", value] => Some(Name(value).key()),
+            ["-", value] => Some(format!("-{value}")),
+            _ => return None,
+        },
+        _ => return None,
+    };
+    let is_one_of = |value: &str, known: &str| known.split(' ').any(|word| word == value);
+    match (Name(name).key().as_str(), value) {
+        ("journal_mode", Some(mode)) if is_one_of(&mode, "wal delete truncate persist memory off") => {
+            Some(Setting::SetJournalMode)
+        }
+        ("synchronous", None) => Some(Setting::GetSynchronous),
+        ("synchronous", Some(level)) if is_one_of(&level, "0 1 2 3 off normal full extra on no yes false true") => {
+            Some(Setting::SetSynchronous)
+        }
+        ("busy_timeout", None) => Some(Setting::BusyTimeout(None)),
+        ("busy_timeout", Some(ms)) => {
+            let ms = ms.parse::<i64>().ok()?.clamp(0, i32::MAX.into());
+            Some(Setting::BusyTimeout(Some(Duration::from_millis(ms.unsigned_abs()))))
+        }
+        _ => None,
+    }
 }
