@@ -13,7 +13,7 @@ from libdqlitepy._values import Stored, encode, storable
 Parameters = Sequence[object] | Mapping[str, object]
 
 # Comments, quoted names and strings are skipped; words and parentheses are looked at.
-_TOKEN = re.compile(r"""--[^\n]*|/\*.*?(?:\*/|\Z)|'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|[()]|[^\W\d]\w*""", re.DOTALL)
+_TOKEN = re.compile(r"""--[^\n]*|/\*.*?(?:\*/|\Z)|'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|[()]|[:@$]?[^\W\d][\w$]*""", re.DOTALL)
 _CHANGES = {"INSERT", "REPLACE", "UPDATE", "DELETE"}
 _BEGINS = _CHANGES | {"CREATE", "DROP", "ALTER", "REINDEX", "SAVEPOINT"}
 
@@ -84,6 +84,7 @@ class Statement:
 
     def add_batch(self, sets: Iterable[Sequence[Stored]]) -> None:
         """Keeps all sets of values for a run as a batch; none if one of them is wrong."""
+        lib.dqlitepy_statement_reset(self.handle)  # an exception may have kept the last batch from running
         try:
             for values in sets:
                 self.bind(values)
@@ -98,9 +99,10 @@ class Statement:
         name = self._names[index]
         if name is None:
             raise errors.ProgrammingError("a mapping needs named placeholders such as :name, and the statement has a '?'")
-        if name not in parameters:
-            raise errors.ProgrammingError(f"no value was given for the placeholder {name!r}")
-        return parameters[name]
+        try:
+            return parameters[name]
+        except LookupError:
+            raise errors.ProgrammingError(f"no value was given for the placeholder {name!r}") from None
 
     def _name(self, index: int) -> str | None:
         out = c_void_p()

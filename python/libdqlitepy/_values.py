@@ -13,13 +13,15 @@ from typing import Any
 from libdqlitepy import errors
 from libdqlitepy._library import Value, check, lib
 
-Row = tuple[Any, ...]
+Values = tuple[Any, ...]
 Stored = int | float | str | bytes | None
 
 _INTEGER, _FLOAT, _TEXT, _BLOB, _NULL, _UNIXTIME, _ISO8601, _BOOLEAN = 1, 2, 3, 4, 5, 9, 10, 11
 
 PARSE_DECLTYPES = 1
 """For `detect_types`: columns declared DATE, DATETIME or TIMESTAMP give datetime objects instead of what is stored."""
+PARSE_COLNAMES = 2
+"""For `detect_types`: so do columns that are named like "at [timestamp]"; the brackets are no part of their names."""
 
 _adapters: dict[type, Callable[..., object]] = {}
 
@@ -31,6 +33,10 @@ def register_adapter(type_: type, adapter: Callable[..., object], /) -> None:
 
 def storable(value: object) -> Stored:
     """Returns the value as SQLite stores it. The result is immutable, so the caller may reuse what it has passed."""
+    if _adapters and (adapter := _adapters.get(type(value))):
+        value = adapter(value)
+        if not isinstance(value, Stored) and _adapters.get(type(value), adapter) is not adapter:
+            return storable(value)
     if value is None or isinstance(value, float):
         return value
     if isinstance(value, int):  # bool, too
@@ -43,8 +49,6 @@ def storable(value: object) -> Stored:
         return value
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
-    if adapter := _adapters.get(type(value)):
-        return storable(adapter(value))
     if isinstance(value, datetime.datetime):
         return value.isoformat(" ")
     if isinstance(value, datetime.date | datetime.time):
@@ -78,7 +82,7 @@ class Page:
         self._parse_times = bool(detect_types & PARSE_DECLTYPES)
         self._buffer = ctypes.create_string_buffer(self._VALUES * self._VALUE.size)
 
-    def fetch(self, rows: int, columns: int) -> tuple[int, list[Row]]:
+    def fetch(self, rows: int, columns: int) -> tuple[int, list[Values]]:
         """The library's code, ROW, DONE or MORE, and the rows that are there, at least one with ROW."""
         if columns * self._VALUE.size > len(self._buffer):
             self._buffer = ctypes.create_string_buffer(columns * self._VALUE.size)
@@ -117,6 +121,13 @@ class Page:
 _EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.timezone.utc)
 # As Python and as go-dqlite write times: fractions of any length, and Z. Python 3.10's fromisoformat reads neither.
 _TIME = re.compile(r"(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d(?::\d\d)?)(?:\.(\d+))?\s*(?:(Z)|([+-]\d\d:\d\d(?::\d\d)?))?)?")
+
+
+def parse_time(value: object) -> object:
+    """Returns the time that a text or a number of seconds stands for, and any other value as it is."""
+    if isinstance(value, str):
+        return _from_text(value)
+    return _from_unix_time(value) if isinstance(value, int) else value
 
 
 def _from_unix_time(seconds: int) -> object:

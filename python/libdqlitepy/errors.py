@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from libdqlitepy._error_names import error_name
+
 # The library's codes, as include/dqlitepy.h describes them.
 OK, NOMEM, INVALID, NOTFOUND, MISUSE, NOLEADER, SHUTDOWN, STOPPED, INTERNAL = range(9)
 TIMEOUT, UNKNOWN, RETRY, TRANSACTION_LOST, INTERRUPTED, FULL, SETTINGS_LOST, STALE = range(100, 108)
@@ -26,6 +28,11 @@ class Error(Exception):
     @property
     def message(self) -> str:
         return str(self)
+
+    @property
+    def sqlite_errorname(self) -> str | None:
+        """The name of `sqlite_errorcode`, such as "SQLITE_CONSTRAINT_UNIQUE"; None if that is 0."""
+        return error_name(self.sqlite_errorcode) if self.sqlite_errorcode else None
 
     @property
     def outcome_unknown(self) -> bool:
@@ -62,7 +69,7 @@ class ProgrammingError(DatabaseError):
 
 
 class NotSupportedError(DatabaseError):
-    """PEP 249 asks for it; nothing raises it."""
+    """The module sqlite3 has this feature, and a replicated database cannot have it."""
 
 
 class NoLeaderError(OperationalError):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from ctypes import byref
 from pathlib import Path
@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from libdqlitepy import errors
 from libdqlitepy._library import Handle, check, finalizer, lib, text, text_from
 from libdqlitepy._statement import numbers_of
+from libdqlitepy._waiting import interruptible
 
 VOTER, STANDBY, SPARE = 0, 1, 2
 BOOTSTRAP_AUTO, BOOTSTRAP_NEVER, BOOTSTRAP_FORCE = 0, 1, 2
@@ -117,17 +118,26 @@ class Node:
 
     def start(self) -> None:
         """Starts the node and waits until it serves."""
-        check(lib.dqlitepy_node_start(self.handle))
-        _running.add(self)
+        self._start(lib.dqlitepy_node_start)
 
     def recover(self) -> None:
         """Starts the node as the only member, with its data: for when a majority is lost for good. See docs/clusters.md."""
-        check(lib.dqlitepy_node_recover(self.handle))
-        _running.add(self)
+        self._start(lib.dqlitepy_node_recover)
 
     def change_address(self) -> None:
         """Starts a member of a cluster at another address than its directory names. See docs/clusters.md."""
-        check(lib.dqlitepy_node_change_address(self.handle))
+        self._start(lib.dqlitepy_node_change_address)
+
+    def _start(self, function: Callable[[int], int]) -> None:
+        handle = self.handle
+        try:
+            interruptible(lambda: check(function(handle)), lambda: lib.dqlitepy_node_interrupt(handle))
+        except errors.Error:
+            raise
+        except BaseException:  # from a signal handler; the start would continue in the background
+            if not self.is_running:
+                lib.dqlitepy_node_stop(handle)
+            raise
         _running.add(self)
 
     def metrics(self) -> dict[str, Any]:
@@ -219,29 +229,37 @@ class Client:
             raise errors.ProgrammingError("the client is closed")
         return self._handle
 
+    def _call(self, function: Callable[..., int], *arguments: object) -> None:
+        client = self._open()
+        interruptible(lambda: check(function(client, *arguments)), lambda: lib.dqlitepy_client_interrupt(client))
+
+    def _text(self, function: Callable[..., int]) -> str:
+        client = self._open()
+        return interruptible(lambda: text_from(function, client), lambda: lib.dqlitepy_client_interrupt(client))
+
     def leader(self) -> str:
         """The address of the leader."""
-        return text_from(lib.dqlitepy_client_leader, self._open())
+        return self._text(lib.dqlitepy_client_leader)
 
     def cluster(self) -> list[NodeInfo]:
         """The members."""
-        return [NodeInfo(**member) for member in json.loads(text_from(lib.dqlitepy_client_cluster, self._open()))]
+        return [NodeInfo(**member) for member in json.loads(self._text(lib.dqlitepy_client_cluster))]
 
     def add(self, node_id: int, address: str) -> None:
         """Makes a running node a member, and a voter if it answers."""
-        check(lib.dqlitepy_client_add(self._open(), node_id, text(address, "the address")))
+        self._call(lib.dqlitepy_client_add, node_id, text(address, "the address"))
 
     def remove(self, node_id: int) -> None:
         """Takes a member out of the cluster."""
-        check(lib.dqlitepy_client_remove(self._open(), node_id))
+        self._call(lib.dqlitepy_client_remove, node_id)
 
     def assign(self, node_id: int, role: int) -> None:
         """Gives a member a role: VOTER, STANDBY or SPARE."""
-        check(lib.dqlitepy_client_assign(self._open(), node_id, role))
+        self._call(lib.dqlitepy_client_assign, node_id, role)
 
     def transfer(self, node_id: int = 0) -> None:
         """Lets the voter `node_id` lead, or with 0 any other than the one that leads now."""
-        check(lib.dqlitepy_client_transfer(self._open(), node_id))
+        self._call(lib.dqlitepy_client_transfer, node_id)
 
     def close(self) -> None:
         self._handle = 0

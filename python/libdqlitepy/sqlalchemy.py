@@ -13,6 +13,7 @@ from __future__ import annotations
 import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import exc, types
@@ -22,12 +23,13 @@ from sqlalchemy.pool import AsyncAdaptedQueuePool, Pool, QueuePool
 from sqlalchemy.util import await_only
 
 from libdqlitepy import aio, dbapi, errors
+from libdqlitepy._base import missing_attribute
 from libdqlitepy._statement import Kind
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL
 
-    from libdqlitepy.dbapi import AnyNode
+    from libdqlitepy._base import AnyNode
 
 __all__ = ["JSON", "JSONB", "AsyncDialect", "Dialect", "get_registered_node", "register_dqlite_node"]
 
@@ -134,6 +136,15 @@ class Dialect(SQLiteDialect):
         if _is_serializable(dbapi_connection):
             dbapi_connection.begin("IMMEDIATE")
 
+    def do_commit(self, dbapi_connection: Any) -> None:
+        try:
+            dbapi_connection.commit()
+        except errors.Error:
+            # SQLAlchemy takes the transaction for ended and sends no rollback, so the next one would continue it.
+            with suppress(errors.Error):
+                dbapi_connection.rollback()
+            raise
+
     # -- migrations
 
     def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
@@ -206,6 +217,7 @@ class _Cursor:
         return deque(await self._cursor.fetchall() if self._cursor.description else ())
 
     def executemany(self, statement: str, sets: Any) -> None:
+        self._rows.clear()
         await_only(self._cursor.executemany(statement, sets))
 
     def fetchone(self) -> Any:
@@ -255,19 +267,24 @@ class _StreamingCursor(_Cursor):
         await_only(self._cursor.close())
 
 
+def _driver_attribute(name: str) -> property:
+    """An attribute that listeners of the event "connect" set, and that has to reach the driver's connection."""
+    return property(lambda self: getattr(self._connection, name), lambda self, value: setattr(self._connection, name, value))
+
+
 class _Connection(AdaptedConnection):
     """A connection of the asyncio driver as SQLAlchemy's synchronous parts use it, in a greenlet."""
 
     def __init__(self, connection: aio.Connection) -> None:
         self._connection: Any = connection
 
-    @property
-    def autocommit(self) -> bool:
-        return bool(self._connection.autocommit)
+    autocommit = _driver_attribute("autocommit")
+    isolation_level = _driver_attribute("isolation_level")
+    row_factory = _driver_attribute("row_factory")
+    text_factory = _driver_attribute("text_factory")
 
-    @autocommit.setter
-    def autocommit(self, value: bool) -> None:
-        self._connection.autocommit = value
+    if not TYPE_CHECKING:  # type checkers would accept every name
+        __getattr__ = missing_attribute
 
     @property
     def in_transaction(self) -> bool:

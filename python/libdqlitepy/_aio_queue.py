@@ -1,0 +1,112 @@
+"""Submits requests to a queue of the library, and lets asyncio's tasks wait for their results."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from ctypes import byref, c_int, c_uint64
+from typing import NamedTuple
+
+from libdqlitepy import errors
+from libdqlitepy._library import Completion, Handle, check, finalizer, lib, taken
+
+OTHER_LOOP = "the connection is busy in another event loop; open a connection for each event loop that runs at the same time"
+
+
+class Result(NamedTuple):
+    handle: int
+    last_insert_id: int
+    rows_affected: int
+    tail: int
+
+
+class Queue:
+    """Where the requests of a connection go, and their results come from.
+
+    An event loop watches it only while tasks wait. So it can move to another loop, and no loop keeps it from being collected.
+    """
+
+    def __init__(self) -> None:
+        handle, descriptor = Handle(), c_int()
+        check(lib.dqlitepy_queue_open(0, byref(handle)))
+        check(lib.dqlitepy_queue_fd(handle, byref(descriptor)))
+        self._handle, self._descriptor = handle.value, descriptor.value
+        self._close = finalizer(self, lib.dqlitepy_queue_close, self._handle)
+        self._waiting: dict[int, asyncio.Future[Result]] = {}
+        self._token = 0
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    async def request(
+        self, function: Callable[..., int], *arguments: object, unwanted: Callable[[int], object] | None = None
+    ) -> Result:
+        """Submits a request and waits for its result.
+
+        If the task is cancelled, so is the request; `unwanted` closes what it gives all the same.
+        """
+        if not self._handle:
+            raise errors.ProgrammingError("the connection is closed")
+        loop = asyncio.get_running_loop()
+        if self._loop not in (None, loop):
+            raise errors.ProgrammingError(OTHER_LOOP)
+        self._token += 1
+        token = self._token
+        future: asyncio.Future[Result] = loop.create_future()
+        check(function(self._handle, token, *arguments))
+        self._waiting[token] = future
+        if not self._loop:
+            loop.add_reader(self._descriptor, self._take_results)
+            self._loop = loop
+        try:
+            await asyncio.wait([future])
+        except asyncio.CancelledError:
+            lib.dqlitepy_queue_cancel(self._handle, token)
+            while not future.done():  # soon, and the connection is free only then
+                try:
+                    await asyncio.wait([future])
+                except asyncio.CancelledError:
+                    continue
+            if not future.exception() and unwanted and future.result().handle:
+                unwanted(future.result().handle)
+            raise
+        return future.result()
+
+    def _take_results(self) -> None:
+        results, count = (Completion * 16)(), c_uint64()
+        check(lib.dqlitepy_queue_poll(self._handle, results, len(results), byref(count)))
+        for result in results[: count.value]:
+            future, message = self._waiting.pop(result.token, None), taken(result.message)
+            if not future:
+                continue
+            if result.code == errors.OK:
+                future.set_result(Result(result.handle, result.last_insert_id, result.rows_affected, result.tail))
+            else:
+                future.set_exception(errors.from_code(result.code, result.sqlite_code, message))
+        if not self._waiting:
+            self._leave_loop()
+
+    def _leave_loop(self) -> None:
+        if self._loop:
+            self._loop.remove_reader(self._descriptor)
+            self._loop = None
+
+    def cancel_all(self) -> None:
+        """Ends the requests that tasks wait for. Their results arrive as usual."""
+        for token in list(self._waiting):
+            lib.dqlitepy_queue_cancel(self._handle, token)
+
+    def close_rows(self, rows: int) -> None:
+        """Closes rows before the next request on their session. Nobody waits for the result."""
+        if self._handle:
+            lib.dqlitepy_queue_rows_close(self._handle, 0, rows)
+        else:
+            lib.dqlitepy_rows_close(rows)
+
+    def close(self) -> None:
+        """Ends what is under way."""
+        self._handle, loop = 0, self._loop
+        self._leave_loop()
+        self._close()
+        waiting, self._waiting = self._waiting, {}
+        if loop and not loop.is_closed():
+            for future in waiting.values():  # their loop may run in another thread
+                loop.call_soon_threadsafe(future.set_exception, errors.ProgrammingError("the connection was closed"))

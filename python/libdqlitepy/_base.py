@@ -1,0 +1,341 @@
+"""What the blocking driver and the asyncio driver share: settings, and the state of connections and cursors."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections import deque
+from collections.abc import Callable, Iterable
+from ctypes import byref, c_char_p, c_int, c_uint64
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+
+from libdqlitepy import errors
+from libdqlitepy._library import Handle, check, finalizer, lib, text
+from libdqlitepy._row import Description, Row
+from libdqlitepy._statement import Cache, Statement
+from libdqlitepy._values import PARSE_COLNAMES, Page, Values, parse_time
+from libdqlitepy.node import Node, addresses_csv
+
+MODES = {"DEFERRED": 0, "IMMEDIATE": 1, "EXCLUSIVE": 2, "READ ONLY": 3}
+READ_MODES = {"leader": 0, "linearizable": 1, "bounded": 2}
+FOREIGN_KEYS_OFF, FOREIGN_KEYS_ON = "PRAGMA foreign_keys = OFF", "PRAGMA foreign_keys = ON"
+COUNT_ORPHANS = "SELECT count(*) FROM pragma_foreign_key_check"
+TYPE_CODE = "ANY"
+
+RowFactory = Callable[[Any, Values], Any]
+
+_LEGACY_TRANSACTION_CONTROL = -1  # sqlite3's value of autocommit for "isolation_level decides"
+_TYPED_NAME = re.compile(r"(.*?) ?\[([^]]*)].*", re.DOTALL)
+
+_NO_CALLBACKS = "SQL runs on the leader, which cannot call Python"
+_NO_FILE = "the database is no file of this process; use dump() and load_file()"
+_UNSUPPORTED = {
+    **dict.fromkeys(("create_function", "create_aggregate", "create_window_function", "create_collation"), _NO_CALLBACKS),
+    **dict.fromkeys(("set_authorizer", "set_progress_handler", "set_trace_callback"), _NO_CALLBACKS),
+    **dict.fromkeys(("backup", "iterdump", "serialize", "deserialize"), _NO_FILE),
+    **dict.fromkeys(("enable_load_extension", "load_extension"), "all members must run the same SQL"),
+    **dict.fromkeys(("getlimit", "setlimit", "getconfig", "setconfig"), "SQLite's settings are the leader's"),
+    "blobopen": "values travel whole; read parts with substr()",
+    "total_changes": "the count would restart with each new leader; use Cursor.rowcount",
+}
+
+
+class _UnsupportedAttributeError(errors.NotSupportedError, AttributeError):
+    """Is an AttributeError too, so that hasattr() tells the truth."""
+
+
+def missing_attribute(connection: object, name: str) -> NoReturn:
+    """The __getattr__ of connections: says why they lack a part of sqlite3.Connection."""
+    if name in _UNSUPPORTED:
+        raise _UnsupportedAttributeError(f"{name} is not supported: {_UNSUPPORTED[name]}")
+    raise AttributeError(f"{type(connection).__name__!r} object has no attribute {name!r}")
+
+
+class AnyNode(Protocol):
+    """A Node of this package or of dqlitepy."""
+
+    @property
+    def address(self) -> str: ...
+
+
+def session_target(node: AnyNode | None, addresses: str | Iterable[str] | None) -> tuple[int, bytes]:
+    """Where a session is opened: the handle of a node of this package, else 0, and the addresses that are known.
+
+    A node of dqlitepy is reached by its address: dqlitepy may have loaded another copy of the library, in which its handle
+    means something else.
+    """
+    if node is not None and addresses is None and hasattr(node, "address"):
+        return node.handle if isinstance(node, Node) else 0, addresses_csv(node.address)
+    if node is None and addresses is not None:
+        return 0, addresses_csv(addresses)
+    raise errors.InterfaceError(
+        "connect needs a node as in connect(node, 'app.db'), or connect(addresses=[...], database='app.db')"
+    )
+
+
+def milliseconds(seconds: float, what: str) -> int:
+    if not 0 <= seconds <= 4_000_000:
+        raise errors.ProgrammingError(f"{what} must be 0 to 4000000 seconds, not {seconds}")
+    return int(seconds * 1000 + 0.999)
+
+
+def parse_read_mode(mode: str) -> tuple[int, int]:
+    """The numbers of a mode such as "linearizable" or "bounded:500", whose age is in milliseconds."""
+    name, _, age = mode.partition(":")
+    if name not in READ_MODES or (name == "bounded") != age.isdecimal() or int(age or 0) >= 2**32:
+        raise errors.ProgrammingError(f"read_mode is 'leader', 'linearizable' or 'bounded:MILLISECONDS', not {mode!r}")
+    return READ_MODES[name], int(age or 0)
+
+
+def parse_isolation_level(level: str) -> str:
+    if not isinstance(level, str):
+        raise TypeError(f"isolation_level must be a str or None, not {type(level).__name__!r}")
+    if level.upper() not in ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE"):
+        raise ValueError(f"isolation_level must be None, '', 'DEFERRED', 'IMMEDIATE' or 'EXCLUSIVE', not {level!r}")
+    return level.upper()
+
+
+def parse_mode(mode: str) -> str:
+    if mode.upper() not in MODES:
+        raise errors.ProgrammingError(f"the mode must be one of {', '.join(MODES)}, not {mode!r}")
+    return mode.upper()
+
+
+def check_wait(since: int, timeout: float | None) -> None:
+    """Checks the arguments of wait_for_change."""
+    if not isinstance(since, int) or not 0 <= since < 2**64:
+        raise errors.ProgrammingError(f"since must be 0 or a version of the database, not {since!r}")
+    if timeout is not None:
+        milliseconds(timeout, "timeout")
+
+
+def orphans_error(count: int) -> errors.IntegrityError:
+    return errors.IntegrityError(
+        f"after the transaction more foreign keys would refer to nothing ({count}); PRAGMA foreign_key_check lists them. "
+        "Delete or correct them before the commit, or roll back."
+    )
+
+
+def _is_autocommit(value: object) -> bool:
+    return bool(value) and value != _LEGACY_TRANSACTION_CONTROL
+
+
+class Options:
+    """The checked arguments of connect()."""
+
+    def __init__(
+        self,
+        node: AnyNode | None,
+        database: str,
+        *,
+        addresses: str | Iterable[str] | None,
+        timeout: float | None,
+        busy_timeout: float | None,
+        autocommit: bool,
+        detect_types: int,
+        read_mode: str | None,
+        isolation_level: str | None,
+        check_same_thread: bool,
+    ) -> None:
+        if check_same_thread:
+            raise errors.NotSupportedError("check_same_thread=True is not supported: threads may share a connection")
+        self.node = node
+        handle, self.members = session_target(node, addresses)
+        name = text(database, "the database's name")
+        self.opening: tuple[Callable[..., int], int | bytes, bytes] = (
+            (lib.dqlitepy_queue_session_open, handle, name)
+            if handle
+            else (lib.dqlitepy_queue_session_open_addresses, self.members, name)
+        )
+        self.timeout_ms = None if timeout is None else milliseconds(timeout, "timeout")
+        # Only the PRAGMA limits the leader's wait too.
+        self.pragma = None if busy_timeout is None else f"PRAGMA busy_timeout = {milliseconds(busy_timeout, 'busy_timeout')}"
+        self.reads = parse_read_mode(read_mode) if read_mode else None
+        self.autocommit = _is_autocommit(autocommit) or isolation_level is None
+        self.level = "" if isolation_level is None else parse_isolation_level(isolation_level)
+        self.detect_types = detect_types
+
+
+class BaseConnection:
+    """The parts of a connection that do not wait."""
+
+    Warning, Error, InterfaceError = errors.Warning, errors.Error, errors.InterfaceError
+    DatabaseError, DataError, OperationalError = errors.DatabaseError, errors.DataError, errors.OperationalError
+    IntegrityError, InternalError = errors.IntegrityError, errors.InternalError
+    ProgrammingError, NotSupportedError = errors.ProgrammingError, errors.NotSupportedError
+
+    def __init__(self, session: int, options: Options) -> None:
+        self._session = session
+        self._close_session = finalizer(self, lib.dqlitepy_session_close, session)
+        self._node = options.node  # which would stop if nobody held it
+        self._autocommit, self._level, self._detect_types = options.autocommit, options.level, options.detect_types
+        self.row_factory: RowFactory | None = None
+        """For new cursors: makes what they return from the cursor and a tuple."""
+        self.text_factory: Callable[[bytes], Any] = str
+        """Makes what cursors return from the bytes of a text."""
+        self._page = Page(options.detect_types)
+        self._statements = Cache()
+        self._orphans: int | None = None  # in a transaction without foreign keys: how many there were at its begin
+        if options.timeout_ms is not None:
+            check(lib.dqlitepy_session_set_timeout(session, options.timeout_ms))
+        if options.reads:
+            check(lib.dqlitepy_session_set_read_mode(session, *options.reads))
+
+    if not TYPE_CHECKING:  # type checkers would accept every name
+        __getattr__ = missing_attribute
+
+    def _open(self) -> int:
+        if not self._session:
+            raise errors.ProgrammingError("the connection is closed")
+        return self._session
+
+    @property
+    def in_transaction(self) -> bool:
+        inside = c_int()
+        check(lib.dqlitepy_session_in_transaction(self._open(), byref(inside)))
+        return bool(inside.value)
+
+    @property
+    def autocommit(self) -> bool:
+        """Whether each statement is committed by itself. Switching it on commits an open transaction."""
+        return self._autocommit
+
+    @autocommit.setter
+    def autocommit(self, value: bool) -> None:
+        if _is_autocommit(value) and not self._autocommit:
+            self._commit_for_autocommit()
+        self._autocommit = _is_autocommit(value)
+
+    @property
+    def isolation_level(self) -> str | None:
+        """How a change begins its transaction: DEFERRED, IMMEDIATE (also "") or EXCLUSIVE. None is `autocommit`."""
+        return None if self._autocommit else self._level
+
+    @isolation_level.setter
+    def isolation_level(self, level: str | None) -> None:
+        if level is None:
+            self._commit_for_autocommit()
+        else:
+            self._level = parse_isolation_level(level)
+        self._autocommit = level is None
+
+    def _commit_for_autocommit(self) -> None:
+        """Ends an open transaction, which later statements would otherwise join without ever being committed."""
+        raise NotImplementedError
+
+    def _mode_for(self, statement: Statement) -> str | None:
+        """Returns the mode of the transaction that has to begin before a statement, if any."""
+        if statement.kind.begins and not self._autocommit and not self.in_transaction:
+            # Immediate: it waits for other transactions here, where waiting is safe, and not in the middle.
+            return self._level or "IMMEDIATE"
+        return None
+
+    def _lacks_foreign_keys(self) -> bool:
+        """Whether a transaction without foreign keys has ended, in whatever way, and they are still off."""
+        return self._orphans is not None and not self.in_transaction
+
+    def _database_version(self) -> int:
+        version = c_uint64()
+        check(lib.dqlitepy_session_database_version(self._open(), byref(version)))
+        return version.value
+
+
+_ROWS_LOST = "reading the rows was interrupted; run the statement again"
+
+
+class BaseCursor:
+    """The parts of a cursor that do not wait."""
+
+    def __init__(self, connection: BaseConnection) -> None:
+        self._rows = Handle()  # the library writes into it, so no exception can come between opening and keeping them
+        self._owner = connection
+        self.arraysize = 1
+        self.row_factory = connection.row_factory
+        self.description: Description | None = None
+        self.rowcount = -1
+        self.lastrowid: int | None = None
+        self._fetched: deque[Values] = deque()
+        self._failure: errors.Error | None = None  # what came instead of further rows
+        self._is_taking = False  # stays set if an exception has lost rows on their way from the library
+        self._time_columns: list[int] = []
+        self._closed = False
+
+    def _open(self) -> None:
+        if self._closed:
+            raise errors.ProgrammingError("the cursor is closed")
+        self._owner._open()
+
+    def _readable(self) -> None:
+        self._open()
+        if self.description is None:
+            raise errors.ProgrammingError("there are no rows to fetch: no statement was run, or the last one yields none")
+
+    def _forget_result(self) -> None:
+        self.description, self.rowcount, self.lastrowid = None, -1, None
+        self._fetched.clear()
+        self._failure, self._is_taking = None, False
+
+    def _note_changes(self, statement: Statement, last_insert_id: int, count: int) -> None:
+        self.rowcount = count
+        self.lastrowid = last_insert_id if statement.kind.inserts and count else None
+
+    def _describe(self) -> None:
+        """Sets the description of new rows; None for a statement that yields no rows."""
+        count, name = c_int(), c_char_p()
+        check(lib.dqlitepy_rows_column_count(self._rows, byref(count)))
+        columns, self._time_columns = [], []
+        for column in range(count.value):
+            check(lib.dqlitepy_rows_column_name(self._rows, column, byref(name)))
+            title = (name.value or b"").decode("utf-8", "surrogateescape")
+            if self._owner._detect_types & PARSE_COLNAMES and (typed := _TYPED_NAME.fullmatch(title)):
+                title = typed[1]
+                if typed[2].upper() in ("DATE", "DATETIME", "TIMESTAMP"):
+                    self._time_columns.append(column)
+            columns.append((title, TYPE_CODE, None, None, None, None, None))
+        self.description = tuple(columns) or None
+
+    def _take_page(self) -> int:
+        """Moves rows from the library into the cursor, as many as have come. Returns ROW, DONE or MORE."""
+        if self._is_taking or not self.description:
+            raise errors.OperationalError(_ROWS_LOST)
+        self._is_taking = True
+        code, rows = self._owner._page.fetch(self._rows.value, len(self.description))
+        self._fetched.extend(rows)
+        self._is_taking = False
+        return code
+
+    def _has_row(self) -> bool:
+        """Whether a row is here. Raises the error that came instead of one."""
+        if not self._fetched and self._failure:
+            raise self._failure
+        return bool(self._fetched)
+
+    def _all_values(self) -> list[Values]:
+        """Hands over the rest, all of which has been read."""
+        if self._failure:
+            raise self._failure
+        rows = list(self._fetched)
+        self._fetched.clear()
+        return rows
+
+    def _limit(self, size: int | None) -> int:
+        """Returns how many rows fetchmany takes; a negative size means all, as in sqlite3."""
+        self._readable()
+        size = self.arraysize if size is None else size
+        return sys.maxsize if size < 0 else size
+
+    def _convert_all(self, rows: list[Values]) -> list[Any]:
+        is_plain = self.row_factory is None and self._owner.text_factory is str and not self._time_columns
+        return rows if is_plain else [self._convert(row) for row in rows]
+
+    def _convert(self, row: Values) -> Any:
+        """Applies the factories as they are set now."""
+        if self._time_columns:
+            row = tuple(parse_time(value) if at in self._time_columns else value for at, value in enumerate(row))
+        if (make := self._owner.text_factory) is not str:
+            row = tuple(make(value.encode("utf-8", "surrogateescape")) if isinstance(value, str) else value for value in row)
+        if self.row_factory is None:
+            return row
+        # sqlite3.Row accepts only the cursors of its own module.
+        is_theirs = self.row_factory is getattr(sys.modules.get("sqlite3"), "Row", None)
+        return Row(self, row) if is_theirs else self.row_factory(self, row)

@@ -1,0 +1,34 @@
+"""The names of SQLite's result codes."""
+
+from __future__ import annotations
+
+# In the order of the codes, from 0.
+_PRIMARY = """
+    OK ERROR INTERNAL PERM ABORT BUSY LOCKED NOMEM READONLY INTERRUPT IOERR CORRUPT NOTFOUND FULL CANTOPEN PROTOCOL
+    EMPTY SCHEMA TOOBIG CONSTRAINT MISMATCH MISUSE NOLFS AUTH FORMAT RANGE NOTADB NOTICE WARNING
+"""
+
+# In the order of the extended codes' second byte, from 1; "-" is a gap.
+_EXTENDED = {
+    "ERROR": "MISSING_COLLSEQ RETRY SNAPSHOT RESERVESIZE KEY UNABLE",
+    "IOERR": """READ SHORT_READ WRITE FSYNC DIR_FSYNC TRUNCATE FSTAT UNLOCK RDLOCK DELETE BLOCKED NOMEM ACCESS
+        CHECKRESERVEDLOCK LOCK CLOSE DIR_CLOSE SHMOPEN SHMSIZE SHMLOCK SHMMAP SEEK DELETE_NOENT MMAP
+        GETTEMPPATH CONVPATH VNODE AUTH BEGIN_ATOMIC COMMIT_ATOMIC ROLLBACK_ATOMIC DATA CORRUPTFS
+        IN_PAGE BADKEY CODEC""",
+    "LOCKED": "SHAREDCACHE VTAB",
+    "BUSY": "RECOVERY SNAPSHOT TIMEOUT",
+    "CANTOPEN": "NOTEMPDIR ISDIR FULLPATH CONVPATH DIRTYWAL SYMLINK",
+    "CORRUPT": "VTAB SEQUENCE INDEX",
+    "READONLY": "RECOVERY CANTLOCK ROLLBACK DBMOVED CANTINIT DIRECTORY",
+    "ABORT": "- ROLLBACK",
+    "CONSTRAINT": "CHECK COMMITHOOK FOREIGNKEY FUNCTION NOTNULL PRIMARYKEY TRIGGER UNIQUE VTAB ROWID PINNED DATATYPE",
+    "AUTH": "USER",
+}
+
+
+def error_name(code: int) -> str:
+    """Returns the name of an extended code, or that of its primary code if it has none."""
+    detail, primary = divmod(code, 256)
+    name = dict(enumerate(_PRIMARY.split())).get(primary, "UNKNOWN")
+    suffix = dict(enumerate(_EXTENDED.get(name, "").split(), 1)).get(detail, "-")
+    return f"SQLITE_{name}" if suffix == "-" else f"SQLITE_{name}_{suffix}"

@@ -1,0 +1,51 @@
+"""Rows whose values can be read by the names of their columns."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Protocol
+
+Description = tuple[tuple[str, str, None, None, None, None, None], ...]
+
+
+class _Described(Protocol):
+    description: Description | None
+
+
+class Row(Sequence[Any]):
+    """A `row_factory` like sqlite3.Row: row[0], row["name"], dict(row). Names ignore the case of ASCII letters."""
+
+    __slots__ = ("_description", "_values")
+
+    def __init__(self, cursor: _Described, values: tuple[Any, ...], /) -> None:
+        self._description, self._values = cursor.description or (), values
+
+    def keys(self) -> list[str]:
+        """Returns the names of the columns."""
+        return [column[0] for column in self._description]
+
+    def __getitem__(self, key: int | slice | str) -> Any:
+        if not isinstance(key, str):
+            return self._values[key]
+        folded = key.lower() if key.isascii() else None
+        for column, value in zip(self._description, self._values, strict=True):
+            if column[0] == key or (column[0].lower() == folded and column[0].isascii()):
+                return value
+        raise IndexError(f"the row has no column {key!r}")
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._values)
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Row):
+            return NotImplemented
+        return (self._description, self._values) == (other._description, other._values)
+
+    def __hash__(self) -> int:
+        return hash((self._description, self._values))
+
+    def __repr__(self) -> str:
+        return f"<Row {', '.join(f'{name}={value!r}' for name, value in zip(self.keys(), self._values, strict=True))}>"

@@ -1,0 +1,93 @@
+"""Long calls that Ctrl-C can end. Python runs signal handlers only in the main thread, and not while that is inside C."""
+
+from __future__ import annotations
+
+import select
+import threading
+import time
+from collections.abc import Callable
+from ctypes import byref, c_int, c_uint64
+from typing import TypeVar
+
+from libdqlitepy import errors
+from libdqlitepy._library import Completion, Handle, check, finalizer, lib, taken
+
+T = TypeVar("T")
+
+_LONGEST_POLL_S = 3600
+_STOP_AGAIN_S = 0.05
+
+
+class Request:
+    """One request in a queue of its own. The end of `with` cancels it if it still runs."""
+
+    def __init__(self, function: Callable[..., int], *arguments: object) -> None:
+        self._queue = Handle()
+        check(lib.dqlitepy_queue_open(1, byref(self._queue)))
+        self._close = finalizer(self, lib.dqlitepy_queue_close, self._queue.value)
+        check(function(self._queue, 0, *arguments))
+
+    def wait(self, seconds: float) -> bool:
+        """Returns whether the result has arrived in time."""
+        descriptor, poller, deadline = c_int(), select.poll(), time.monotonic() + seconds
+        check(lib.dqlitepy_queue_fd(self._queue, byref(descriptor)))
+        poller.register(descriptor.value, select.POLLIN)
+        while not poller.poll(1000 * min(max(deadline - time.monotonic(), 0), _LONGEST_POLL_S)):
+            if time.monotonic() >= deadline:
+                return False
+        return True
+
+    def result(self) -> Completion:
+        """Waits for the result, and raises its error."""
+        result, count = Completion(), c_uint64()
+        while not count.value:
+            self.wait(_LONGEST_POLL_S)
+            check(lib.dqlitepy_queue_poll(self._queue, byref(result), 1, byref(count)))
+        message = taken(result.message)
+        if result.code != errors.OK:
+            raise errors.from_code(result.code, result.sqlite_code, message)
+        return result
+
+    def cancel(self) -> None:
+        """Ends the request from any thread."""
+        lib.dqlitepy_queue_cancel(self._queue, 0)
+
+    def __enter__(self) -> Request:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._close()
+
+
+def interruptible(call: Callable[[], T], stop: Callable[[], object]) -> T:
+    """Makes a call that no queue offers. If a signal handler raises meanwhile, `stop` ends the call first."""
+    if threading.current_thread() is not threading.main_thread():
+        return call()
+    results: list[T] = []
+    raised: list[BaseException] = []
+    ended = threading.Event()
+
+    def run() -> None:
+        try:
+            results.append(call())
+        except BaseException as error:  # raised again in the caller's thread
+            raised.append(error)
+        ended.set()
+
+    thread = threading.Thread(target=run, name="libdqlitepy", daemon=True)
+    try:
+        try:
+            thread.start()
+        except RuntimeError:  # no thread is left, or the interpreter is ending
+            return call()
+        ended.wait()
+    except BaseException:
+        # The call may not have begun at the first stop.
+        while thread.is_alive() and not ended.is_set():
+            stop()
+            ended.wait(_STOP_AGAIN_S)
+        raise
+    thread.join()
+    if raised:
+        raise raised.pop()
+    return results[0]
