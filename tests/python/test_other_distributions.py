@@ -69,7 +69,7 @@ def test_fedoras_certificates_are_found(check):
 
 def test_ubuntu_is_not_told_to_install_debians_rust(check):
     said = check(
-        """echo ID=ubuntu > /etc/os-release
+        """echo ID=ubuntu > /etc/os-release; echo > /usr/bin/apt-cache
         mkdir $WORK/copy; cp -r scripts $WORK/copy; cd $WORK/copy; echo 'rust-version = "9.0"' > Cargo.toml"""
     )
     assert "Rust 9.0 or newer is needed" in said and "install Rust with rustup" in said and "rustc-web" not in said
