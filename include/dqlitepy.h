@@ -1926,6 +1926,29 @@ int dqlitepy_session_load_script(dqlitepy_handle session,
                                  dqlitepy_progress_callback progress,
                                  void *data);
 
+/**
+ * Executes a long SQL script as if each statement were passed to dqlitepy_session_exec, and reports how far it came.
+ *
+ * Unlike dqlitepy_session_load_script, it uses the session's own settings and transaction, and begins and ends no
+ * transaction. Inside a transaction, consecutive INSERT, REPLACE, UPDATE and DELETE statements share requests, which makes
+ * them several times faster. Rows are dropped. The script ends at its first error.
+ *
+ * @param session the session, whose other calls wait until the script is done
+ * @param sql UTF-8 without a NUL inside
+ * @param sql_size bytes of `sql`; negative: `sql` ends with a NUL
+ * @param progress counts bytes of the script; may be NULL. After a failed statement it is called once more, with the
+ *   offset at which the last successful statement ends, or 0
+ * @param data passed to `progress`
+ * @note Blocks without a limit on the whole; each statement has the session's timeout.
+ * @return as dqlitepy_session_exec
+ * @since 0.2.0
+ */
+int dqlitepy_session_exec_script(dqlitepy_handle session,
+                                 const char *sql,
+                                 int64_t sql_size,
+                                 dqlitepy_progress_callback progress,
+                                 void *data);
+
 /* ======== Queues: the same calls without blocking, for event loops ======== */
 
 /**

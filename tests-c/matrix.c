@@ -47,6 +47,7 @@ static const struct callee {
 	CALLEE(session_dump, "iefPx"),
 	CALLEE(session_load_file, "iefPx"),
 	CALLEE(session_load_script, "ieszPx"),
+	CALLEE(session_exec_script, "ieszPx"),
 	CALLEE(client_create, "ilH"),
 	CALLEE(client_create_tls, "ilfffH"),
 	CALLEE(client_status, "icaT"),

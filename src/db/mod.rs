@@ -6,6 +6,7 @@ mod bound;
 mod bulk;
 mod cache;
 mod cascade;
+mod exec_script;
 mod failed;
 #[cfg(test)]
 mod fake_tests;

@@ -150,3 +150,41 @@ pub unsafe extern "C" fn dqlitepy_session_load_script(
         }
     })
 }
+
+/// Executes a long SQL script as if each statement were passed to dqlitepy_session_exec, and reports how far it came.
+///
+/// Unlike dqlitepy_session_load_script, it uses the session's own settings and transaction, and begins and ends no
+/// transaction. Inside a transaction, consecutive INSERT, REPLACE, UPDATE and DELETE statements share requests, which makes
+/// them several times faster. Rows are dropped. The script ends at its first error.
+///
+/// @param session the session, whose other calls wait until the script is done
+/// @param sql UTF-8 without a NUL inside
+/// @param sql_size bytes of `sql`; negative: `sql` ends with a NUL
+/// @param progress counts bytes of the script; may be NULL. After a failed statement it is called once more, with the
+///   offset at which the last successful statement ends, or 0
+/// @param data passed to `progress`
+/// @note Blocks without a limit on the whole; each statement has the session's timeout.
+/// @return as dqlitepy_session_exec
+/// @since 0.2.0
+///
+/// # Safety
+/// `sql` is NULL or as said, `progress` NULL or good to be called with `data` until this returns.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_exec_script(
+    session: dqlitepy_handle,
+    sql: *const c_char,
+    sql_size: i64,
+    progress: dqlitepy_progress_callback,
+    data: *mut c_void,
+) -> c_int {
+    guard(|| {
+        // SAFETY: the caller's promise.
+        let sql = unsafe { args::text_of(sql, sql_size, "sql") }?;
+        // SAFETY: the caller's promise.
+        unsafe {
+            watched(session, progress, data, |session, report| {
+                session.exec_script(sql, report)
+            })
+        }
+    })
+}
