@@ -4,6 +4,7 @@ use std::path::Path;
 
 use crate::library::{self, Client, Failure, Result, Session};
 use crate::options::Connect;
+use crate::refusal;
 use crate::shell::Connection;
 
 /// How long to look for a leader: an election takes up to 6 s.
@@ -16,12 +17,12 @@ pub(crate) fn prepare(cluster: &str, options: &Connect) -> Result<String> {
         library::set_tls(certificate, key, options.ca.as_deref())?;
     }
     if Path::new(cluster).exists() {
-        return library::addresses(cluster);
+        return library::addresses(cluster).and_then(refusal::check_certificate);
     }
     if cluster.contains('/') {
         return Err(Failure::new(format!("there is no file or directory {cluster}")));
     }
-    Ok(cluster.to_owned())
+    refusal::check_certificate(cluster.to_owned())
 }
 
 /// Opens a database. One that does not exist is an error unless `create` is set: a mistyped name would look empty.

@@ -6,28 +6,31 @@
 //! | `output` | rows as text, in the modes of sqlite3 |
 //! | `terminal` | signals, progress, questions, pager, files that appear when they are complete |
 //! | `sql` | where a statement ends; files of text |
-//! | `shell`, `prompt`, `script`, `dot` | SQL and dot commands |
+//! | `shell`, `prompt`, `script`, `applied`, `dot` | SQL and dot commands |
+//! | `options`, `invocation` | the command line |
+//! | `connect`, `refusal` | reaching a cluster |
 //! | `cluster`, `doctor`, `recover`, `serve` | the subcommands |
 
+mod applied;
 mod certs;
 mod cluster;
 mod connect;
 mod doctor;
 mod dot;
+mod invocation;
 mod library;
 mod manual;
 mod options;
 mod output;
 mod prompt;
 mod recover;
+mod refusal;
 mod report;
 mod script;
 mod serve;
 mod shell;
 mod sql;
 mod terminal;
-
-use clap::Parser;
 
 use dot::Flow;
 use library::{Failure, Result};
@@ -36,7 +39,7 @@ use output::{Mode, for_terminal};
 use shell::{Connection, Shell};
 
 fn main() {
-    let options = Options::parse();
+    let options = invocation::parse();
     let code = run(options).unwrap_or_else(|failure| {
         if !failure.is_closed() {
             eprintln!("Error: {}", for_terminal(&failure.message));
@@ -89,6 +92,7 @@ fn run_sql(options: Sql) -> Result<i32> {
     let (Some(cluster), Some(database)) = (options.cluster, options.database) else {
         return Err(Failure::new("the cluster or the database is missing"));
     };
+    invocation::check_cluster(&cluster)?;
     let connection = Connection {
         addresses: connect::prepare(&cluster, &options.connect)?,
         timeout_ms: options.connect.timeout_ms(600),
@@ -98,6 +102,13 @@ fn run_sql(options: Sql) -> Result<i32> {
     if options.json {
         shell.format.set_mode(Mode::Json);
     }
+    if options.csv {
+        shell.format.set_mode(Mode::Csv);
+        // As sqlite3 -csv writes it; only ".mode csv" ends rows with CR LF.
+        "\n".clone_into(&mut shell.format.separators.1);
+        shell.format.null.clear();
+    }
+    shell.readonly = options.readonly;
     let done = run_input(&mut shell, &options.statements);
     let complete = done.is_ok();
     if let Some(output) = shell.output.take() {
@@ -113,21 +124,12 @@ fn run_input(shell: &mut Shell, statements: &[String]) -> Result<i32> {
     if statements.is_empty() && terminal::is_interactive() {
         return prompt::run(shell);
     }
-    if statements.is_empty() {
-        return Ok(exit_code(script::run(shell, sql::Lines::stdin())?));
-    }
-    for text in statements {
-        match script::run_text(shell, text)? {
-            Flow::Continue => {}
-            exit => return Ok(exit_code(exit)),
-        }
-    }
-    Ok(0)
-}
-
-fn exit_code(flow: Flow) -> i32 {
-    match flow {
+    let flow = match statements {
+        [] => script::run(shell, sql::Source::stdin())?,
+        _ => script::run_arguments(shell, statements)?,
+    };
+    Ok(match flow {
         Flow::Continue => 0,
         Flow::Exit(code) => code,
-    }
+    })
 }

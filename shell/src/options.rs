@@ -63,6 +63,12 @@ pub(crate) struct Sql {
     /// Write rows as JSON, as ".mode json" does
     #[arg(long)]
     pub(crate) json: bool,
+    /// Write rows as CSV
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) csv: bool,
+    /// Refuse statements and dot commands that change a database
+    #[arg(long, conflicts_with = "create")]
+    pub(crate) readonly: bool,
     #[command(flatten)]
     pub(crate) connect: Connect,
 }

@@ -12,7 +12,7 @@ use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
 use rustyline::history::FileHistory;
-use rustyline::validate::{ValidationContext, ValidationResult, Validator};
+use rustyline::validate::Validator;
 use rustyline::{
     Cmd, ConditionalEventHandler, Config, Context, Editor, Event, EventContext, EventHandler, Helper, KeyEvent,
     RepeatCount,
@@ -22,7 +22,7 @@ use crate::dot::{self, Flow};
 use crate::library::{Failure, Result};
 use crate::output::for_terminal;
 use crate::shell::Shell;
-use crate::sql::Splitter;
+use crate::sql::{Splitter, Statement};
 use crate::terminal::{self, Running};
 
 /// Runs what the user types until the end. The result is the exit code.
@@ -55,13 +55,10 @@ pub(crate) fn run(shell: &mut Shell) -> Result<i32> {
         }
         let inside = if shell.session.in_transaction() { "*" } else { "" };
         let prompt = format!("{}{inside}> ", for_terminal(&shell.database));
-        let text = match editor.readline(&prompt) {
-            Ok(text) => text,
-            Err(ReadlineError::Interrupted) => continue,
-            Err(ReadlineError::Eof) => break,
-            Err(error) => return Err(failed(error)),
+        let Some(text) = read_input(&mut editor, &prompt, &dropped).map_err(failed)? else {
+            break;
         };
-        if dropped.swap(false, Ordering::Relaxed) || text.trim().is_empty() {
+        if text.trim().is_empty() {
             continue;
         }
         let _ = editor.add_history_entry(text.trim_end());
@@ -80,24 +77,56 @@ pub(crate) fn run(shell: &mut Shell) -> Result<i32> {
     Ok(0)
 }
 
+/// Reads lines until no statement is left open. Returns an empty text after Ctrl-C, and None at the end of the input.
+fn read_input(
+    editor: &mut Editor<Words, FileHistory>,
+    prompt: &str,
+    dropped: &AtomicBool,
+) -> rustyline::Result<Option<String>> {
+    let continuation = format!("{:>1$}", "...> ", prompt.chars().count());
+    let (mut text, mut splitter) = (String::new(), Splitter::default());
+    loop {
+        let line = match editor.readline(if text.is_empty() { prompt } else { &continuation }) {
+            Ok(line) if !dropped.swap(false, Ordering::Relaxed) => line + "\n",
+            Ok(_) | Err(ReadlineError::Interrupted) => return Ok(Some(String::new())),
+            Err(ReadlineError::Eof) => {
+                if !text.is_empty() {
+                    eprintln!("The incomplete statement was not run.");
+                }
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        text.push_str(&line);
+        splitter.push(line.as_bytes());
+        while splitter.next().is_some() {}
+        if splitter.is_whole() {
+            return Ok(Some(text));
+        }
+    }
+}
+
 fn greet(shell: &Shell) {
     let leader = shell.session.leader().unwrap_or_default();
     println!(
-        "{} at {leader}. Enter \".help\" for usage hints.",
-        for_terminal(&shell.database)
+        "{} at {}. Enter \".help\" for usage hints.",
+        for_terminal(&shell.database),
+        for_terminal(&leader)
     );
 }
 
 /// Runs one input, which may hold several statements and dot commands. A failure ends it and is shown.
 fn execute(shell: &mut Shell, text: &str) -> Option<i32> {
     let mut splitter = Splitter::default();
-    splitter.push(text);
-    splitter.push("\n");
-    while let Some(statement) = splitter.next() {
-        let done = if statement.is_dot_command() {
-            dot::run(shell, &statement.text)
+    splitter.push(text.as_bytes());
+    let mut statements: Vec<Statement> = std::iter::from_fn(|| splitter.next()).collect();
+    statements.extend(splitter.rest());
+    for statement in statements {
+        let text = String::from_utf8_lossy(&statement.text);
+        let done = if statement.is_dot_command {
+            dot::run(shell, &text)
         } else {
-            shell.statement(&statement.text).map(|()| Flow::Continue)
+            shell.statement(&text).map(|()| Flow::Continue)
         };
         match done {
             Ok(Flow::Continue) => {}
@@ -140,7 +169,7 @@ impl ConditionalEventHandler for DropLine {
     }
 }
 
-/// Completes words, and decides whether an input is a whole statement.
+/// Completes words.
 #[derive(Default)]
 struct Words {
     known: Vec<String>,
@@ -194,17 +223,7 @@ impl Completer for Words {
     }
 }
 
-impl Validator for Words {
-    fn validate(&self, input: &mut ValidationContext<'_>) -> rustyline::Result<ValidationResult> {
-        let mut splitter = Splitter::default();
-        splitter.push(input.input());
-        while splitter.next().is_some() {}
-        Ok(match splitter.is_whole() {
-            true => ValidationResult::Valid(None),
-            false => ValidationResult::Incomplete,
-        })
-    }
-}
+impl Validator for Words {}
 
 impl Highlighter for Words {
     fn highlight_hint<'h>(&self, hint: &'h str) -> Cow<'h, str> {

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 
 use crate::library::{Result, Value};
-use crate::output::{Format, Mode, Printer};
+use crate::output::{Format, Mode, Printer, for_terminal};
 use crate::shell::output_failed;
 
 /// Writes rows below their names: in a box on a terminal, else in columns that awk can take apart.
@@ -25,7 +25,11 @@ pub(crate) fn table(names: &[&str], rows: &[Vec<String>]) -> Result<()> {
 }
 
 pub(crate) fn json(value: &serde_json::Value) -> Result<()> {
-    text(&format!("{value:#}\n"))
+    let json = format!("{value:#}\n");
+    match io::stdout().is_terminal() {
+        true => text(&for_terminal(&json)),
+        false => text(&json),
+    }
 }
 
 pub(crate) fn text(text: &str) -> Result<()> {

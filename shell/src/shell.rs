@@ -3,8 +3,10 @@
 use std::io;
 use std::time::Instant;
 
+use crate::applied::Applied;
 use crate::library::{Failure, Result, Rows, Session};
 use crate::output::{Format, Mode, Printer};
+use crate::sql::words;
 use crate::terminal::{Running, Sink, is_interactive, is_interrupted};
 
 /// How to reach a cluster.
@@ -32,6 +34,8 @@ pub(crate) struct Shell {
     pub(crate) depth: usize,
     /// Something failed without ending the script.
     pub(crate) failed: bool,
+    pub(crate) applied: Applied,
+    pub(crate) readonly: bool,
 }
 
 impl Shell {
@@ -55,12 +59,17 @@ impl Shell {
             bail: true,
             depth: 0,
             failed: false,
+            applied: Applied::default(),
+            readonly: false,
         }
     }
 
     /// Runs one statement and writes its rows.
     pub(crate) fn statement(&mut self, sql: &str) -> Result<()> {
         let began = Instant::now();
+        if self.readonly {
+            self.forbid_writes(sql)?;
+        }
         self.write(|session, format, sink| {
             let _running = Running::session(session);
             if !may_have_rows(sql) {
@@ -77,6 +86,28 @@ impl Shell {
             println!("Run Time: real {:.3}", began.elapsed().as_secs_f64());
         }
         Ok(())
+    }
+
+    /// Makes the leader refuse changes. This is repeated before every statement, because a new connection lacks the setting.
+    fn forbid_writes(&self, sql: &str) -> Result<()> {
+        let mut words = words(sql).skip_while(|word| ["EXPLAIN", "QUERY", "PLAN"].contains(&word.as_str()));
+        if words.next().as_deref() == Some("PRAGMA") && words.skip_while(|word| word != "QUERY_ONLY").count() > 1 {
+            self.check_writable("PRAGMA query_only")?;
+        }
+        // A transaction does not outlive its connection.
+        if self.session.in_transaction() {
+            return Ok(());
+        }
+        let _running = Running::session(&self.session);
+        self.session.exec("PRAGMA query_only = ON")
+    }
+
+    /// Refuses a command that changes something, if the program was started with --readonly.
+    pub(crate) fn check_writable(&self, command: &str) -> Result<()> {
+        match self.readonly {
+            true => Err(Failure::new(format!("{command} is not allowed with --readonly"))),
+            false => Ok(()),
+        }
     }
 
     fn report_changes(&mut self) -> Result<()> {
@@ -115,24 +146,18 @@ impl Shell {
 
 /// Whether a statement may have rows. Those that cannot cost a third of the round trips, which counts in long scripts.
 fn may_have_rows(sql: &str) -> bool {
-    const WITHOUT: [&str; 9] = [
-        "INSERT",
-        "REPLACE",
-        "UPDATE",
-        "DELETE",
-        "BEGIN",
-        "COMMIT",
-        "ROLLBACK",
-        "SAVEPOINT",
-        "RELEASE",
-    ];
+    !only_changes_rows(sql) && !begins_with(sql, &["BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT", "RELEASE"])
+}
+
+/// Whether a statement changes rows and returns none.
+pub(crate) fn only_changes_rows(sql: &str) -> bool {
+    let is_returning = |part: &[u8]| part[0] | 0x20 == b'r' && part.eq_ignore_ascii_case(b"returning");
+    begins_with(sql, &["INSERT", "REPLACE", "UPDATE", "DELETE"]) && !sql.as_bytes().windows(9).any(is_returning)
+}
+
+fn begins_with(sql: &str, verbs: &[&str]) -> bool {
     let word = sql.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
-    let is_change = WITHOUT.iter().any(|known| known.eq_ignore_ascii_case(word));
-    !is_change
-        || sql
-            .as_bytes()
-            .windows(9)
-            .any(|part| part.eq_ignore_ascii_case(b"returning"))
+    verbs.iter().any(|verb| verb.eq_ignore_ascii_case(word))
 }
 
 /// Writes all rows. Where there are no columns they are only read to their end, which makes a change certain.

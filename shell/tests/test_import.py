@@ -60,7 +60,7 @@ def test_skipped_lines(db: tuple[str, str], tmp_path: Path, end: str) -> None:
 def test_another_separator_is_named(db: tuple[str, str], tmp_path: Path) -> None:
     path = tmp_path / "t.csv"
     path.write_text("a;b;c\n1;2;3\n")
-    done = run(*db, f".import --csv {path} other")
+    done = run(*db, f".import --separator , {path} other")
     assert done.returncode == 1
     assert "line 1" in done.stderr
     assert "--separator ';'" in done.stderr
@@ -95,7 +95,7 @@ def test_rows_that_are_refused_are_named_and_the_others_stay(db: tuple[str, str]
 
 def test_damaged_files(db: tuple[str, str], tmp_path: Path) -> None:
     path = tmp_path / "t.csv"
-    path.write_bytes(b"a,b\n1,2\n3,f\xfcr\n")
+    path.write_bytes(b"a,b\n1,2\n3,f\x81r\n")
     done = run(*db, f".import --csv {path} latin")
     assert done.returncode == 1
     assert "line 3 is not UTF-8" in done.stderr

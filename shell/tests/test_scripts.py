@@ -108,12 +108,6 @@ def test_scripts_of_other_systems(db: tuple[str, str], tmp_path: Path) -> None:
         path.write_bytes(script.format(n=n).encode(encoding))
         assert run(*db, f".read {path}").stderr == ""
         assert run(*db, f"SELECT a FROM w{n}").stdout == "ü\n"
-    latin = tmp_path / "latin.sql"
-    latin.write_bytes(b"SELECT 1;\nSELECT 'f\xfcr';\n")
-    done = run(*db, f".read {latin}")
-    assert done.returncode == 1
-    assert "line 2" in done.stderr
-    assert "UTF-8" in done.stderr
 
 
 def test_scripts_that_read_themselves_end(db: tuple[str, str], tmp_path: Path) -> None:

@@ -138,3 +138,31 @@ def test_a_long_operation_shows_its_progress_and_can_be_cancelled(alone: Cluster
     terminal.line(".mode list")
     terminal.line("SELECT 'there are ' || count(*) FROM many;")
     terminal.expect(f"there are {kept[1]}\r")
+
+
+def test_names_and_data_do_not_reach_the_terminal_as_escape_sequences(alone: Cluster, tmp_path: Path) -> None:
+    red = "\x1b[31m"
+    schema = f"""CREATE TABLE "t{red}"("c{red}"); CREATE INDEX "i{red}" ON "t{red}"("c{red}"); INSERT INTO "t{red}" VALUES('{red}')"""
+    assert run("--create", alone.csv, "escapes.db", schema).returncode == 0
+    echoed = f".echo on\nSELECT 1 -- {red}\n;"
+    for command in [".tables", ".schema", ".indexes", ".dump", echoed, ".once /dev/stdout\n.dump", f"ATTACH '' AS '{red}';\n.databases"]:
+        terminal = Terminal(tmp_path, alone.csv, "escapes.db", command, ".print finished")
+        shown = terminal.expect("finished")
+        assert red not in shown, command
+        assert "^[[31m" in shown, command
+        assert terminal.wait() == 0
+    assert red in run(alone.csv, "escapes.db", ".dump").stdout
+
+
+def test_an_open_statement_has_a_continuation_prompt(terminal: Terminal) -> None:
+    terminal.line("SELECT 'dropped")
+    terminal.expect(r"   \.\.\.> ")
+    terminal.type("\x03")
+    terminal.expect(r"app\.db> ")
+    terminal.line("SELECT 6 *")
+    terminal.expect(r"   \.\.\.> ")
+    terminal.line("7;")
+    terminal.expect(r"42.*app\.db> ")
+    # The history has the whole statement.
+    terminal.type("\x1b[A\r")
+    terminal.expect(r"42.*app\.db> ")

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use super::schema::{end, matches, repeatable, text};
-use crate::library::{Failure, Result, Session};
+use crate::library::{Failure, Result, Session, Value};
 use crate::output::{identifier, quoted_identifier, values_of};
 use crate::shell::{Shell, output_failed};
 use crate::terminal::{Bar, Running, Sink, Unit};
@@ -31,14 +31,20 @@ pub(super) fn dump(shell: &mut Shell, words: &[String]) -> Result<()> {
 }
 
 fn write(session: &Session, wanted: &str, sink: &mut Sink) -> Result<()> {
-    let tables = session.table(&format!(
-        "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND sql NOT NULL AND {wanted} \
+    let tables = schema_rows(
+        session,
+        &format!(
+            "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND sql NOT NULL AND {wanted} \
          ORDER BY name = 'sqlite_sequence', rowid"
-    ))?;
-    let others = session.table(&format!(
-        "SELECT sql FROM sqlite_schema WHERE type IN ('index', 'trigger', 'view') AND sql NOT NULL AND {wanted} \
+        ),
+    )?;
+    let others = schema_rows(
+        session,
+        &format!(
+            "SELECT sql FROM sqlite_schema WHERE type IN ('index', 'trigger', 'view') AND sql NOT NULL AND {wanted} \
          ORDER BY type = 'view' DESC, rowid"
-    ))?;
+        ),
+    )?;
     // A terminal shows the rows themselves.
     let progress = (!sink.is_terminal())
         .then(|| Progress::new(session, &tables))
@@ -81,6 +87,19 @@ fn write(session: &Session, wanted: &str, sink: &mut Sink) -> Result<()> {
     put(b"COMMIT;\n")
 }
 
+/// Rows of sqlite_schema, in which strings that are not UTF-8 keep their bytes.
+fn schema_rows(session: &Session, query: &str) -> Result<Vec<Vec<String>>> {
+    let (mut rows, mut table) = (session.query(query)?, Vec::new());
+    while let Some(row) = rows.next()? {
+        let text = |value: &Value<'_>| match value {
+            Value::Text(bytes) | Value::Blob(bytes) => crate::sql::to_utf8(bytes.to_vec()),
+            other => Ok(other.to_string()),
+        };
+        table.push(row.iter().map(text).collect::<Result<_>>()?);
+    }
+    rows.close().map(|()| table)
+}
+
 struct Progress {
     bar: Bar,
     total: u64,
@@ -118,19 +137,29 @@ fn write_rows(
 ) -> Result<()> {
     const STEP: u64 = 256;
     let columns = session.table(&format!("SELECT name FROM pragma_table_info({})", text(name)))?;
-    let columns: Vec<String> = columns
-        .iter()
-        .flatten()
-        .map(|column| quoted_identifier(column))
-        .collect();
+    if columns.is_empty() {
+        return Err(Failure::new(format!(
+            "the name of table {name} is not UTF-8. What to do: copy the database with .backup"
+        )));
+    }
+    // With its table's name, a column that is not found is an error instead of a string.
+    let qualified = |column: &String| format!("t.{}", quoted_identifier(column));
+    let columns: Vec<String> = columns.iter().flatten().map(qualified).collect();
     let mut rows = session.query(&format!(
-        "SELECT {} FROM {}",
-        columns.join(","),
+        "SELECT {} FROM {} AS t",
+        select_list(&columns),
         quoted_identifier(name)
     ))?;
     let start = format!("INSERT INTO {} VALUES(", identifier(name)).into_bytes();
     let mut count = 0;
-    while let Some(row) = rows.next()? {
+    while let Some(mut row) = rows.next()? {
+        if let Some(Value::Text(is_text)) = row.split_off(columns.len()).first() {
+            for (value, is_text) in row.iter_mut().zip(*is_text) {
+                if let (Value::Blob(bytes), b'1') = (*value, is_text) {
+                    *value = Value::Text(bytes);
+                }
+            }
+        }
         put(&[&start, &values_of(&row)[..], b");\n"].concat())?;
         count += 1;
         if count % STEP == 0 && !progress(STEP) {
@@ -139,4 +168,20 @@ fn write_rows(
     }
     progress(count % STEP);
     rows.close()
+}
+
+/// The columns, and one more with a 1 for each value that is a text: the protocol sends a text that contains a NUL as a blob.
+fn select_list(columns: &[String]) -> String {
+    const MOST_COLUMNS: usize = 2000;
+    // The plus hides the declared type, by which the protocol converts values of BOOLEAN and DATETIME columns.
+    let mut list: Vec<String> = columns.iter().map(|column| format!("+{column}")).collect();
+    if columns.len() < MOST_COLUMNS {
+        // In groups, because the depth of an expression is limited.
+        let group = |some: &[String]| {
+            let flags: Vec<String> = some.iter().map(|column| format!("(typeof({column})='text')")).collect();
+            format!("(''||{})", flags.join("||"))
+        };
+        list.push(columns.chunks(50).map(group).collect::<Vec<_>>().join("||"));
+    }
+    list.join(",")
 }

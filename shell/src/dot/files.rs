@@ -1,14 +1,13 @@
 //! Commands that read and write files.
 
-use std::path::Path;
-
+use super::Flow;
 use super::arguments::Arguments;
 use crate::connect;
 use crate::library::{Failure, Result};
 use crate::script;
 use crate::shell::Shell;
-use crate::sql::Lines;
-use crate::terminal::Sink;
+use crate::sql::Source;
+use crate::terminal::{Sink, warn};
 
 pub(super) fn once(shell: &mut Shell, words: &[String]) -> Result<()> {
     shell.once = Some(sink(&words.join(" "), ".once FILE")?);
@@ -34,16 +33,30 @@ fn sink(target: &str, usage: &str) -> Result<Sink> {
     Sink::open(target).map_err(|error| Failure::new(format!("cannot write to {target}: {error}")))
 }
 
-pub(super) fn read(shell: &mut Shell, words: &[String]) -> Result<()> {
-    let words = Arguments::new(words).rest(1, 1, ".read FILE")?;
-    script::run_nested(shell, Lines::open(Path::new(&words[0]))?)
+pub(super) fn read(shell: &mut Shell, words: &[String]) -> Result<Flow> {
+    let words = match words {
+        [first, ..] if first.starts_with('|') => vec![words.join(" ")],
+        _ => Arguments::new(words).rest(1, 1, ".read FILE")?,
+    };
+    Ok(match script::run(shell, Source::open(&words[0])?)? {
+        // As in sqlite3, .quit and .exit without an error code end only the file.
+        Flow::Exit(0) => Flow::Continue,
+        flow => flow,
+    })
 }
 
 pub(super) fn open(shell: &mut Shell, words: &[String]) -> Result<()> {
     let mut arguments = Arguments::new(words);
     let create = arguments.flag("create");
     let words = arguments.rest(1, 1, ".open ?--create? DB")?;
+    if create {
+        shell.check_writable(".open --create")?;
+    }
+    let was_inside = shell.session.in_transaction();
     shell.session = connect::open(&shell.connection, &words[0], create)?;
+    if was_inside {
+        warn("The open transaction was rolled back.");
+    }
     shell.database.clone_from(&words[0]);
     Ok(())
 }

@@ -47,7 +47,7 @@ const COMMANDS: &[Command] = commands! {
     "exit" "?CODE?" "Exit this program with return-code CODE" never;
     "headers" "on|off" "Turn display of headers on or off" settings::headers;
     "help" "?PATTERN?" "Show this list" help;
-    "import" "FILE TABLE" "Load rows from a CSV file: --csv, --separator X, --skip N, --columns A,B" import::import;
+    "import" "FILE TABLE" "Load rows from a CSV file: --csv, --separator X, --quote none, --encoding NAME, --skip N, --header, --columns A,B" import::import;
     "indexes" "?TABLE?" "Show names of indexes" schema::indexes;
     "leader" "" "Show the address of the leader" cluster::leader;
     "mode" "MODE ?OPTIONS?" "Set the output mode: box column csv insert json line list markdown quote table tabs" settings::mode;
@@ -58,7 +58,7 @@ const COMMANDS: &[Command] = commands! {
     "output" "?FILE?" "Send output to FILE, or back to stdout if FILE is omitted" files::output;
     "print" "STRING..." "Print literal STRING" settings::print;
     "quit" "" "Exit this program" never;
-    "read" "FILE" "Run the SQL and the dot commands in FILE" files::read;
+    "read" "FILE" "Run the SQL and the dot commands in FILE" never;
     "restore" "?DB? FILE" "Load a SQLite file; --replace replaces what the database holds" restore::restore;
     "schema" "?PATTERN?" "Show the CREATE statements matching PATTERN" schema::schema;
     "separator" "COL ?ROW?" "Change the column and row separators" settings::separator;
@@ -83,12 +83,16 @@ pub(crate) fn list() -> impl Iterator<Item = (String, &'static str)> {
 
 /// Runs a line that begins with a dot.
 pub(crate) fn run(shell: &mut Shell, line: &str) -> Result<Flow> {
-    let words = arguments::split(line.trim_start_matches('.').trim_end().trim_end_matches(';'))?;
+    let words = arguments::split(without_semicolon(line.trim_start_matches('.').trim_end()))?;
     let Some((name, arguments)) = words.split_first() else {
         return Ok(Flow::Continue);
     };
     let command = find(name)?;
+    if ["import", "restore"].contains(&command.name) {
+        shell.check_writable(&format!(".{}", command.name))?;
+    }
     match command.name {
+        "read" => return files::read(shell, arguments),
         "quit" => return Ok(Flow::Exit(0)),
         "exit" => {
             let code = arguments.first().map_or(Ok(0), |code| code.parse());
@@ -97,6 +101,19 @@ pub(crate) fn run(shell: &mut Shell, line: &str) -> Result<Flow> {
         _ => (command.run)(shell, arguments)?,
     }
     Ok(Flow::Continue)
+}
+
+/// Removes the semicolon that people type out of habit, unless it is the separator that they name.
+fn without_semicolon(line: &str) -> &str {
+    let rest = line.trim_end_matches(';');
+    let word = rest.split_whitespace().next_back().unwrap_or_default();
+    let names_separator = word.ends_with("-separator")
+        || (word == rest.trim() && find(word).is_ok_and(|command| command.name == "separator"));
+    if names_separator && rest.ends_with(char::is_whitespace) {
+        line
+    } else {
+        rest
+    }
 }
 
 /// The command of this name, or the first one that begins so, as in sqlite3.

@@ -114,8 +114,8 @@ pub(super) fn repeatable(sql: &str) -> String {
 /// The end of a statement, on a line of its own if a comment would swallow it.
 pub(super) fn end(sql: &str) -> &'static str {
     let mut splitter = Splitter::default();
-    splitter.push(sql);
-    splitter.push(";");
+    splitter.push(sql.as_bytes());
+    splitter.push(b";");
     if splitter.next().is_some() { ";\n" } else { "\n;\n" }
 }
 

@@ -61,6 +61,20 @@ impl Session {
         })
     }
 
+    /// Runs many statements with few requests. The last call of `progress` says where the last successful one ends.
+    pub(crate) fn exec_script(&self, sql: &str, mut progress: Progress<'_>) -> Result<()> {
+        // SAFETY: the text has the given length, and the progress callback lives through the call.
+        check(unsafe {
+            raw::dqlitepy_session_exec_script(
+                self.handle,
+                sql.as_ptr().cast(),
+                sql.len() as i64,
+                Some(report),
+                (&raw mut progress).cast(),
+            )
+        })
+    }
+
     /// Runs one statement of any kind for its rows.
     pub(crate) fn query(&self, sql: &str) -> Result<Rows<'_>> {
         let mut rows = 0;

@@ -68,7 +68,7 @@ pub(crate) struct Format {
     pub(crate) table: String,
     /// The widest column of columnar modes; 0: any width.
     pub(crate) wrap: usize,
-    /// The output is a terminal: control characters become visible, and rows do not wait long for each other.
+    /// The output is a terminal: rows do not wait long for each other.
     pub(crate) terminal: bool,
 }
 

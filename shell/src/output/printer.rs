@@ -80,7 +80,7 @@ impl<'a> Printer<'a> {
             }
         }
         line.extend_from_slice(end.as_bytes());
-        self.write_text(&line)
+        self.out.write_all(&line)
     }
 
     fn write_lines(&mut self, values: &[Value<'_>]) -> io::Result<()> {
@@ -102,7 +102,7 @@ impl<'a> Printer<'a> {
             record.extend(plain(value, &self.format.null));
             record.push(b'\n');
         }
-        self.write_text(&record)
+        self.out.write_all(&record)
     }
 
     fn write_insert(&mut self, values: &[Value<'_>]) -> io::Result<()> {
@@ -117,7 +117,7 @@ impl<'a> Printer<'a> {
         let mut statement = start.into_bytes();
         statement.extend(values_of(values));
         statement.extend_from_slice(b");\n");
-        self.write_text(&statement)
+        self.out.write_all(&statement)
     }
 
     fn write_object(&mut self, values: &[Value<'_>]) -> io::Result<()> {
@@ -137,15 +137,6 @@ impl<'a> Printer<'a> {
         }
         object.push(b'}');
         self.out.write_all(&object)
-    }
-
-    /// On a terminal bytes of strangers are shown, not obeyed.
-    fn write_text(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if !self.format.terminal {
-            return self.out.write_all(bytes);
-        }
-        self.out
-            .write_all(text::for_terminal(&String::from_utf8_lossy(bytes)).as_bytes())
     }
 }
 

@@ -78,40 +78,33 @@ pub(super) fn lines(text: &str, most: usize) -> Vec<String> {
     lines
 }
 
-/// A literal of SQL. It is bytes, because the text may not be UTF-8.
+/// SQL that gives exactly this text.
 pub(super) fn literal(text: &[u8]) -> Vec<u8> {
-    let mut quoted = Vec::with_capacity(text.len() + 2);
-    quoted.push(b'\'');
-    for byte in text {
-        quoted.push(*byte);
-        if *byte == b'\'' {
-            quoted.push(b'\'');
-        }
-    }
-    quoted.push(b'\'');
-    quoted
+    literal_without(text, &[NUL])
 }
 
-/// The same on one line, as sqlite3 writes it in INSERT statements: line ends are put in by replace().
+/// The same on one line, as sqlite3 writes it in INSERT statements.
 pub(super) fn one_line_literal(text: &[u8]) -> Vec<u8> {
-    let mut quoted = literal(text);
-    let mut calls = Vec::new();
-    for (byte, names) in [(b'\n', ["\\n", "\\012"]), (b'\r', ["\\r", "\\015"])] {
-        if !text.contains(&byte) {
-            continue;
-        }
-        let name = unused(text, names);
-        quoted = quoted
-            .iter()
-            .flat_map(|b| if *b == byte { name.as_bytes().to_vec() } else { vec![*b] })
-            .collect();
-        calls.push((name, byte));
+    literal_without(text, &[('\n', ["\\n", "\\012"]), ('\r', ["\\r", "\\015"]), NUL])
+}
+
+/// A character, and the names that can stand for it in a literal.
+type Escape = (char, [&'static str; 2]);
+const NUL: Escape = ('\0', ["\\000", "\\x00"]);
+
+/// The escaped characters are put in by replace(). Text that is not UTF-8 is written in hex, so that editors do not damage it.
+fn literal_without(bytes: &[u8], escapes: &[Escape]) -> Vec<u8> {
+    let Ok(text) = str::from_utf8(bytes) else {
+        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        return format!("CAST(X'{hex}' AS TEXT)").into_bytes();
+    };
+    let mut quoted = format!("'{}'", text.replace('\'', "''"));
+    let used = escapes.iter().filter(|(c, _)| text.contains(*c));
+    let calls: Vec<(char, String)> = used.map(|(c, names)| (*c, unused(bytes, *names))).collect();
+    for (c, name) in calls {
+        quoted = format!("replace({},'{name}',char({}))", quoted.replace(c, &name), u32::from(c));
     }
-    for (name, byte) in calls {
-        let end = format!(",'{name}',char({byte}))");
-        quoted = [b"replace(", quoted.as_slice(), end.as_bytes()].concat();
-    }
-    quoted
+    quoted.into_bytes()
 }
 
 /// A name that does not occur in the text.
@@ -317,6 +310,8 @@ mod tests {
         assert_eq!(one_line_literal(b"it's"), b"'it''s'");
         assert_eq!(one_line_literal(b"a\nb"), br"replace('a\nb','\n',char(10))");
         assert_eq!(one_line_literal(b"\\n\n"), br"replace('\n\012','\012',char(10))");
+        assert_eq!(literal(b"a\0\n"), b"replace('a\\000\n','\\000',char(0))");
+        assert_eq!(literal(b"f\xfc"), b"CAST(X'66fc' AS TEXT)");
         assert_eq!(identifier("odd name"), "\"odd name\"");
         assert_eq!(identifier("order"), "\"order\"");
         assert_eq!(identifier("orders"), "orders");

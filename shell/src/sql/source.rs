@@ -1,54 +1,80 @@
-//! Files of text: scripts and CSV, whatever program has written them.
+//! Opens text files, and reads scripts in blocks of whole lines.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
-use std::path::Path;
+use std::io::{self, Read};
+use std::process::{Child, Command, Stdio};
 
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
 use crate::library::{Failure, Result};
 
-/// Opens a file of text. One in UTF-16 is read as such, and a byte order mark is left out.
-pub(crate) fn open(path: &Path) -> Result<Box<dyn Read>> {
-    let failed = |error: io::Error| Failure::new(format!("{}: {error}", path.display()));
+/// Bytes of one read.
+const BLOCK: usize = 64 << 10;
+
+/// Opens a file, or starts a command after `|` to read its output. The error names it.
+pub(crate) fn open(path: &str) -> Result<Box<dyn Read>> {
+    let failed = |error: io::Error| Failure::new(format!("{path}: {error}"));
+    if let Some(command) = path.strip_prefix('|') {
+        let child = Command::new("sh").arg("-c").arg(command).stdout(Stdio::piped()).spawn();
+        return Ok(Box::new(Output(child.map_err(failed)?)));
+    }
     let file = File::open(path).map_err(failed)?;
     if file.metadata().map_err(failed)?.is_dir() {
-        return Err(Failure::new(format!("{} is a directory, not a file", path.display())));
+        return Err(Failure::new(format!("{path} is a directory, not a file")));
     }
-    Ok(decoded(file))
+    Ok(Box::new(file))
 }
 
-fn decoded(file: impl Read + 'static) -> Box<dyn Read> {
-    // Without a mark the bytes pass as they are; what is not UTF-8 then is reported with its line.
-    let reader = DecodeReaderBytesBuilder::new()
-        .bom_override(true)
-        .utf8_passthru(true)
-        .strip_bom(true)
-        .build(file);
-    Box::new(reader)
+/// The output of a command. It ends with an error if the command fails, because it may be incomplete then.
+struct Output(Child);
+
+impl Read for Output {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.0.stdout.as_mut().map_or(Ok(0), |stdout| stdout.read(buffer))?;
+        if count > 0 || buffer.is_empty() {
+            return Ok(count);
+        }
+        match self.0.wait()? {
+            status if status.success() => Ok(0),
+            status => Err(io::Error::other(format!("the command failed ({status})"))),
+        }
+    }
 }
 
-/// The lines of a script with their numbers.
-pub(crate) struct Lines {
+impl Drop for Output {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A script. One in UTF-16 is converted, and a byte order mark is left out.
+pub(crate) struct Source {
     name: String,
-    reader: BufReader<Box<dyn Read>>,
-    number: usize,
+    reader: Box<dyn Read>,
+    /// The beginning of a line whose end has not been read yet.
+    partial: Vec<u8>,
 }
 
-impl Lines {
-    pub(crate) fn open(path: &Path) -> Result<Self> {
-        Ok(Self::new(&path.display().to_string(), open(path)?))
+impl Source {
+    pub(crate) fn open(path: &str) -> Result<Self> {
+        Ok(Self::new(path, open(path)?))
     }
 
     pub(crate) fn stdin() -> Self {
-        Self::new("stdin", decoded(io::stdin()))
+        Self::new("stdin", io::stdin())
     }
 
-    fn new(name: &str, reader: Box<dyn Read>) -> Self {
+    fn new(name: &str, input: impl Read + 'static) -> Self {
+        let reader = DecodeReaderBytesBuilder::new()
+            .bom_override(true)
+            .utf8_passthru(true)
+            .strip_bom(true)
+            .build(input);
         Self {
             name: name.to_owned(),
-            reader: BufReader::new(reader),
-            number: 0,
+            reader: Box::new(reader),
+            partial: Vec::new(),
         }
     }
 
@@ -56,30 +82,25 @@ impl Lines {
         &self.name
     }
 
-    /// The next line with its end, or None behind the last one.
-    pub(crate) fn next(&mut self) -> Result<Option<String>> {
-        let mut line = Vec::new();
-        self.number += 1;
-        let failed = |reason: String| Failure::new(format!("{}, line {}: {reason}", self.name, self.number));
-        if self
-            .reader
-            .read_until(b'\n', &mut line)
-            .map_err(|error| failed(error.to_string()))?
-            == 0
-        {
-            return Ok(None);
+    /// Returns the whole lines that have arrived, at least one; None at the end.
+    pub(crate) fn next(&mut self) -> Result<Option<Vec<u8>>> {
+        let mut lines = std::mem::take(&mut self.partial);
+        loop {
+            let before = lines.len();
+            lines.resize(before + BLOCK, 0);
+            let read = self.reader.read(&mut lines[before..]);
+            lines.truncate(before + read.as_ref().map_or(0, |count| *count));
+            match read {
+                Ok(0) => return Ok((!lines.is_empty()).then_some(lines)),
+                Err(error) if error.kind() != io::ErrorKind::Interrupted => {
+                    return Err(Failure::new(format!("{}: {error}", self.name)));
+                }
+                _ => {}
+            }
+            if let Some(end) = lines[before..].iter().rposition(|byte| *byte == b'\n') {
+                self.partial = lines.split_off(before + end + 1);
+                return Ok(Some(lines));
+            }
         }
-        let line = String::from_utf8(line).map_err(|error| {
-            let place = error.utf8_error().valid_up_to() + 1;
-            failed(format!(
-                "byte {place} is not UTF-8. What to do: convert the file with iconv -t UTF-8"
-            ))
-        })?;
-        if line.contains('\0') {
-            return Err(failed(
-                "a NUL byte. What to do: check that this is a text file".to_owned(),
-            ));
-        }
-        Ok(Some(line))
     }
 }

@@ -1,195 +1,225 @@
-//! Cuts a text that arrives line by line into statements, by the rules of sqlite3_complete(), and into dot commands: lines
-//! that begin with a dot where no statement has begun.
+//! Cuts a text into statements, by the rules of sqlite3_complete(), and into dot commands: lines that begin with a dot where no
+//! statement has begun.
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+use super::tokens::is_word;
+
+/// Concatenated files have it in the middle.
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// A line with only `GO` or `/` ends a statement if one of these follows. Otherwise it is a name or a division.
+const VERBS: &str = "ALTER ANALYZE ATTACH BEGIN COMMIT CREATE DELETE DETACH DROP EXPLAIN INSERT PRAGMA REINDEX RELEASE \
+    REPLACE ROLLBACK SAVEPOINT SELECT UPDATE VACUUM WITH";
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Place {
+    #[default]
     Code,
-    /// Inside a word.
-    Word,
     /// Inside quotes that end with this byte.
     Quoted(u8),
-    LineComment,
     BlockComment,
-    DotCommand,
 }
 
 /// A statement, or a dot command, and the line that it begins in, counted from 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Statement {
-    pub(crate) text: String,
+    pub(crate) text: Vec<u8>,
     pub(crate) line: usize,
+    pub(crate) is_dot_command: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Splitter {
-    text: String,
-    /// Up to here the text has been looked at.
+    text: Vec<u8>,
+    /// The text before this offset has been examined.
     at: usize,
     place: Place,
-    /// The start of the current word or statement; a statement begins with its first word.
-    word: usize,
+    /// The offset of the current statement's first token.
     start: Option<usize>,
     head: Head,
-    /// The last words and semicolons of a trigger: its end is `; END ;`.
-    ending: u8,
-    line: usize,
-    start_line: usize,
-    begins_line: bool,
+    /// The offset of a `GO` or `/` line after which no token has come yet.
+    terminator: Option<usize>,
+    /// The number of line ends before the offset `counted`.
+    line_ends: usize,
+    counted: usize,
 }
 
-/// The kind of statement, by its first words: only CREATE [TEMP] TRIGGER has semicolons inside.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The kind of statement, by its first words: only CREATE [TEMP] TRIGGER has semicolons inside, and ends with `; END ;`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Head {
+    #[default]
     Begin,
     Create,
     Trigger,
+    TriggerSemicolon,
+    /// The next semicolon ends the statement.
+    TriggerEnd,
     Other,
 }
 
-impl Default for Splitter {
-    fn default() -> Self {
-        Self {
-            text: String::new(),
-            at: 0,
-            place: Place::Code,
-            word: 0,
-            start: None,
-            head: Head::Begin,
-            ending: 0,
-            line: 1,
-            start_line: 1,
-            begins_line: true,
+impl Head {
+    fn after(self, token: &[u8]) -> Self {
+        let is = |words: &[&str]| words.iter().any(|word| word.as_bytes().eq_ignore_ascii_case(token));
+        match self {
+            Self::Begin if is(&["EXPLAIN", "QUERY", "PLAN"]) => Self::Begin,
+            Self::Begin if is(&["CREATE"]) => Self::Create,
+            Self::Create if is(&["TEMP", "TEMPORARY"]) => Self::Create,
+            Self::Create if is(&["TRIGGER"]) => Self::Trigger,
+            Self::TriggerSemicolon if is(&["END"]) => Self::TriggerEnd,
+            Self::Trigger | Self::TriggerSemicolon | Self::TriggerEnd => Self::Trigger,
+            Self::Begin | Self::Create | Self::Other => Self::Other,
         }
     }
-}
 
-impl Statement {
-    pub(crate) fn is_dot_command(&self) -> bool {
-        self.text.starts_with('.')
+    fn is_in_trigger(self) -> bool {
+        matches!(self, Self::Trigger | Self::TriggerSemicolon)
     }
 }
 
 impl Splitter {
-    pub(crate) fn push(&mut self, text: &str) {
-        self.text.push_str(text);
+    /// Appends text. `next` may be called only after the end of a line, or at the end of the text.
+    pub(crate) fn push(&mut self, text: &[u8]) {
+        if self.start.is_none() && self.at == self.text.len() {
+            self.line_of(self.at);
+            self.text.clear();
+            (self.at, self.counted) = (0, 0);
+        } else if let Some(start @ 1..) = self.start {
+            self.line_of(start);
+            self.text.drain(..start);
+            (self.at, self.counted, self.start) = (self.at - start, 0, Some(0));
+            self.terminator = self.terminator.map(|at| at - start);
+        }
+        self.text.extend_from_slice(text);
     }
 
     /// Whether the text could end here: nothing has begun that needs more lines.
     pub(crate) fn is_whole(&self) -> bool {
-        self.place == Place::DotCommand || (self.start.is_none() && self.place != Place::BlockComment)
+        self.place == Place::Code && (self.start.is_none() || self.terminator.is_some())
     }
 
     /// The next whole statement, with its semicolon, or dot command. Empty ones are left out.
     pub(crate) fn next(&mut self) -> Option<Statement> {
-        while let Some(byte) = self.text.as_bytes().get(self.at).copied() {
-            let next = self.text.as_bytes().get(self.at + 1).copied();
-            let at = self.at;
-            self.at += 1;
-            match self.place {
-                Place::Word if is_word(byte) => continue,
-                Place::Word => {
-                    self.end_word(at);
-                    self.place = Place::Code;
-                }
-                _ => {}
-            }
-            self.line += usize::from(byte == b'\n');
-            let begins_line = std::mem::replace(&mut self.begins_line, byte == b'\n');
-            match (self.place, byte) {
-                (Place::DotCommand, b'\n') => {
-                    self.place = Place::Code;
-                    return self.end_statement();
-                }
-                (Place::Code, b'.') if begins_line && self.start.is_none() => {
-                    self.start = Some(at);
-                    self.start_line = self.line;
-                    self.place = Place::DotCommand;
-                }
-                (Place::LineComment, b'\n') => self.place = Place::Code,
-                (Place::BlockComment, b'*') if next == Some(b'/') => {
-                    self.place = Place::Code;
-                    self.at += 1;
-                }
-                (Place::Quoted(end), byte) if byte == end => self.place = Place::Code,
-                (Place::Code, b';') => {
-                    if let Some(statement) = self.end_statement() {
-                        return Some(statement);
-                    }
-                }
-                (Place::Code, b'-') if next == Some(b'-') => self.place = Place::LineComment,
-                (Place::Code, b'/') if next == Some(b'*') => {
-                    self.place = Place::BlockComment;
-                    self.at += 1;
-                }
-                (Place::Code, byte) if !byte.is_ascii_whitespace() => self.begin(at, byte),
-                _ => {}
+        while self.at < self.text.len() {
+            let rest = &self.text[self.at..];
+            let end = match self.place {
+                Place::Quoted(quote) => rest.iter().position(|byte| *byte == quote).map(|at| at + 1),
+                Place::BlockComment => rest.windows(2).position(|pair| pair == b"*/").map(|at| at + 2),
+                Place::Code => match self.code() {
+                    None => continue,
+                    statement => return statement,
+                },
+            };
+            self.at += end.unwrap_or(rest.len());
+            if end.is_some() {
+                self.place = Place::Code;
             }
         }
         None
     }
 
     /// Returns the rest at the end of the text: a statement without its semicolon.
-    pub(crate) fn rest(self) -> Option<Statement> {
-        let start = self.start?;
-        Some(Statement {
-            text: self.text[start..].trim_end().to_owned(),
-            line: self.start_line,
+    pub(crate) fn rest(mut self) -> Option<Statement> {
+        let end = self.terminator.unwrap_or(self.text.len());
+        self.take(self.text[..end].trim_ascii_end().len())
+    }
+
+    /// Examines one token outside quotes and comments, and returns the statement that it ends.
+    fn code(&mut self) -> Option<Statement> {
+        let (at, rest) = (self.at, &self.text[self.at..]);
+        let line = || rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len());
+        let is_between = self.start.is_none() || self.terminator.is_some();
+        let (length, place) = match rest {
+            [b' ' | b'\t'..=b'\r', ..] => return self.skip(1),
+            [0xef, 0xbb, 0xbf, ..] => return self.skip(BYTE_ORDER_MARK.len()),
+            [b'-', b'-', ..] => return self.skip(line()),
+            [b'#', ..] if is_between && self.begins_line() => return self.skip(line()),
+            [b'/', b'*', ..] => {
+                self.place = Place::BlockComment;
+                return self.skip(2);
+            }
+            [b'.', ..] if is_between && self.begins_line() => {
+                let end = at + line();
+                return self.dot_command(end);
+            }
+            [b';', ..] => {
+                self.at += 1;
+                if !self.head.is_in_trigger() {
+                    return self.take(self.at);
+                }
+                self.head = Head::TriggerSemicolon;
+                return None;
+            }
+            [quote @ (b'\'' | b'"' | b'`'), ..] => (1, Place::Quoted(*quote)),
+            [b'[', ..] => (1, Place::Quoted(b']')),
+            _ => (
+                rest.iter().take_while(|byte| is_word(**byte)).count().max(1),
+                Place::Code,
+            ),
+        };
+        let token = &rest[..length];
+        if matches!(token, b"/" | [b'g' | b'G', b'o' | b'O']) && self.is_alone(length) && !self.head.is_in_trigger() {
+            self.terminator = self.terminator.or(self.start.map(|_| at));
+            return self.skip(length);
+        }
+        if let Some(end) = self.terminator.take()
+            && VERBS.split(' ').any(|verb| verb.as_bytes().eq_ignore_ascii_case(token))
+        {
+            return self.take(end);
+        }
+        self.head = self.head.after(token);
+        self.start.get_or_insert(at);
+        self.place = place;
+        self.skip(length)
+    }
+
+    fn skip(&mut self, length: usize) -> Option<Statement> {
+        self.at += length;
+        None
+    }
+
+    /// Returns the statement that still waits before the command, or else the command.
+    fn dot_command(&mut self, end: usize) -> Option<Statement> {
+        if let Some(terminator) = self.terminator {
+            return self.take(terminator);
+        }
+        self.start = Some(std::mem::replace(&mut self.at, end));
+        self.take(end).map(|command| Statement {
+            is_dot_command: true,
+            ..command
         })
     }
 
-    /// Code that is no blank: the statement begins here at the latest.
-    fn begin(&mut self, at: usize, byte: u8) {
-        if self.start.is_none() {
-            self.start = Some(at);
-            self.start_line = self.line;
-        }
-        self.place = match byte {
-            b'\'' | b'"' | b'`' => Place::Quoted(byte),
-            b'[' => Place::Quoted(b']'),
-            byte if is_word(byte) => {
-                self.word = at;
-                Place::Word
-            }
-            _ => Place::Code,
-        };
-        if self.place != Place::Word {
-            self.ending = 0;
-            if self.head == Head::Begin {
-                self.head = Head::Other;
-            }
-        }
+    fn begins_line(&self) -> bool {
+        let before = &self.text[..self.at];
+        let before = before.strip_suffix(BYTE_ORDER_MARK).unwrap_or(before);
+        before.last().is_none_or(|byte| *byte == b'\n')
     }
 
-    fn end_word(&mut self, end: usize) {
-        let word = self.text[self.word..end].to_ascii_uppercase();
-        self.head = match (self.head, word.as_str()) {
-            (Head::Begin, "EXPLAIN" | "QUERY" | "PLAN") => Head::Begin,
-            (Head::Begin, "CREATE") | (Head::Create, "TEMP" | "TEMPORARY") => Head::Create,
-            (Head::Create | Head::Trigger, "TRIGGER") | (Head::Trigger, _) => Head::Trigger,
-            _ => Head::Other,
-        };
-        self.ending = if self.ending == 1 && word == "END" { 2 } else { 0 };
+    /// Whether the current token is the only one in its line.
+    fn is_alone(&self, length: usize) -> bool {
+        let is_ink = |byte: &&u8| !matches!(byte, b' ' | b'\t' | b'\r');
+        let before = self.text[..self.at].iter().rev().find(is_ink);
+        let after = self.text[self.at + length..].iter().find(is_ink);
+        [before, after].iter().all(|byte| matches!(byte, None | Some(b'\n')))
     }
 
-    fn end_statement(&mut self) -> Option<Statement> {
-        if self.head == Head::Trigger && self.ending != 2 {
-            self.ending = 1;
-            return None;
-        }
-        let found = self.start.take().map(|start| Statement {
-            text: self.text[start..self.at].to_owned(),
-            line: self.start_line,
-        });
-        self.text.drain(..self.at);
-        self.at = 0;
-        self.head = Head::Begin;
-        self.ending = 0;
-        found
+    /// Ends the current statement at an offset.
+    fn take(&mut self, end: usize) -> Option<Statement> {
+        (self.head, self.terminator) = (Head::Begin, None);
+        let start = self.start.take()?;
+        Some(Statement {
+            line: self.line_of(start),
+            text: self.text[start..end].to_vec(),
+            is_dot_command: false,
+        })
     }
-}
 
-fn is_word(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..)
+    /// The line of an offset. The offsets must not decrease, so that each byte is counted once.
+    fn line_of(&mut self, offset: usize) -> usize {
+        let new = &self.text[self.counted..offset];
+        self.line_ends += new.iter().filter(|byte| **byte == b'\n').count();
+        self.counted = offset;
+        self.line_ends + 1
+    }
 }
 
 #[cfg(test)]
@@ -201,12 +231,12 @@ mod tests {
         let mut found = Vec::new();
         // In pieces, as lines arrive.
         for line in text.split_inclusive('\n') {
-            splitter.push(line);
+            splitter.push(line.as_bytes());
             while let Some(statement) = splitter.next() {
-                found.push((statement.line, statement.text));
+                found.push((statement.line, String::from_utf8(statement.text).unwrap()));
             }
         }
-        (found, splitter.rest().map(|rest| rest.text))
+        (found, splitter.rest().map(|rest| String::from_utf8(rest.text).unwrap()))
     }
 
     #[test]
@@ -236,5 +266,21 @@ mod tests {
         assert_eq!(texts, [".mode list;", "select 1\n.5;", ".no\n;", ".no;", ".print 'a"]);
         assert_eq!(found[4].0, 6);
         assert_eq!(rest.as_deref(), Some(".quit"));
+    }
+
+    #[test]
+    fn terminators_of_other_systems_end_a_statement_only_before_another_one() {
+        let (found, rest) =
+            split("# it's a comment\nGO\nselect 6\n/\n2\n go \nselect\ngo\nfrom t\n/\n.quit\nselect 1\nGO\n");
+        let texts: Vec<&str> = found.iter().map(|(_, text)| text.trim_end()).collect();
+        assert_eq!(texts, ["select 6\n/\n2", "select\ngo\nfrom t", ".quit"]);
+        assert_eq!(found[1].0, 7);
+        assert_eq!(rest.as_deref(), Some("select 1"));
+    }
+
+    #[test]
+    fn a_byte_order_mark_between_statements_is_blank() {
+        let (found, _) = split("select 1;\n\u{feff}create trigger x begin select 1; end;\n\u{feff}.quit\n");
+        assert_eq!(found.len(), 3);
     }
 }

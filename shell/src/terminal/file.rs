@@ -1,7 +1,7 @@
 //! A file that gets its name when it is complete.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process;
 
@@ -11,6 +11,7 @@ pub(crate) struct NewFile {
     file: BufWriter<File>,
     /// The temporary name and the final one; None for a device or a pipe, which is written to directly.
     names: Option<(PathBuf, PathBuf)>,
+    is_terminal: bool,
 }
 
 impl NewFile {
@@ -21,6 +22,7 @@ impl NewFile {
         if existing.as_ref().is_some_and(|found| !found.is_file()) {
             let file = OpenOptions::new().write(true).open(&path)?;
             return Ok(Self {
+                is_terminal: file.is_terminal(),
                 file: BufWriter::new(file),
                 names: None,
             });
@@ -32,11 +34,16 @@ impl NewFile {
         let new = Self {
             file: BufWriter::new(file),
             names: Some((unfinished, path)),
+            is_terminal: false,
         };
         if let Some(existing) = existing {
             new.file.get_ref().set_permissions(existing.permissions())?;
         }
         Ok(new)
+    }
+
+    pub(crate) fn is_terminal(&self) -> bool {
+        self.is_terminal
     }
 
     /// Brings everything to the disk and gives the file its name.

@@ -18,3 +18,8 @@ pub(crate) use sink::Sink;
 pub(crate) fn is_interactive() -> bool {
     std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
 }
+
+/// Writes a line to stderr, with its control characters made visible.
+pub(crate) fn warn(message: &str) {
+    eprintln!("{}", crate::output::for_terminal(message));
+}

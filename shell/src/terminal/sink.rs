@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use super::file::NewFile;
 use super::pager::Screen;
+use crate::output::for_terminal;
 
 pub(crate) enum Sink {
     Screen(Screen),
@@ -37,7 +38,11 @@ impl Sink {
     }
 
     pub(crate) fn is_terminal(&self) -> bool {
-        matches!(self, Self::Screen(_))
+        match self {
+            Self::Screen(_) => true,
+            Self::File(file) => file.is_terminal(),
+            Self::Stdout(_) | Self::Command(_) => false,
+        }
     }
 
     /// Ends the output. A file gets its name now if it is `complete`, and is removed otherwise.
@@ -56,13 +61,21 @@ impl Sink {
 }
 
 impl Write for Sink {
+    /// A terminal receives control characters in a visible form, so `bytes` must end with a whole character.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self {
-            Self::Screen(screen) => screen.write(bytes),
-            Self::Stdout(stdout) => stdout.write(bytes),
-            Self::File(file) => file.write(bytes),
-            Self::Command(child) => child.stdin.as_mut().map_or(Ok(bytes.len()), |stdin| stdin.write(bytes)),
+        let is_terminal = self.is_terminal();
+        let out: &mut dyn Write = match self {
+            Self::Screen(screen) => screen,
+            Self::Stdout(stdout) => stdout,
+            Self::File(file) => file,
+            Self::Command(Child { stdin: Some(stdin), .. }) => stdin,
+            Self::Command(_) => return Ok(bytes.len()),
+        };
+        if !is_terminal {
+            return out.write(bytes);
         }
+        out.write_all(for_terminal(&String::from_utf8_lossy(bytes)).as_bytes())?;
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -1,0 +1,165 @@
+//! Reads records of separated values. Unlike most CSV readers it reports a misplaced quote, which would merge rows.
+
+use super::input::{Input, LONGEST_ROW, Lines};
+use crate::library::{Failure, Result};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Dialect {
+    pub(super) separator: char,
+    /// A field that begins with `"` is quoted. Otherwise quotes are ordinary characters.
+    pub(super) quotes: bool,
+    /// Spaces after a separator belong to it.
+    pub(super) padded: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Record {
+    pub(super) fields: Vec<String>,
+    /// Its first and last line.
+    pub(super) line: u64,
+    pub(super) end: u64,
+}
+
+impl Record {
+    /// The number of fields without the empty ones at the end.
+    pub(super) fn filled(&self) -> usize {
+        let last = self.fields.iter().rposition(|field| !field.trim().is_empty());
+        last.map_or(0, |at| at + 1)
+    }
+}
+
+/// A quoted field that does not end properly.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BadQuote {
+    pub(super) opened: u64,
+    /// The line in which text follows the closing quote; None if the file ends first.
+    pub(super) closed: Option<u64>,
+}
+
+impl From<BadQuote> for Failure {
+    fn from(quote: BadQuote) -> Self {
+        let problem = match quote.closed {
+            None => "is never closed. What to do: check that the file is complete".to_owned(),
+            Some(line) => {
+                format!("is closed in line {line}, in the middle of a field. What to do: write it twice inside quotes")
+            }
+        };
+        Self::new(format!(
+            "line {}: a quote that begins here {problem}, or say --quote none if quotes are ordinary characters",
+            quote.opened
+        ))
+    }
+}
+
+pub(super) struct Records<'a> {
+    pub(super) lines: Lines<'a>,
+    dialect: Dialect,
+    /// Set when `next` has failed for this reason.
+    pub(super) bad_quote: Option<BadQuote>,
+}
+
+impl<'a> Records<'a> {
+    /// Starts after `skip` lines, and after the rest of a record that begins in them.
+    pub(super) fn open(input: &'a Input, dialect: Dialect, skip: u64) -> Result<Self> {
+        let from_start = || {
+            input.lines().map(|lines| Self {
+                lines,
+                dialect,
+                bad_quote: None,
+            })
+        };
+        let mut records = from_start()?;
+        while records.lines.number < skip {
+            let Some(line) = records.lines.next()? else { break };
+            if records.parse(line).is_err() {
+                // The skipped lines need not be valid records.
+                records = from_start()?;
+                while records.lines.number < skip && records.lines.next()?.is_some() {}
+            }
+        }
+        Ok(records)
+    }
+
+    /// The next record. Empty lines are left out, and so is the end-of-file character of DOS.
+    pub(super) fn next(&mut self) -> Result<Option<Record>> {
+        while let Some(line) = self.lines.next()? {
+            if !matches!(without_end(&line), "" | "\x1a") {
+                return self.parse(line).map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    fn parse(&mut self, mut line: String) -> Result<Record> {
+        let Dialect {
+            separator,
+            quotes,
+            padded,
+        } = self.dialect;
+        let (first, mut fields, mut at) = (self.lines.number, Vec::new(), 0);
+        let spaces = |text: &str| {
+            if separator == ' ' {
+                0
+            } else {
+                text.bytes().take_while(|byte| *byte == b' ').count()
+            }
+        };
+        loop {
+            if padded {
+                at += spaces(&line[at..]);
+            }
+            if quotes && line[at..].starts_with('"') {
+                let opened = self.lines.number;
+                fields.push(self.quoted(&mut line, &mut at)?);
+                at += spaces(&line[at..]);
+                if !line[at..].starts_with(separator) && !without_end(&line[at..]).is_empty() {
+                    return Err(self.refuse(opened, Some(self.lines.number)));
+                }
+            } else {
+                let rest = without_end(&line[at..]);
+                let field = rest.split(separator).next().unwrap_or(rest);
+                at += field.len();
+                fields.push(field.to_owned());
+            }
+            if !line[at..].starts_with(separator) {
+                return Ok(Record {
+                    fields,
+                    line: first,
+                    end: self.lines.number,
+                });
+            }
+            at += separator.len_utf8();
+        }
+    }
+
+    /// Reads the field whose opening quote is at `at`. Afterwards `line` and `at` name the place after its closing quote.
+    fn quoted(&mut self, line: &mut String, at: &mut usize) -> Result<String> {
+        let (opened, mut field) = (self.lines.number, String::new());
+        *at += 1;
+        loop {
+            let Some(length) = line[*at..].find('"') else {
+                field.push_str(&line[*at..]);
+                match self.lines.next()? {
+                    Some(next) if field.len() <= LONGEST_ROW => (*line, *at) = (next, 0),
+                    _ => return Err(self.refuse(opened, None)),
+                }
+                continue;
+            };
+            field.push_str(&line[*at..*at + length]);
+            *at += length + 1;
+            if !line[*at..].starts_with('"') {
+                return Ok(field);
+            }
+            field.push('"');
+            *at += 1;
+        }
+    }
+
+    fn refuse(&mut self, opened: u64, closed: Option<u64>) -> Failure {
+        (*self.bad_quote.insert(BadQuote { opened, closed })).into()
+    }
+}
+
+fn without_end(line: &str) -> &str {
+    line.trim_end_matches(['\r', '\n'])
+}
