@@ -1,4 +1,4 @@
-//! Certificates for a cluster: an authority, and a certificate with its key for each member and client.
+//! Certificates for a cluster: an authority for each kind of owner, and a certificate with its key for each owner.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -22,11 +22,17 @@ pub(crate) struct Certs {
     #[arg(value_name = "DIR")]
     pub(crate) directory: String,
     /// Addresses of members ("db1:9001"); for a host with several names "db1,10.0.0.1"
-    #[arg(value_name = "MEMBER", required = true)]
+    #[arg(value_name = "MEMBER", required_unless_present_any = ["clients", "admins", "readers"])]
     pub(crate) members: Vec<String>,
     /// Also create a certificate for a client that may use databases, but not change the membership
     #[arg(long = "client", value_name = "NAME")]
     pub(crate) clients: Vec<String>,
+    /// Also create a certificate for an administrator, who may change members and leadership, but cannot act as a member
+    #[arg(long = "admin", value_name = "NAME")]
+    pub(crate) admins: Vec<String>,
+    /// Also create a certificate for a client that may only read
+    #[arg(long = "reader", value_name = "NAME")]
+    pub(crate) readers: Vec<String>,
     /// How many days the certificates are valid
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36500))]
     pub(crate) days: u32,
@@ -39,52 +45,114 @@ const AUTHORITY_DAYS: i64 = 3650;
 /// Clocks of different hosts may differ.
 const LEEWAY: Duration = Duration::hours(1);
 
-const CERTIFICATE: &str = "cluster.crt";
-const KEY: &str = "cluster.key";
-/// In a node's data directory, the authority of clients that may not change the membership.
-const CLIENTS: &str = "clients.crt";
+pub(crate) const CERTIFICATE: &str = "cluster.crt";
+pub(crate) const KEY: &str = "cluster.key";
+
+/// A kind of certificate. Each has an authority of its own, so a node that does not know a kind refuses it.
+#[derive(PartialEq)]
+struct Kind {
+    /// The name of the authority's files, without their endings.
+    authority: &'static str,
+    /// The file in a node's data directory that holds the authority's certificate. The members' is in `CERTIFICATE`.
+    pool: Option<&'static str>,
+    owner: &'static str,
+}
+
+const MEMBER: Kind = Kind {
+    authority: "ca",
+    pool: None,
+    owner: "member",
+};
+const CLIENT: Kind = Kind {
+    authority: "clients-ca",
+    pool: Some("clients.crt"),
+    owner: "client",
+};
+const ADMINISTRATOR: Kind = Kind {
+    authority: "admins-ca",
+    pool: Some("admins.crt"),
+    owner: "administrator",
+};
+const READER: Kind = Kind {
+    authority: "readers-ca",
+    pool: Some("readers.crt"),
+    owner: "reader",
+};
+
+/// With this organizational unit the library uses TLS also for a node on loopback, whose Unix socket would give all rights.
+const RESTRICTED: &str = "dqlitepy restricted client";
+
+impl Kind {
+    /// The organizational unit of its certificates.
+    fn unit(&self) -> Option<String> {
+        (*self == ADMINISTRATOR || *self == READER).then(|| format!("{RESTRICTED}: {}", self.owner))
+    }
+
+    /// The kind of the certificate that this program has written into a folder, if there is one.
+    fn of_folder(place: &Path) -> Option<&'static Self> {
+        /// The extended key usage serverAuth in DER.
+        const SERVER_AUTH: &[u8] = &[0x06, 0x08, 0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01];
+        let der = first_certificate(&fs::read_to_string(place.join(CERTIFICATE)).ok()?);
+        let has = |part: &[u8]| der.windows(part.len()).any(|window| window == part);
+        let mut restricted = [&ADMINISTRATOR, &READER].into_iter();
+        let restricted = restricted.find(|kind| kind.unit().is_some_and(|unit| has(unit.as_bytes())));
+        restricted.or((!der.is_empty()).then_some(if has(SERVER_AUTH) { &MEMBER } else { &CLIENT }))
+    }
+
+    fn file(&self, dir: &Path, ending: &str) -> PathBuf {
+        dir.join(format!("{}.{ending}", self.authority))
+    }
+}
+
+/// A certificate that the command asks for.
+struct Order<'a> {
+    kind: &'static Kind,
+    argument: &'a str,
+    names: Vec<String>,
+    place: PathBuf,
+}
 
 pub(crate) fn certs(options: &Certs) -> Result<i32> {
-    let members: Vec<Vec<String>> = options
-        .members
-        .iter()
-        .map(|member| names(member))
-        .collect::<Result<_>>()?;
     let dir = Path::new(&options.directory);
+    let orders = orders(options)?;
+    check(dir, &orders)?;
     make_dir(dir)?;
-    let authority = Authority::open(dir, "ca", "members")?;
-    let mut clients = None;
-    if !options.clients.is_empty() || dir.join("clients-ca.key").exists() {
-        clients = Some(Authority::open(dir, "clients-ca", "clients")?);
+    for order in &orders {
+        let mut names = order.names.clone();
+        if *order.kind == MEMBER {
+            names.splice(0..0, options.shared_name.clone());
+        }
+        let authority = Authority::open(dir, order.kind)?;
+        // Everybody trusts the members' authority.
+        authority.sign(order, &names, options.days, &read(&MEMBER.file(dir, "crt"))?)?;
     }
     let mut rows = Vec::new();
-    for (member, mut names) in options.members.iter().zip(members) {
-        let place = dir.join(&names[0]);
-        names.splice(0..0, options.shared_name.clone());
-        let uses = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        authority.sign(&place, &names, &uses, options.days, &authority.certificate)?;
-        let mut files = format!("{CERTIFICATE}, {KEY}");
-        if let Some(clients) = &clients {
-            write(&place.join(CLIENTS), &clients.certificate, 0o644)?;
-            files.push_str(", ");
-            files.push_str(CLIENTS);
+    for place in member_folders(dir, &orders)? {
+        let order = orders.iter().find(|order| order.place == place);
+        let mut files = order.map_or_else(Vec::new, |_| vec![CERTIFICATE, KEY]);
+        for kind in [CLIENT, ADMINISTRATOR, READER] {
+            if let (Some(pool), true) = (kind.pool, kind.file(dir, "crt").exists())
+                && (order.is_some() || (!place.join(pool).exists() && orders.iter().any(|it| *it.kind == kind)))
+            {
+                write(&place.join(pool), &read(&kind.file(dir, "crt"))?, 0o644)?;
+                files.push(pool);
+            }
         }
-        rows.push(vec![
-            place.display().to_string(),
-            files,
-            format!("the data directory of the node at {member}"),
-        ]);
+        let host = place.file_name().unwrap_or_default().to_string_lossy();
+        let member = order.map_or(&*host, |order| order.argument);
+        if !files.is_empty() {
+            let owner = format!("the data directory of the node at {member}");
+            rows.push(vec![place.display().to_string(), files.join(", "), owner]);
+        }
     }
-    for (client, clients) in options.clients.iter().zip(clients.iter().cycle()) {
-        let names = names(client)?;
-        let place = dir.join(&names[0]);
-        let uses = [ExtendedKeyUsagePurpose::ClientAuth];
-        // With the members' authority, which is the one that the client trusts.
-        clients.sign(&place, &names, &uses, options.days, &authority.certificate)?;
+    for order in orders.iter().filter(|order| *order.kind != MEMBER) {
         rows.push(vec![
-            place.display().to_string(),
+            order.place.display().to_string(),
             format!("{CERTIFICATE}, {KEY}"),
-            "the client: DQLITEPY_TLS_CERT and DQLITEPY_TLS_KEY name them".to_owned(),
+            format!(
+                "the {}: DQLITEPY_TLS_CERT and DQLITEPY_TLS_KEY name them",
+                order.kind.owner
+            ),
         ]);
     }
     rows.push(vec![
@@ -94,6 +162,91 @@ pub(crate) fn certs(options: &Certs) -> Result<i32> {
     ]);
     report::table(&["folder", "files", "belong to"], &rows)?;
     Ok(0)
+}
+
+/// The members come first, so that their authority exists when the others need it.
+fn orders(options: &Certs) -> Result<Vec<Order<'_>>> {
+    let mut orders = Vec::new();
+    for (kind, arguments) in [
+        (&MEMBER, &options.members),
+        (&CLIENT, &options.clients),
+        (&ADMINISTRATOR, &options.admins),
+        (&READER, &options.readers),
+    ] {
+        for argument in arguments {
+            let names = names(argument)?;
+            orders.push(Order {
+                kind,
+                argument,
+                place: Path::new(&options.directory).join(&names[0]),
+                names,
+            });
+        }
+    }
+    Ok(orders)
+}
+
+/// Fails if a certificate or an authority would take the place of another one.
+fn check(dir: &Path, orders: &[Order<'_>]) -> Result<()> {
+    let refuse = |problem: String, advice: &str| {
+        Err(Failure::new(format!(
+            "{problem}; nothing was written. What to do: {advice}"
+        )))
+    };
+    if !MEMBER.file(dir, "crt").exists() && !orders.iter().any(|order| *order.kind == MEMBER) {
+        let problem = format!("{} holds no authority of members", dir.display());
+        return refuse(problem, "name the members, too");
+    }
+    for (index, order) in orders.iter().enumerate() {
+        let (place, owner) = (order.place.display(), order.kind.owner);
+        let earlier = orders[..index].iter().find(|other| other.place == order.place);
+        let present = earlier
+            .map(|other| other.kind)
+            .or_else(|| Kind::of_folder(&order.place));
+        if let Some(other) = present.filter(|other| *other != order.kind) {
+            let problem = format!("{place} is the folder of the {} {}", other.owner, order.names[0]);
+            return refuse(problem, &format!("give the {owner} another name"));
+        }
+        if let Some(other) = earlier.filter(|other| other.names != order.names) {
+            let problem = format!("{} and {} would share {place}", other.argument, order.argument);
+            return refuse(problem, "list all names of a host in one argument");
+        }
+        let (certificate, key) = (order.kind.file(dir, "crt"), order.kind.file(dir, "key"));
+        if certificate.exists() && !key.exists() {
+            let problem = format!("{} lacks its key {}", certificate.display(), key.display());
+            return refuse(
+                problem,
+                "put the key back, or use another directory for a new authority",
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The folders of the members of this command, then those of earlier commands.
+fn member_folders(dir: &Path, orders: &[Order<'_>]) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(dir).map_err(|error| Failure::new(format!("{}: {error}", dir.display())))?;
+    let mut folders: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    folders.retain(|place| Kind::of_folder(place) == Some(&MEMBER));
+    let position = |place: &Path| orders.iter().position(|order| order.place == place);
+    folders.sort_by_key(|place| (position(place).unwrap_or(usize::MAX), place.clone()));
+    Ok(folders)
+}
+
+/// Decodes the first block of a PEM text.
+fn first_certificate(pem: &str) -> Vec<u8> {
+    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let text = pem.split("-----").nth(2).unwrap_or_default();
+    let digits: Vec<usize> = text
+        .bytes()
+        .filter_map(|byte| DIGITS.iter().position(|digit| *digit == byte))
+        .collect();
+    let groups = digits
+        .chunks_exact(4)
+        .map(|group| group.iter().fold(0, |sum, digit| sum << 6 | digit));
+    groups
+        .flat_map(|bits| [16, 8, 0].map(|shift| (bits >> shift).to_le_bytes()[0]))
+        .collect()
 }
 
 /// The host of "db1:9001", or several names of one host with commas between.
@@ -130,19 +283,18 @@ fn new_key() -> Result<KeyPair> {
 }
 
 struct Authority {
-    certificate: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
     /// The one in the folder, or a new one.
-    fn open(dir: &Path, name: &str, of: &str) -> Result<Self> {
-        let (certificate, key) = (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
+    fn open(dir: &Path, kind: &Kind) -> Result<Self> {
+        let (certificate, key) = (kind.file(dir, "crt"), kind.file(dir, "key"));
         if !key.exists() {
             let pair = new_key()?;
             let mut params = params(
                 &[],
-                &format!("authority of the {of} of a dqlite cluster"),
+                &format!("authority of the {}s of a dqlite cluster", kind.owner),
                 AUTHORITY_DAYS,
             )?;
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -154,22 +306,24 @@ impl Authority {
         let (certificate, key) = (read(&certificate)?, read(&key)?);
         let pair = KeyPair::from_pem(&key).map_err(failed)?;
         let issuer = Issuer::from_ca_cert_pem(&certificate, pair).map_err(failed)?;
-        Ok(Self { certificate, issuer })
+        Ok(Self { issuer })
     }
 
     /// Writes a certificate for these names, with `trusted` behind it, and its key.
-    fn sign(
-        &self,
-        place: &Path,
-        names: &[String],
-        uses: &[ExtendedKeyUsagePurpose],
-        days: u32,
-        trusted: &str,
-    ) -> Result<()> {
+    fn sign(&self, order: &Order<'_>, names: &[String], days: u32, trusted: &str) -> Result<()> {
+        let place = &order.place;
         let pair = new_key()?;
         let mut params = params(names, &names[0], i64::from(days))?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = uses.to_vec();
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        if *order.kind == MEMBER {
+            params
+                .extended_key_usages
+                .insert(0, ExtendedKeyUsagePurpose::ServerAuth);
+        }
+        if let Some(unit) = order.kind.unit() {
+            params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
+        }
         params.use_authority_key_identifier_extension = true;
         let signed = params.signed_by(&pair, &self.issuer).map_err(failed)?;
         make_dir(place)?;

@@ -1,14 +1,17 @@
 //! Opening a database of a cluster.
 
+use std::env;
 use std::path::Path;
 
+use crate::certs::{CERTIFICATE, KEY};
 use crate::library::{self, Client, Failure, Result, Session};
 use crate::options::Connect;
-use crate::refusal;
 use crate::shell::Connection;
 
 /// How long to look for a leader: an election takes up to 6 s.
 const PATIENCE_MS: u32 = 10_000;
+/// How long to wait for the members to say whether they need TLS.
+const PROBE_MS: u32 = 2000;
 
 /// Prepares connections to a cluster. The result are the addresses that the argument stands for: itself, or what a data
 /// directory or a cluster.yaml names.
@@ -17,12 +20,41 @@ pub(crate) fn prepare(cluster: &str, options: &Connect) -> Result<String> {
         library::set_tls(certificate, key, options.ca.as_deref())?;
     }
     if Path::new(cluster).exists() {
-        return library::addresses(cluster).and_then(refusal::check_certificate);
+        let addresses = library::addresses(cluster)?;
+        if options.cert.is_none() && env::var_os("DQLITEPY_TLS_CERT").is_none_or(|value| value.is_empty()) {
+            use_certificate_beside(Path::new(cluster), &addresses)?;
+        }
+        return Ok(addresses);
     }
     if cluster.contains('/') {
         return Err(Failure::new(format!("there is no file or directory {cluster}")));
     }
-    refusal::check_certificate(cluster.to_owned())
+    Ok(cluster.to_owned())
+}
+
+/// Uses the node's certificate if `path` is a data directory that has one, or a file in such a directory.
+fn use_certificate_beside(path: &Path, addresses: &str) -> Result<()> {
+    let dir = if path.is_dir() {
+        path
+    } else {
+        path.parent().unwrap_or(path)
+    };
+    let (certificate, key) = (dir.join(CERTIFICATE), dir.join(KEY));
+    if !certificate.exists() {
+        return Ok(());
+    }
+    // While a cluster moves to TLS, some members do not speak it yet, and all accept connections without it.
+    if !dir.join("tls-only").exists() {
+        let plain = Client::new(addresses, PROBE_MS)?.leader();
+        if !plain.is_err_and(|failure| failure.message.contains("TLS")) {
+            return Ok(());
+        }
+    }
+    library::set_tls(&certificate.to_string_lossy(), &key.to_string_lossy(), None).map_err(|failure| {
+        Failure::new(format!(
+            "{failure}. What to do: run this as the node's user, or name another certificate with --cert and --key"
+        ))
+    })
 }
 
 /// Opens a database. One that does not exist is an error unless `create` is set: a mistyped name would look empty.

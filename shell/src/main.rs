@@ -8,7 +8,7 @@
 //! | `sql` | where a statement ends; files of text |
 //! | `shell`, `prompt`, `script`, `applied`, `dot` | SQL and dot commands |
 //! | `options`, `invocation` | the command line |
-//! | `connect`, `refusal` | reaching a cluster |
+//! | `connect` | reaching a cluster |
 //! | `cluster`, `doctor`, `recover`, `serve` | the subcommands |
 
 mod applied;
@@ -24,7 +24,6 @@ mod options;
 mod output;
 mod prompt;
 mod recover;
-mod refusal;
 mod report;
 mod script;
 mod serve;

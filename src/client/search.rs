@@ -135,7 +135,9 @@ impl<'a> Search<'a> {
                 }
                 Err(denial) => self.note(reply.from, denial),
             }
-            if self.candidates.iter().all(|candidate| candidate.is_final) {
+            // A member that is down must not hide that the others refuse this client.
+            let refusals = self.candidates.iter().filter(|candidate| candidate.is_final).count();
+            if refusals > self.candidates.len() / 2 && !self.candidates.iter().any(|candidate| candidate.answered) {
                 return Err(self.no_leader(Kind::Invalid));
             }
         }
@@ -273,6 +275,13 @@ impl<'a> Search<'a> {
                 format!(" ({answered} of {all} voters answered; {} needed)", all / 2 + 1)
             }
         };
+        if kind == Kind::Invalid {
+            return Error::invalid(format!(
+                "no connection is possible with these settings; tried {}. Check the certificate, the key and the trusted \
+                 pool of this side (on the command line: --cert, --key and --ca)",
+                tried.join("; ")
+            ));
+        }
         Error::new(
             kind,
             format!("no leader found before the deadline{votes}; tried {}", tried.join("; ")),
@@ -340,7 +349,7 @@ fn question(
         Err(why) => {
             let expects_tls = ways.expects_tls(address, &why, deadline);
             return Err(Denial {
-                is_final: expects_tls.is_some(),
+                is_final: expects_tls.is_some() || crate::net::is_tls_mismatch(&why),
                 ..Denial::silent(expects_tls.unwrap_or(why))
             });
         }

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 use socket2::Socket;
 
 use crate::net::sys::{Interest, Ready};
-use crate::tls::{FIRST_BYTE, Fault, Reason, Rights};
+use crate::tls::{FIRST_BYTE, Fault, NEEDS_TLS, Reason, Tls};
 use crate::wire::{self, Refused};
 
-use super::inbound::{Greeting, NO_ADMINISTRATOR, NOT_AUTHORISED, PARSE, Step};
+use super::inbound::{Greeting, PARSE, Step};
+use super::permissions::NOT_AUTHORISED;
 use super::reactor::Context;
 use super::socket::{End, Read};
 use super::visit;
@@ -96,6 +97,11 @@ impl Connection {
         matches!(self.phase, Phase::Served { ended: true })
     }
 
+    /// Whether the client's certificate has lost its rights since the handshake.
+    pub(super) fn is_locked_out(&self, tls: Option<&Tls>) -> bool {
+        self.client.is_locked_out(tls)
+    }
+
     /// Does what epoll's report makes possible.
     pub(super) fn client_ready(&mut self, ready: Ready, cx: &mut Context) -> Fate {
         if ready.broken() {
@@ -136,8 +142,24 @@ impl Connection {
             {
                 cx.count_handshake(Some(Reason::Plain));
                 let message =
-                    "this node takes encrypted connections only: give the client a certificate (DQLITEPY_TLS_CERT)";
-                return self.refuse(NOT_AUTHORISED, message, cx);
+                    format!("{NEEDS_TLS}: give the client a certificate (DQLITEPY_TLS_CERT and DQLITEPY_TLS_KEY)");
+                return self.refuse(NOT_AUTHORISED, &message, cx);
+            }
+            if matches!(step, Step::Request | Step::Link { .. } | Step::Join { .. }) {
+                let permitted = match self.client.rights() {
+                    Ok(rights) => greeting.check_rights(rights),
+                    Err(fault) => return self.fail(&fault, cx),
+                };
+                match permitted {
+                    Err(_) if matches!(step, Step::Link { .. }) => {
+                        cx.tell_refused("a certificate for clients was used for a raft connection");
+                        return turn_away(cx);
+                    }
+                    Err(Refused { code, message }) => return self.refuse(code, &message, cx),
+                    // The pools may have changed during the handshake.
+                    Ok(()) if self.client.is_locked_out(cx.tls.as_deref()) => return turn_away(cx),
+                    Ok(()) => {}
+                }
             }
             match step {
                 Step::More(lacking) => {
@@ -152,11 +174,8 @@ impl Connection {
                 }
                 Step::Request | Step::Join { .. } | Step::Refused(_) if cx.is_full() => return turn_away(cx),
                 Step::Request => return self.hand_over(cx),
-                Step::Link { id, address } if self.may_replicate(cx) && (cx.admit)(id, &address) => {
+                Step::Link { id, address } if (cx.admit)(id, &address) => {
                     return self.hand_over(cx);
-                }
-                Step::Join { .. } if self.client.rights() != Ok(Rights::Member) => {
-                    return self.refuse(NOT_AUTHORISED, NO_ADMINISTRATOR, cx);
                 }
                 Step::Join { id, leader } => {
                     let mut answer = Vec::new();
@@ -188,14 +207,6 @@ impl Connection {
         self.part(Vec::new(), cx)
     }
 
-    fn may_replicate(&self, cx: &mut Context) -> bool {
-        let rights = self.client.rights();
-        if rights == Ok(Rights::Client) {
-            cx.tell_refused("a certificate for clients was used for a raft connection");
-        }
-        rights == Ok(Rights::Member)
-    }
-
     /// From here on the engine reads and writes. Of the client's end epoll still tells.
     fn hand_over(&mut self, cx: &mut Context) -> Fate {
         let rights = match self.client.rights() {
@@ -205,9 +216,6 @@ impl Connection {
         let Phase::Greeting(greeting) = &mut self.phase else {
             return Fate::Close;
         };
-        if rights == Rights::Client && greeting.administers() {
-            return self.refuse(NOT_AUTHORISED, NO_ADMINISTRATOR, cx);
-        }
         let session = self.client.session().cloned();
         if session.is_some() {
             cx.count_handshake(None);

@@ -5,6 +5,7 @@
 // Switch: checks
 // Test: wire.py test_header_of_gigabytes, test_bad_requests, test_zero_words, test_names_that_are_others_to_the_engine
 
+use super::permissions;
 use crate::tls::Rights;
 use crate::wire::{self, HEADER_LEN, Header, Refused, Request};
 
@@ -13,12 +14,6 @@ const WORD: usize = 8;
 /// SQLite's code for something too big, and the engine's for a request that cannot be read.
 const TOO_BIG: u64 = 18;
 pub(super) const PARSE: u64 = 1005;
-/// SQLite's code for what is not authorised.
-pub(super) const NOT_AUTHORISED: u64 = 23;
-
-/// The answer to a client whose certificate does not allow it to change the cluster.
-pub(super) const NO_ADMINISTRATOR: &str =
-    "the certificate of this client allows to read and to write databases, not to change the cluster";
 
 /// What the bytes so far amount to.
 #[derive(Debug, PartialEq, Eq)]
@@ -49,10 +44,10 @@ impl Greeting {
         &mut self.bytes
     }
 
-    /// Whether the request, which is whole and in order, changes the cluster.
-    pub(super) fn administers(&self) -> bool {
+    /// Fails if the request, which is whole and in order, needs more rights.
+    pub(super) fn check_rights(&self, rights: Rights) -> Result<(), Refused> {
         let head = self.bytes.get(WORD..).and_then(<[u8]>::first_chunk);
-        head.is_some_and(|head| Header::parse(head).administers())
+        head.map_or(Ok(()), |head| permissions::check_request(rights, Header::parse(head)))
     }
 
     pub(super) fn step(&self, limit: u64) -> Step {
@@ -116,12 +111,7 @@ impl Later {
                 "CONNECT, JOIN and PULSE: only the first request of a connection may be one",
             ));
         }
-        if rights == Rights::Client && header.administers() {
-            return Err(Refused {
-                code: NOT_AUTHORISED,
-                message: NO_ADMINISTRATOR.to_owned(),
-            });
-        }
+        permissions::check_request(rights, header)?;
         self.header = Some(header);
         Ok(())
     }

@@ -9,6 +9,7 @@
 //! | file | holds |
 //! | --- | --- |
 //! | `inbound` | checking requests, without I/O |
+//! | `permissions` | what each kind of certificate allows |
 //! | `connection` | one client: its first request, the handing over, the last words |
 //! | `visit` | what the engine asks meanwhile |
 //! | `socket` | a client's socket |
@@ -23,6 +24,7 @@ mod connection;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod inbound;
+mod permissions;
 mod reactor;
 mod socket;
 #[cfg(test)]

@@ -125,6 +125,8 @@ pub(super) struct Reactor {
     connections: HashMap<u64, Connection>,
     /// Never used twice, so that what is told of a connection that is gone finds nothing.
     next_id: u64,
+    /// The generation of the certificates against which the connections were last checked.
+    generation: u64,
 }
 
 impl Reactor {
@@ -161,6 +163,7 @@ impl Reactor {
             next_id: LISTENERS + acceptors.len() as u64,
             acceptors,
             connections: HashMap::new(),
+            generation: 0,
         })
     }
 
@@ -172,6 +175,7 @@ impl Reactor {
                 break;
             }
             self.cx.now = Instant::now();
+            self.lock_out();
             for index in 0..events.len() {
                 if let Some(ready) = events.get(index) {
                     self.handle(ready);
@@ -185,6 +189,20 @@ impl Reactor {
             }
         }
         self.cx.shared.open.store(0, Ordering::Relaxed);
+    }
+
+    /// Closes the connections of clients whose authority has left its pool.
+    fn lock_out(&mut self) {
+        let tls = self.cx.tls.as_deref();
+        let generation = tls.map_or(0, Tls::generation);
+        if mem::replace(&mut self.generation, generation) == generation {
+            return;
+        }
+        let connections = self.connections.iter();
+        let locked_out = connections.filter(|(_, connection)| connection.is_locked_out(tls));
+        for id in locked_out.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.remove(id);
+        }
     }
 
     /// How long nothing is to be done unless epoll says so. It says nothing any more if the host has closed our descriptors.

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use socket2::Socket;
 
 use crate::net::sys::{self, Epoll, Interest};
-use crate::tls::{Fault, Rights, Session, SharedSession};
+use crate::tls::{Fault, Rights, Session, SharedSession, Tls};
 
 /// Size of one read from a TLS connection before the engine has it. Handshakes are short.
 const INCOMING: usize = 4 << 10;
@@ -76,6 +76,12 @@ impl End {
     pub(super) fn rights(&self) -> Result<Rights, Fault> {
         let session = self.session.as_ref();
         session.map_or(Ok(Rights::Member), |session| session.lock().rights())
+    }
+
+    /// Whether the node's pools no longer grant the client's rights.
+    pub(super) fn is_locked_out(&self, tls: Option<&Tls>) -> bool {
+        let both = tls.zip(self.session.as_ref());
+        both.is_some_and(|(tls, session)| !tls.still_grants(&mut session.lock()))
     }
 
     fn read_secure(&self, session: &mut Session, buffer: &mut Vec<u8>, most: usize) -> Read {

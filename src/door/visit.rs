@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::engine::visit::{Check, Moment};
+use crate::engine::visit::{Check, Moment, ReadOnly};
 use crate::tls::Rights;
 use crate::wire::{self, Refused};
 
 use super::inbound::Later;
+use super::permissions::ReaderPragmas;
 use super::{Left, Shared};
 
 /// SQLite's code for running out of memory.
@@ -33,7 +34,10 @@ pub(super) fn check(id: u64, limit: u64, rights: Rights, shared: Arc<Shared>) ->
         last_words: Vec::new(),
         shared,
     };
-    Box::new(move |moment| visit.ask(moment))
+    Check {
+        ask: Box::new(move |moment| visit.ask(moment)),
+        read_only: (rights == Rights::Reader).then(ReadOnly::with::<ReaderPragmas>),
+    }
 }
 
 impl Visit {

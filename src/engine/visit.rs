@@ -1,6 +1,6 @@
 //! Connections that the engine takes in: from whom, and what it asks about those of strangers.
 
-use std::ffi::{c_uint, c_void};
+use std::ffi::{CStr, c_char, c_uint, c_void};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -40,9 +40,44 @@ pub(crate) enum Moment<'a> {
     Flooded,
 }
 
-/// Asked on the engine's own thread, so it must be quick; false ends the connection. It is dropped when the engine has
-/// nothing to do with the connection any more.
-pub(crate) type Check = Box<dyn FnMut(Moment<'_>) -> bool + Send>;
+/// What the engine asks about a stranger's connection. It is dropped when the engine has nothing to do with the connection any
+/// more.
+pub(crate) struct Check {
+    /// Asked on the engine's own thread, so it must be quick; false ends the connection.
+    pub(crate) ask: Box<dyn FnMut(Moment<'_>) -> bool + Send>,
+    /// None: the client may write.
+    pub(crate) read_only: Option<ReadOnly>,
+}
+
+/// Decides which PRAGMAs a client may run that may only read.
+pub(crate) trait PragmaFilter {
+    fn allows(pragma: &[u8], argument: Option<&[u8]>) -> bool;
+}
+
+/// Makes the SQLite connection of a client read-only.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadOnly(&'static sys::glue_pragma_filter);
+
+impl ReadOnly {
+    pub(crate) fn with<F: PragmaFilter>() -> Self {
+        Self(
+            &const {
+                sys::glue_pragma_filter {
+                    allows: Some(allows::<F>),
+                }
+            },
+        )
+    }
+}
+
+/// # Safety
+/// Both are NULL or NUL-terminated strings.
+unsafe extern "C" fn allows<F: PragmaFilter>(pragma: *const c_char, argument: *const c_char) -> bool {
+    // SAFETY: as above.
+    let bytes = |text: *const c_char| (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) }.to_bytes());
+    let (pragma, argument) = (bytes(pragma), bytes(argument));
+    catch_unwind(|| pragma.is_some_and(|pragma| F::allows(pragma, argument))).unwrap_or(false)
+}
 
 impl Engine {
     /// Has the engine serve a connection of a stranger. `first` is what was read of it: up to a whole first request,
@@ -54,8 +89,9 @@ impl Engine {
         check: Check,
         session: Option<SharedSession>,
     ) -> Result<()> {
+        let read_only = check.read_only;
         let data = Box::into_raw(Box::new(check));
-        self.hand_over(socket, first, data.cast(), ptr::null_mut(), session)
+        self.hand_over(socket, first, data.cast(), read_only, ptr::null_mut(), session)
             .inspect_err(|_| {
                 // SAFETY: just made from a box, and the glue did not take it.
                 drop(unsafe { Box::from_raw(data) });
@@ -67,7 +103,7 @@ impl Engine {
         let failed = |error: io::Error| Error::internal(format!("connecting to the node's own engine: {error}"));
         let (ours, theirs) = UnixStream::pair().map_err(failed)?;
         let path = Path::new(self).ok_or_else(|| failed(io::ErrorKind::OutOfMemory.into()))?;
-        self.hand_over(theirs.into(), &[], ptr::null_mut(), path.raw.as_ptr(), None)?;
+        self.hand_over(theirs.into(), &[], ptr::null_mut(), None, path.raw.as_ptr(), None)?;
         Ok((ours, path))
     }
 
@@ -76,6 +112,7 @@ impl Engine {
         socket: OwnedFd,
         first: &[u8],
         data: *mut c_void,
+        read_only: Option<ReadOnly>,
         path: *mut sys::glue_path,
         session: Option<SharedSession>,
     ) -> Result<()> {
@@ -88,6 +125,7 @@ impl Engine {
             first: first.as_ptr(),
             first_size: first.len(),
             data,
+            read_only: read_only.map_or(ptr::null(), |ReadOnly(filter)| filter),
             path,
             cipher: cipher::cipher(session, None),
         };
@@ -196,7 +234,7 @@ pub(super) unsafe extern "C" fn check(
         sys::GLUE_PAUSED => Moment::Paused,
         _ => Moment::Flooded,
     };
-    catch_unwind(AssertUnwindSafe(|| check(moment))).unwrap_or(false)
+    catch_unwind(AssertUnwindSafe(|| (check.ask)(moment))).unwrap_or(false)
 }
 
 /// # Safety

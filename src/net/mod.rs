@@ -15,6 +15,6 @@ pub(crate) mod sys;
 pub(crate) use addr::{Address, parse_csv};
 pub(crate) use listen::{Listener, Listening, listen};
 pub(crate) use plain::expects_tls;
-pub(crate) use secure::was_refused;
+pub(crate) use secure::{is_tls_mismatch, was_refused};
 pub(crate) use stream::{Cause, Shortcut, Stream, UNACKNOWLEDGED, Waker, keep_little_unsent, tune_tcp};
 pub(crate) use stream::{dial, dial_secured};

@@ -5,10 +5,12 @@ use std::io;
 use parking_lot::Mutex;
 
 use crate::error::{Error, Kind, Result};
-use crate::tls::{Fault, Reason, Session, Tls};
+use crate::tls::{Fault, NEEDS_TLS, NOT_ACCEPTED, Reason, Session, Tls};
 
 /// A record with its header and what encryption adds, so that one read takes a whole one.
 const INCOMING: usize = (16 << 10) + 512;
+
+const HANDSHAKE: &str = "TLS handshake: ";
 
 /// The socket below.
 pub(super) trait Raw {
@@ -55,7 +57,7 @@ pub(super) fn shake_hands(socket: &impl Raw, tls: &Tls, host: &str) -> Result<Op
         io::ErrorKind::TimedOut => "no answer before the deadline".to_owned(),
         _ => failure.to_string(),
     };
-    Err(Error::new(kind, format!("TLS handshake: {message}")))
+    Err(Error::new(kind, format!("{HANDSHAKE}{message}")))
 }
 
 fn exchange(socket: &impl Raw, session: &mut Session) -> io::Result<()> {
@@ -89,6 +91,13 @@ fn fault(error: &io::Error) -> Option<&Fault> {
 /// Whether the node has refused the connection as the first thing that it said: it has done nothing of what it was sent.
 pub(crate) fn was_refused(error: &io::Error) -> bool {
     fault(error).is_some_and(|fault| fault.is_first)
+}
+
+/// Whether a first request failed because the node and this side disagree about TLS or a certificate, so that a retry is useless.
+/// Nodes send two of these refusals in place of an answer, so only the text tells them from other errors.
+pub(crate) fn is_tls_mismatch(error: &Error) -> bool {
+    let says = |text| error.message().contains(text);
+    says(NEEDS_TLS) || says(NOT_ACCEPTED) || (error.kind() == Kind::Invalid && says(HANDSHAKE))
 }
 
 impl Secure {

@@ -260,7 +260,7 @@ fn settle(stream: TcpStream) -> io::Result<TcpStream> {
 
 impl Stream {
     /// Connects by the shortest way, with TLS if there are settings for it. A node of the same user on this host needs none:
-    /// each side sees whose process the other one is.
+    /// each side sees whose process the other one is. That way would give a restricted certificate all rights, so it is not taken.
     pub(crate) fn connect(address: &Address, tls: Option<&Tls>, deadline: Instant) -> Result<Self> {
         let hosts = address.resolve(deadline)?;
         let owner = if tls.is_some() {
@@ -268,7 +268,8 @@ impl Stream {
         } else {
             Owner::SameUserOrRoot
         };
-        if let Some(socket) = hosts.first().and_then(|host| neighbour::connect(*host, owner)) {
+        let near = hosts.first().filter(|_| !tls.is_some_and(Tls::is_restricted));
+        if let Some(socket) = near.and_then(|host| neighbour::connect(*host, owner)) {
             return Ok(Self::new(socket.into(), false));
         }
         let dial = || dial_hosts(address, &hosts, deadline).map_err(|failed| failed.error);

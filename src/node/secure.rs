@@ -3,7 +3,8 @@
 
 use std::env;
 use std::fmt::Display;
-use std::fs;
+use std::fs::{self, File};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,37 +15,114 @@ use crate::error::{Error, Result};
 use crate::log;
 use crate::node::Config;
 use crate::node::files::{self, Entry};
-use crate::tls::{self, Settings, Tls};
+use crate::tls::{self, PoolSource, Rights, Settings, Tls};
 
 /// How often the log says that members cannot be reached.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
 
-const CERTIFICATE: &str = "cluster.crt";
-const KEY: &str = "cluster.key";
-/// Authorities whose clients may not change the membership; optional.
+pub(super) const CERTIFICATE: &str = "cluster.crt";
+pub(super) const KEY: &str = "cluster.key";
+/// The pool of clients of a node whose certificate is in its directory.
 const CLIENTS: &str = "clients.crt";
+/// The pools of every node with TLS: the variable that names one, and its file in the directory otherwise.
+const POOLS: [(Rights, &str, &str); 2] = [
+    (Rights::Administrator, "DQLITEPY_TLS_ADMIN_CA", "admins.crt"),
+    (Rights::Reader, "DQLITEPY_TLS_READER_CA", "readers.crt"),
+];
 
-/// Says that the node on this directory served with TLS only, so that it never goes back to both by itself.
-const MARK: &str = "tls-only";
+/// A directory with one of these files refuses connections without TLS unless a setting allows them. Earlier releases know only the
+/// first one.
+const TLS_ONLY: Mark = Mark {
+    name: "tls-only",
+    text: "The node on this directory takes connections with TLS only.\n",
+};
+const TLS_OPTIONAL: Mark = Mark {
+    name: "tls-optional",
+    text: "The node on this directory takes connections without TLS only as long as a setting says so.\n",
+};
+
+struct Mark {
+    name: &'static str,
+    text: &'static str,
+}
+
+impl Mark {
+    fn is_in(&self, dir: &Path) -> bool {
+        dir.join(self.name).exists()
+    }
+
+    /// Puts this mark in the place of the other one. A crash leaves at least one of them.
+    fn replace(&self, other: &Self, dir: &Path) -> io::Result<()> {
+        if !self.is_in(dir) {
+            fs::write(dir.join(self.name), self.text)?;
+            File::open(dir)?.sync_all()?;
+        }
+        match other.is_in(dir) {
+            true => fs::remove_file(dir.join(other.name)),
+            false => Ok(()),
+        }
+    }
+}
 
 /// The configuration with the TLS that the node is to use.
 pub(super) fn decide(config: &Config) -> Result<Config> {
     let mut config = config.clone();
-    let plain = config
-        .accepts_plain
-        .map_or_else(plain_of_environment, |set| Ok(Some(set)))?;
-    let own = match config.tls.take() {
-        Some(tls) => Some(tls),
-        None => match of_directory(&config.dir, plain)? {
-            Some(tls) => Some(tls),
-            None => tls::of_process()?,
-        },
+    let by_environment = config.accepts_plain.is_none();
+    if by_environment {
+        config.accepts_plain = plain_of_environment()?;
+    }
+    let (dir, plain) = (&config.dir, config.accepts_plain);
+    config.tls = if let Some(set) = &config.tls {
+        Some(set.for_node(pools(dir))?)
+    } else if let Some(tls) = of_directory(dir)? {
+        tls.set_accepts_plain(plain.is_none() && is_undecided(dir)?);
+        Some(tls)
+    } else if let Some(shared) = tls::of_process()? {
+        // The clients of this process reach the members that have no TLS yet, as the node does.
+        shared.set_accepts_plain(plain == Some(true));
+        Some(shared.for_node(pools(dir))?)
+    } else {
+        check_not_demanded(by_environment && plain == Some(false), dir)?;
+        None
     };
-    if let (Some(tls), Some(plain)) = (&own, plain) {
+    if let (Some(tls), Some(plain)) = (&config.tls, plain) {
         tls.set_accepts_plain(plain);
     }
-    config.tls = own;
     Ok(config)
+}
+
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn text(dir: &Path, name: &str) -> String {
+    dir.join(name).to_string_lossy().into_owned()
+}
+
+fn pools(dir: &Path) -> Vec<PoolSource> {
+    let source = |(rights, name, file)| {
+        let named = variable(name);
+        PoolSource {
+            rights,
+            is_optional: named.is_none(),
+            pem: named.unwrap_or_else(|| text(dir, file)),
+        }
+    };
+    POOLS.map(source).into()
+}
+
+/// Fails if the environment limits who may connect, which a node without a certificate cannot do.
+fn check_not_demanded(refuses_plain: bool, dir: &Path) -> Result<()> {
+    let mut names = POOLS.iter().map(|(_, name, _)| *name);
+    let pool = names.find(|name| variable(name).is_some());
+    match pool.or(refuses_plain.then_some("DQLITEPY_TLS_PLAIN=0")) {
+        Some(setting) => Err(Error::invalid(format!(
+            "{setting} is set, but the node has no certificate and would accept everybody: put {CERTIFICATE} and {KEY} \
+             into {}, or set DQLITEPY_TLS_CERT and DQLITEPY_TLS_KEY",
+            dir.display()
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn plain_of_environment() -> Result<Option<bool>> {
@@ -58,42 +136,65 @@ fn plain_of_environment() -> Result<Option<bool>> {
     }
 }
 
-/// A directory with certificates that was served without TLS has clients that use none.
-fn of_directory(dir: &Path, plain: Option<bool>) -> Result<Option<Arc<Tls>>> {
-    let (certificate, key) = (dir.join(CERTIFICATE), dir.join(KEY));
-    if !certificate.exists() && !key.exists() {
+/// Reads the certificates in a data directory, and changes nothing. None: it has none.
+pub(super) fn of_directory(dir: &Path) -> Result<Option<Arc<Tls>>> {
+    // A link whose target is missing counts: the node must not start without TLS because a mount has failed.
+    if [CERTIFICATE, KEY]
+        .iter()
+        .all(|name| dir.join(name).symlink_metadata().is_err())
+    {
         return Ok(None);
     }
-    let text = |path: &Path| path.to_string_lossy().into_owned();
-    let clients = dir.join(CLIENTS);
-    let tls = Tls::new(&Settings {
-        certificate: text(&certificate),
-        key: text(&key),
-        pool: None,
-        clients: clients.exists().then(|| text(&clients)),
+    let own = Tls::new(&Settings {
+        certificate: text(dir, CERTIFICATE),
+        key: text(dir, KEY),
+        ..Settings::default()
     })?;
-    let served_before = dir.join(MARK).exists() || !files::has_raft_state(dir)?;
-    if plain.is_none() && !served_before {
-        tls.set_accepts_plain(true);
-        log::warn(format_args!(
-            "{} holds {CERTIFICATE}, so the node uses TLS. It may have served without TLS before, so it accepts connections \
-             without it, too. Decide with dqlitepy_node_set_tls_plain or DQLITEPY_TLS_PLAIN: 0 refuses them",
-            dir.display()
-        ));
-    }
-    Ok(Some(tls))
+    let mut pools = pools(dir);
+    pools.push(PoolSource {
+        rights: Rights::Client,
+        pem: text(dir, CLIENTS),
+        is_optional: true,
+    });
+    own.for_node(pools).map(Some)
 }
 
-/// The node serves: remembers how, and warns of what is open to everybody.
+/// Whether a directory with certificates may have been served without TLS, and so may have clients that use none.
+fn is_undecided(dir: &Path) -> Result<bool> {
+    if TLS_ONLY.is_in(dir) || TLS_OPTIONAL.is_in(dir) {
+        return Ok(false);
+    }
+    if !files::has_raft_state(dir)? {
+        // Before the engine writes anything, or a start after a crash would take the directory for one that was served.
+        remember(&TLS_ONLY, &TLS_OPTIONAL, dir);
+        return Ok(false);
+    }
+    log::warn(format_args!(
+        "{} holds {CERTIFICATE}, so the node uses TLS. It may have served without TLS before, so it accepts connections \
+         without it, too. Decide with dqlitepy_node_set_tls_plain or DQLITEPY_TLS_PLAIN: 0 refuses them",
+        dir.display()
+    ));
+    Ok(true)
+}
+
+fn remember(mark: &Mark, other: &Mark, dir: &Path) {
+    if let Err(error) = mark.replace(other, dir) {
+        log::warn(format_args!(
+            "writing {}: {error}. Set DQLITEPY_TLS_PLAIN=0, or the next start may accept connections without TLS",
+            text(dir, mark.name)
+        ));
+    }
+}
+
+/// The node serves: remembers how, and warns of what is open to everybody. `config` is the result of `decide`.
 pub(super) fn note(config: &Config, me: &Entry) {
-    let mark = config.dir.join(MARK);
-    let is_only = config.tls.as_ref().is_some_and(|tls| !tls.accepts_plain());
-    // Without the mark the next start asks the operator to decide, which is no harm.
-    let _ = match is_only {
-        true if !mark.exists() => fs::write(&mark, "The node on this directory takes connections with TLS only.\n"),
-        false if mark.exists() => fs::remove_file(&mark),
-        _ => Ok(()),
-    };
+    match config.tls.as_ref().map(|tls| tls.accepts_plain()) {
+        Some(false) => remember(&TLS_ONLY, &TLS_OPTIONAL, &config.dir),
+        Some(true) if config.accepts_plain.is_some() => remember(&TLS_OPTIONAL, &TLS_ONLY, &config.dir),
+        // One start without the certificates must not open the later ones.
+        None if TLS_ONLY.is_in(&config.dir) => remember(&TLS_OPTIONAL, &TLS_ONLY, &config.dir),
+        _ => {}
+    }
     let bound = config.bind.as_ref().unwrap_or(&config.address);
     if config.tls.is_none() && !bound.is_local() {
         log::warn(format_args!(

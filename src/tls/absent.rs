@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use super::{Fault, Reason, Rights, Settings};
+use super::{Fault, PoolSource, Reason, Rights, Settings};
 use crate::error::{Error, Result};
 
 /// Never exists.
@@ -18,6 +18,22 @@ impl Tls {
         Err(Error::invalid(
             "this library was built without TLS (the cargo feature `tls`)",
         ))
+    }
+
+    pub(crate) fn for_node(&self, _: Vec<PoolSource>) -> Result<Arc<Self>> {
+        match self.0 {}
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
+        match self.0 {}
+    }
+
+    pub(crate) fn still_grants(&self, _: &mut Session) -> bool {
+        match self.0 {}
+    }
+
+    pub(crate) fn is_restricted(&self) -> bool {
+        match self.0 {}
     }
 
     pub(crate) fn refresh(&self) {

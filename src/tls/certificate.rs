@@ -1,4 +1,4 @@
-//! Facts of an X.509 certificate that rustls does not tell: when it is valid, and for which names.
+//! Facts of an X.509 certificate that rustls does not tell: when it is valid, for which names, and with which algorithms.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -6,7 +6,7 @@ use std::net::IpAddr;
 /// Object identifier 2.5.29.17, subjectAltName, with its DER header.
 const SUBJECT_ALT_NAME: &[u8] = &[0x06, 0x03, 0x55, 0x1d, 0x11];
 
-const SEQUENCE: u8 = 0x30;
+pub(super) const SEQUENCE: u8 = 0x30;
 const OCTET_STRING: u8 = 0x04;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
@@ -29,6 +29,11 @@ pub(super) struct Facts {
     pub(super) names: Vec<String>,
     /// How many of the names are DNS names.
     pub(super) dns_names: usize,
+    /// The contents of these fields in DER: the distinguished names, the signature's algorithm, and the public key.
+    pub(super) issuer: Vec<u8>,
+    pub(super) subject: Vec<u8>,
+    pub(super) signature: Vec<u8>,
+    pub(super) key: Vec<u8>,
 }
 
 impl Facts {
@@ -39,10 +44,8 @@ impl Facts {
         if body.0.first() == Some(&VERSION) {
             body.any()?;
         }
-        // Serial number, signature algorithm and issuer; then the validity.
-        for _ in 0..3 {
-            body.any()?;
-        }
+        let _serial_number = body.any()?;
+        let (signature, issuer) = (body.take(SEQUENCE)?.to_vec(), body.take(SEQUENCE)?.to_vec());
         let mut validity = Reader(body.take(SEQUENCE)?);
         let (not_before, not_after) = (validity.moment()?, validity.moment()?);
         let mut found = Self {
@@ -50,6 +53,10 @@ impl Facts {
             not_after,
             names: Vec::new(),
             dns_names: 0,
+            issuer,
+            subject: body.take(SEQUENCE)?.to_vec(),
+            signature,
+            key: body.take(SEQUENCE)?.to_vec(),
         };
         while let Some((tag, content)) = body.any() {
             if tag == EXTENSIONS {
@@ -105,7 +112,7 @@ fn ip_address(bytes: &[u8]) -> Option<String> {
 }
 
 /// Reads DER, one element after the other.
-struct Reader<'a>(&'a [u8]);
+pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {
     /// The next element's tag and content.
@@ -126,7 +133,7 @@ impl<'a> Reader<'a> {
         Some((tag, content))
     }
 
-    fn take(&mut self, wanted: u8) -> Option<&'a [u8]> {
+    pub(super) fn take(&mut self, wanted: u8) -> Option<&'a [u8]> {
         self.any().filter(|(tag, _)| *tag == wanted).map(|(_, content)| content)
     }
 

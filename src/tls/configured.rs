@@ -5,21 +5,19 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
-use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{self, kx_group};
 use rustls::pki_types::ServerName;
-use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
+use rustls::{ClientConnection, ServerConnection};
 
-use super::certificate::Moment;
-use super::fault::Reason;
+use super::fault::{Reason, Rights};
+use super::loaded::{Identity, Loaded, internal};
 use super::session::Session;
 use super::source::{self, Pem, Stamp};
-use super::trust::{Accepted, Expected, Pool};
-use super::{Settings, source::now};
+use super::{PoolSource, Settings, source::now};
 use crate::error::{Error, Result};
 use crate::log;
+
+/// `dqlitepy certs` writes this organizational unit into the certificates of administrators and readers.
+const RESTRICTED: &[u8] = b"dqlitepy restricted client";
 
 /// How often the files are looked at, at most.
 const LOOK: Duration = Duration::from_secs(1);
@@ -30,11 +28,10 @@ const WARN_AGAIN: i64 = 24 * 3600;
 
 /// One side's certificate, its key, and whom it trusts.
 pub(crate) struct Tls {
-    certificate: Pem,
-    key: Pem,
-    pool: Option<Pem>,
-    clients: Option<Pem>,
-    current: RwLock<Loaded>,
+    sources: Sources,
+    current: RwLock<Arc<Loaded>>,
+    /// Counts how often `current` was replaced.
+    generation: AtomicU64,
     looked: Mutex<Look>,
     warned_at: AtomicI64,
     accepts_plain: AtomicBool,
@@ -43,77 +40,187 @@ pub(crate) struct Tls {
 }
 
 #[derive(Clone)]
-struct Loaded {
-    server: Arc<ServerConfig>,
-    accepted: Arc<Accepted>,
-    client: Arc<ClientConfig>,
-    not_after: Moment,
+struct Sources {
+    certificate: Pem,
+    key: Pem,
+    pool: Option<Pem>,
+    /// The pools with fewer rights than members.
+    others: Vec<(Rights, Pem)>,
 }
+
+impl Sources {
+    /// Those of the certificate, the key and the members' pool, then those of the other pools.
+    fn stamps(&self) -> Vec<Option<Stamp>> {
+        let own = [Some(&self.certificate), Some(&self.key), self.pool.as_ref()];
+        let others = self.others.iter().map(|(_, pem)| Some(pem));
+        own.into_iter().chain(others).map(|pem| pem?.stamp()).collect()
+    }
+
+    fn identity(&self) -> Result<Arc<Identity>> {
+        Identity::read(&self.certificate, &self.key, self.pool.as_ref())
+    }
+}
+
+/// The number of stamps before those of the other pools.
+const OWN_STAMPS: usize = 3;
 
 /// The files' sizes and times when they were last read.
 struct Look {
     at: Instant,
-    stamps: [Option<Stamp>; 4],
+    stamps: Vec<Option<Stamp>>,
 }
 
 impl Tls {
     /// Reads what the settings name. Fails if anything of it is not usable now.
     pub(crate) fn new(settings: &Settings) -> Result<Arc<Self>> {
-        let pem = |text: &Option<String>| text.as_deref().map(Pem::new);
-        let (certificate, key) = (Pem::new(&settings.certificate), Pem::new(&settings.key));
-        let (pool, clients) = (pem(&settings.pool), pem(&settings.clients));
-        let stamps = stamps([Some(&certificate), Some(&key), pool.as_ref(), clients.as_ref()]);
-        let loaded = load(&certificate, &key, pool.as_ref(), clients.as_ref())?;
-        let tls = Arc::new(Self {
-            certificate,
-            key,
-            pool,
-            clients,
+        let clients = settings.clients.iter().map(|pem| (Rights::Client, Pem::new(pem)));
+        let sources = Sources {
+            certificate: Pem::new(&settings.certificate),
+            key: Pem::new(&settings.key),
+            pool: settings.pool.as_deref().map(Pem::new),
+            others: clients.collect(),
+        };
+        let stamps = sources.stamps();
+        let identity = sources.identity()?;
+        let others = sources.others.iter();
+        let others = others.map(|(rights, pem)| Ok((*rights, source::pool(pem, false)?)));
+        let loaded = Loaded::new(identity, others.collect::<Result<_>>()?)?;
+        let tls = Self::with(sources, stamps, loaded, 0);
+        tls.warn_of_expiry();
+        Ok(tls)
+    }
+
+    /// Returns a node's own copy with further pools. What the node sets on it does not reach other nodes of the process.
+    pub(crate) fn for_node(&self, pools: Vec<PoolSource>) -> Result<Arc<Self>> {
+        let mut look = self.looked.lock();
+        self.read_changed(&mut look);
+        let (mut sources, mut stamps, current) = (self.sources.clone(), look.stamps.clone(), self.current());
+        drop(look);
+        let mut others = current.others.clone();
+        for pool in pools {
+            let pem = Pem::new(&pool.pem);
+            stamps.push(pem.stamp());
+            others.push((pool.rights, source::pool(&pem, pool.is_optional)?));
+            sources.others.push((pool.rights, pem));
+        }
+        let loaded = Loaded::new(Arc::clone(&current.identity), others)?;
+        warn_of_overlap(&loaded);
+        let warned_at = self.warned_at.load(Ordering::Relaxed);
+        Ok(Self::with(sources, stamps, loaded, warned_at))
+    }
+
+    fn with(sources: Sources, stamps: Vec<Option<Stamp>>, loaded: Arc<Loaded>, warned_at: i64) -> Arc<Self> {
+        Arc::new(Self {
+            sources,
             current: RwLock::new(loaded),
+            generation: AtomicU64::new(0),
             looked: Mutex::new(Look {
                 at: Instant::now(),
                 stamps,
             }),
-            warned_at: AtomicI64::new(0),
+            warned_at: AtomicI64::new(warned_at),
             accepts_plain: AtomicBool::new(false),
             handshakes: AtomicU64::new(0),
             failures: Default::default(),
-        });
-        tls.warn_of_expiry();
-        Ok(tls)
+        })
+    }
+
+    fn current(&self) -> Arc<Loaded> {
+        Arc::clone(&self.current.read())
     }
 
     /// Reads changed files again, and warns of an expiry that is near. May wait for a disk. Files that are not usable are
     /// told once, and change nothing.
     pub(crate) fn refresh(&self) {
         let Some(mut look) = self.looked.try_lock() else { return };
-        if look.at.elapsed() < LOOK {
+        if look.at.elapsed() >= LOOK {
+            self.read_changed(&mut look);
+            self.warn_of_expiry();
+        }
+    }
+
+    /// Each part is replaced by itself: a renewal that is half done must not keep a removed pool in use. Parts that were not
+    /// usable are tried again with every change, because they may depend on the file that has changed.
+    fn read_changed(&self, look: &mut Look) {
+        look.at = Instant::now();
+        let stamps = self.sources.stamps();
+        if stamps == look.stamps {
             return;
         }
-        look.at = Instant::now();
-        let stamps = stamps([
-            Some(&self.certificate),
-            Some(&self.key),
-            self.pool.as_ref(),
-            self.clients.as_ref(),
-        ]);
-        if stamps != look.stamps {
-            look.stamps = stamps;
-            match load(&self.certificate, &self.key, self.pool.as_ref(), self.clients.as_ref()) {
-                Ok(loaded) => {
-                    log::info(format_args!(
-                        "TLS: read the changed certificate {}, valid until {}",
-                        self.certificate, loaded.not_after
-                    ));
-                    *self.current.write() = loaded;
-                    self.warned_at.store(0, Ordering::Relaxed);
-                }
-                Err(error) => log::warn(format_args!(
-                    "TLS: the certificates that were read before stay in use, because the changed ones are not usable: {error}"
-                )),
+        let is_renewed = stamps[..OWN_STAMPS] != look.stamps[..OWN_STAMPS];
+        look.stamps = stamps;
+        if is_renewed {
+            let identity = self.sources.identity();
+            let loaded = identity.and_then(|identity| Loaded::new(identity, self.current().others.clone()));
+            if self.replace(loaded) {
+                log::info(format_args!(
+                    "TLS: read the changed certificate {}, valid until {}",
+                    self.sources.certificate,
+                    self.current().identity.facts.not_after
+                ));
+                self.warned_at.store(0, Ordering::Relaxed);
             }
         }
-        self.warn_of_expiry();
+        for (index, (rights, pem)) in self.sources.others.iter().enumerate() {
+            let current = self.current();
+            let read = source::pool(pem, true);
+            if read.as_ref().is_ok_and(|read| *read == current.others[index].1) {
+                continue;
+            }
+            let loaded = read.and_then(|read| {
+                let mut others = current.others.clone();
+                others[index].1 = read;
+                Loaded::new(Arc::clone(&current.identity), others)
+            });
+            if self.replace(loaded) {
+                log::info(format_args!(
+                    "TLS: the pool of the {}, {pem}, has changed; certificates in it: {}",
+                    rights.owners(),
+                    self.current().others[index].1.len()
+                ));
+            }
+        }
+    }
+
+    /// Returns false, and logs why, if the certificates in use stay.
+    fn replace(&self, loaded: Result<Arc<Loaded>>) -> bool {
+        let checked = loaded.and_then(|loaded| match loaded.pools.promotes(&self.current().pools) {
+            Some(rights) => Err(Error::invalid(format!(
+                "former {} would become members, because the members' pool trusts the root of their authority; remove \
+                 that root from the members' pool",
+                rights.owners()
+            ))),
+            None => Ok(loaded),
+        });
+        match checked {
+            Ok(loaded) => {
+                warn_of_overlap(&loaded);
+                *self.current.write() = loaded;
+                self.generation.fetch_add(1, Ordering::Release);
+                true
+            }
+            Err(error) => {
+                log::warn(format_args!(
+                    "TLS: the certificates that were read before stay in use, because the changed ones are not usable: {error}"
+                ));
+                false
+            }
+        }
+    }
+
+    /// Changes whenever other certificates come into use.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Whether the peer of an accepted connection still has its rights with the pools as they are now.
+    pub(crate) fn still_grants(&self, session: &mut Session) -> bool {
+        session.is_granted_by(&self.current().pools)
+    }
+
+    /// Whether this side's certificate is meant to give it fewer rights than a connection without TLS would have.
+    pub(crate) fn is_restricted(&self) -> bool {
+        memchr::memmem::find(&self.current().identity.facts.subject, RESTRICTED).is_some()
     }
 
     #[cfg(test)]
@@ -122,7 +229,7 @@ impl Tls {
     }
 
     fn warn_of_expiry(&self) {
-        let (now, not_after) = (now(), self.current.read().not_after);
+        let (now, not_after) = (now(), self.current().identity.facts.not_after);
         let warned_at = self.warned_at.load(Ordering::Relaxed);
         if not_after.0 - now.0 > SOON || now.0 - warned_at < WARN_AGAIN {
             return;
@@ -132,24 +239,25 @@ impl Tls {
         log::warn(format_args!(
             "TLS: the certificate {} {verb} on {not_after}; put a new one and its key in the place of the old files, and \
              they are read without a restart",
-            self.certificate
+            self.sources.certificate
         ));
     }
 
     /// The connection of somebody who was accepted.
     pub(crate) fn accept(&self) -> Result<Session> {
-        let current = self.current.read().clone();
-        let connection = ServerConnection::new(current.server).map_err(internal)?;
-        Ok(Session::new(connection.into(), Some(current.accepted)))
+        let current = self.current();
+        let connection = ServerConnection::new(Arc::clone(&current.server)).map_err(internal)?;
+        let (identity, pools) = (Arc::clone(&current.identity), Arc::clone(&current.pools));
+        Ok(Session::new(connection.into(), identity, Some(pools)))
     }
 
     /// A connection to the node that `host`, a name or an IP address, leads to.
     pub(crate) fn dial(&self, host: &str) -> Result<Session> {
-        let current = self.current.read().clone();
+        let current = self.current();
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| Error::invalid(format!("{host} is no name that a certificate can be valid for")))?;
-        let connection = ClientConnection::new(current.client, name).map_err(internal)?;
-        Ok(Session::new(connection.into(), None))
+        let connection = ClientConnection::new(Arc::clone(&current.client), name).map_err(internal)?;
+        Ok(Session::new(connection.into(), Arc::clone(&current.identity), None))
     }
 
     /// Whether connections without TLS are served, too, and tried where a node does not speak TLS: while a cluster moves to
@@ -164,7 +272,7 @@ impl Tls {
 
     /// When the certificate expires, in seconds since 1970.
     pub(crate) fn not_after(&self) -> i64 {
-        self.current.read().not_after.0
+        self.current().identity.facts.not_after.0
     }
 
     /// A handshake is over, well or badly.
@@ -184,69 +292,12 @@ impl Tls {
     }
 }
 
-fn internal(error: rustls::Error) -> Error {
-    Error::internal(format!("TLS: {error}"))
-}
-
-fn stamps(files: [Option<&Pem>; 4]) -> [Option<Stamp>; 4] {
-    files.map(|file| file.and_then(Pem::stamp))
-}
-
-fn load(certificate: &Pem, key: &Pem, pool: Option<&Pem>, clients: Option<&Pem>) -> Result<Loaded> {
-    #[allow(deprecated, reason = "what it lacks are key exchanges that ring does not have")]
-    let provider = Arc::new(CryptoProvider {
-        // Without P-384: a server of rustls prefers it to the others, and asks for it in a further round trip. ring has no
-        // assembly for it, so that each side would compute for a millisecond longer.
-        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1],
-        ..ring::default_provider()
-    });
-    let (pair, facts) = source::identity(certificate, key, &provider)?;
-    let trusted = |pem: &Pem| {
-        let certificates = source::certificates(pem, "trusted pool")?;
-        Pool::new(certificates, &provider).map_err(|error| Error::invalid(format!("trusted pool {pem}: {error}")))
-    };
-    let members = Arc::new(trusted(pool.unwrap_or(certificate))?);
-    let own_name = facts.first_dns_name().map(|name| ServerName::try_from(name.to_owned()));
-    let expected = Expected {
-        pool: Arc::clone(&members),
-        own_name: own_name.and_then(std::result::Result::ok),
-        provider: Arc::clone(&provider),
-    };
-    let accepted = Arc::new(Accepted {
-        members,
-        clients: clients.map(trusted).transpose()?,
-        provider: Arc::clone(&provider),
-    });
-    let identity = Arc::new(SingleCertAndKey::from(pair));
-    Ok(Loaded {
-        server: Arc::new(server(&provider, &accepted, &identity)?),
-        client: Arc::new(client(&provider, expected, identity)?),
-        accepted,
-        not_after: facts.not_after,
-    })
-}
-
-fn server(
-    provider: &Arc<CryptoProvider>,
-    accepted: &Arc<Accepted>,
-    identity: &Arc<SingleCertAndKey>,
-) -> Result<ServerConfig> {
-    let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
-        .with_safe_default_protocol_versions()
-        .map_err(internal)?
-        .with_client_cert_verifier(Arc::<Accepted>::clone(accepted))
-        .with_cert_resolver(Arc::<SingleCertAndKey>::clone(identity));
-    config.send_tls13_tickets = 1;
-    Ok(config)
-}
-
-fn client(provider: &Arc<CryptoProvider>, expected: Expected, identity: Arc<SingleCertAndKey>) -> Result<ClientConfig> {
-    let mut config = ClientConfig::builder_with_provider(Arc::clone(provider))
-        .with_safe_default_protocol_versions()
-        .map_err(internal)?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(expected))
-        .with_client_cert_resolver(identity);
-    config.resumption = Resumption::in_memory_sessions(64);
-    Ok(config)
+fn warn_of_overlap(loaded: &Loaded) {
+    if let Some(rights) = loaded.pools.below_members() {
+        log::warn(format_args!(
+            "TLS: the members' pool trusts the root of the authority of the {0}, so the {0} have all rights on a node \
+             that lacks their pool; remove that root from the members' pool (docs/security.md)",
+            rights.owners()
+        ));
+    }
 }

@@ -4,6 +4,7 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 use super::certificate::Moment;
 use super::fault::{Fault, Reason};
+use super::{NOT_ACCEPTED, algorithm};
 
 /// `is_first`: no data came before. `is_client`: the peer is a client, otherwise a node.
 pub(super) fn explain(error: &Error, is_first: bool, is_client: bool) -> Fault {
@@ -52,8 +53,31 @@ fn unacceptable(refusal: &CertificateError, peer: &str) -> String {
         CertificateError::InvalidPurposeContext { .. } => {
             format!("the {peer}'s certificate was not made for a {peer} (its extended key usage says so)")
         }
+        CertificateError::InvalidPurpose => format!("the {peer}'s certificate is not that of a member"),
+        CertificateError::UnsupportedSignatureAlgorithmContext {
+            signature_algorithm_id, ..
+        } => format!("the {peer}'s certificate {}", unsupported(signature_algorithm_id, None)),
+        CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
+            signature_algorithm_id,
+            public_key_algorithm_id,
+        } => format!(
+            "the {peer}'s certificate {}",
+            unsupported(signature_algorithm_id, Some(algorithm::name(public_key_algorithm_id)))
+        ),
         other => format!("the {peer}'s certificate is not accepted: {other}"),
     }
+}
+
+/// Completes a sentence about a certificate whose signature cannot be verified. `key` names the signer's key.
+pub(super) fn unsupported(signature: &[u8], key: Option<String>) -> String {
+    let key = key
+        .map(|key| format!(" by a key of the type {key}"))
+        .unwrap_or_default();
+    format!(
+        "is signed using {}{key}, which is not supported; {}",
+        algorithm::name(signature),
+        algorithm::SUPPORTED
+    )
 }
 
 fn refused(alert: AlertDescription, peer: &str) -> String {
@@ -63,6 +87,7 @@ fn refused(alert: AlertDescription, peer: &str) -> String {
         AlertDescription::BadCertificate if peer == "client" => {
             "it is not valid for the name by which the node was called"
         }
+        AlertDescription::DecryptError => "its signature cannot be verified there",
         AlertDescription::CertificateRequired => "there is none",
         AlertDescription::UnsupportedCertificate => "it was not made for this purpose (its extended key usage says so)",
         AlertDescription::BadCertificate | AlertDescription::CertificateUnknown | AlertDescription::AccessDenied => {
@@ -70,7 +95,7 @@ fn refused(alert: AlertDescription, peer: &str) -> String {
         }
         other => return format!("the {peer} refuses the connection ({other:?})"),
     };
-    format!("the {peer} does not accept the certificate of this side: {why}")
+    format!("the {peer} {NOT_ACCEPTED}: {why}")
 }
 
 /// A certificate may have thousands of names.

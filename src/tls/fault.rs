@@ -2,13 +2,29 @@
 
 use std::fmt;
 
-/// The permissions of a peer whose certificate is accepted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The permissions of a peer whose certificate is accepted. Each kind includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rights {
-    /// Everything: nodes and administrators.
-    Member,
-    /// Reading and writing databases, but no change of the membership and no raft connection.
+    /// Reading databases.
+    Reader,
+    /// Writing and creating databases.
     Client,
+    /// Changing the members, their roles and the leader.
+    Administrator,
+    /// Raft connections.
+    Member,
+}
+
+impl Rights {
+    /// Names the peers with these rights in messages.
+    pub(crate) fn owners(self) -> &'static str {
+        match self {
+            Self::Reader => "readers",
+            Self::Client => "clients",
+            Self::Administrator => "administrators",
+            Self::Member => "members",
+        }
+    }
 }
 
 /// Why connections fail. Each is counted.

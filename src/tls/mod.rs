@@ -6,7 +6,10 @@
 //! | `source` | certificates and keys as they are given, and what is wrong with them |
 //! | `process` | what is used where nothing else was set |
 //! | `certificate` | what a certificate says of names and dates |
-//! | `trust` | whose certificates are accepted, and what their owners may do |
+//! | `algorithm` | names of algorithms |
+//! | `trust` | whose certificates are accepted |
+//! | `pools` | which rights they give |
+//! | `loaded`, `configured` | the configurations of rustls, and their renewal when files change |
 //! | `session` | one connection |
 //! | `fault`, `explain` | why a handshake failed |
 //! | `absent` | the same types for a library that is built without TLS |
@@ -18,6 +21,8 @@ use parking_lot::Mutex;
 #[cfg(not(feature = "tls"))]
 mod absent;
 #[cfg(feature = "tls")]
+mod algorithm;
+#[cfg(feature = "tls")]
 mod certificate;
 #[cfg(feature = "tls")]
 mod configured;
@@ -26,6 +31,10 @@ mod explain;
 mod fault;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+#[cfg(feature = "tls")]
+mod loaded;
+#[cfg(feature = "tls")]
+mod pools;
 mod process;
 #[cfg(feature = "tls")]
 mod session;
@@ -53,6 +62,11 @@ pub(crate) type SharedSession = Arc<Mutex<Session>>;
 /// The first byte of a TLS connection, which no connection of dqlite's own protocol begins with.
 pub(crate) const FIRST_BYTE: u8 = 0x16;
 
+/// How a node begins its answer to a client without TLS. Clients recognize it, so it must not change.
+pub(crate) const NEEDS_TLS: &str = "this node takes encrypted connections only";
+/// Part of the error of a side whose certificate the peer has refused.
+pub(crate) const NOT_ACCEPTED: &str = "does not accept the certificate of this side";
+
 /// The sources of one side's certificates. Each text is PEM, or the path of a file that holds it.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
@@ -63,4 +77,14 @@ pub(crate) struct Settings {
     pub(crate) pool: Option<String>,
     /// Clients that may not change the membership have certificates of this pool.
     pub(crate) clients: Option<String>,
+}
+
+/// A node's pool of certificates with fewer rights than members.
+#[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "only TLS reads it"))]
+pub(crate) struct PoolSource {
+    pub(crate) rights: Rights,
+    /// PEM, or the path of a file that holds it.
+    pub(crate) pem: String,
+    /// The file may be missing at the start.
+    pub(crate) is_optional: bool,
 }

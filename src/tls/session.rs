@@ -7,16 +7,20 @@ use rustls::pki_types::UnixTime;
 use rustls::{Connection, HandshakeKind};
 
 use super::explain::explain;
-use super::fault::{Fault, Rights};
-use super::trust::Accepted;
+use super::fault::{Fault, Reason, Rights};
+use super::loaded::Identity;
+use super::pools::Pools;
+use super::trust::Usage;
 
 /// The state of one connection. Its memory is bounded: rustls takes handshake messages of up to 64 KiB, and of the data that
 /// follows at most what one call of `receive` brings, and one record.
 pub(crate) struct Session {
     connection: Connection,
     /// For connections that were accepted: who decides what the peer may do.
-    accepted: Option<Arc<Accepted>>,
-    rights: Option<Rights>,
+    accepted: Option<Arc<Pools>>,
+    identity: Arc<Identity>,
+    /// The peer's rights, and when they were granted.
+    rights: Option<(Rights, UnixTime)>,
     /// Bytes that were decrypted while more input was being processed.
     waiting: Vec<u8>,
     taken: usize,
@@ -26,12 +30,13 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(mut connection: Connection, accepted: Option<Arc<Accepted>>) -> Self {
+    pub(super) fn new(mut connection: Connection, identity: Arc<Identity>, accepted: Option<Arc<Pools>>) -> Self {
         // Outgoing data is bounded by its writers.
         connection.set_buffer_limit(None);
         Self {
             connection,
             accepted,
+            identity,
             rights: None,
             waiting: Vec::new(),
             taken: 0,
@@ -47,10 +52,8 @@ impl Session {
             if self.connection.read_tls(&mut bytes).is_err() {
                 return Err(Fault::protocol("a record without an end"));
             }
-            let state = self
-                .connection
-                .process_new_packets()
-                .map_err(|error| explain(&error, !self.heard, self.accepted.is_some()))?;
+            let processed = self.connection.process_new_packets();
+            let state = processed.map_err(|error| self.explain(&error))?;
             self.ended |= state.peer_has_closed();
             if state.plaintext_bytes_to_read() > 0 {
                 self.heard = true;
@@ -60,6 +63,15 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    fn explain(&self, error: &rustls::Error) -> Fault {
+        let mut fault = explain(error, !self.heard, self.accepted.is_some());
+        // An alert cannot name an algorithm.
+        if let (Reason::Refused, Some(flaw)) = (fault.reason, &self.identity.flaw) {
+            fault.message = format!("{}. The certificate of this side {flaw}", fault.message);
+        }
+        fault
     }
 
     fn set_aside(&mut self, size: usize) {
@@ -143,20 +155,36 @@ impl Session {
     /// The permissions of an accepted connection's peer, when the handshake is complete. A resumed session brings the
     /// certificate of the first one, which may have expired since, or is not trusted any more.
     pub(crate) fn rights(&mut self) -> Result<Rights, Fault> {
-        if let Some(known) = self.rights {
+        if let Some((known, _)) = self.rights {
             return Ok(known);
         }
-        let Some(accepted) = &self.accepted else {
+        let Some(pools) = &self.accepted else {
             return Ok(Rights::Member);
         };
         let is_new = self.connection.handshake_kind() != Some(HandshakeKind::Resumed);
+        let now = UnixTime::now();
         let rights = match self.connection.peer_certificates() {
-            Some(_) if is_new && accepted.clients.is_none() => Rights::Member,
-            chain => accepted
-                .rights(chain.unwrap_or_default(), UnixTime::now())
-                .map_err(|error| explain(&error, false, true))?,
+            Some(_) if is_new && pools.has_only_members() => Rights::Member,
+            _ => self.verify(pools, now).map_err(|error| explain(&error, false, true))?,
         };
-        self.rights = Some(rights);
+        self.rights = Some((rights, now));
         Ok(rights)
+    }
+
+    /// Whether these pools grant the rights that the peer has. Members keep theirs, so that a change of the authority does not
+    /// interrupt replication, and so does a certificate that has expired since the handshake.
+    pub(super) fn is_granted_by(&self, pools: &Arc<Pools>) -> bool {
+        match (self.rights, &self.accepted) {
+            (Some((rights, at)), Some(before)) if rights != Rights::Member && !Arc::ptr_eq(before, pools) => {
+                self.verify(pools, at).is_ok_and(|now| now >= rights)
+            }
+            _ => true,
+        }
+    }
+
+    fn verify(&self, pools: &Pools, now: UnixTime) -> Result<Rights, rustls::Error> {
+        let chain = self.connection.peer_certificates().unwrap_or_default();
+        let (own, rest) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        pools.rights(own, rest, now, Usage::Client)
     }
 }

@@ -2,8 +2,9 @@
 
 use std::fmt;
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::InconsistentKeys;
@@ -12,6 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
+use super::algorithm;
 use super::certificate::{Facts, Moment};
 use crate::error::{Error, Result};
 
@@ -52,7 +54,8 @@ impl Pem {
     pub(super) fn stamp(&self) -> Option<Stamp> {
         let Self::File(path) = self else { return None };
         let found = fs::metadata(path).ok()?;
-        Some((found.ino(), found.size(), found.mtime(), found.mtime_nsec()))
+        // Unlike mtime, ctime also changes when a file becomes readable.
+        Some((found.ino(), found.size(), found.ctime(), found.ctime_nsec()))
     }
 }
 
@@ -90,12 +93,23 @@ pub(super) fn certificates(pem: &Pem, what: &str) -> Result<Vec<CertificateDer<'
     }
 }
 
+/// Reads a pool with fewer rights than members. An empty file trusts nobody, and so does a missing one if it `is_optional`.
+pub(super) fn pool(pem: &Pem, is_optional: bool) -> Result<Vec<CertificateDer<'static>>> {
+    let is_missing = |path| fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
+    if matches!(pem, Pem::File(path) if is_optional && is_missing(path)) || pem.read("trusted pool")?.trim().is_empty()
+    {
+        return Ok(Vec::new());
+    }
+    certificates(pem, "trusted pool")
+}
+
 /// A certificate with its key, and what the certificate says.
 pub(super) fn identity(certificate: &Pem, key: &Pem, provider: &CryptoProvider) -> Result<(CertifiedKey, Facts)> {
     let chain = certificates(certificate, "certificate")?;
     let facts = chain.first().and_then(|own| Facts::read(own));
     let facts = facts.ok_or_else(|| Error::invalid(format!("certificate {certificate}: it cannot be read")))?;
     check_validity(&facts, certificate)?;
+    check_key_type(&facts, certificate)?;
     let pair = CertifiedKey::from_der(chain, private_key(key)?, provider).map_err(|error| {
         Error::invalid(match error {
             rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
@@ -124,6 +138,20 @@ fn check_validity(facts: &Facts, certificate: &Pem) -> Result<()> {
     Ok(())
 }
 
+fn check_key_type(facts: &Facts, certificate: &Pem) -> Result<()> {
+    /// ring verifies signatures of longer RSA keys, but does not sign with them.
+    const MOST_RSA_BITS: usize = 4096;
+    let rule = match algorithm::rsa_bits(&facts.key) {
+        Some(bits) if bits > MOST_RSA_BITS => "the RSA key of a node or a client has 4096 bits at most",
+        _ if algorithm::is_supported_key(&facts.key) => return Ok(()),
+        _ => algorithm::SUPPORTED,
+    };
+    Err(Error::invalid(format!(
+        "certificate {certificate} has a key of the type {}, which is not supported; {rule}",
+        algorithm::key_name(&facts.key)
+    )))
+}
+
 fn private_key(key: &Pem) -> Result<PrivateKeyDer<'static>> {
     if let Pem::File(path) = key {
         check_permissions(path)?;
@@ -141,16 +169,39 @@ fn private_key(key: &Pem) -> Result<PrivateKeyDer<'static>> {
 }
 
 /// As PostgreSQL's client does: a file of root's may be shared with a group.
-fn check_permissions(path: &PathBuf) -> Result<()> {
+fn check_permissions(path: &Path) -> Result<()> {
     // A file that cannot be looked at cannot be read either, and that error says why.
     let Ok(found) = fs::metadata(path) else { return Ok(()) };
     let forbidden = if found.uid() == 0 { 0o007 } else { 0o077 };
-    if found.is_file() && found.mode() & forbidden != 0 {
-        return Err(Error::invalid(format!(
-            "key {0} can be used by other users (mode {1:04o}); run: chmod 600 {0}",
-            path.display(),
-            found.mode() & 0o7777
-        )));
+    if !found.is_file() || found.mode() & forbidden == 0 {
+        return Ok(());
     }
-    Ok(())
+    let advice = if is_mounted_read_only(path) {
+        "its mount is read-only, so mount it with another mode. In Kubernetes, set `defaultMode: 0440` on the Secret's volume \
+         and `fsGroup` in the pod's securityContext"
+            .to_owned()
+    } else {
+        format!("run: chmod 600 {}", path.display())
+    };
+    Err(Error::invalid(format!(
+        "key {} can be used by other users (mode {:04o}); {advice}",
+        path.display(),
+        found.mode() & 0o7777
+    )))
+}
+
+/// False also if it cannot be told.
+fn is_mounted_read_only(path: &Path) -> bool {
+    let (Ok(path), Ok(mounts)) = (path.canonicalize(), fs::read_to_string("/proc/self/mounts")) else {
+        return false;
+    };
+    let mounts = mounts.lines().filter_map(|line| {
+        let mut fields = line.split(' ');
+        Some((fields.nth(1)?.replace("\\040", " "), fields.nth(1)?))
+    });
+    // Of several mounts on one point the last one is visible.
+    let innermost = mounts
+        .filter(|(point, _)| path.starts_with(point))
+        .max_by_key(|(point, _)| point.len());
+    innermost.is_some_and(|(_, options)| options.split(',').any(|option| option == "ro"))
 }

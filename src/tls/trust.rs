@@ -1,4 +1,4 @@
-//! Decides which certificates are trusted, and for what.
+//! Decides which certificates are trusted.
 
 use std::sync::Arc;
 
@@ -12,6 +12,14 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use super::certificate::{Facts, Moment};
 use super::fault::Rights;
+use super::pools::Pools;
+
+/// The side of a connection for which a certificate is presented.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Usage {
+    Client,
+    Node,
+}
 
 /// Certificates that are trusted, and what they have signed.
 #[derive(Debug)]
@@ -19,6 +27,7 @@ pub(super) struct Pool {
     certificates: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     clients: Arc<dyn ClientCertVerifier>,
+    provider: Arc<CryptoProvider>,
 }
 
 impl Pool {
@@ -36,13 +45,30 @@ impl Pool {
             certificates,
             roots,
             clients: clients.build().map_err(|error| error.to_string())?,
+            provider: Arc::clone(provider),
         })
+    }
+
+    pub(super) fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.certificates.iter()
+    }
+
+    pub(super) fn lists(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.certificates().any(|own| own.as_ref() == certificate.as_ref())
+    }
+
+    /// Whether the pool lists this certificate or, by its name, its issuer. No signature is verified: the certificate comes from
+    /// the operator.
+    pub(super) fn covers(&self, certificate: &CertificateDer<'_>) -> bool {
+        let issuer = Facts::read(certificate).filter(|facts| facts.issuer != facts.subject);
+        let mut listed = self.certificates().filter_map(|own| Facts::read(own));
+        self.lists(certificate) || issuer.is_some_and(|signed| listed.any(|own| own.subject == signed.issuer))
     }
 
     /// Whether the certificate itself is in the pool. go-dqlite's instructions make one that is its own authority, which
     /// rustls takes for an authority only; as its issuer is itself, there is nothing to check but its dates.
     fn holds(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Result<bool, Error> {
-        if !self.certificates.iter().any(|own| own.as_ref() == certificate.as_ref()) {
+        if !self.lists(certificate) {
             return Ok(false);
         }
         let facts = Facts::read(certificate).ok_or(CertificateError::BadEncoding)?;
@@ -56,16 +82,41 @@ impl Pool {
         Ok(true)
     }
 
-    fn check_client(&self, own: &CertificateDer<'_>, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
+    /// Accepts a certificate that is in the pool, or that `rest` leads from to one in the pool.
+    pub(super) fn check(
+        &self,
+        own: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+        usage: Usage,
+    ) -> Result<(), Error> {
         if self.holds(own, now)? {
             return Ok(());
         }
-        let checked = self.clients.verify_client_cert(own, chain, now);
-        checked.map(drop).map_err(as_unknown)
+        self.check_path(own, rest, now, usage)
+    }
+
+    /// Accepts only a certificate that `rest` leads from to one in the pool.
+    pub(super) fn check_path(
+        &self,
+        own: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+        usage: Usage,
+    ) -> Result<(), Error> {
+        let checked = match usage {
+            Usage::Client => self.clients.verify_client_cert(own, rest, now).map(drop),
+            Usage::Node => {
+                let algorithms = self.provider.signature_verification_algorithms.all;
+                let parsed = ParsedCertificate::try_from(own)?;
+                verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, rest, now, algorithms)
+            }
+        };
+        checked.map_err(as_unknown)
     }
 }
 
-fn unix(moment: Moment) -> UnixTime {
+pub(super) fn unix(moment: Moment) -> UnixTime {
     let seconds = u64::try_from(moment.0).unwrap_or_default();
     UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds))
 }
@@ -73,25 +124,8 @@ fn unix(moment: Moment) -> UnixTime {
 /// The certificates that a node accepts from its clients and other members.
 #[derive(Debug)]
 pub(super) struct Accepted {
-    pub(super) members: Arc<Pool>,
-    pub(super) clients: Option<Pool>,
+    pub(super) pools: Arc<Pools>,
     pub(super) provider: Arc<CryptoProvider>,
-}
-
-impl Accepted {
-    pub(super) fn rights(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<Rights, Error> {
-        let (own, rest) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        let refusal = match self.members.check_client(own, rest, now) {
-            Ok(()) => return Ok(Rights::Member),
-            Err(refusal) => refusal,
-        };
-        match self.clients.as_ref().map(|pool| pool.check_client(own, rest, now)) {
-            Some(Ok(())) => Ok(Rights::Client),
-            // The verifier that knows the issuer gives the more exact reason.
-            Some(Err(better)) if is_unknown(&refusal) => Err(better),
-            _ => Err(refusal),
-        }
-    }
 }
 
 /// Authorities of two clusters may have the same name.
@@ -104,14 +138,10 @@ fn as_unknown(error: Error) -> Error {
     }
 }
 
-fn is_unknown(error: &Error) -> bool {
-    matches!(error, Error::InvalidCertificate(CertificateError::UnknownIssuer))
-}
-
 /// Which nodes are accepted by those who connect to them.
 #[derive(Debug)]
 pub(super) struct Expected {
-    pub(super) pool: Arc<Pool>,
+    pub(super) pools: Arc<Pools>,
     /// go-dqlite's rule: all members have certificates for the same name, whatever their addresses are.
     pub(super) own_name: Option<ServerName<'static>>,
     pub(super) provider: Arc<CryptoProvider>,
@@ -174,9 +204,8 @@ impl ClientCertVerifier for Accepted {
         rest: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let mut chain = vec![own.clone()];
-        chain.extend_from_slice(rest);
-        self.rights(&chain, now).map(|_| ClientCertVerified::assertion())
+        let rights = self.pools.rights(own, rest, now, Usage::Client);
+        rights.map(|_| ClientCertVerified::assertion())
     }
 
     signatures!();
@@ -191,11 +220,9 @@ impl ServerCertVerifier for Expected {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.pool.holds(own, now)? {
-            let algorithms = self.provider.signature_verification_algorithms.all;
-            let parsed = ParsedCertificate::try_from(own)?;
-            verify_server_cert_signed_by_trust_anchor(&parsed, &self.pool.roots, rest, now, algorithms)
-                .map_err(as_unknown)?;
+        // A node would send its log to whoever passes for a member here.
+        if self.pools.rights(own, rest, now, Usage::Node)? != Rights::Member {
+            return Err(CertificateError::InvalidPurpose.into());
         }
         self.check_name(own, name).map(|()| ServerCertVerified::assertion())
     }

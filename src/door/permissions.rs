@@ -1,0 +1,129 @@
+//! Lists what each kind of certificate allows. Whatever is not listed here is refused to everybody but members.
+
+use crate::engine::visit::PragmaFilter;
+use crate::tls::Rights;
+use crate::wire::{Header, Refused};
+
+/// SQLite's code for what is not authorised.
+pub(super) const NOT_AUTHORISED: u64 = 23;
+
+/// The fewest rights with which a request of this type may be sent.
+fn needed(kind: u8) -> Rights {
+    match kind {
+        // LEADER, CLIENT, DUMP, CLUSTER, DESCRIBE, STATUS, INDEX, and reading pages.
+        0 | 1 | 15 | 16 | 18 | 200 | 202 | 204 | 205 => Rights::Reader,
+        // OPEN and statements. SQLite refuses a reader's writes (vendor/glue/connections/read_only_clients.c).
+        3..=10 => Rights::Reader,
+        // Writing pages.
+        206 | 207 => Rights::Client,
+        // ADD, ASSIGN, REMOVE, TRANSFER, WEIGHT, and JOIN, which tells a node that it was added.
+        12 | 13 | 14 | 17 | 19 | 201 => Rights::Administrator,
+        _ => Rights::Member,
+    }
+}
+
+/// Fails if a peer with these rights may not send the request with this header.
+pub(super) fn check_request(rights: Rights, header: Header) -> Result<(), Refused> {
+    if rights >= needed(header.kind) {
+        return Ok(());
+    }
+    let allowed = match rights {
+        Rights::Reader => "to read databases",
+        Rights::Client => "to read and to write databases",
+        Rights::Administrator | Rights::Member => "to administer the cluster",
+    };
+    let wanted = match needed(header.kind) {
+        Rights::Client => "to write to them",
+        needed if needed == Rights::Administrator || header.administers() => "to change the cluster",
+        _ => "to act as a member",
+    };
+    Err(Refused {
+        code: NOT_AUTHORISED,
+        message: format!("the certificate of this client allows {allowed}, not {wanted}"),
+    })
+}
+
+/// PRAGMAs whose argument names what to report, or sets something for the reader's own connection.
+const WITH_ARGUMENT: &[&str] = &[
+    "automatic_index",
+    "case_sensitive_like",
+    "defer_foreign_keys",
+    "dqlitepy_busy_timeout",
+    "dqlitepy_nothing",
+    "dqlitepy_spare",
+    "foreign_key_check",
+    "foreign_key_list",
+    "foreign_keys",
+    "full_column_names",
+    "index_info",
+    "index_list",
+    "index_xinfo",
+    "integrity_check",
+    "quick_check",
+    "recursive_triggers",
+    "reverse_unordered_selects",
+    "short_column_names",
+    "table_info",
+    "table_list",
+    "table_xinfo",
+];
+
+/// PRAGMAs that only report if they have no argument.
+const WITHOUT_ARGUMENT: &[&str] = &[
+    "application_id",
+    "auto_vacuum",
+    "cache_size",
+    "collation_list",
+    "compile_options",
+    "data_version",
+    "database_list",
+    "encoding",
+    "freelist_count",
+    "function_list",
+    "journal_mode",
+    "max_page_count",
+    "module_list",
+    "page_count",
+    "page_size",
+    "pragma_list",
+    "query_only",
+    "schema_version",
+    "secure_delete",
+    "synchronous",
+    "temp_store",
+    "trusted_schema",
+    "user_version",
+];
+
+/// The PRAGMAs that a reader may run. Many others act while they are compiled, which `query_only` does not prevent.
+pub(super) struct ReaderPragmas;
+
+impl PragmaFilter for ReaderPragmas {
+    fn allows(pragma: &[u8], argument: Option<&[u8]>) -> bool {
+        let is_in = |names: &[&str], text: &[u8]| names.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(text));
+        is_in(WITH_ARGUMENT, pragma)
+            || match argument {
+                None => is_in(WITHOUT_ARGUMENT, pragma),
+                Some(value) => is_in(&["query_only"], pragma) && is_in(&["1", "on", "true", "yes"], value),
+            }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails for a new request until somebody has decided who may send it.
+    #[test]
+    fn the_list_agrees_with_the_table_of_requests() {
+        for kind in 0..=u8::MAX {
+            let header = Header::parse(&[1, 0, 0, 0, kind, 0, 0, 0]);
+            if header.check_request().is_ok() {
+                let is_raft = matches!(kind, 11 | 203);
+                assert_eq!(needed(kind) == Rights::Member, is_raft, "request {kind}");
+                assert!(!header.administers() || needed(kind) == Rights::Administrator);
+            }
+        }
+        assert_eq!(needed(u8::MAX), Rights::Member);
+    }
+}

@@ -1,0 +1,112 @@
+//! Names the algorithms of certificates for error messages.
+
+use super::certificate::{Reader, SEQUENCE};
+
+/// The text that follows the name of an algorithm that is not supported.
+pub(super) const SUPPORTED: &str =
+    "supported are ECDSA on P-256 or P-384, Ed25519, and RSA with 2048 to 8192 bits, with SHA-256 or SHA-384";
+
+const INTEGER: u8 = 0x02;
+const BIT_STRING: u8 = 0x03;
+const OBJECT_IDENTIFIER: u8 = 0x06;
+
+const RSA: &str = "1.2.840.113549.1.1.1";
+const ECDSA: &str = "1.2.840.10045.2.1";
+
+const NAMES: &[(&str, &str)] = &[
+    (RSA, "RSA"),
+    ("1.2.840.113549.1.1.4", "RSA with MD5"),
+    ("1.2.840.113549.1.1.5", "RSA with SHA-1"),
+    ("1.2.840.113549.1.1.10", "RSA-PSS"),
+    ("1.2.840.113549.1.1.11", "RSA with SHA-256"),
+    ("1.2.840.113549.1.1.12", "RSA with SHA-384"),
+    ("1.2.840.113549.1.1.13", "RSA with SHA-512"),
+    ("1.2.840.113549.1.1.14", "RSA with SHA-224"),
+    ("1.2.840.10040.4.1", "DSA"),
+    ("1.2.840.10040.4.3", "DSA with SHA-1"),
+    ("2.16.840.1.101.3.4.3.2", "DSA with SHA-256"),
+    (ECDSA, "ECDSA"),
+    ("1.2.840.10045.4.1", "ECDSA with SHA-1"),
+    ("1.2.840.10045.4.3.1", "ECDSA with SHA-224"),
+    ("1.2.840.10045.4.3.2", "ECDSA with SHA-256"),
+    ("1.2.840.10045.4.3.3", "ECDSA with SHA-384"),
+    ("1.2.840.10045.4.3.4", "ECDSA with SHA-512"),
+    ("1.2.840.10045.3.1.7", "P-256"),
+    ("1.3.132.0.10", "secp256k1"),
+    ("1.3.132.0.33", "P-224"),
+    ("1.3.132.0.34", "P-384"),
+    ("1.3.132.0.35", "P-521"),
+    ("1.3.36.3.3.2.8.1.1.7", "brainpoolP256r1"),
+    ("1.3.36.3.3.2.8.1.1.11", "brainpoolP384r1"),
+    ("1.3.101.112", "Ed25519"),
+    ("1.3.101.113", "Ed448"),
+    ("2.16.840.1.101.3.4.3.17", "ML-DSA-44"),
+    ("2.16.840.1.101.3.4.3.18", "ML-DSA-65"),
+    ("2.16.840.1.101.3.4.3.19", "ML-DSA-87"),
+];
+
+/// Returns the name for the content of an AlgorithmIdentifier, such as "ECDSA on P-521", or its object identifier.
+pub(super) fn name(identifier: &[u8]) -> String {
+    let mut parts = Reader(identifier);
+    let Some(algorithm) = parts.take(OBJECT_IDENTIFIER).map(dotted) else {
+        return "an unknown algorithm".to_owned();
+    };
+    match parts.take(OBJECT_IDENTIFIER) {
+        Some(curve) if algorithm == ECDSA => format!("ECDSA on {}", known(dotted(curve))),
+        _ => known(algorithm),
+    }
+}
+
+/// Returns the name of the key in the content of a SubjectPublicKeyInfo, with the size if it is an RSA key.
+pub(super) fn key_name(info: &[u8]) -> String {
+    let algorithm = name(Reader(info).take(SEQUENCE).unwrap_or_default());
+    match rsa_bits(info) {
+        Some(bits) => format!("{algorithm} with {bits} bits"),
+        None => algorithm,
+    }
+}
+
+/// Whether signatures of the key in the content of a SubjectPublicKeyInfo can be verified.
+pub(super) fn is_supported_key(info: &[u8]) -> bool {
+    match rsa_bits(info) {
+        Some(bits) => (2048..=8192).contains(&bits),
+        None => ["ECDSA on P-256", "ECDSA on P-384", "Ed25519"].contains(&key_name(info).as_str()),
+    }
+}
+
+/// None for other keys than RSA.
+pub(super) fn rsa_bits(info: &[u8]) -> Option<usize> {
+    let mut parts = Reader(info);
+    if dotted(Reader(parts.take(SEQUENCE)?).take(OBJECT_IDENTIFIER)?) != RSA {
+        return None;
+    }
+    // The first byte of a bit string counts its unused bits.
+    let key = Reader(parts.take(BIT_STRING)?.get(1..)?).take(SEQUENCE)?;
+    let modulus = Reader(key).take(INTEGER)?;
+    Some(modulus.len() * 8 - modulus.first()?.leading_zeros() as usize)
+}
+
+fn known(identifier: String) -> String {
+    let found = NAMES.iter().find(|(number, _)| *number == identifier);
+    found.map_or(identifier, |(_, name)| (*name).to_owned())
+}
+
+/// Decodes an object identifier. It comes from a peer, so only its beginning is read.
+fn dotted(bytes: &[u8]) -> String {
+    const LONGEST: usize = 32;
+    let (mut numbers, mut number) = (Vec::new(), 0_u64);
+    for byte in bytes.iter().take(LONGEST) {
+        number = number << 7 | u64::from(byte & 0x7f);
+        if byte & 0x80 == 0 {
+            // The first number holds two.
+            if numbers.is_empty() {
+                let first = (number / 40).min(2);
+                numbers.push(first.to_string());
+                number -= first * 40;
+            }
+            numbers.push(number.to_string());
+            number = 0;
+        }
+    }
+    numbers.join(".")
+}

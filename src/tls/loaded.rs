@@ -1,0 +1,126 @@
+//! Builds the configurations of rustls from certificates that were read.
+
+use std::sync::Arc;
+
+use rustls::client::Resumption;
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::{self, kx_group};
+use rustls::pki_types::ServerName;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ServerConfig};
+
+use super::certificate::Facts;
+use super::fault::Rights;
+use super::pools::{Certificates, Pools};
+use super::source::{self, Pem};
+use super::trust::{Accepted, Expected};
+use super::{algorithm, explain};
+use crate::error::{Error, Result};
+
+/// One side's certificate and key, and the members' pool. They may share a file, so they are read together.
+pub(super) struct Identity {
+    pair: Arc<CertifiedKey>,
+    pub(super) facts: Facts,
+    members: Certificates,
+    /// Why peers cannot verify this side's chain, if one of its algorithms is the reason.
+    pub(super) flaw: Option<String>,
+}
+
+impl Identity {
+    /// Without `pool`, the members' pool is the file of the certificate.
+    pub(super) fn read(certificate: &Pem, key: &Pem, pool: Option<&Pem>) -> Result<Arc<Self>> {
+        let provider = provider();
+        let (pair, facts) = source::identity(certificate, key, &provider)?;
+        let members = source::certificates(pool.unwrap_or(certificate), "trusted pool")?;
+        let known: Vec<Facts> = pair
+            .cert
+            .iter()
+            .chain(&members)
+            .filter_map(|it| Facts::read(it))
+            .collect();
+        let flaw = known.iter().take(pair.cert.len()).find_map(|signed| {
+            // Nobody verifies the signature of a root.
+            if signed.issuer == signed.subject {
+                return None;
+            }
+            let mut issuers = known.iter().filter(|it| it.subject == signed.issuer);
+            let key = issuers.find(|it| !algorithm::is_supported_key(&it.key));
+            let mut algorithms = provider.signature_verification_algorithms.all.iter();
+            let is_known = algorithms.any(|it| *it.signature_alg_id() == *signed.signature);
+            (key.is_some() || !is_known)
+                .then(|| explain::unsupported(&signed.signature, key.map(|it| algorithm::key_name(&it.key))))
+        });
+        Ok(Arc::new(Self {
+            pair: Arc::new(pair),
+            facts,
+            members,
+            flaw,
+        }))
+    }
+}
+
+/// The state from which new connections are made.
+pub(super) struct Loaded {
+    pub(super) identity: Arc<Identity>,
+    /// The pools with fewer rights than members, in the order of their sources.
+    pub(super) others: Vec<(Rights, Certificates)>,
+    pub(super) pools: Arc<Pools>,
+    pub(super) server: Arc<ServerConfig>,
+    pub(super) client: Arc<ClientConfig>,
+}
+
+impl Loaded {
+    pub(super) fn new(identity: Arc<Identity>, others: Vec<(Rights, Certificates)>) -> Result<Arc<Self>> {
+        let provider = provider();
+        let pools = Pools::new(&identity.pair.cert, &identity.members, &others, &provider);
+        let pools = Arc::new(pools.map_err(Error::invalid)?);
+        let own = Arc::new(SingleCertAndKey::from(Arc::clone(&identity.pair)));
+
+        let accepted = Accepted {
+            pools: Arc::clone(&pools),
+            provider: Arc::clone(&provider),
+        };
+        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()
+            .map_err(internal)?
+            .with_client_cert_verifier(Arc::new(accepted))
+            .with_cert_resolver(Arc::<SingleCertAndKey>::clone(&own));
+        server.send_tls13_tickets = 1;
+
+        let own_name = identity.facts.first_dns_name();
+        let expected = Expected {
+            pools: Arc::clone(&pools),
+            own_name: own_name.and_then(|name| ServerName::try_from(name.to_owned()).ok()),
+            provider: Arc::clone(&provider),
+        };
+        let mut client = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(internal)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(expected))
+            .with_client_cert_resolver(own);
+        client.resumption = Resumption::in_memory_sessions(64);
+
+        Ok(Arc::new(Self {
+            identity,
+            others,
+            pools,
+            server: Arc::new(server),
+            client: Arc::new(client),
+        }))
+    }
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    #[allow(deprecated, reason = "what it lacks are key exchanges that ring does not have")]
+    Arc::new(CryptoProvider {
+        // Without P-384: a server of rustls prefers it to the others, and asks for it in a further round trip. ring has no
+        // assembly for it, so that each side would compute for a millisecond longer.
+        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1],
+        ..ring::default_provider()
+    })
+}
+
+pub(super) fn internal(error: rustls::Error) -> Error {
+    Error::internal(format!("TLS: {error}"))
+}

@@ -1,0 +1,146 @@
+//! Decides which rights a certificate gives, by the pools that trust it.
+//!
+//! Pools overlap if their authorities share a root. Then the pool with the authority that is nearest to the certificate decides,
+//! and of equally near pools the one with the fewest rights. A peer that reorders or pads its chain can only cause such a tie.
+
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::{CertificateError, Error};
+
+use super::certificate::Facts;
+use super::fault::Rights;
+use super::trust::{Pool, Usage, unix};
+use crate::log;
+
+pub(super) type Certificates = Vec<CertificateDer<'static>>;
+
+/// rustls accepts no longer path from a certificate to its authority.
+const MOST_INTERMEDIATES: usize = 6;
+
+/// The pools of one side.
+#[derive(Debug)]
+pub(super) struct Pools {
+    members: Pool,
+    /// The members' pool and the authorities in this side's own chain. They only tell how near an accepted member is.
+    near_members: Pool,
+    /// The pools with fewer rights, from the fewest on. None of them is empty.
+    others: Vec<(Rights, Pool)>,
+}
+
+impl Pools {
+    /// `own` is this side's chain. The error says which pool cannot be used.
+    pub(super) fn new(
+        own: &[CertificateDer<'static>],
+        members: &[CertificateDer<'static>],
+        others: &[(Rights, Certificates)],
+        provider: &Arc<CryptoProvider>,
+    ) -> Result<Self, String> {
+        let pool = |certificates: Certificates, rights: Rights| {
+            Pool::new(certificates, provider).map_err(|error| format!("the pool of the {}: {error}", rights.owners()))
+        };
+        let mut pools = Self {
+            members: pool(members.to_vec(), Rights::Member)?,
+            near_members: pool([members, own].concat(), Rights::Member)?,
+            others: Vec::new(),
+        };
+        for (rights, certificates) in others {
+            let mut kept = Vec::new();
+            for authority in certificates {
+                if !pools.is_of_members(own, &pool(vec![authority.clone()], *rights)?) {
+                    kept.push(authority.clone());
+                }
+            }
+            if kept.is_empty() && !certificates.is_empty() {
+                let overlap = format!(
+                    "the pool of the {0} holds only the authority that signs the members, whose certificates have all \
+                     rights; give the {0} an authority of their own",
+                    rights.owners()
+                );
+                // Nodes with such a pool of clients have to start as they always did.
+                if *rights != Rights::Client {
+                    return Err(overlap);
+                }
+                log::warn(format_args!("TLS: {overlap}"));
+            }
+            if !kept.is_empty() {
+                pools.others.push((*rights, pool(kept, *rights)?));
+            }
+        }
+        pools.others.sort_by_key(|(rights, _)| *rights);
+        Ok(pools)
+    }
+
+    /// Whether the only certificate of `authority` is this member's own or has signed it. Then it cannot stand for fewer rights,
+    /// or the members would refuse each other.
+    fn is_of_members(&self, own: &[CertificateDer<'_>], authority: &Pool) -> bool {
+        let Some((own, rest)) = own.split_first() else {
+            return false;
+        };
+        // The answer must not change when the certificate expires.
+        let now = Facts::read(own).map_or_else(UnixTime::now, |facts| UnixTime::now().min(unix(facts.not_after)));
+        let signs = |pool: &Pool, rest| {
+            [Usage::Client, Usage::Node]
+                .iter()
+                .any(|usage| pool.check_path(own, rest, now, *usage).is_ok())
+        };
+        authority.lists(own) || (signs(authority, &[]) && signs(&self.members, rest))
+    }
+
+    /// Whether every accepted certificate is a member's.
+    pub(super) fn has_only_members(&self) -> bool {
+        self.others.is_empty()
+    }
+
+    /// Returns the rights of a pool whose certificates the members' pool would accept if that pool did not exist.
+    pub(super) fn below_members(&self) -> Option<Rights> {
+        let is_below = |pool: &Pool| pool.certificates().any(|authority| self.members.covers(authority));
+        let found = self.others.iter().find(|(_, pool)| is_below(pool));
+        found.map(|(rights, _)| *rights)
+    }
+
+    /// Returns the rights of a pool of `before` whose certificates would be those of members here.
+    pub(super) fn promotes(&self, before: &Self) -> Option<Rights> {
+        let is_promoted =
+            |authority| self.members.covers(authority) && !self.others.iter().any(|(_, pool)| pool.covers(authority));
+        let found = before
+            .others
+            .iter()
+            .find(|(_, pool)| pool.certificates().any(is_promoted));
+        found.map(|(rights, _)| *rights)
+    }
+
+    /// Verifies a peer's certificate with the rest of its chain.
+    pub(super) fn rights(
+        &self,
+        own: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+        usage: Usage,
+    ) -> Result<Rights, Error> {
+        let mut accepting = Vec::new();
+        let mut refusal = Error::from(CertificateError::UnknownIssuer);
+        let others = self.others.iter().map(|(rights, pool)| (*rights, pool, pool));
+        for (rights, pool, near) in others.chain([(Rights::Member, &self.members, &self.near_members)]) {
+            match pool.check(own, rest, now, usage) {
+                Ok(()) => accepting.push((rights, near)),
+                Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {}
+                // The pool that knows the issuer gives the more exact reason.
+                Err(exact) => refusal = exact,
+            }
+        }
+        let &(fewest, _) = accepting.first().ok_or(refusal)?;
+        if accepting.len() == 1 {
+            return Ok(fewest);
+        }
+        let listing = accepting.iter().find(|(_, pool)| pool.lists(own));
+        let nearest = listing.or_else(|| {
+            (0..=rest.len().min(MOST_INTERMEDIATES)).find_map(|count| {
+                let reaches = |pool: &Pool| pool.check_path(own, &rest[..count], now, usage).is_ok();
+                accepting.iter().find(|(_, pool)| reaches(pool))
+            })
+        });
+        Ok(nearest.map_or(fewest, |(rights, _)| *rights))
+    }
+}
