@@ -83,6 +83,11 @@ def test_not_changed_is_reported_only_if_the_leader_confirms_it(pair):
     assert await_in_c(watcher, version) == NOLEADER
     with pytest.raises(db.NoLeaderError, match="not known whether"):
         watcher.wait_for_change(version, timeout=0)
+    with ThreadPoolExecutor() as threads:
+        waiting = threads.submit(watcher.wait_for_change, version, timeout=120)
+        leader.start()
+        db.connect(leader).executescript("DROP TABLE t")
+        assert waiting.result(60) > version
 
 
 def test_close_ends_a_wait_and_wrong_arguments_are_refused(node, database):

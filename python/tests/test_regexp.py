@@ -62,7 +62,7 @@ def test_nested_repetitions_do_not_take_exponential_time(connection):
 @pytest.mark.parametrize("pattern", ["a[ab]{9000}c", r"\bé[ab]*a[ab]{9000}c"])
 def test_a_long_search_ends_with_its_call(node, database, connection, pattern):
     connection.executescript("CREATE TABLE t (a)")
-    text = "é" + "".join(random.Random(1).choices("ab", k=100_000)) * 100  # takes many minutes
+    text = "é" + "".join(random.Random(1).choices("ab", k=100_000)) * 20  # takes minutes
     slow = db.connect(node, database, autocommit=True, timeout=2)
     with pytest.raises(db.OutcomeUnknownError):
         slow.execute("INSERT INTO t SELECT ? REGEXP ?", [text, pattern])

@@ -46,9 +46,9 @@ impl Patterns {
         while self.0.len() >= KEPT || self.0.iter().map(|(_, kept)| kept.size()).sum::<usize>() > KEPT_BYTES {
             self.0.remove(0);
         }
-        // The crate ends the process if an allocation fails.
+        // The crate ends the process if an allocation fails. A probe above 32 MiB leaves malloc's thresholds as they are.
         // SAFETY: any size is allowed.
-        if !unsafe { sys::glue_memory_has(3 * pattern::LARGEST) } {
+        if !unsafe { sys::glue_memory_has(4 * pattern::LARGEST) } {
             return Err(Failure::NoMemory);
         }
         Pattern::new(pattern).map_err(Failure::Pattern)
