@@ -9,7 +9,7 @@
  *   A cluster:    dqlitepy_node_create_with_cluster, then the same. dqlitepy_client_... lists, adds and removes members.
  *   A driver:     dqlitepy_session_open, dqlitepy_session_prepare, dqlitepy_statement_bind_..., dqlitepy_statement_exec and
  *                 _query, dqlitepy_rows_step and _column_...; dqlitepy_queue_... for event loops.
- *   Operations:   dqlitepy_session_dump (backup), dqlitepy_session_load_file (restore), dqlitepy_node_recover,
+ *   Operations:   dqlitepy_session_dump (backup), dqlitepy_session_restore, dqlitepy_node_recover,
  *                 dqlitepy_metrics, dqlitepy_set_log_callback, dqlitepy_directory_inspect.
  *
  * Conventions
@@ -309,6 +309,17 @@ extern "C" {
 #define DQLITEPY_BOOTSTRAP_FORCE 2
 
 /**
+ * Flag of dqlitepy_session_restore: the database may have tables, which are replaced.
+ */
+#define DQLITEPY_RESTORE_REPLACE 1
+
+/**
+ * Flag of dqlitepy_session_restore: a database may be emptied first if the file is too large to replace it in one commit.
+ * Other sessions then see it empty until the restore is done. It needs DQLITEPY_RESTORE_REPLACE and a safety copy.
+ */
+#define DQLITEPY_RESTORE_EMPTY_FIRST 2
+
+/**
  * Log level: details for finding a fault. Since 0.2.0.
  */
 #define DQLITEPY_LOG_DEBUG 1
@@ -360,7 +371,7 @@ typedef struct {
 /**
  * Reports the progress of a long operation.
  *
- * The callback runs on the thread that made the call, about ten times a second at most, and at the end with `done` equal
+ * The callback runs on the thread that made the call, 50 times a second at most, and at the end with `done` equal
  * to `total`. It must not throw, and must not use the session that is at work except for dqlitepy_session_interrupt.
  *
  * @param data the pointer that was given with the callback
@@ -370,6 +381,57 @@ typedef struct {
  * @since 0.2.0
  */
 typedef int (*dqlitepy_progress_callback)(void *data, uint64_t done, uint64_t total);
+
+/**
+ * Consecutive pages of one state of a database. Pages have 4096 bytes and are numbered from 1.
+ *
+ * @since 0.2.0
+ */
+typedef struct {
+  /**
+   * Bytes of this struct; later versions may add members at its end.
+   */
+  uint64_t size;
+  /**
+   * With `index`, the version of this state. Pass both to the next call to get only the pages that have changed.
+   */
+  uint64_t lineage;
+  /**
+   * The last entry of the cluster's log that this state includes.
+   */
+  uint64_t index;
+  /**
+   * Pages of the whole database. A copy that has more has to be cut to this size.
+   */
+  uint32_t database_pages;
+  /**
+   * 1: the call delivers all pages, because the leader does not know the version that was named. 0: only changed ones.
+   */
+  uint32_t is_complete;
+  /**
+   * The number of the first page in `bytes`.
+   */
+  uint32_t first_page;
+  /**
+   * Pages in `bytes`; 0 if none has changed.
+   */
+  uint32_t page_count;
+  /**
+   * Valid until the callback returns. Page 1 says that the database is in WAL mode.
+   */
+  const uint8_t *bytes;
+} dqlitepy_page_run;
+
+/**
+ * Takes pages from dqlitepy_session_read_pages, on the thread that made the call. It must not throw, and must not use the
+ * session except for dqlitepy_session_interrupt.
+ *
+ * @param data the pointer that was given with the callback
+ * @param run valid until the callback returns
+ * @return 0 to continue, another value to cancel the call
+ * @since 0.2.0
+ */
+typedef int (*dqlitepy_pages_callback)(void *data, const dqlitepy_page_run *run);
 
 /**
  * The result of a request to a queue.
@@ -1861,25 +1923,62 @@ int dqlitepy_rows_close(dqlitepy_handle rows);
  * Writes a copy of the session's database to a file that any SQLite can open.
  *
  * The copy is the database at one moment after the call began: everything that was committed until then, and nothing of
- * an open transaction. It is a single file, readable by its owner only, and limited to 2 GiB. A file of that name is
- * replaced only when the copy is complete, checked and on the disk; a failure leaves the old one.
+ * an open transaction. It is a single file, readable by its owner only. A file of that name is replaced only when the copy is
+ * complete, on the disk, and has passed the check of dqlitepy_session_restore; a failure leaves the old one.
  *
  * @param session the session, whose other calls wait until the copy is done
  * @param path NUL-terminated UTF-8 path
  * @param progress counts bytes; may be NULL
  * @param data passed to `progress`
- * @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. The leader needs
- *   as much memory as the database has.
+ * @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. A leader of go-dqlite
+ *   or of an earlier release needs as much memory again as the database has, and sends at most 2 GiB.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
  *   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
  * @since 0.2.0
  */
-int dqlitepy_session_dump(dqlitepy_handle session, const char *path, dqlitepy_progress_callback progress, void *data);
+int dqlitepy_session_dump(dqlitepy_handle session,
+                          const char *path,
+                          dqlitepy_progress_callback progress,
+                          void *data);
 
 /**
- * Loads a SQLite file into the session's database: tables with all rows, indexes, views, triggers, AUTOINCREMENT
- * counters, user_version and application_id.
+ * Makes the session's database a copy of a SQLite file, with everything that the file contains.
+ *
+ * The file is checked first and never written. It may have virtual tables, statistics, and collations or modules that this
+ * library lacks. Other page sizes than 4096 are converted, and a WAL is merged, in a temporary copy beside the file. Other
+ * sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
+ *
+ * A database without tables takes a file of any size. One with tables is replaced in one commit of at most 480 MiB. A leader
+ * of go-dqlite or of an earlier release gets rows instead of pages, with the limits of dqlitepy_session_load_file, and
+ * atomically only up to that size.
+ *
+ * @param session the session, whose other calls wait until the restore is done
+ * @param path NUL-terminated UTF-8 path
+ * @param flags 0, or DQLITEPY_RESTORE_... joined with |
+ * @param safety_copy NULL, or the NUL-terminated UTF-8 path of a file that does not exist. A database with tables is copied
+ *   there first, and nobody can write between the copy and the restore
+ * @param progress counts bytes, of the safety copy and then of the file; rows under an older leader; may be NULL
+ * @param data passed to `progress`
+ * @note Blocks without a limit on the whole; each step has the session's timeout. Writers wait as for any transaction. The
+ *   leader needs about four times the size of a commit in free memory.
+ * @return as dqlitepy_session_dump; DQLITEPY_MISUSE also if a transaction is open, the database has tables and
+ *   DQLITEPY_RESTORE_REPLACE is missing, or this process has locked the file through another SQLite; DQLITEPY_INVALID also
+ *   if the file is empty, damaged or no database, `safety_copy` exists, or an older member could not start with the file's
+ *   schema; DQLITEPY_SQL + 18 if the file is too large; DQLITEPY_UNKNOWN if the file may have been restored, or the
+ *   database was emptied
+ * @since 0.2.0
+ */
+int dqlitepy_session_restore(dqlitepy_handle session,
+                             const char *path,
+                             unsigned int flags,
+                             const char *safety_copy,
+                             dqlitepy_progress_callback progress,
+                             void *data);
+
+/**
+ * Adds the content of a SQLite file to the session's database, row by row: tables with all rows, indexes, views, triggers,
+ * AUTOINCREMENT counters, user_version and application_id. To bring back a backup, use dqlitepy_session_restore.
  *
  * The file is checked first and never written. Foreign keys are not checked during the load, and the statistics of
  * ANALYZE are not loaded. Rows are committed in transactions of about 4 MiB, and each index in one transaction. A file
@@ -1948,6 +2047,32 @@ int dqlitepy_session_exec_script(dqlitepy_handle session,
                                  int64_t sql_size,
                                  dqlitepy_progress_callback progress,
                                  void *data);
+
+/**
+ * Reads the pages of the session's database that have changed since a version, or all pages.
+ *
+ * All pages belong to one state, which has everything that was committed before the call and nothing of an open transaction.
+ * They arrive in rising order, and `take` is called at least once. The leader knows changes only since it was first asked;
+ * after a change of leader, a restart, a deletion or a restore it sends all pages.
+ *
+ * @param session the session, whose other calls wait until this one is done
+ * @param lineage from an earlier call; 0 for all pages
+ * @param index from the same call
+ * @param take gets the pages
+ * @param data passed to `take`
+ * @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. Writers continue;
+ *   the leader keeps their changes in memory until the call ends.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID (`take` is NULL), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
+ *   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `take` or dqlitepy_session_interrupt),
+ *   DQLITEPY_INTERNAL, or DQLITEPY_SQL + SQLite's code: 12 if the leader is go-dqlite or another node without this call.
+ *   After an error the pages that have arrived are incomplete.
+ * @since 0.2.0
+ */
+int dqlitepy_session_read_pages(dqlitepy_handle session,
+                                uint64_t lineage,
+                                uint64_t index,
+                                dqlitepy_pages_callback take,
+                                void *data);
 
 /* ======== Queues: the same calls without blocking, for event loops ======== */
 

@@ -19,6 +19,7 @@ mod metrics;
 mod micro;
 mod net;
 mod node;
+mod pages;
 mod queue;
 mod render;
 #[cfg(any(test, fuzzing))]

@@ -182,6 +182,11 @@ raft_index glue_known_commit(struct raft *which, raft_index told)
 	return told;
 }
 
+void glue_snapshot_ended(struct raft *which, int status)
+{
+	(void)which, (void)status;
+}
+
 void glue_restored(struct raft *which)
 {
 	(void)which;

@@ -37,7 +37,7 @@ typedef void (*function)(void);
  *   arguments: handles of n node, c client, e session, m statement, r rows, q queue; texts: s SQL with z its size, a address,
  *   l list of addresses, d directory, f file, D database, N name; numbers: i int, u unsigned, U and k 64 bits, I signed
  *   64 bits, F double; o output, T output of text, H output of a handle; v values, w room for values, C their number,
- *   K room for completions, b bytes, B their number, P callback of progress, L of messages, x its data, X what is freed
+ *   K room for completions, b bytes, B their number, P callback of progress, G of pages, L of messages, x its data, X what is freed
  */
 static const struct callee {
 	const char *name, *signature;
@@ -45,6 +45,8 @@ static const struct callee {
 } callees[] = {
 #define CALLEE(name, signature) { #name, signature, (function)dqlitepy_##name }
 	CALLEE(session_dump, "iefPx"),
+	CALLEE(session_read_pages, "ieUUGx"),
+	CALLEE(session_restore, "iefufPx"),
 	CALLEE(session_load_file, "iefPx"),
 	CALLEE(session_load_script, "ieszPx"),
 	CALLEE(session_exec_script, "ieszPx"),
@@ -262,6 +264,11 @@ static int told(void *data, uint64_t done, uint64_t total)
 	return data != NULL && done > total;
 }
 
+static int paged(void *data, const dqlitepy_page_run *run)
+{
+	return data != NULL && run->page_count > 1;
+}
+
 static void logged(void *data, int level, const char *message)
 {
 	(void)data, (void)level, (void)message;
@@ -355,6 +362,7 @@ static uint64_t argument(char kind, int place, int i, int *count)
 	case 'w':
 	case 'K': *count = 2; return i % 2 ? 0 : (uintptr_t)scratch[place];
 	case 'P': *count = 2; return i % 2 ? 0 : (uintptr_t)told;
+	case 'G': *count = 2; return i % 2 ? 0 : (uintptr_t)paged;
 	case 'L': *count = 2; return i % 2 ? 0 : (uintptr_t)logged;
 	case 'x': *count = 2; return i % 2 ? 0 : (uintptr_t)bytes;
 	case 'X': return 0;

@@ -56,6 +56,11 @@ int glue_set_authorizer(sqlite3 *conn,
 	return sqlite3_set_authorizer(conn, callback, arg);
 }
 
+int glue_disable_syncs(sqlite3 *conn, char **message)
+{
+	return sqlite3_exec(conn, "PRAGMA synchronous=OFF", NULL, NULL, message);
+}
+
 void dqlite_fail(const char *, const char *, unsigned, const char *) __attribute__((noreturn));
 void dqlite_fail(const char *assertion, const char *file, unsigned line, const char *function)
 {

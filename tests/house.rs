@@ -13,20 +13,21 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "ffi",
         &[
-            "handle", "queue", "node", "client", "db", "engine", "net", "render", "tls",
+            "handle", "queue", "node", "client", "db", "engine", "net", "pages", "render", "tls",
         ],
     ),
     ("handle", &["queue", "node", "client", "db"]),
     ("queue", &["node", "client", "db", "net"]),
     ("node", &["db", "client", "door", "engine", "net", "wire", "tls"]),
-    ("db", &["client", "render", "wire", "net", "engine"]),
+    ("db", &["client", "render", "wire", "net", "engine", "pages"]),
     ("client", &["wire", "net", "tls"]),
     ("door", &["engine", "wire", "net", "tls"]),
     ("render", &["wire"]),
-    ("engine", &["tls"]),
+    ("engine", &["tls", "pages"]),
+    ("pages", &[]),
     ("net", &["tls"]),
     ("tls", &[]),
-    ("wire", &[]),
+    ("wire", &["pages"]),
     ("metrics", &[]),
 ];
 const LEAVES: &[&str] = &["error", "limits", "log", "memory", "metrics"];

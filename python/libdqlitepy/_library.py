@@ -102,6 +102,7 @@ _SIGNATURES: dict[str, list[Any]] = {
     "session_rollback": [Handle],
     "session_prepare": [Handle, *_SQL, _HANDLE_OUT, POINTER(c_uint64)],
     "session_dump": [Handle, c_char_p, Progress, c_void_p],
+    "session_restore": [Handle, c_char_p, c_uint, c_char_p, Progress, c_void_p],
     "session_load_file": [Handle, c_char_p, Progress, c_void_p],
     "session_load_script": [Handle, *_SQL, Progress, c_void_p],
     "statement_parameter_count": [Handle, POINTER(c_int)],

@@ -276,8 +276,26 @@ class Connection(BaseConnection):
         """Writes a copy of the database as a SQLite file. progress(done, total) ends it by returning something true."""
         self._copy(lib.dqlitepy_session_dump, progress, text(path, "the path"))
 
+    def restore(
+        self,
+        path: str | os.PathLike[str],
+        progress: Report | None = None,
+        *,
+        replace: bool = False,
+        safety_copy: str | os.PathLike[str] | None = None,
+        empty_first: bool = False,
+    ) -> None:
+        """Makes the database a copy of a SQLite file, atomically. See docs/backup.md.
+
+        A database with tables needs `replace`, and is first copied to `safety_copy`, which must not exist. A file above 480 MiB
+        replaces it only with `empty_first`: other connections then see an empty database until the restore is done.
+        """
+        copy = None if safety_copy is None else text(safety_copy, "the safety copy")
+        flags = bool(replace) | bool(empty_first) << 1
+        self._copy(lib.dqlitepy_session_restore, progress, text(path, "the path"), flags, copy)
+
     def load_file(self, path: str | os.PathLike[str], progress: Report | None = None) -> None:
-        """Loads a SQLite file into a database that has nothing of the same names."""
+        """Adds the tables of a SQLite file to a database that has nothing of the same names."""
         self._copy(lib.dqlitepy_session_load_file, progress, text(path, "the path"))
 
     def load_script(self, script: str, progress: Report | None = None) -> None:

@@ -12,7 +12,7 @@ use crate::value::Value;
 /// A connection to the leader with one database open. It follows the leadership when that changes.
 #[derive(Debug)]
 pub struct Connection {
-    session: u64,
+    pub(crate) session: u64,
 }
 
 impl Connection {

@@ -21,6 +21,11 @@ pub(crate) const BOOLEAN: c_int = 11;
 
 pub(crate) const IMMEDIATE: c_int = 1;
 
+pub(crate) const RESTORE_REPLACE: c_uint = 1;
+
+/// dqlitepy_progress_callback
+type Progress = Option<unsafe extern "C" fn(data: *mut c_void, done: u64, total: u64) -> c_int>;
+
 /// dqlitepy_value
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -55,6 +60,9 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_session_begin(session: u64, mode: c_int) -> c_int;
     pub(crate) fn dqlitepy_session_commit(session: u64) -> c_int;
     pub(crate) fn dqlitepy_session_rollback(session: u64) -> c_int;
+
+    pub(crate) fn dqlitepy_session_dump(session: u64, path: *const c_char, progress: Progress, data: *mut c_void) -> c_int;
+    pub(crate) fn dqlitepy_session_restore(session: u64, path: *const c_char, flags: c_uint, safety_copy: *const c_char, progress: Progress, data: *mut c_void) -> c_int;
 
     pub(crate) fn dqlitepy_statement_bind_values(statement: u64, values: *const RawValue, count: u64) -> c_int;
     pub(crate) fn dqlitepy_statement_exec(statement: u64, last_insert_id: *mut i64, rows: *mut i64) -> c_int;

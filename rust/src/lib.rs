@@ -17,6 +17,7 @@
 //!
 //! All calls block, for 30 s at most unless a timeout is set. Any thread may make them.
 
+mod backup;
 mod connection;
 mod error;
 mod ffi;

@@ -54,7 +54,17 @@ fn values_transactions_and_errors() -> Result<(), Box<dyn Error>> {
     let kept: Vec<_> = db.query("SELECT a FROM u", &[])?.collect::<Result<_, _>>()?;
     assert_eq!(kept, [[Value::Integer(2)]]);
 
-    drop(db);
+    let (backup, before) = (directory.join("backup.db"), directory.join("before.db"));
+    db.dump(&backup)?;
+    db.execute("DELETE FROM u", &[])?;
+    assert!(db.restore(&backup).is_err());
+    db.restore_replacing(&backup, &before)?;
+    assert_eq!(db.query("SELECT a FROM u", &[])?.count(), 1);
+    let copy = node.open("copy.db")?;
+    copy.restore(&before)?;
+    assert_eq!(copy.query("SELECT a FROM u", &[])?.count(), 0);
+
+    drop((db, copy));
     node.stop()?;
     assert!(Node::start(0, &address, &directory).is_err());
     fs::remove_dir_all(directory)?;

@@ -46,6 +46,7 @@ def test_an_empty_file_is_refused(shell, tmp_path):
 
 
 def test_a_database_with_a_virtual_table_survives_its_own_backup(shell):
-    assert shell("CREATE VIRTUAL TABLE words USING fts5(text)", ".backup b.db").returncode == 0
-    shell(".restore --replace b.db")
+    assert shell("CREATE VIRTUAL TABLE words USING fts5(text)", "ANALYZE", ".backup b.db", "DELETE FROM t").returncode == 0
+    restored = shell(".restore --replace b.db", "SELECT count(*) FROM words", "SELECT stat FROM sqlite_stat1 WHERE tbl = 't'")
+    assert (restored.stdout, restored.stderr) == ("0\n1\n", "")
     assert shell.rows() == ["original"]

@@ -20,6 +20,7 @@ pub(super) mod code {
     pub(in crate::db) const BUSY: u64 = 5;
     pub(in crate::db) const IO_ERROR: u64 = 10;
     pub(in crate::db) const NOT_AUTHORIZED: u64 = 23;
+    pub(in crate::db) const UNKNOWN_REQUEST: u64 = 1005;
 }
 
 /// What the engine says of QUERY_SQL that failed before its first step, whatever the cause. [protocol 11.3]
@@ -28,6 +29,9 @@ const MISREPORTED: &[u8] = b"nonempty statement tail";
 const NO_REASON: &[u8] = b"leader exec failed";
 const LIKELY_REASONS: &str =
     "leader exec failed (its disk may be full, read-only or failing, its memory or descriptors short)";
+
+/// What a connection says for good after a restore has changed the database's text encoding. A new connection works.
+const OTHER_ENCODING: &[u8] = b"attached databases must use the same text encoding as main database";
 
 /// What SQLite's authorizer is told to refuse.
 const NOT_REPLICATED: &str =
@@ -110,6 +114,7 @@ pub(super) fn refused(statement: &Statement<'_>, code: u64, message: &[u8]) -> F
         code::LEADERSHIP_LOST | code::OLD_LEADERSHIP_LOST => undecided(statement, &text),
         code::IO_ERROR if message == NO_REASON => undecided(statement, LIKELY_REASONS),
         code::ERROR if message == MISREPORTED => Failed::Misreported,
+        code::ERROR if message == OTHER_ENCODING => Failed::NotRun(failure(code, &text)),
         code::NOT_AUTHORIZED => Failed::Refused(failure(code, &text).with(NOT_REPLICATED)),
         _ => Failed::Refused(failure(code, &text)),
     }

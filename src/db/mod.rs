@@ -56,6 +56,7 @@ pub(crate) use crate::db::sql::statements;
 pub(crate) use crate::db::stream::{Next, ResultRows};
 pub(crate) use crate::db::value::check_size;
 use crate::wire::Rows;
+pub(crate) use backup::{Restore, Snapshot};
 
 pub(crate) use crate::wire::Value;
 

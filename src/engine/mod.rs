@@ -3,8 +3,10 @@
 //! vendor/glue keeps the engine's call order and catches its assertions; here its functions become values with owners.
 
 pub(crate) mod cipher;
+mod pages;
 mod regexp;
 pub(crate) mod reserve;
+mod snapshots;
 pub(crate) mod sqlite;
 mod sys;
 mod temporary_files;
@@ -23,7 +25,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use once_cell::race::OnceBox;
@@ -31,6 +33,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::error::{Error, Kind, Result};
 use crate::limits;
+use crate::pages::Histories;
 use crate::tls::SharedSession;
 
 /// The id that go-dqlite gives the first node of a cluster: digest("1", 0). [protocol 10]
@@ -132,6 +135,8 @@ pub(crate) struct Status {
     /// As the protocol numbers roles; None if the node is no member.
     pub(crate) role: Option<u64>,
     pub(crate) databases: u64,
+    /// Attempts to take a snapshot that have failed since the start.
+    pub(crate) snapshot_failures: u64,
 }
 
 /// How far a member is that catches up.
@@ -239,6 +244,9 @@ struct Callbacks {
     lost: AtomicBool,
     /// Here because the engine's threads may need it as long as they may call back.
     _temporary_files: temporary_files::Fallback,
+    address: String,
+    histories: Mutex<Histories>,
+    snapshot_failures: AtomicU64,
 }
 
 impl Engine {
@@ -251,6 +259,9 @@ impl Engine {
             refusal: Mutex::new(None),
             lost: AtomicBool::new(false),
             _temporary_files: temporary_files::Fallback::new(options.dir),
+            address: options.address.to_owned(),
+            histories: Mutex::default(),
+            snapshot_failures: AtomicU64::new(0),
         });
         let raw = sys::glue_options {
             id: options.id,
@@ -278,6 +289,9 @@ impl Engine {
             restored: Some(restored),
             damaged: Some(damaged),
             changed: Some(changed),
+            snapshot_failed: Some(snapshots::failed),
+            unchecked: Some(snapshots::unchecked),
+            pages: &raw const pages::FUNCTIONS,
             data: ptr::from_ref::<Callbacks>(&callbacks).cast_mut().cast(),
             arriving: options.strangers.arriving,
             pause_ms: visit::millis(options.strangers.pause),
@@ -352,6 +366,8 @@ impl Engine {
             configuration: status.configuration,
             role: u64::try_from(status.role).ok(),
             databases: status.databases,
+            snapshot_failures: (self.callbacks.lock().as_ref())
+                .map_or(0, |it| it.snapshot_failures.load(Ordering::Relaxed)),
         })
     }
 

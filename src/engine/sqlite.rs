@@ -128,6 +128,63 @@ impl SqliteFile {
         }
     }
 
+    /// The first value of a query's first row; 0 if there is none.
+    pub(crate) fn number(&self, sql: &str) -> Result<i64> {
+        let mut found = self.query(sql)?;
+        if found.step()? { found.integer(0) } else { Ok(0) }
+    }
+
+    /// Reads bytes of the file itself, without its WAL. A second descriptor would release SQLite's locks when it is closed.
+    pub(crate) fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<()> {
+        let mut file: *mut ffi::sqlite3_file = ptr::null_mut();
+        let (size, offset) = (c_int::try_from(into.len()), i64::try_from(offset));
+        // SAFETY: the connection is open, and the operation writes a pointer to a file that lives as long. Its methods are NULL
+        // or complete, and xRead writes `size` bytes at most.
+        let code = unsafe {
+            let place = (&raw mut file).cast();
+            ffi::sqlite3_file_control(self.raw.as_ptr(), ptr::null(), ffi::SQLITE_FCNTL_FILE_POINTER, place);
+            let methods = file.as_ref().and_then(|file| file.pMethods.as_ref());
+            match (methods.and_then(|methods| methods.xRead), size, offset) {
+                (Some(read), Ok(size), Ok(offset)) => read(file, into.as_mut_ptr().cast(), size, offset),
+                _ => ffi::SQLITE_MISUSE,
+            }
+        };
+        match code {
+            ffi::SQLITE_OK => Ok(()),
+            ffi::SQLITE_IOERR_SHORT_READ => Err(Error::invalid("the file is cut off").at(self.path.display())),
+            _ => Err(Error::internal(format!(
+                "reading {} failed (code {code})",
+                self.path.display()
+            ))),
+        }
+    }
+
+    /// Copies all pages, with those in the WAL, into an empty database. An error of `between` ends the copy.
+    pub(crate) fn copy_into(&self, target: &Self, between: &mut dyn FnMut() -> Result<()>) -> Result<()> {
+        const PAGES_OF_STEP: c_int = 1024;
+        let main = c"main".as_ptr();
+        // SAFETY: both connections are open, and the names are strings.
+        let copy = unsafe { ffi::sqlite3_backup_init(target.raw.as_ptr(), main, self.raw.as_ptr(), main) };
+        if copy.is_null() {
+            return Err(target.fault());
+        }
+        let stepped = loop {
+            // SAFETY: `copy` is not finished yet, and its connections outlive it.
+            let code = unsafe { ffi::sqlite3_backup_step(copy, PAGES_OF_STEP) };
+            match between() {
+                Ok(()) if code == ffi::SQLITE_OK => {}
+                stepped => break stepped.map(|()| code),
+            }
+        };
+        // SAFETY: as above; it is not used afterwards.
+        unsafe { ffi::sqlite3_backup_finish(copy) };
+        if stepped? == ffi::SQLITE_DONE {
+            Ok(())
+        } else {
+            Err(target.fault())
+        }
+    }
+
     /// Runs `body`, within which long statements ask now and then whether they have to stop.
     pub(crate) fn stoppable<T>(&self, stop: &mut dyn FnMut() -> bool, body: impl FnOnce() -> Result<T>) -> Result<T> {
         let mut stop = stop;

@@ -1,17 +1,17 @@
 //! Whole databases out and in.
 
-use std::ffi::{c_char, c_int, c_void};
+use std::ffi::{c_char, c_int, c_uint, c_void};
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::db::SharedSession;
-use crate::error::Result;
+use crate::db::{Restore, SharedSession};
+use crate::error::{Error, Result};
 use crate::ffi::guard::guard;
 use crate::ffi::{args, dqlitepy_handle, object};
 
 /// Reports the progress of a long operation.
 ///
-/// The callback runs on the thread that made the call, about ten times a second at most, and at the end with `done` equal
+/// The callback runs on the thread that made the call, 50 times a second at most, and at the end with `done` equal
 /// to `total`. It must not throw, and must not use the session that is at work except for dqlitepy_session_interrupt.
 ///
 /// @param data the pointer that was given with the callback
@@ -41,15 +41,15 @@ unsafe fn watched(
 /// Writes a copy of the session's database to a file that any SQLite can open.
 ///
 /// The copy is the database at one moment after the call began: everything that was committed until then, and nothing of
-/// an open transaction. It is a single file, readable by its owner only, and limited to 2 GiB. A file of that name is
-/// replaced only when the copy is complete, checked and on the disk; a failure leaves the old one.
+/// an open transaction. It is a single file, readable by its owner only. A file of that name is replaced only when the copy is
+/// complete, on the disk, and has passed the check of dqlitepy_session_restore; a failure leaves the old one.
 ///
 /// @param session the session, whose other calls wait until the copy is done
 /// @param path NUL-terminated UTF-8 path
 /// @param progress counts bytes; may be NULL
 /// @param data passed to `progress`
-/// @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. The leader needs
-///   as much memory as the database has.
+/// @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. A leader of go-dqlite
+///   or of an earlier release needs as much memory again as the database has, and sends at most 2 GiB.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
 ///   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
@@ -72,8 +72,76 @@ pub unsafe extern "C" fn dqlitepy_session_dump(
     })
 }
 
-/// Loads a SQLite file into the session's database: tables with all rows, indexes, views, triggers, AUTOINCREMENT
-/// counters, user_version and application_id.
+/// Flag of dqlitepy_session_restore: the database may have tables, which are replaced.
+pub const DQLITEPY_RESTORE_REPLACE: c_uint = 1;
+/// Flag of dqlitepy_session_restore: a database may be emptied first if the file is too large to replace it in one commit.
+/// Other sessions then see it empty until the restore is done. It needs DQLITEPY_RESTORE_REPLACE and a safety copy.
+pub const DQLITEPY_RESTORE_EMPTY_FIRST: c_uint = 2;
+
+/// Makes the session's database a copy of a SQLite file, with everything that the file contains.
+///
+/// The file is checked first and never written. It may have virtual tables, statistics, and collations or modules that this
+/// library lacks. Other page sizes than 4096 are converted, and a WAL is merged, in a temporary copy beside the file. Other
+/// sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
+///
+/// A database without tables takes a file of any size. One with tables is replaced in one commit of at most 480 MiB. A leader
+/// of go-dqlite or of an earlier release gets rows instead of pages, with the limits of dqlitepy_session_load_file, and
+/// atomically only up to that size.
+///
+/// @param session the session, whose other calls wait until the restore is done
+/// @param path NUL-terminated UTF-8 path
+/// @param flags 0, or DQLITEPY_RESTORE_... joined with |
+/// @param safety_copy NULL, or the NUL-terminated UTF-8 path of a file that does not exist. A database with tables is copied
+///   there first, and nobody can write between the copy and the restore
+/// @param progress counts bytes, of the safety copy and then of the file; rows under an older leader; may be NULL
+/// @param data passed to `progress`
+/// @note Blocks without a limit on the whole; each step has the session's timeout. Writers wait as for any transaction. The
+///   leader needs about four times the size of a commit in free memory.
+/// @return as dqlitepy_session_dump; DQLITEPY_MISUSE also if a transaction is open, the database has tables and
+///   DQLITEPY_RESTORE_REPLACE is missing, or this process has locked the file through another SQLite; DQLITEPY_INVALID also
+///   if the file is empty, damaged or no database, `safety_copy` exists, or an older member could not start with the file's
+///   schema; DQLITEPY_SQL + 18 if the file is too large; DQLITEPY_UNKNOWN if the file may have been restored, or the
+///   database was emptied
+/// @since 0.2.0
+///
+/// # Safety
+/// As for dqlitepy_session_dump; `safety_copy` is NULL or a NUL-terminated string.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_restore(
+    session: dqlitepy_handle,
+    path: *const c_char,
+    flags: c_uint,
+    safety_copy: *const c_char,
+    progress: dqlitepy_progress_callback,
+    data: *mut c_void,
+) -> c_int {
+    guard(|| {
+        if flags > DQLITEPY_RESTORE_REPLACE | DQLITEPY_RESTORE_EMPTY_FIRST || flags == DQLITEPY_RESTORE_EMPTY_FIRST {
+            return Err(Error::invalid(format!(
+                "{flags} is no valid combination of DQLITEPY_RESTORE_ flags"
+            )));
+        }
+        // SAFETY: the caller's promise.
+        let text = |path, name| unsafe { args::text(path, name) }.map(Path::new);
+        let restore = Restore {
+            source: text(path, "path")?,
+            replace: flags & DQLITEPY_RESTORE_REPLACE != 0,
+            may_empty_first: flags & DQLITEPY_RESTORE_EMPTY_FIRST != 0,
+            safety_copy: (!safety_copy.is_null())
+                .then(|| text(safety_copy, "safety_copy"))
+                .transpose()?,
+        };
+        // SAFETY: the caller's promise.
+        unsafe {
+            watched(session, progress, data, |session, report| {
+                session.restore(&restore, report)
+            })
+        }
+    })
+}
+
+/// Adds the content of a SQLite file to the session's database, row by row: tables with all rows, indexes, views, triggers,
+/// AUTOINCREMENT counters, user_version and application_id. To bring back a backup, use dqlitepy_session_restore.
 ///
 /// The file is checked first and never written. Foreign keys are not checked during the load, and the statistics of
 /// ANALYZE are not loaded. Rows are committed in transactions of about 4 MiB, and each index in one transaction. A file

@@ -23,6 +23,7 @@ mod statement;
 mod rows;
 
 mod backup;
+mod pages;
 
 mod queue;
 

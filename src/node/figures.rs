@@ -167,6 +167,12 @@ fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
     ] {
         into.gauge(name, help, labels.clone(), number);
     }
+    into.counter(
+        "dqlitepy_node_snapshot_failures_total",
+        "Attempts to take a snapshot that have failed. The log grows until one succeeds.",
+        labels.clone(),
+        status.snapshot_failures,
+    );
 }
 
 /// The bytes and the number of the files of each kind.

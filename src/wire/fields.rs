@@ -4,7 +4,7 @@
 //! network. Whatever the engine would abort, hang or go wrong on is refused here, next to the type,
 //! so that the table alone says which request is checked for what.
 
-use super::cursor::{Cursor, put_text, put_u32, put_u64};
+use super::cursor::{Cursor, put_blob, put_text, put_u32, put_u64};
 use super::params::Params;
 use super::request::{ERROR, PARSE, PROTOCOL, Refused};
 use super::response::Role;
@@ -68,6 +68,21 @@ impl<'a> Field<'a> for Text {
 
     fn get(from: &mut Cursor<'a>, _: u8) -> Result<&'a [u8], Refused> {
         Ok(from.text("text")?)
+    }
+}
+
+/// Any bytes.
+pub(crate) struct Blob;
+
+impl<'a> Field<'a> for Blob {
+    type Value = &'a [u8];
+
+    fn put(value: &'a [u8], _: u8, out: &mut Vec<u8>) {
+        put_blob(value, out);
+    }
+
+    fn get(from: &mut Cursor<'a>, _: u8) -> Result<&'a [u8], Refused> {
+        Ok(from.blob("blob")?)
     }
 }
 

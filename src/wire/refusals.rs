@@ -65,7 +65,10 @@ fn columns_of_the_table() {
     let kinds = |wanted: fn(&Spec) -> bool| -> Vec<u8> {
         (0..=u8::MAX).filter(|kind| spec(*kind).is_some_and(wanted)).collect()
     };
-    assert_eq!(kinds(|spec| spec.leader_only), [3, 4, 5, 6, 8, 9, 12, 13, 14, 17, 202]);
+    assert_eq!(
+        kinds(|spec| spec.leader_only),
+        [3, 4, 5, 6, 8, 9, 12, 13, 14, 17, 202, 204, 205, 206, 207]
+    );
     assert_eq!(kinds(|spec| !spec.client), [11, 201, 203]);
     assert_eq!(kinds(|spec| spec.schema == 1), [4, 5, 6, 8, 9]);
 }

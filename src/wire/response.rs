@@ -3,6 +3,7 @@
 use super::Header;
 use super::cursor::{Cursor, Malformed};
 use super::rows::Rows;
+use crate::pages::{PAGE_SIZE, Version};
 
 /// The types of response.
 mod kind {
@@ -19,6 +20,8 @@ mod kind {
     pub(super) const METADATA: u8 = 10;
     pub(super) const STATUS: u8 = 200;
     pub(super) const INDEX: u8 = 202;
+    pub(super) const SNAPSHOT: u8 = 204;
+    pub(super) const PAGES: u8 = 205;
 }
 
 pub(super) const EMPTY: u8 = kind::EMPTY;
@@ -143,6 +146,17 @@ pub(crate) enum Response<'a> {
     Index {
         index: u64,
     },
+    /// A state of the database, which has `size` pages; PAGES will send `count` of them.
+    Snapshot {
+        version: Version,
+        size: u64,
+        count: u64,
+    },
+    /// Pages of that state, and their numbers as words.
+    Pages {
+        numbers: &'a [[u8; 8]],
+        bytes: &'a [u8],
+    },
 }
 
 impl<'a> Response<'a> {
@@ -199,6 +213,8 @@ impl<'a> Response<'a> {
             Self::Metadata { .. } => "METADATA",
             Self::Status(_) => "STATUS",
             Self::Index { .. } => "INDEX",
+            Self::Snapshot { .. } => "SNAPSHOT",
+            Self::Pages { .. } => "PAGES",
         }
     }
 }
@@ -233,6 +249,21 @@ fn fixed<'a>(code: u8, from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed>
         kind::INDEX => Response::Index {
             index: from.u64("committed index")?,
         },
+        kind::SNAPSHOT => Response::Snapshot {
+            version: Version {
+                lineage: from.u64("lineage")?,
+                index: from.u64("applied index")?,
+            },
+            size: from.u64("size of the database")?,
+            count: from.u64("number of pages")?,
+        },
+        kind::PAGES => {
+            let count = from.u64("number of pages")?;
+            Response::Pages {
+                numbers: from.bytes(count.saturating_mul(8), "page numbers")?.as_chunks().0,
+                bytes: from.bytes(count.saturating_mul(PAGE_SIZE as u64), "pages")?,
+            }
+        }
         _ => return from.malformed("response type"),
     })
 }

@@ -4,7 +4,7 @@
 
 use super::cursor::Cursor;
 use super::fields::{
-    Address, ClusterFormat, Database, DescribeFormat, Field, Half, NodeId, RoleNumber, Script, Text, Tuple, Word,
+    Address, Blob, ClusterFormat, Database, DescribeFormat, Field, Half, NodeId, RoleNumber, Script, Text, Tuple, Word,
 };
 use super::params::Params;
 use super::request::Refused;
@@ -188,5 +188,13 @@ requests! {
         => Index { member: u64 as Word, applied: u64 as Word, listen_ms: u64 as Word };
     203 PULSE, schemas 0..=0 else 1005, served by any, sent by node
         => Pulse { id: u64 as NodeId, address: &'a [u8] as Address };
+    204 SNAPSHOT, schemas 0..=0 else 1005, served by leader, sent by client
+        => Snapshot { lineage: u64 as Word, index: u64 as Word };
+    205 PAGES, schemas 0..=0 else 1005, served by leader, sent by client
+        => Pages;
+    206 STAGE, schemas 0..=0 else 1005, served by leader, sent by client
+        => Stage { first: u64 as Word, pages: &'a [u8] as Blob };
+    207 COMMIT_PAGES, schemas 0..=0 else 1005, served by leader, sent by client
+        => CommitPages { flags: u64 as Word };
     never 2 HEARTBEAT;
 }

@@ -12,6 +12,8 @@ mod settings;
 use crate::library::{Failure, Result};
 use crate::shell::Shell;
 
+pub(crate) use restore::replace;
+
 /// Whether the program continues after a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
@@ -59,7 +61,7 @@ const COMMANDS: &[Command] = commands! {
     "print" "STRING..." "Print literal STRING" settings::print;
     "quit" "" "Exit this program" never;
     "read" "FILE" "Run the SQL and the dot commands in FILE" never;
-    "restore" "?DB? FILE" "Load a SQLite file; --replace replaces what the database holds" restore::restore;
+    "restore" "?DB? FILE" "Make the database a copy of a SQLite file; --replace if it has tables" restore::restore;
     "schema" "?PATTERN?" "Show the CREATE statements matching PATTERN" schema::schema;
     "separator" "COL ?ROW?" "Change the column and row separators" settings::separator;
     "show" "" "Show the current settings" settings::show;

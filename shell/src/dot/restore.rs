@@ -1,13 +1,19 @@
 //! `.backup` and `.restore`: the open database to a SQLite file, and back.
 
 use std::fs;
+use std::io::{self, IsTerminal};
+use std::path::Path;
 
 use super::arguments::Arguments;
 use super::schema::check_main;
 use crate::connect;
 use crate::library::{Failure, Result};
-use crate::shell::Shell;
-use crate::terminal::{Bar, Running, Unit, confirm};
+use crate::output::for_terminal;
+use crate::shell::{Connection, Shell};
+use crate::terminal::{Bar, Running, Unit, confirm, is_interactive};
+
+/// Bytes of the largest file that replaces a database in one commit.
+const LARGEST_ATOMIC: u64 = 480 << 20;
 
 /// The file's name behind an optional "main".
 fn file(words: &[String]) -> Result<&String> {
@@ -29,79 +35,66 @@ pub(super) fn backup(shell: &mut Shell, words: &[String]) -> Result<()> {
 
 pub(super) fn restore(shell: &mut Shell, words: &[String]) -> Result<()> {
     let mut arguments = Arguments::new(words);
-    let replace = arguments.flag("replace");
+    let is_confirmed = arguments.flag("replace");
     let words = arguments.rest(1, 2, ".restore ?--replace? ?DB? FILE")?;
     let path = file(&words)?;
-    if !fs::metadata(path).is_ok_and(|found| found.is_file() && found.len() > 0) {
-        return Err(Failure::new(format!("{path} is no file, or is empty")));
+    if !Path::new(path).is_file() {
+        return Err(Failure::new(format!("{path} is no file")));
     }
-    let tables = shell.texts("SELECT count(*) FROM sqlite_schema")?.concat();
-    if tables != "0" {
-        let database = &shell.database;
-        let explanation = format!(
-            "{database} is not empty. Its {tables} tables, indexes, views and triggers will be deleted and replaced by those of \
-             {path}.\nA copy of it is kept in {}.",
-            copy_name(database)
-        );
-        confirm(&explanation, replace)?;
-        return replace_with(shell, path);
+    if shell.session.in_transaction() {
+        return Err(Failure::new(
+            "a restore cannot be part of a transaction: COMMIT or ROLLBACK first",
+        ));
     }
-    load(shell, path)
-}
-
-/// A name that no file has: an earlier safety copy may be the only copy of its data.
-fn copy_name(database: &str) -> String {
-    let first = format!("{database}.before-restore");
-    let numbered = (2..10_000).map(|number| format!("{first}.{number}"));
-    let mut names = std::iter::once(first.clone()).chain(numbered);
-    names
-        .find(|name| fs::symlink_metadata(name).is_err())
-        .unwrap_or_default()
-}
-
-/// Loads the file into a scratch database, to learn before the deletion whether it can be loaded.
-fn rehearse(shell: &Shell, path: &str) -> Result<()> {
-    let scratch = connect::open(&shell.connection, &format!("restore-{}.tmp", std::process::id()), true)?;
-    let loaded = scratch.load_file(path, &mut |_, _| true);
-    loaded.and(scratch.exec("BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT"))
-}
-
-/// There is no transaction that could hold a whole restore, so a copy is what makes a failure harmless.
-fn replace_with(shell: &mut Shell, path: &str) -> Result<()> {
-    rehearse(shell, path)?;
-    let copy = copy_name(&shell.database);
-    // Nobody writes between the copy and the deletion.
-    shell.session.exec("BEGIN IMMEDIATE")?;
-    if let Err(failure) = backup(shell, std::slice::from_ref(&copy)) {
-        let _ = shell.session.exec("ROLLBACK");
-        return Err(failure);
-    }
-    delete(shell)?;
-    load(shell, path).map_err(|failure| {
-        let empty = shell.session.exec("BEGIN IMMEDIATE").and_then(|_| delete(shell));
-        let restored = empty.and_then(|()| load(shell, &copy));
-        let state = match restored {
-            Ok(()) => "the database is as it was before".to_owned(),
-            Err(again) => format!("the database is incomplete ({again}); its former content is in {copy}"),
-        };
-        Failure {
-            message: format!("{failure}; {state}"),
-            ..failure
+    let database = &shell.database;
+    if !is_confirmed {
+        // A schema that cannot be read counts as content.
+        if shell
+            .texts("SELECT 1 FROM sqlite_schema LIMIT 1")
+            .is_ok_and(|rows| rows.is_empty())
+        {
+            let _running = Running::session(&shell.session);
+            let bar = Bar::new("restore", Unit::Bytes);
+            return shell.session.restore(path, &mut |done, total| bar.update(done, total));
         }
-    })
-}
-
-/// Deletes the database from the whole cluster, at the end of a transaction that has changed nothing, and opens it anew.
-fn delete(shell: &mut Shell) -> Result<()> {
-    shell.session.exec("PRAGMA delete_database; COMMIT")?;
-    shell.session = connect::open(&shell.connection, &shell.database, true)?;
+        if !io::stdin().is_terminal() {
+            return Err(Failure::new(format!(
+                "{database} is not empty, and nothing was changed. What to do: say .restore --replace, which keeps a copy of it"
+            )));
+        }
+        let copy = copy_name(database);
+        let question =
+            format!("{database} is not empty, and will be replaced by {path}.\nA copy of it is kept in {copy}.");
+        confirm(&question, false)?;
+    }
+    let copy = replace(&shell.connection, database, path)?;
+    if let Some(copy) = copy.filter(|_| is_interactive()) {
+        eprintln!("{}", for_terminal(&format!("The former content is in {copy}.")));
+    }
     Ok(())
 }
 
-fn load(shell: &Shell, path: &str) -> Result<()> {
-    let _running = Running::session(&shell.session);
-    let bar = Bar::new("restore", Unit::Rows);
-    shell
-        .session
-        .load_file(path, &mut |done, total| bar.update(done, total))
+/// Replaces a database by a SQLite file. Returns the name of the safety copy, unless the database had no tables.
+pub(crate) fn replace(connection: &Connection, database: &str, path: &str) -> Result<Option<String>> {
+    let session = connect::open(connection, database, true)?;
+    let copy = copy_name(database);
+    if fs::metadata(path).is_ok_and(|file| file.len() > LARGEST_ATOMIC) {
+        eprintln!(
+            "The file is larger than 480 MiB, so other sessions see an empty database until the restore is done."
+        );
+    }
+    let _running = Running::session(&session);
+    let bar = Bar::new("restore", Unit::Bytes);
+    session.replace(path, &copy, &mut |done, total| bar.update(done, total))?;
+    Ok(Path::new(&copy).exists().then_some(copy))
+}
+
+/// A name in the working directory that no file has: an earlier safety copy may be the only copy of its data.
+fn copy_name(database: &str) -> String {
+    let first = format!("{database}.before-restore");
+    let numbered = (2..100_000).map(|number| format!("{first}.{number}"));
+    let mut names = std::iter::once(first.clone()).chain(numbered);
+    // The library refuses a name that exists.
+    let unused = names.find(|name| fs::symlink_metadata(name).is_err());
+    unused.unwrap_or_else(|| first.clone())
 }

@@ -4,6 +4,7 @@
 mod client;
 mod directory;
 mod node;
+mod pages;
 mod raw;
 mod rows;
 mod session;
@@ -15,6 +16,7 @@ use std::fmt;
 pub(crate) use client::{Client, Member, Role};
 pub(crate) use directory::{addresses, inspect};
 pub(crate) use node::{Node, generate_id, metrics, set_log};
+pub(crate) use pages::{Snapshot, Version};
 pub(crate) use rows::{Rows, Value};
 pub(crate) use session::Session;
 

@@ -117,15 +117,6 @@ impl Session {
             raw::dqlitepy_session_dump(self.handle, path.as_ptr(), Some(report), (&raw mut progress).cast())
         })
     }
-
-    /// Loads a SQLite file into the database.
-    pub(crate) fn load_file(&self, path: &str, mut progress: Progress<'_>) -> Result<()> {
-        let path = c_string(path, "the file's name")?;
-        // SAFETY: the path and the progress callback live through the call.
-        check(unsafe {
-            raw::dqlitepy_session_load_file(self.handle, path.as_ptr(), Some(report), (&raw mut progress).cast())
-        })
-    }
 }
 
 impl Drop for Session {

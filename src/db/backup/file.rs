@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
+use crate::db::backup::Task;
+use crate::db::backup::check::{Checked, check};
 use crate::db::backup::plan::{Plan, Table};
-use crate::db::backup::{Task, check};
 use crate::db::failed::promising_nothing;
 use crate::db::sql::statements;
 use crate::db::value::{Owned, check_total};
@@ -14,6 +15,8 @@ use crate::limits;
 use crate::memory;
 use crate::wire::Value;
 
+const USE_RESTORE: &str = "restore takes a file with everything in it, as a database of its own";
+
 pub(super) fn load(task: &mut Task<'_>, source: &Path) -> Result<()> {
     let file = SqliteFile::open(source, Access::Foreign)?;
     let nothing = |error: Error| error.at(source.display()).with("nothing was loaded");
@@ -21,21 +24,45 @@ pub(super) fn load(task: &mut Task<'_>, source: &Path) -> Result<()> {
     file.run("BEGIN").map_err(nothing)?;
     task.watch.at(0, 0).map_err(nothing)?;
     let plan = task.watch.over(&file, || {
-        check(&file)?;
-        Plan::read(&file)
+        let plan = match check(&file)? {
+            Checked::Completely => Plan::read(&file),
+            Checked::PagesOnly(reason) => Err(reason),
+        };
+        plan.map_err(|error| match error.kind() {
+            Kind::Invalid => error.with(USE_RESTORE),
+            _ => error,
+        })
     });
     let plan = plan.map_err(nothing)?;
     refuse_what_is_there(task, &plan).map_err(nothing)?;
-    let mut load = Load {
-        task,
-        file: &file,
-        plan: &plan,
-        open: false,
-        bytes: 0,
-        done: Stand::default(),
-        kept: Stand::default(),
-    };
+    let mut load = Load::new(task, &file, &plan);
     load.run().map_err(|error| load.explain(error).at(source.display()))
+}
+
+/// Drops everything in the database and loads the file in the same transaction, for leaders that cannot commit pages. `prepare`
+/// runs first, under the write lock. It returns whether the load may commit as it goes.
+pub(super) fn replace(
+    task: &mut Task<'_>,
+    file: &SqliteFile,
+    prepare: impl FnOnce(&mut Task<'_>) -> Result<bool>,
+) -> Result<()> {
+    // Virtual tables go first, because they drop their own tables.
+    const DROPS: &str = "SELECT printf('DROP %s IF EXISTS \"%w\"', type, name) FROM sqlite_schema
+        WHERE type IN ('table', 'view') AND substr(name, 1, 7) != 'sqlite_' ORDER BY rootpage != 0";
+    let plan = task.watch.over(file, || Plan::read(file));
+    let plan =
+        plan.map_err(|error| error.with("a leader of this release restores such a file; nothing was changed"))?;
+    let mut load = Load::new(task, file, &plan);
+    let replaced = load.begin().and_then(|()| {
+        load.is_atomic = !prepare(load.task)?;
+        for drop in load.task.texts(DROPS)? {
+            load.exec(&drop)?;
+        }
+        load.exec("PRAGMA user_version = 0")?;
+        load.exec("PRAGMA application_id = 0")?;
+        load.run()
+    });
+    replaced.map_err(|error| load.explain(error))
 }
 
 /// Nothing that exists may be changed.
@@ -47,7 +74,7 @@ fn refuse_what_is_there(task: &mut Task<'_>, plan: &Plan) -> Result<()> {
         .collect();
     if !twice.is_empty() {
         return Err(Error::misuse(format!(
-            "the database {:?} already has {}: load into another database, or drop them first",
+            "the database {:?} already has {}: load into another database, drop them first, or use restore to replace the whole database",
             task.own.database(),
             twice.join(", ")
         )));
@@ -82,6 +109,8 @@ struct Load<'t, 'a> {
     done: Stand,
     /// The same as of the last commit.
     kept: Stand,
+    /// Everything is one transaction.
+    is_atomic: bool,
 }
 
 /// Rows that go out together, and which of their columns are texts that travel as blobs.
@@ -92,7 +121,20 @@ struct Batch {
     bytes: usize,
 }
 
-impl Load<'_, '_> {
+impl<'t, 'a> Load<'t, 'a> {
+    fn new(task: &'t mut Task<'a>, file: &'t SqliteFile, plan: &'t Plan) -> Self {
+        Self {
+            task,
+            file,
+            plan,
+            open: false,
+            bytes: 0,
+            done: Stand::default(),
+            kept: Stand::default(),
+            is_atomic: false,
+        }
+    }
+
     fn run(&mut self) -> Result<()> {
         for table in &self.plan.tables {
             self.exec(&table.object.sql)
@@ -160,7 +202,7 @@ impl Load<'_, '_> {
         self.insert_rows(table, batch, single, 1)?;
         self.bytes += batch.bytes;
         self.done.rows += batch.rows.len() as u64;
-        if self.bytes >= limits::LOAD_TRANSACTION {
+        if self.bytes >= limits::LOAD_TRANSACTION && !self.is_atomic {
             self.commit()?;
         }
         self.tell()

@@ -1,23 +1,36 @@
-//! Whole databases out and in: a copy as a SQLite file, and SQLite files and scripts back.
+//! Copies whole databases: out as a SQLite file or as pages, and in from SQLite files and scripts.
 //!
 //! Each runs on a connection of its own, so that neither settings nor a large buffer at the leader outlive it. There is no
 //! limit of time on the whole; each step has the session's.
 
+mod check;
 mod dump;
 mod file;
 mod plan;
+mod restore;
+mod scratch;
 mod script;
+mod snapshot;
+mod source;
+mod staging;
+mod whole_dump;
 
 use std::path::Path;
 use std::time::Instant;
 
-use crate::client::Broken;
+use crate::client::{Broken, Conn};
+use crate::db::failed::{code, failure};
 use crate::db::session::{Changes, Session};
 use crate::db::shared::SharedSession;
 use crate::db::sql::statements;
 use crate::engine::sqlite::SqliteFile;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
+use crate::pages::Version;
+use crate::wire::Response;
+
+pub(crate) use restore::Restore;
+pub(crate) use snapshot::Snapshot;
 
 /// Is told how much of how much is done; false ends the operation.
 pub(crate) type Report<'a> = &'a mut dyn FnMut(u64, u64) -> bool;
@@ -26,6 +39,38 @@ impl SharedSession {
     /// Writes the database as it is at some moment of the call to the file `target`.
     pub(crate) fn dump(&self, target: &Path, report: Report<'_>) -> Result<()> {
         self.aside(report, |task| dump::dump(task, target))
+    }
+
+    /// Hands the pages that have changed after `since` to `take`, in runs with the number of their first page. Without such
+    /// pages it is called once with none.
+    pub(crate) fn read_pages(&self, since: Version, take: &mut dyn FnMut(&Snapshot, u32, &[u8]) -> bool) -> Result<()> {
+        self.aside(&mut |_, _| true, |task| {
+            let Some(mut reader) = snapshot::Reader::open(task, since)? else {
+                let message =
+                    "the leader is go-dqlite or an earlier release, which cannot send pages: dump the database instead";
+                return Err(failure(code::NOT_OPEN, message));
+            };
+            let snapshot = reader.snapshot;
+            let mut take = |first, bytes: &[u8]| match take(&snapshot, first, bytes) {
+                true => Ok(()),
+                false => Err(Error::new(Kind::Interrupted, "ended by the callback")),
+            };
+            if reader.is_done() {
+                return take(0, &[]);
+            }
+            while !reader.is_done() {
+                reader.next(task, &mut take)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Replaces the database by a SQLite file.
+    pub(crate) fn restore(&self, restore: &Restore<'_>, report: Report<'_>) -> Result<()> {
+        self.aside(report, |task| {
+            task.check_alone()?;
+            restore.run(task)
+        })
     }
 
     /// Loads everything in the SQLite file `source` into the database.
@@ -111,6 +156,48 @@ impl Task<'_> {
         self.own.texts(sql, deadline)
     }
 
+    /// Connects to the leader, and waits until it has applied everything that was committed before the call.
+    fn catch_up(&mut self) -> Result<()> {
+        match self.texts("SELECT 1") {
+            Err(error) if !is_damage(&error) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes the connection for requests that are no SQL. The next statement gets a new one.
+    fn take_connection(&mut self) -> Result<Conn> {
+        let conn = self.own.conn.take().ok_or_else(|| Error::internal("not connected"))?;
+        self.own = self.own.sibling();
+        // Interrupts reach one connection, and another one may have been opened after this one.
+        self.session.wake().watch(Box::new(conn.waker()))?;
+        Ok(conn)
+    }
+
+    /// Runs `body` on a second connection, while this one keeps its transaction.
+    fn on_second_connection<T>(&mut self, body: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let second = self.own.sibling();
+        let first = std::mem::replace(&mut self.own, second);
+        let done = body(self);
+        self.own = first;
+        if let Some(conn) = &self.own.conn {
+            self.session.wake().watch(Box::new(conn.waker()))?;
+        }
+        done
+    }
+
+    /// The error for a request that changes nothing and did not get the answer that was expected.
+    fn failure(&self, request: &str, answer: std::result::Result<Response<'_>, Broken>) -> Error {
+        match answer {
+            Err(broken) => self.broken(broken),
+            Ok(Response::Failure {
+                code: code::NOT_LEADER | code::NOT_OPEN,
+                ..
+            }) => Error::new(Kind::Retry, "the leader has changed; a retry is safe"),
+            Ok(Response::Failure { code, message }) => failure(code, &String::from_utf8_lossy(message)),
+            Ok(other) => Error::internal(format!("{request} was answered with {}", other.name())),
+        }
+    }
+
     /// Why no answer came.
     fn broken(&self, broken: Broken) -> Error {
         match self.session.wake().check() {
@@ -118,6 +205,12 @@ impl Task<'_> {
             Ok(()) => broken.into_error(),
         }
     }
+}
+
+/// Whether SQLite has found the database or its schema damaged.
+fn is_damage(error: &Error) -> bool {
+    const CORRUPT: i32 = 11;
+    error.sqlite_code() & 0xff == CORRUPT
 }
 
 /// Whom a long operation tells how far it is, and who may end it.
@@ -158,16 +251,4 @@ impl Watch<'_> {
         let found = file.stoppable(&mut stop, body);
         why.map_or(found, Err)
     }
-}
-
-/// Checks that a file is a whole database.
-fn check(file: &SqliteFile) -> Result<()> {
-    // A row that breaks a CHECK is data, not damage.
-    file.run("PRAGMA ignore_check_constraints = ON")?;
-    let mut found = file.query("PRAGMA quick_check(1)")?;
-    let verdict = if found.step()? { found.text(0)? } else { String::new() };
-    if verdict == "ok" {
-        return Ok(());
-    }
-    Err(Error::invalid(format!("the database is damaged: {verdict}")))
 }

@@ -1,7 +1,7 @@
 //! What there is to load in a SQLite file.
 
 use crate::db::shared::quoted;
-use crate::engine::sqlite::{Cursor, SqliteFile};
+use crate::engine::sqlite::SqliteFile;
 use crate::error::{Error, Result};
 
 /// Names of the hidden key of a row; a column of that name hides it.
@@ -50,8 +50,7 @@ impl Plan {
             }
         }
         for pragma in ["user_version", "application_id"] {
-            plan.numbers
-                .push((pragma, first_number(&mut file.query(&format!("PRAGMA {pragma}"))?)?));
+            plan.numbers.push((pragma, file.number(&format!("PRAGMA {pragma}"))?));
         }
         Ok(plan)
     }
@@ -70,7 +69,7 @@ impl Plan {
 impl Table {
     fn read(file: &SqliteFile, object: Object) -> Result<Self> {
         let table = quoted(&object.name);
-        let rows = first_number(&mut file.query(&format!("SELECT count(*) FROM {table}"))?)?;
+        let rows = file.number(&format!("SELECT count(*) FROM {table}"))?;
         Ok(Self {
             columns: columns(file, &table)?,
             rows: rows.unsigned_abs(),
@@ -143,12 +142,7 @@ fn refuse_virtual(file: &SqliteFile) -> Result<()> {
         return Ok(());
     }
     Err(Error::invalid(format!(
-        "the file has the virtual table {:?}, which cannot be loaded row by row: drop it, or write its content into an \
-         ordinary table first",
+        "the file has the virtual table {:?}, which cannot be loaded row by row",
         found.text(0)?
     )))
-}
-
-fn first_number(found: &mut Cursor<'_>) -> Result<i64> {
-    if found.step()? { found.integer(0) } else { Ok(0) }
 }

@@ -1,0 +1,310 @@
+//! Replaces the database by the pages of a SQLite file.
+//!
+//! A database with tables is replaced by one commit. An empty one gets the pages in parts, as free pages, and the last commit
+//! puts them to use (`EmptyDatabase`). Either way other sessions see the old database or the new one.
+
+use std::path::Path;
+use std::time::Instant;
+
+use crate::client::members;
+use crate::db::backup::check::Checked;
+use crate::db::backup::source::Source;
+use crate::db::backup::staging::Staging;
+use crate::db::backup::{Task, dump, file, is_damage};
+use crate::db::failed::code;
+use crate::db::value::TOO_BIG;
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::memory;
+use crate::pages::{EmptyDatabase, Field, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, for_replication};
+use crate::wire::{Request, Response};
+
+/// Pages of one part, 32 MiB. Applying them keeps a member's event loop busy for about 50 ms.
+const PART: u32 = 8192;
+/// Pages of one request.
+const REQUEST: u32 = 240;
+/// How often a commit is tried, because the leader changes.
+const ATTEMPTS: u32 = 5;
+/// Each commit raises the schema version by so much. SQL raises it by 1, so the version tells whether a commit whose answer
+/// was lost has happened.
+const VERSION_STEP: u32 = 1000;
+
+pub(crate) struct Restore<'a> {
+    pub(crate) source: &'a Path,
+    /// The database may have tables.
+    pub(crate) replace: bool,
+    /// If the file is too large for one commit, those tables may be deleted first.
+    pub(crate) may_empty_first: bool,
+    /// Where a database with tables is copied to before it is replaced.
+    pub(crate) safety_copy: Option<&'a Path>,
+}
+
+/// The database, as seen under the write lock.
+#[derive(Clone, Copy)]
+struct Target {
+    schema_version: u32,
+    has_tables: bool,
+    user_version: u32,
+    application_id: u32,
+}
+
+/// A commit of the file's pages up to `filled`.
+#[derive(Clone, Copy)]
+struct Part {
+    filled: u32,
+    schema_version: u32,
+}
+
+/// How far a restore is.
+#[derive(Default)]
+struct State {
+    committed: Option<Part>,
+    /// A commit without an answer.
+    undecided: Option<Part>,
+    has_safety_copy: bool,
+}
+
+impl Restore<'_> {
+    pub(super) fn run(&self, task: &mut Task<'_>) -> Result<()> {
+        let unchanged = |error: Error| error.with("nothing was changed");
+        self.check_arguments().map_err(unchanged)?;
+        let source = Source::open(self.source, &mut task.watch);
+        let source = source.map_err(|error| unchanged(error.at(format!("restoring {}", self.source.display()))))?;
+        if !leader_takes_pages(task, &source.checked).map_err(unchanged)? {
+            return self.by_rows(task, &source);
+        }
+        let mut state = State::default();
+        self.by_pages(task, &source, &mut state)
+            .map_err(|error| self.explain(error, &state))?;
+        // There is nothing left to cancel.
+        let _ = task.watch.at(bytes(source.pages), bytes(source.pages));
+        Ok(())
+    }
+
+    fn check_arguments(&self) -> Result<()> {
+        match self.safety_copy {
+            Some(copy) if copy.symlink_metadata().is_ok() => Err(Error::invalid(format!(
+                "{} exists, and a safety copy never replaces a file: choose another name",
+                copy.display()
+            ))),
+            None if self.may_empty_first => Err(Error::invalid("a database is emptied first only with a safety copy")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Decides under the write lock whether the database may be replaced, and writes the safety copy. `pages` would have to be
+    /// in one commit. Returns whether the restore goes in parts.
+    fn prepare(&self, task: &mut Task<'_>, target: Target, pages: u32) -> Result<bool> {
+        let is_large = pages > LARGEST_COMMIT;
+        if !target.has_tables {
+            return Ok(true);
+        }
+        let database = task.own.database();
+        if !self.replace {
+            return Err(Error::misuse(format!(
+                "the database {database:?} is not empty: restore into another one, or ask to replace it"
+            )));
+        }
+        if is_large && !self.may_empty_first {
+            let message = format!(
+                "replacing {database:?} takes a commit of {} MiB, and the limit is {} MiB: restore into a new database or \
+                 cluster, or allow this one to be emptied first",
+                bytes(pages).div_ceil(1 << 20),
+                bytes(LARGEST_COMMIT) >> 20
+            );
+            return Err(Error::sql(TOO_BIG, message));
+        }
+        if let Some(copy) = self.safety_copy {
+            task.on_second_connection(|task| dump::safety_copy(task, copy))?;
+        }
+        Ok(is_large)
+    }
+
+    fn by_rows(&self, task: &mut Task<'_>, source: &Source) -> Result<()> {
+        if let Checked::PagesOnly(reason) = &source.checked {
+            return Err(reason
+                .clone()
+                .with("only a leader of this release can restore this file; nothing was changed"));
+        }
+        file::replace(task, &source.file, |task| {
+            let target = Target::read(task)?;
+            // go-dqlite overwrites the pages that it frees, so they are part of the transaction.
+            let old_pages = if target.has_tables {
+                number(task, "PRAGMA page_count")?
+            } else {
+                0
+            };
+            let pages = source.pages.saturating_add(old_pages);
+            Ok(self.prepare(task, target, pages)? && pages > LARGEST_COMMIT)
+        })
+    }
+
+    fn by_pages(&self, task: &mut Task<'_>, source: &Source, state: &mut State) -> Result<()> {
+        let mut attempts = 0;
+        while state.committed.is_none_or(|part| part.filled < source.pages) {
+            match self.next_commit(task, source, state) {
+                Ok(()) => attempts = 0,
+                Err(error) => {
+                    attempts += 1;
+                    if attempts == ATTEMPTS
+                        || !matches!(error.kind(), Kind::Retry | Kind::Unknown | Kind::TransactionLost)
+                    {
+                        return Err(error);
+                    }
+                    task.own = task.own.sibling();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn next_commit(&self, task: &mut Task<'_>, source: &Source, state: &mut State) -> Result<()> {
+        task.exec("BEGIN IMMEDIATE")?;
+        let target = Target::read(task)?;
+        let has_reached = |part: &Part| target.schema_version.wrapping_sub(part.schema_version) < VERSION_STEP;
+        if let Some(part) = state.undecided.filter(has_reached) {
+            (state.committed, state.undecided) = (Some(part), None);
+            return task.exec("ROLLBACK").map(drop).or(Ok(()));
+        }
+        let (done, in_parts) = match state.committed {
+            Some(part) if part.schema_version == target.schema_version => (part.filled, true),
+            Some(_) => return Err(Error::misuse("another session changed the database during the restore")),
+            None => {
+                // Others may have written since an earlier attempt.
+                if let Some(copy) = self.safety_copy.filter(|_| std::mem::take(&mut state.has_safety_copy)) {
+                    let _ = std::fs::remove_file(copy);
+                }
+                let in_parts = self.prepare(task, target, source.pages)?;
+                state.has_safety_copy = target.has_tables && self.safety_copy.is_some();
+                (1, in_parts)
+            }
+        };
+        let part = Part {
+            filled: source
+                .pages
+                .min(if in_parts { done.saturating_add(PART) } else { u32::MAX }),
+            schema_version: target.schema_version.wrapping_add(VERSION_STEP),
+        };
+        let committed = stage(task, source, target, done + 1, part)?.commit(task);
+        match &committed {
+            // This commit also rules out an earlier one that a former leader may still have.
+            Ok(()) => (state.committed, state.undecided) = (Some(part), None),
+            Err(error) if error.kind() == Kind::Unknown => state.undecided = Some(part),
+            Err(_) => {}
+        }
+        committed
+    }
+
+    /// Adds what has become of the database.
+    fn explain(&self, error: Error, state: &State) -> Error {
+        let copy = self.safety_copy.filter(|_| state.has_safety_copy);
+        let error = match (state.undecided, state.committed) {
+            (None, None) => return error.with("nothing was changed"),
+            (Some(_), _) => {
+                Error::new(Kind::Unknown, error.message()).with("it is not known whether the file was restored")
+            }
+            (None, Some(_)) if copy.is_none() => return error.with("the file was not restored"),
+            (None, Some(_)) => {
+                Error::new(Kind::Unknown, error.message()).with("the database was emptied, and the file not restored")
+            }
+        };
+        match copy {
+            Some(copy) => error.with(format!("the former content is in {}", copy.display())),
+            None => error,
+        }
+    }
+}
+
+impl Target {
+    fn read(task: &mut Task<'_>) -> Result<Self> {
+        let has_tables = match number(task, "SELECT count(*) FROM sqlite_schema") {
+            Err(error) if is_damage(&error) => true,
+            count => count? > 0,
+        };
+        let mut kept = |pragma| if has_tables { Ok(0) } else { number(task, pragma) };
+        Ok(Self {
+            user_version: kept("PRAGMA user_version")?,
+            application_id: kept("PRAGMA application_id")?,
+            schema_version: number(task, "PRAGMA schema_version")?,
+            has_tables,
+        })
+    }
+}
+
+/// A 32-bit field, which SQLite shows with a sign.
+fn number(task: &mut Task<'_>, sql: &str) -> Result<u32> {
+    let number = task.texts(sql)?.pop().and_then(|text| text.parse::<i64>().ok());
+    number
+        .map(|number| number as u32)
+        .ok_or_else(|| Error::internal(format!("{sql} gave no number")))
+}
+
+fn bytes(pages: u32) -> u64 {
+    u64::from(pages) * PAGE_SIZE as u64
+}
+
+/// Sends the file's pages from `next` to the end of the part, and the page 1 that goes with them.
+fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, part: Part) -> Result<Staging> {
+    let empty = (part.filled < source.pages).then(|| EmptyDatabase::new(part.filled));
+    let mut first_page = [0; PAGE_SIZE];
+    if let Some(empty) = &empty {
+        first_page = empty.first_page(part.schema_version);
+        Field::UserVersion.set(&mut first_page, target.user_version);
+        Field::ApplicationId.set(&mut first_page, target.application_id);
+    } else {
+        source.read(1, &mut first_page)?;
+        for_replication(&mut first_page, source.pages, part.schema_version);
+    }
+    let mut staging = Staging::begin(task)?;
+    staging.add(task, 1, &first_page)?;
+    let mut buffer = Vec::new();
+    memory::reserve(&mut buffer, bytes(REQUEST) as usize, "pages")?;
+    while next <= part.filled {
+        task.watch.at(bytes(next - 1), bytes(source.pages))?;
+        if next == LOCK_PAGE {
+            next += 1;
+            continue;
+        }
+        let end = if next < LOCK_PAGE { LOCK_PAGE - 1 } else { u32::MAX };
+        let last = next.saturating_add(REQUEST - 1).min(part.filled).min(end);
+        buffer.resize(bytes(last - next + 1) as usize, 0);
+        source.read(next, &mut buffer)?;
+        staging.add(task, next, &buffer)?;
+        next = last + 1;
+    }
+    for (number, trunk) in empty.iter().flat_map(EmptyDatabase::trunks) {
+        staging.add(task, number, &trunk)?;
+    }
+    Ok(staging)
+}
+
+/// Whether the leader has the page interface. Fails if the file would keep an older member from ever starting again: those
+/// reject every snapshot with a database that they cannot check.
+fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
+    let is_older =
+        |answer: &Response<'_>| matches!(answer, Response::Failure { code, .. } if *code == code::UNKNOWN_REQUEST);
+    task.catch_up()?;
+    let mut conn = task.take_connection()?;
+    let answer = conn.call(&Request::Pages, task.deadline());
+    if is_older(&answer.map_err(|broken| task.broken(broken))?) {
+        return Ok(false);
+    }
+    let Checked::PagesOnly(reason) = checked else {
+        return Ok(true);
+    };
+    for member in members(&mut conn, task.deadline())? {
+        let deadline = task.deadline().min(Instant::now() + limits::PROBE);
+        let dialled = task.own.connector().dial(&member.address, deadline);
+        if dialled.is_ok_and(|mut conn| {
+            conn.call(&Request::Pages, deadline)
+                .is_ok_and(|answer| is_older(&answer))
+        }) {
+            return Err(Error::invalid(format!(
+                "the member {} runs go-dqlite or an earlier release, and could not start with this database ({reason}): \
+                 upgrade it first",
+                member.address
+            )));
+        }
+    }
+    Ok(true)
+}

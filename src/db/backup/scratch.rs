@@ -1,0 +1,67 @@
+//! A temporary file that is removed again unless it gets its final name.
+
+use std::ffi::OsString;
+use std::fs::{self, File, OpenOptions};
+use std::hash::{BuildHasher, RandomState};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use crate::error::{Error, Result};
+
+/// What SQLite appends to the name of a database for the files beside it.
+const BESIDE: [&str; 3] = ["-wal", "-shm", "-journal"];
+
+pub(super) struct Scratch {
+    path: PathBuf,
+}
+
+impl Scratch {
+    /// Creates an empty file in the folder of `neighbour`, readable by its owner only.
+    pub(super) fn beside(neighbour: &Path) -> Result<(Self, File)> {
+        // Two containers with one volume may have the same process ids.
+        let number = RandomState::new().hash_one(Instant::now());
+        let path = neighbour.with_file_name(format!(".dqlitepy-dump-{number:016x}"));
+        let file = create(&path)?;
+        Ok((Self { path }, file))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Gives the file its name; from then on it stays, also after a loss of power.
+    pub(super) fn rename(self, target: &Path) -> Result<()> {
+        let failed = |error| Error::internal(format!("writing {}: {error}", target.display()));
+        File::open(&self.path)
+            .and_then(|file| file.sync_all())
+            .and_then(|()| fs::rename(&self.path, target))
+            .map_err(failed)?;
+        let dir = match target.parent() {
+            Some(dir) if !dir.as_os_str().is_empty() => dir,
+            _ => Path::new("."),
+        };
+        File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+        for ending in BESIDE {
+            let _ = fs::remove_file(with_ending(&self.path, ending));
+        }
+    }
+}
+
+/// Creates a file that does not exist yet.
+pub(super) fn create(path: &Path) -> Result<File> {
+    let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    made.map_err(|error| Error::invalid(format!("creating {}: {error}", path.display())))
+}
+
+pub(super) fn with_ending(path: &Path, ending: &str) -> PathBuf {
+    let mut name = OsString::from(path);
+    name.push(ending);
+    name.into()
+}

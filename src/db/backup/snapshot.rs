@@ -1,0 +1,88 @@
+//! Reads one state of the database from the leader, page by page: all pages, or those that have changed since a version.
+
+use crate::client::Conn;
+use crate::db::backup::Task;
+use crate::db::failed::code;
+use crate::error::{Error, Result};
+use crate::pages::{PAGE_SIZE, Version};
+use crate::wire::{Request, Response};
+
+/// A state of the database that is being read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Snapshot {
+    pub(crate) version: Version,
+    /// Pages of the database.
+    pub(crate) size: u32,
+    /// All pages are sent, because the leader does not know the version that was named.
+    pub(crate) is_complete: bool,
+}
+
+/// The pages of a snapshot that the leader has not sent yet. The leader releases them when the connection ends.
+pub(super) struct Reader {
+    conn: Conn,
+    pub(super) snapshot: Snapshot,
+    left: u64,
+    last: u64,
+}
+
+impl Reader {
+    /// Returns None if the leader is go-dqlite or an earlier release.
+    pub(super) fn open(task: &mut Task<'_>, since: Version) -> Result<Option<Self>> {
+        task.catch_up()?;
+        let mut conn = task.take_connection()?;
+        let Version { lineage, index } = since;
+        let (version, size, left) = match conn.call(&Request::Snapshot { lineage, index }, task.deadline()) {
+            Ok(Response::Snapshot { version, size, count }) => (version, size, count),
+            Ok(Response::Failure {
+                code: code::UNKNOWN_REQUEST,
+                ..
+            }) => return Ok(None),
+            other => return Err(task.failure("SNAPSHOT", other)),
+        };
+        let is_complete = version.lineage != lineage;
+        let size = u32::try_from(size)
+            .ok()
+            .filter(|_| left == size || (left < size && !is_complete));
+        let snapshot = Snapshot {
+            version,
+            size: size.ok_or_else(senseless)?,
+            is_complete,
+        };
+        Ok(Some(Self {
+            conn,
+            snapshot,
+            left,
+            last: 0,
+        }))
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.left == 0
+    }
+
+    /// Receives up to a megabyte, and hands each run of consecutive pages to `take` with the number of its first page.
+    pub(super) fn next(&mut self, task: &Task<'_>, take: &mut dyn FnMut(u32, &[u8]) -> Result<()>) -> Result<()> {
+        let (numbers, mut bytes) = match self.conn.call(&Request::Pages, task.deadline()) {
+            Ok(Response::Pages { numbers, bytes }) => (numbers, bytes),
+            other => return Err(task.failure("PAGES", other)),
+        };
+        let left = self.left.checked_sub(numbers.len() as u64);
+        self.left = left.filter(|left| *left < self.left).ok_or_else(senseless)?;
+        let number = |word: &[u8; 8]| u64::from_le_bytes(*word);
+        for run in numbers.chunk_by(|before, page| number(before).checked_add(1) == Some(number(page))) {
+            let (first, last) = (number(&run[0]), number(&run[run.len() - 1]));
+            if first <= self.last || last > u64::from(self.snapshot.size) {
+                return Err(senseless());
+            }
+            self.last = last;
+            let (pages, rest) = bytes.split_at(run.len() * PAGE_SIZE);
+            take(first as u32, pages)?;
+            bytes = rest;
+        }
+        Ok(())
+    }
+}
+
+fn senseless() -> Error {
+    Error::internal("the leader sent other pages than it announced")
+}

@@ -1,0 +1,49 @@
+//! Sends pages to the leader and commits them as one transaction. [protocol 5.5]
+
+use crate::client::{Broken, Conn};
+use crate::db::backup::Task;
+use crate::db::failed::code;
+use crate::error::{Error, Kind, Result};
+use crate::wire::{Request, Response};
+
+/// The flag of COMMIT_PAGES for pages that do not continue the database's history.
+const REPLACES: u64 = 1;
+
+/// Pages that the leader holds for one connection. Dropping it rolls the transaction back.
+pub(super) struct Staging {
+    conn: Conn,
+}
+
+impl Staging {
+    /// Takes over the task's connection, which has the write lock.
+    pub(super) fn begin(task: &mut Task<'_>) -> Result<Self> {
+        task.take_connection().map(|conn| Self { conn })
+    }
+
+    /// Sends consecutive pages, whose numbers are higher than all before.
+    pub(super) fn add(&mut self, task: &Task<'_>, first: u32, pages: &[u8]) -> Result<()> {
+        let first = first.into();
+        match self.conn.call(&Request::Stage { first, pages }, task.deadline()) {
+            Ok(Response::Empty) => Ok(()),
+            other => Err(task.failure("STAGE", other)),
+        }
+    }
+
+    /// Fails with `Kind::Unknown` if the pages may have been committed.
+    pub(super) fn commit(mut self, task: &Task<'_>) -> Result<()> {
+        let answer = self
+            .conn
+            .call(&Request::CommitPages { flags: REPLACES }, task.deadline());
+        let is_undecided = match &answer {
+            Ok(Response::Result { .. }) => return Ok(()),
+            Ok(Response::Failure { code, .. }) => matches!(*code, code::LEADERSHIP_LOST | code::IO_ERROR),
+            Ok(_) => true,
+            Err(Broken { sent, .. }) => *sent,
+        };
+        let error = task.failure("COMMIT_PAGES", answer);
+        Err(match is_undecided {
+            true => Error::new(Kind::Unknown, format!("the commit was not confirmed ({error})")),
+            false => error,
+        })
+    }
+}

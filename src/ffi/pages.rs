@@ -1,0 +1,94 @@
+//! Reads a database as pages, for incremental backups.
+
+use std::ffi::{c_int, c_void};
+use std::sync::Arc;
+
+use crate::db::{SharedSession, Snapshot};
+use crate::error::Error;
+use crate::ffi::guard::guard;
+use crate::ffi::{dqlitepy_handle, object};
+use crate::pages::{PAGE_SIZE, Version};
+
+/// Consecutive pages of one state of a database. Pages have 4096 bytes and are numbered from 1.
+///
+/// @since 0.2.0
+#[repr(C)]
+pub struct dqlitepy_page_run {
+    /// Bytes of this struct; later versions may add members at its end.
+    pub size: u64,
+    /// With `index`, the version of this state. Pass both to the next call to get only the pages that have changed.
+    pub lineage: u64,
+    /// The last entry of the cluster's log that this state includes.
+    pub index: u64,
+    /// Pages of the whole database. A copy that has more has to be cut to this size.
+    pub database_pages: u32,
+    /// 1: the call delivers all pages, because the leader does not know the version that was named. 0: only changed ones.
+    pub is_complete: u32,
+    /// The number of the first page in `bytes`.
+    pub first_page: u32,
+    /// Pages in `bytes`; 0 if none has changed.
+    pub page_count: u32,
+    /// Valid until the callback returns. Page 1 says that the database is in WAL mode.
+    pub bytes: *const u8,
+}
+
+/// Takes pages from dqlitepy_session_read_pages, on the thread that made the call. It must not throw, and must not use the
+/// session except for dqlitepy_session_interrupt.
+///
+/// @param data the pointer that was given with the callback
+/// @param run valid until the callback returns
+/// @return 0 to continue, another value to cancel the call
+/// @since 0.2.0
+pub type dqlitepy_pages_callback =
+    Option<unsafe extern "C" fn(data: *mut c_void, run: *const dqlitepy_page_run) -> c_int>;
+
+/// Reads the pages of the session's database that have changed since a version, or all pages.
+///
+/// All pages belong to one state, which has everything that was committed before the call and nothing of an open transaction.
+/// They arrive in rising order, and `take` is called at least once. The leader knows changes only since it was first asked;
+/// after a change of leader, a restart, a deletion or a restore it sends all pages.
+///
+/// @param session the session, whose other calls wait until this one is done
+/// @param lineage from an earlier call; 0 for all pages
+/// @param index from the same call
+/// @param take gets the pages
+/// @param data passed to `take`
+/// @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. Writers continue;
+///   the leader keeps their changes in memory until the call ends.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID (`take` is NULL), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
+///   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `take` or dqlitepy_session_interrupt),
+///   DQLITEPY_INTERNAL, or DQLITEPY_SQL + SQLite's code: 12 if the leader is go-dqlite or another node without this call.
+///   After an error the pages that have arrived are incomplete.
+/// @since 0.2.0
+///
+/// # Safety
+/// `take` is NULL or good to be called with `data` until this returns.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_read_pages(
+    session: dqlitepy_handle,
+    lineage: u64,
+    index: u64,
+    take: dqlitepy_pages_callback,
+    data: *mut c_void,
+) -> c_int {
+    guard(|| {
+        let session: Arc<SharedSession> = object(session)?;
+        let take = take.ok_or_else(|| Error::invalid("take is NULL"))?;
+        let mut deliver = |snapshot: &Snapshot, first_page, bytes: &[u8]| {
+            let run = dqlitepy_page_run {
+                size: size_of::<dqlitepy_page_run>() as u64,
+                lineage: snapshot.version.lineage,
+                index: snapshot.version.index,
+                database_pages: snapshot.size,
+                is_complete: snapshot.is_complete.into(),
+                first_page,
+                page_count: (bytes.len() / PAGE_SIZE) as u32,
+                bytes: bytes.as_ptr(),
+            };
+            // SAFETY: the caller's promise; the run and its bytes live through the call.
+            unsafe { take(data, &raw const run) == 0 }
+        };
+        let read = session.read_pages(Version { lineage, index }, &mut deliver);
+        read.inspect_err(|error| session.note(error))
+    })
+}

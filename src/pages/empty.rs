@@ -1,0 +1,103 @@
+//! A valid database without tables in which all pages are free, whatever they hold.
+//!
+//! A large restore fills the free pages in several commits and replaces page 1 with the last one. Until then every reader,
+//! snapshot and backup sees an empty database that passes `integrity_check`.
+
+use super::header::{BEGINNING, FRACTIONS, Field, for_replication};
+use super::{LOCK_PAGE, PAGE_SIZE, Page};
+
+/// Free pages that one trunk of the free list names. SQLite itself leaves the last six places unused.
+const LEAVES: usize = PAGE_SIZE / 4 - 8;
+
+pub(crate) struct EmptyDatabase {
+    /// Pages 2 to this one are free. The trunks of the free list follow them.
+    filled: u32,
+}
+
+/// The pages from `first` on that can hold data.
+fn usable(first: u32) -> impl Iterator<Item = u32> {
+    (first..u32::MAX).filter(|number| *number != LOCK_PAGE)
+}
+
+impl EmptyDatabase {
+    pub(crate) fn new(filled: u32) -> Self {
+        Self { filled }
+    }
+
+    fn leaf_count(&self) -> usize {
+        (self.filled - 1 - u32::from(self.filled >= LOCK_PAGE)) as usize
+    }
+
+    fn trunk_numbers(&self) -> impl Iterator<Item = u32> {
+        usable(self.filled + 1).take(self.leaf_count().div_ceil(LEAVES))
+    }
+
+    pub(crate) fn first_page(&self, schema_version: u32) -> Page {
+        /// The schema table: a leaf without cells, whose content begins at the end of the page.
+        const NO_TABLES: [u8; 8] = [0x0d, 0, 0, 0, 0, 0x10, 0, 0];
+        let mut page = [0; PAGE_SIZE];
+        page[..BEGINNING.len()].copy_from_slice(BEGINNING);
+        page[FRACTIONS.0].copy_from_slice(&FRACTIONS.1);
+        page[100..108].copy_from_slice(&NO_TABLES);
+        for_replication(&mut page, self.trunk_numbers().last().unwrap_or(1), schema_version);
+        Field::FirstTrunk.set(&mut page, self.trunk_numbers().next().unwrap_or(0));
+        Field::FreePages.set(&mut page, (self.leaf_count() + self.trunk_numbers().count()) as u32);
+        page
+    }
+
+    /// The trunks of the free list with their page numbers: each names the next trunk, its number of leaves, and the leaves.
+    pub(crate) fn trunks(&self) -> impl Iterator<Item = (u32, Page)> {
+        let mut leaves = usable(2).take(self.leaf_count());
+        let following = self.trunk_numbers().skip(1).chain([0]);
+        self.trunk_numbers().zip(following).map(move |(number, next)| {
+            let mut page = [0; PAGE_SIZE];
+            let (words, _) = page.as_chunks_mut::<4>();
+            let mut count = 0_u32;
+            for (word, leaf) in words[2..2 + LEAVES].iter_mut().zip(&mut leaves) {
+                *word = leaf.to_be_bytes();
+                count += 1;
+            }
+            (words[0], words[1]) = (next.to_be_bytes(), count.to_be_bytes());
+            (number, page)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use super::*;
+    use crate::engine::sqlite::{Access, SqliteFile};
+    use crate::pages::for_file;
+
+    #[test]
+    fn sqlite_finds_no_fault_at_any_size() {
+        let path = std::env::temp_dir().join(format!("dqlitepy-empty-{}.db", std::process::id()));
+        for filled in [
+            1,
+            2,
+            1017,
+            1018,
+            LOCK_PAGE - 100,
+            LOCK_PAGE - 1,
+            LOCK_PAGE,
+            LOCK_PAGE + 1,
+        ] {
+            // A sparse file: free pages are never read.
+            let file = std::fs::File::create(&path).unwrap();
+            let empty = EmptyDatabase::new(filled);
+            let mut first = empty.first_page(1000);
+            for_file(&mut first);
+            for (number, page) in [(1, first)].into_iter().chain(empty.trunks()) {
+                file.write_all_at(&page, u64::from(number - 1) * PAGE_SIZE as u64)
+                    .unwrap();
+            }
+            let database = SqliteFile::open(&path, Access::Own).unwrap();
+            let mut verdict = database.query("PRAGMA integrity_check").unwrap();
+            assert!(verdict.step().unwrap());
+            assert_eq!(verdict.text(0).unwrap(), "ok", "{filled} pages");
+        }
+        std::fs::remove_file(&path).unwrap();
+    }
+}

@@ -1,0 +1,64 @@
+//! The header at the beginning of page 1, as sqlite.org/fileformat2.html describes it in section 1.3.
+
+use super::{LOCK_PAGE, Page};
+
+/// The magic text, pages of 4096 bytes, and WAL mode for writers and readers.
+pub(super) const BEGINNING: &[u8; 20] = b"SQLite format 3\0\x10\x00\x02\x02";
+const JOURNAL_MODE: std::ops::Range<usize> = 18..20;
+/// Three numbers that have the same values in every database.
+pub(super) const FRACTIONS: (std::ops::Range<usize>, [u8; 3]) = (21..24, [64, 32, 32]);
+
+/// The 32-bit fields, by their offsets.
+#[derive(Clone, Copy)]
+pub(crate) enum Field {
+    ChangeCounter = 24,
+    Size = 28,
+    FirstTrunk = 32,
+    FreePages = 36,
+    SchemaVersion = 40,
+    SchemaFormat = 44,
+    Encoding = 56,
+    UserVersion = 60,
+    ApplicationId = 68,
+    /// SQLite trusts `Size` only if this equals `ChangeCounter`.
+    ValidFor = 92,
+}
+
+impl Field {
+    pub(crate) fn get(self, page: &Page) -> u32 {
+        let at = self as usize;
+        u32::from_be_bytes([page[at], page[at + 1], page[at + 2], page[at + 3]])
+    }
+
+    pub(crate) fn set(self, page: &mut Page, value: u32) {
+        page[self as usize..][..4].copy_from_slice(&value.to_be_bytes());
+    }
+}
+
+/// Whether the engine can open a database that begins with this page. A member that cannot stops applying the log.
+pub(super) fn is_usable(page: &Page) -> bool {
+    let counter = Field::ChangeCounter.get(page);
+    page.starts_with(BEGINNING)
+        && page[FRACTIONS.0] == FRACTIONS.1
+        // A size of 0 means deletion, and the engine drops a database of one page that it takes for never written.
+        && !matches!(Field::Size.get(page), 0 | LOCK_PAGE)
+        && counter > 1
+        && counter == Field::ValidFor.get(page)
+        && Field::SchemaFormat.get(page) <= 4
+        && Field::Encoding.get(page) <= 3
+}
+
+/// Turns page 1 of a file into page 1 of a replicated database of `size` pages. Open connections read the schema again if
+/// `schema_version` is new to them.
+pub(crate) fn for_replication(page: &mut Page, size: u32, schema_version: u32) {
+    page[JOURNAL_MODE].fill(2);
+    Field::Size.set(page, size);
+    Field::SchemaVersion.set(page, schema_version);
+    Field::ChangeCounter.set(page, schema_version.max(2));
+    Field::ValidFor.set(page, schema_version.max(2));
+}
+
+/// Turns page 1 of a replicated database into that of a file that needs no WAL beside it.
+pub(crate) fn for_file(page: &mut Page) {
+    page[JOURNAL_MODE].fill(1);
+}

@@ -1,0 +1,99 @@
+//! Remembers which entry of the log last changed each page, for the databases whose pages a client has asked for.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+
+/// A state of a database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Version {
+    /// Names one node's unbroken record of the database's changes; 0: none. An index alone could belong to another cluster,
+    /// or to the time before a recovery.
+    pub(crate) lineage: u64,
+    /// The last entry of the log that was applied.
+    pub(crate) index: u64,
+}
+
+struct History {
+    lineage: u64,
+    /// By page number - 1. Pages beyond the end have not changed since the record began.
+    changed_at: Vec<u64>,
+}
+
+/// The records of one node, by the names of the databases.
+#[derive(Default)]
+pub(crate) struct Histories(HashMap<Box<[u8]>, History>);
+
+impl Histories {
+    /// Notes that the entry `index` changes these pages.
+    pub(crate) fn note(&mut self, database: &[u8], index: u64, numbers: &[u64]) {
+        let Some(history) = self.0.get_mut(database) else {
+            return;
+        };
+        let pages = &mut history.changed_at;
+        let highest = numbers.iter().max().map_or(0, |number| *number as usize);
+        let more = highest.saturating_sub(pages.len());
+        if pages.try_reserve(more).is_err() {
+            // The next reader gets all pages.
+            return self.forget(Some(database));
+        }
+        pages.resize(pages.len() + more, 0);
+        for at in numbers.iter().filter_map(|number| number.checked_sub(1)) {
+            pages[at as usize] = index;
+        }
+    }
+
+    /// Ends the record of one database, or of all.
+    pub(crate) fn forget(&mut self, database: Option<&[u8]>) {
+        match database {
+            Some(database) => drop(self.0.remove(database)),
+            None => self.0.clear(),
+        }
+    }
+
+    /// Lists the pages that have changed after `since`, or all if that version is of another lineage. `numbers` has a place for
+    /// each page of the database. Returns the lineage and how many pages were listed.
+    pub(crate) fn list(&mut self, database: &[u8], since: Version, numbers: &mut [u32]) -> (u64, usize) {
+        let history = self.0.entry(database.into()).or_insert_with(|| History {
+            lineage: RandomState::new().hash_one(database).max(1),
+            changed_at: Vec::new(),
+        });
+        let knows = since.lineage == history.lineage;
+        let end = if knows { history.changed_at.len() } else { usize::MAX };
+        let mut count = 0;
+        for at in 0..numbers.len().min(end) {
+            if !knows || history.changed_at[at] > since.index {
+                numbers[count] = at as u32 + 1;
+                count += 1;
+            }
+        }
+        (history.lineage, count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(histories: &mut Histories, lineage: u64, index: u64) -> (u64, Vec<u32>) {
+        let mut numbers = [0; 4];
+        let (lineage, count) = histories.list(b"a", Version { lineage, index }, &mut numbers);
+        (lineage, numbers[..count].to_vec())
+    }
+
+    #[test]
+    fn only_a_version_of_the_same_record_shortens_the_list() {
+        let mut histories = Histories::default();
+        let (lineage, all) = list(&mut histories, 0, 0);
+        assert_eq!(all, [1, 2, 3, 4]);
+        histories.note(b"a", 11, &[3, 1]);
+        histories.note(b"b", 12, &[2]);
+        histories.note(b"a", 13, &[9, 4]);
+        assert_eq!(list(&mut histories, lineage, 10), (lineage, vec![1, 3, 4]));
+        assert_eq!(list(&mut histories, lineage, 11).1, [4]);
+        assert_eq!(list(&mut histories, lineage, 13).1, []);
+        histories.forget(Some(b"a"));
+        let (next, pages) = list(&mut histories, lineage, 13);
+        assert_ne!(next, lineage);
+        assert_eq!(pages, all);
+    }
+}

@@ -1,0 +1,85 @@
+"""No content of one database stops replication, snapshots, a start or a join."""
+
+import re
+import resource
+import shutil
+from contextlib import closing
+
+import pytest
+import support
+from processes import Members, libdqlitepy
+
+TYPO = "UPDATE sqlite_schema SET sql = 'CREATE TABLE t(a) typo'"
+DAMAGE = {
+    "syntax": TYPO,
+    "root page": "UPDATE sqlite_schema SET rootpage = 900",
+    "collation": "UPDATE sqlite_schema SET sql = 'CREATE TABLE t(a COLLATE unknown PRIMARY KEY) WITHOUT ROWID'",
+    "lost table": "DELETE FROM sqlite_schema",
+}
+
+
+def damage(members, name, change):
+    with closing(members.connect(name)) as db:
+        db.executescript(f"CREATE TABLE t(a); INSERT INTO t VALUES (1); PRAGMA writable_schema = ON; {change}")
+
+
+def write(members, count):
+    with closing(members.connect("healthy.db")) as db:
+        db.execute("CREATE TABLE IF NOT EXISTS t(a)")
+        for _ in range(count):
+            db.execute("INSERT INTO t VALUES (randomblob(3000))")
+        return db.execute("SELECT count(*) FROM t").fetchone()[0]
+
+
+def test_a_schema_that_cannot_be_parsed_can_be_repaired_dumped_and_deleted(tmp_path):
+    with Members(tmp_path, 1) as members:
+        for name in ("repaired", "deleted", "replaced"):
+            damage(members, name, TYPO)
+        with closing(members.connect("repaired")) as db:
+            with pytest.raises(libdqlitepy.DatabaseError, match="malformed database schema"):
+                db.execute("SELECT a FROM t")
+            db.dump(tmp_path / "damaged.db")
+            db.executescript("PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = 'CREATE TABLE t(a)'")
+        with closing(members.connect("repaired")) as db:
+            assert db.execute("SELECT a FROM t").fetchall() == [(1,)]
+            db.dump(tmp_path / "repaired.db")
+        with closing(members.connect("deleted")) as db:
+            db.executescript("BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT")
+            assert db.execute("SELECT * FROM sqlite_schema").fetchall() == []
+            db.restore(tmp_path / "damaged.db")
+        with closing(members.connect("replaced")) as db:
+            db.restore(tmp_path / "repaired.db", replace=True, safety_copy=tmp_path / "before.db")
+            assert db.execute("SELECT a FROM t").fetchall() == [(1,)]
+
+
+def test_no_content_stops_snapshots_a_start_or_a_join(tmp_path):
+    with Members(tmp_path, 3, snapshot_entries=16) as members:
+        for name, change in DAMAGE.items():
+            damage(members, name, change)
+        before = set(tmp_path.glob("member*/snapshot-*.meta"))
+        write(members, 80)
+        support.wait_until(lambda: len({path.parent for path in set(tmp_path.glob("member*/snapshot-*.meta")) - before}) == 3)
+        for member in range(3):
+            members.kill(member)
+        members.start(0, 1, 2)
+        assert write(members, 1) == 81
+        assert all(f'"{name}" from a snapshot' in members.output(0) for name in ("syntax", "lost table"))
+        members.make_leader(0)
+        members.kill(2)
+        shutil.rmtree(members.directory(2))
+        members.start(2)
+        support.wait_until(lambda: '"syntax" from a snapshot' in members.output(2) and members.all_vote(), 30)
+        members.make_leader(2)
+        assert write(members, 1) == 82
+
+
+def test_a_snapshot_that_fails_is_logged_and_counted(tmp_path):
+    with Members(tmp_path, 1, snapshot_entries=16) as members, closing(members.connect("large.db")) as db:
+        db.execute("CREATE TABLE t(a)")
+        for _ in range(12):
+            db.execute("INSERT INTO t VALUES (randomblob(1 << 20))")
+        # Log segments have 8 MiB and still fit.
+        resource.prlimit(members.processes[0].pid, resource.RLIMIT_FSIZE, (10 << 20, 10 << 20))
+        support.wait_until(lambda: write(members, 8) and "could not take a snapshot" in members.output(0))
+        members.print_metrics(0)
+        support.wait_until(lambda: re.search(r"^dqlitepy_node_snapshot_failures_total\{.*\} [1-9]", members.output(0), re.M))

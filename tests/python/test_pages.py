@@ -1,0 +1,157 @@
+"""The page interface: consistent snapshots, changes since a version, and commits that the leader has to refuse."""
+
+import ctypes
+import random
+import struct
+from contextlib import closing
+
+import pytest
+from processes import Members, libdqlitepy
+from wire import EMPTY, RESULT, Failure, Wire, word
+
+PAGE = 4096
+SNAPSHOT, PAGES, STAGE, COMMIT_PAGES = range(204, 208)
+
+
+class Run(ctypes.Structure):
+    _fields_ = [
+        *((name, ctypes.c_uint64) for name in ("size", "lineage", "index")),
+        *((name, ctypes.c_uint32) for name in ("database_pages", "is_complete", "first_page", "page_count")),
+        ("bytes", ctypes.c_void_p),
+    ]
+
+
+class Copy:
+    """Follows a database through dqlitepy_session_read_pages."""
+
+    def __init__(self, db):
+        self.db, self.version, self.data = db, (0, 0), bytearray()
+
+    def update(self, meanwhile=lambda: None):
+        """Returns how many pages have arrived, and whether the leader called them complete."""
+        runs = []
+
+        @ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.POINTER(Run))
+        def take(_, pointer):
+            run = Run.from_buffer_copy(pointer.contents)
+            runs.append((run, ctypes.string_at(run.bytes, run.page_count * PAGE)))
+            meanwhile()
+            return 0
+
+        numbers = map(ctypes.c_uint64, (self.db._open(), *self.version))
+        assert libdqlitepy._library.lib.dqlitepy_session_read_pages(*numbers, take, None) == 0
+        run = runs[0][0]
+        self.version = (run.lineage, run.index)
+        self.data = self.data[: run.database_pages * PAGE].ljust(run.database_pages * PAGE, b"\0")
+        for run, data in runs:
+            self.data[(run.first_page - 1) * PAGE : (run.first_page - 1) * PAGE + len(data)] = data
+        return sum(run.page_count for run, _ in runs), bool(run.is_complete)
+
+    def is_current(self):
+        fresh = Copy(self.db)
+        fresh.update()
+        return fresh.data == self.data
+
+
+@pytest.fixture(scope="module")
+def three(tmp_path_factory):
+    with Members(tmp_path_factory.mktemp("three"), 3) as members:
+        yield members
+
+
+@pytest.fixture
+def db(three, request):
+    with closing(three.connect(request.node.name)) as db:
+        db.execute("CREATE TABLE t(a)")
+        db.executemany("INSERT INTO t VALUES (randomblob(?))", [[3000]] * 600)
+        yield db
+
+
+def test_changed_pages_keep_a_copy_current(three, db, tmp_path):
+    copy, chance = Copy(db), random.Random(1)
+    assert copy.update() == (db.execute("PRAGMA page_count").fetchone()[0], True)
+    assert copy.update() == (0, False)
+    db.execute("UPDATE t SET a = randomblob(3000) WHERE rowid = 300")
+    assert copy.update() == (1, False)
+    for _ in range(40):
+        number = chance.randrange(1, 40)
+        statements = [f"INSERT INTO t VALUES (randomblob({number}0000))", f"DELETE FROM t WHERE rowid % 40 = {number}", "VACUUM"]
+        db.execute(chance.choices(statements, [4, 4, 1])[0])
+        if chance.random() < 0.5:
+            assert not copy.update()[1] and copy.is_current()
+    db.dump(tmp_path / "copy.db")
+    for break_history in (
+        lambda: three.make_leader((three.leader() + 1) % 3),
+        lambda: db.restore(tmp_path / "copy.db", replace=True),
+        lambda: db.executescript("BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT"),
+    ):
+        break_history()
+        assert copy.update()[1] and copy.is_current()
+
+
+def test_writes_during_a_snapshot_are_not_in_it(three, db, request):
+    before, copy = Copy(db), Copy(db)
+    before.update()
+    with closing(three.connect(request.node.name)) as writer:
+        copy.update(lambda: writer.execute("UPDATE t SET a = randomblob(3000)"))
+    assert copy.data == before.data
+    assert not copy.update()[1] and copy.is_current()
+
+
+def stage(wire, first, data):
+    wire.call(STAGE, word(first) + word(len(data)) + data, EMPTY)
+
+
+def test_no_commit_stops_the_followers(three, db, request):
+    copy = Copy(db)
+    copy.update()
+    size, other = len(copy.data) // PAGE, bytes(PAGE)
+
+    def header(at, data):
+        return bytes(copy.data[:at] + data + copy.data[at + len(data) : PAGE])
+
+    grown = header(28, struct.pack(">I", size + 2))
+    fields = [(0, b"X"), (16, b"\x04\0"), (18, b"\1\1"), (21, b"\0"), (28, bytes(4)), (44, b"\1"), (56, b"\1"), (92, b"\1")]
+    commits = [[(1, header(*field))] for field in fields] + [
+        [],
+        [(0, other)],
+        [(2, other[:8])],
+        [(size + 1, other)],
+        [(2**64 - 1, other * 2)],
+        [(3, other), (2, other)],
+        [(1, grown)],
+        [(1, grown), (size + 2, other)],
+    ]
+    with Wire(three.addresses[three.leader()]) as wire:
+        for kind, body, message in [(SNAPSHOT, word(0) * 2, "no database"), (PAGES, word(0), "no database")]:
+            with pytest.raises(Failure, match=message):
+                wire.call(kind, body, kind)
+        wire.open(request.node.name)
+        with pytest.raises(Failure, match="BEGIN IMMEDIATE"):
+            stage(wire, 2, other)
+        for commit in commits:
+            wire.execute("BEGIN IMMEDIATE")
+            with pytest.raises(Failure, match="^21"):
+                for first, data in commit:
+                    stage(wire, first, data)
+                wire.call(COMMIT_PAGES, word(0), RESULT)
+            wire.execute("COMMIT")
+        for end in ("COMMIT", "ROLLBACK", None):
+            wire.execute("BEGIN IMMEDIATE")
+            stage(wire, 2, other)
+            if end:
+                wire.execute(end)
+    db.executescript("BEGIN IMMEDIATE; ROLLBACK")
+    assert copy.is_current()
+
+    # Pages that are no b-tree harm this database only.
+    with Wire(three.addresses[three.leader()]).open(request.node.name) as wire:
+        wire.execute("BEGIN IMMEDIATE")
+        stage(wire, 1, header(100, b"\xff" * 3996) + random.Random(2).randbytes((size - 1) * PAGE))
+        wire.call(COMMIT_PAGES, word(0), RESULT)
+    assert copy.update() == (size, False)
+    for member in range(3):
+        three.make_leader(member)
+        assert copy.is_current()
+        with closing(three.connect("another.db")) as another:
+            another.execute(f"CREATE TABLE t{member}(a)")
