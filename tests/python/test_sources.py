@@ -161,6 +161,14 @@ def test_a_variable_replaces_the_addresses(checkout):
     assert "/missing" not in checkout.run("fetch", DQLITE_URLS=f"{checkout.address}/page {checkout.address}/mirror")
 
 
+def test_source_archives_take_a_named_source_only_if_it_is_the_pinned_one(checkout):
+    source = checkout.top / "own.tar.gz"
+    pack(source, newer_dqlite())
+    assert "DQLITE_SOURCE has other content" in checkout.run("download", "dqlite.lock", code=1, DQLITE_SOURCE=str(source))
+    pack(source, pinned_files("dqlite"))
+    checkout.run("download", "dqlite.lock", DQLITE_SOURCE=str(source))
+
+
 def test_a_repacked_archive_of_apt_is_taken(checkout):
     checkout.offer_by_apt(VERSION, pinned_files("dqlite"))
     assert checkout.address not in checkout.run("fetch")
