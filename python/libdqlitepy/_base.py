@@ -7,7 +7,8 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterable
 from ctypes import byref, c_char_p, c_int, c_uint64
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+from functools import partial
+from typing import Any, NoReturn, Protocol, TypeVar
 
 from libdqlitepy import errors
 from libdqlitepy._library import Handle, check, finalizer, lib, text
@@ -22,6 +23,7 @@ FOREIGN_KEYS_OFF, FOREIGN_KEYS_ON = "PRAGMA foreign_keys = OFF", "PRAGMA foreign
 COUNT_ORPHANS = "SELECT count(*) FROM pragma_foreign_key_check"
 TYPE_CODE = "ANY"
 
+T = TypeVar("T")
 RowFactory = Callable[[Any, Values], Any]
 
 _LEGACY_TRANSACTION_CONTROL = -1  # sqlite3's value of autocommit for "isolation_level decides"
@@ -44,11 +46,15 @@ class _UnsupportedAttributeError(errors.NotSupportedError, AttributeError):
     """Is an AttributeError too, so that hasattr() tells the truth."""
 
 
-def missing_attribute(connection: object, name: str) -> NoReturn:
-    """The __getattr__ of connections: says why they lack a part of sqlite3.Connection."""
-    if name in _UNSUPPORTED:
+def explain_unsupported(connection_class: type[T]) -> type[T]:
+    """Lets a class of connections say why it lacks parts of sqlite3.Connection. A __getattr__ would slow every access down."""
+
+    def refuse(name: str, _connection: object) -> NoReturn:
         raise _UnsupportedAttributeError(f"{name} is not supported: {_UNSUPPORTED[name]}")
-    raise AttributeError(f"{type(connection).__name__!r} object has no attribute {name!r}")
+
+    for name in _UNSUPPORTED:
+        setattr(connection_class, name, property(partial(refuse, name)))
+    return connection_class
 
 
 class AnyNode(Protocol):
@@ -156,6 +162,7 @@ class Options:
         self.detect_types = detect_types
 
 
+@explain_unsupported
 class BaseConnection:
     """The parts of a connection that do not wait."""
 
@@ -180,9 +187,6 @@ class BaseConnection:
             check(lib.dqlitepy_session_set_timeout(session, options.timeout_ms))
         if options.reads:
             check(lib.dqlitepy_session_set_read_mode(session, *options.reads))
-
-    if not TYPE_CHECKING:  # type checkers would accept every name
-        __getattr__ = missing_attribute
 
     def _open(self) -> int:
         if not self._session:
@@ -305,7 +309,7 @@ class BaseCursor:
         return code
 
     def _has_row(self) -> bool:
-        """Whether a row is here. Raises the error that came instead of one."""
+        """Returns whether a row is here. Raises the error that came instead of one."""
         if not self._fetched and self._failure:
             raise self._failure
         return bool(self._fetched)

@@ -114,10 +114,11 @@ class Cursor(BaseCursor):
     def __next__(self) -> Any:
         with self.connection._lock:
             self._readable()
-            if not self._fetched and self._rows.value:
-                self._fetch()
-            if not self._has_row():
-                raise StopIteration
+            if not self._fetched:
+                if self._rows.value:
+                    self._fetch()
+                if not self._has_row():
+                    raise StopIteration
             row = self._fetched.popleft()
         return self._convert(row)
 

@@ -23,7 +23,7 @@ from sqlalchemy.pool import AsyncAdaptedQueuePool, Pool, QueuePool
 from sqlalchemy.util import await_only
 
 from libdqlitepy import aio, dbapi, errors
-from libdqlitepy._base import missing_attribute
+from libdqlitepy._base import explain_unsupported
 from libdqlitepy._statement import Kind
 
 if TYPE_CHECKING:
@@ -272,6 +272,7 @@ def _driver_attribute(name: str) -> property:
     return property(lambda self: getattr(self._connection, name), lambda self, value: setattr(self._connection, name, value))
 
 
+@explain_unsupported
 class _Connection(AdaptedConnection):
     """A connection of the asyncio driver as SQLAlchemy's synchronous parts use it, in a greenlet."""
 
@@ -282,9 +283,6 @@ class _Connection(AdaptedConnection):
     isolation_level = _driver_attribute("isolation_level")
     row_factory = _driver_attribute("row_factory")
     text_factory = _driver_attribute("text_factory")
-
-    if not TYPE_CHECKING:  # type checkers would accept every name
-        __getattr__ = missing_attribute
 
     @property
     def in_transaction(self) -> bool:

@@ -104,7 +104,7 @@ class Reference:
     def executemany(self, sql, sets):
         """Applies all sets or none."""
         for parameters in sets:
-            self.reader.execute("SELECT :a, :b", parameters)
+            self.connection.execute("SELECT :a, :b", parameters).fetchall()
         self._begin()
         connection, is_alone = self.connection, not self.connection.in_transaction
         connection.execute("SAVEPOINT batch")
@@ -203,7 +203,7 @@ def set_factories(side, rows, text):
 
 
 def set_level(side, level):
-    if isinstance(side, AsyncDriver) and level is None:
+    if level is None and type(side) is not Driver:  # if this commit fails, the level stays
         side.call(side.connection.commit())
     side.connection.isolation_level = level
 
