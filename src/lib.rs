@@ -21,6 +21,7 @@ mod net;
 mod node;
 mod pages;
 mod queue;
+mod receipts;
 mod render;
 #[cfg(any(test, fuzzing))]
 mod testing;

@@ -196,6 +196,9 @@ pub(crate) const LOAD_TRANSACTION: usize = 4 << 20;
 pub(crate) const LOAD_BATCH: usize = 512 << 10;
 pub(crate) const LOAD_ROWS: usize = 4096;
 
+/// How often a call runs a statement again after its connection was lost. The statement itself may be what ends the connection.
+pub(crate) const REPEATS: u32 = 5;
+
 /// How often, at most, a long operation tells how far it is.
 pub(crate) const REPORT: Duration = Duration::from_millis(20);
 

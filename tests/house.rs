@@ -19,15 +19,19 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("handle", &["queue", "node", "client", "db"]),
     ("queue", &["node", "client", "db", "net"]),
     ("node", &["db", "client", "door", "engine", "net", "wire", "tls"]),
-    ("db", &["client", "render", "wire", "net", "engine", "pages"]),
+    (
+        "db",
+        &["client", "render", "wire", "net", "engine", "pages", "receipts"],
+    ),
     ("client", &["wire", "net", "tls"]),
     ("door", &["engine", "wire", "net", "tls"]),
     ("render", &["wire"]),
-    ("engine", &["tls", "pages"]),
+    ("engine", &["tls", "pages", "receipts"]),
     ("pages", &[]),
     ("net", &["tls"]),
     ("tls", &[]),
-    ("wire", &["pages"]),
+    ("wire", &["pages", "receipts"]),
+    ("receipts", &[]),
     ("metrics", &[]),
 ];
 const LEAVES: &[&str] = &["error", "limits", "log", "memory", "metrics"];

@@ -14,8 +14,8 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import AsyncIterator, Coroutine, Generator, Iterable
-from typing import Any
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
+from typing import Any, TypeVar
 
 from libdqlitepy import errors
 from libdqlitepy._aio_queue import OTHER_LOOP, Queue
@@ -32,6 +32,7 @@ from libdqlitepy._base import (
     parse_mode,
 )
 from libdqlitepy._library import check, lib
+from libdqlitepy._repeat import Repeats
 from libdqlitepy._row import Row
 from libdqlitepy._statement import Parameters, Statement, sql_bytes
 from libdqlitepy._values import Values, register_adapter
@@ -147,11 +148,15 @@ class _Execution(Coroutine[Any, Any, "Cursor"]):
         await self._cursor.close()
 
 
+T = TypeVar("T")
+
+
 class Connection(BaseConnection):
     """A session with a database. It can be used in one event loop after another."""
 
     def __init__(self, queue: Queue, session: int, options: Options) -> None:
         super().__init__(session, options)
+        self._was_interrupted = False
         self._queue = queue
         self._loop, self._lock = asyncio.get_running_loop(), asyncio.Lock()
         self._reading: weakref.ref[Cursor] | None = None  # whose rows keep the session from doing anything else
@@ -239,6 +244,23 @@ class Connection(BaseConnection):
         if self.in_transaction:
             await self._run("ROLLBACK")
 
+    async def run_transaction(self, function: Callable[[Connection], Awaitable[T]], *, timeout: float = 30) -> T:
+        """Runs function(connection) in a transaction that begins IMMEDIATE, commits, and returns the function's result.
+
+        If the transaction is lost with its leader, the function runs again, for `timeout` seconds and ten times at most. So it
+        must not commit, and must have no other effects that may not happen twice. Any other exception rolls back and is raised.
+        """
+        repeats = Repeats(timeout, in_transaction=self.in_transaction)
+        self._was_interrupted = False
+        while True:
+            try:
+                async with self:
+                    await self.begin("IMMEDIATE")
+                    return await function(self)
+            except errors.TransactionLostError:
+                if self._was_interrupted or not repeats.allows_another():
+                    raise
+
     async def database_version(self) -> int:
         """Returns a number that grows with every change of the database, for wait_for_change."""
         return await asyncio.to_thread(self._database_version)
@@ -255,6 +277,7 @@ class Connection(BaseConnection):
 
     def interrupt(self) -> None:
         """Ends the statement that another task is running on this connection, and waits for changes."""
+        self._was_interrupted = True
         check(lib.dqlitepy_session_interrupt(self._open()))
         self._queue.cancel_all()
 

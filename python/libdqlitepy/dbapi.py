@@ -10,6 +10,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterable
 from ctypes import byref, c_uint64
+from typing import TypeVar
 
 from libdqlitepy._base import (
     COUNT_ORPHANS,
@@ -26,6 +27,7 @@ from libdqlitepy._base import (
 )
 from libdqlitepy._cursor import Cursor, release_rows
 from libdqlitepy._library import Handle, Progress, check, lib, text, text_from
+from libdqlitepy._repeat import Repeats
 from libdqlitepy._row import Row
 from libdqlitepy._statement import Parameters, Statement, sql_bytes
 from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, register_adapter
@@ -162,11 +164,15 @@ def connect(
     return connection
 
 
+T = TypeVar("T")
+
+
 class Connection(BaseConnection):
     """A session with a database. Threads that share it wait for each other."""
 
     def __init__(self, session: int, options: Options) -> None:
         super().__init__(session, options)
+        self._was_interrupted = False
         self._lock = threading.RLock()
         self._reading: tuple[weakref.ref[Cursor], Handle] | None = None  # rows that keep the session from doing anything else
         self._waits: set[Request] = set()
@@ -241,6 +247,24 @@ class Connection(BaseConnection):
                 self._buffer_rows()
                 check(lib.dqlitepy_session_rollback(self._open()))
 
+    def run_transaction(self, function: Callable[[Connection], T], *, timeout: float = 30) -> T:
+        """Runs function(connection) in a transaction that begins IMMEDIATE, commits, and returns the function's result.
+
+        If the transaction is lost with its leader, the function runs again, for `timeout` seconds and ten times at most. So it
+        must not commit, and must have no other effects that may not happen twice. Any other exception rolls back and is raised.
+        """
+        with self._lock:
+            repeats = Repeats(timeout, in_transaction=self.in_transaction)
+            self._was_interrupted = False
+            while True:
+                try:
+                    with self:
+                        self.begin("IMMEDIATE")
+                        return function(self)
+                except TransactionLostError:
+                    if self._was_interrupted or not repeats.allows_another():
+                        raise
+
     def database_version(self) -> int:
         """Returns a number that grows with every change of the database, for wait_for_change."""
         return self._database_version()
@@ -265,6 +289,7 @@ class Connection(BaseConnection):
 
     def interrupt(self) -> None:
         """Ends the statement that another thread is running on this connection, and waits for changes."""
+        self._was_interrupted = True
         check(lib.dqlitepy_session_interrupt(self._open()))
         self._end_waits()
 

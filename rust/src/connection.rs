@@ -2,12 +2,16 @@
 
 use std::ops::Deref;
 use std::ptr::null_mut;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::error::{Result, c_string, check};
 use crate::ffi::{self, RawValue};
 use crate::rows::Rows;
 use crate::value::Value;
+
+/// The limits of `run_transaction`. The transaction itself may be what ends its connection.
+const MOST_ATTEMPTS: u32 = 10;
+const REPEAT_TIME: Duration = Duration::from_secs(30);
 
 /// A connection to the leader with one database open. It follows the leadership when that changes.
 #[derive(Debug)]
@@ -75,6 +79,25 @@ impl Connection {
             connection: self,
             open: true,
         })
+    }
+
+    /// Runs `function` in a transaction, commits, and returns the function's result.
+    ///
+    /// If the transaction is lost with its leader, the function runs again, for 30 s and ten times at most. So it must have no
+    /// other effects that may not happen twice. Any other error rolls back and is returned.
+    pub fn run_transaction<T>(&mut self, mut function: impl FnMut(&Transaction<'_>) -> Result<T>) -> Result<T> {
+        let (began, mut attempts) = (Instant::now(), 1);
+        loop {
+            let done = self.transaction().and_then(|transaction| {
+                let result = function(&transaction)?;
+                transaction.commit().map(|()| result)
+            });
+            let is_lost = done.as_ref().is_err_and(|error| error.code() == ffi::TRANSACTION_LOST);
+            if !is_lost || attempts == MOST_ATTEMPTS || began.elapsed() > REPEAT_TIME {
+                return done;
+            }
+            attempts += 1;
+        }
     }
 
     fn prepare(&self, sql: &str, parameters: &[Value]) -> Result<Statement> {

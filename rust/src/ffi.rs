@@ -6,6 +6,7 @@ use std::ffi::{c_char, c_int, c_uint, c_void};
 pub(crate) const OK: c_int = 0;
 pub(crate) const INVALID: c_int = 2;
 pub(crate) const UNKNOWN: c_int = 101;
+pub(crate) const TRANSACTION_LOST: c_int = 103;
 pub(crate) const ROW: c_int = 200;
 pub(crate) const DONE: c_int = 201;
 pub(crate) const SQL: c_int = 1000;

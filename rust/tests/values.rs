@@ -64,8 +64,21 @@ fn values_transactions_and_errors() -> Result<(), Box<dyn Error>> {
     copy.restore(&before)?;
     assert_eq!(copy.query("SELECT a FROM u", &[])?.count(), 0);
 
+    // The first attempt loses its node.
+    let (mut running, mut attempts) = (Some(node), 0);
+    let changed = db.run_transaction(|transaction| {
+        transaction.execute("INSERT INTO u VALUES (3)", &[])?;
+        attempts += 1;
+        if attempts == 1 {
+            running.take().map_or(Ok(()), Node::stop)?;
+            running = Some(Node::start(1, &address, &directory)?);
+        }
+        transaction.execute("UPDATE u SET a = 4 WHERE a = 3", &[])
+    })?;
+    assert_eq!((changed, attempts), (1, 2));
+
     drop((db, copy));
-    node.stop()?;
+    running.map_or(Ok(()), Node::stop)?;
     assert!(Node::start(0, &address, &directory).is_err());
     fs::remove_dir_all(directory)?;
     Ok(())

@@ -34,6 +34,9 @@ pub(crate) struct Conn {
     leader: Option<Leader>,
     /// Bytes of the largest response that is taken.
     most: u64,
+    /// Requests in `out`, and those that were sent, perhaps in part, since the last `count_from_here`.
+    requests_queued: u64,
+    requests_sent: u64,
 }
 
 /// Whom a connection leads to as the leader, and who can tell whether it still is.
@@ -47,6 +50,12 @@ struct Leader {
 pub(crate) struct Body {
     bytes: Vec<u8>,
     start: usize,
+}
+
+impl From<Vec<u8>> for Body {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self { bytes, start: 0 }
+    }
 }
 
 impl Body {
@@ -103,6 +112,8 @@ impl Conn {
             last: 0..0,
             leader: None,
             most: limits::RESPONSE,
+            requests_queued: 0,
+            requests_sent: 0,
         }
     }
 
@@ -151,6 +162,7 @@ impl Conn {
     pub(crate) fn queue(&mut self, request: &Request<'_>, when: When) -> Result<(), Broken> {
         self.make_room_for(request)?;
         request.encode_when(when, &mut self.out);
+        self.requests_queued += 1;
         Ok(())
     }
 
@@ -169,9 +181,30 @@ impl Conn {
     fn make_room_for(&mut self, request: &Request<'_>) -> Result<(), Broken> {
         let size = request.room();
         self.out.try_reserve(size).map_err(|_| {
-            self.out.clear();
+            self.drop_queued();
             no_memory(false, size, request.name())
         })
+    }
+
+    fn drop_queued(&mut self) {
+        self.out.clear();
+        self.requests_queued = 0;
+    }
+
+    fn note_sent(&mut self) {
+        self.count(Count::BytesSent, self.out.len());
+        self.requests_sent += self.requests_queued;
+        self.drop_queued();
+    }
+
+    /// Numbers the following requests from 1, as the leader does after OPEN.
+    pub(crate) fn count_from_here(&mut self) {
+        self.requests_sent = 0;
+    }
+
+    /// The number of the last request that was sent.
+    pub(crate) fn requests_sent(&self) -> u64 {
+        self.requests_sent
     }
 
     /// How many bytes wait to be sent.
@@ -234,6 +267,7 @@ impl Conn {
     pub(crate) fn send(&mut self, request: &Request<'_>, deadline: Instant) -> Result<(), Broken> {
         self.make_room_for(request)?;
         request.encode(&mut self.out);
+        self.requests_queued += 1;
         if self.took_shortcut() {
             return Ok(());
         }
@@ -257,8 +291,7 @@ impl Conn {
         };
         self.filled = 0..came;
         self.count(Count::BytesReceived, came);
-        self.count(Count::BytesSent, self.out.len());
-        self.out.clear();
+        self.note_sent();
         if self.stream.is_woken() {
             self.discard_failure();
         }
@@ -278,8 +311,7 @@ impl Conn {
     pub(crate) fn flush(&mut self, name: &str, deadline: Instant) -> Result<(), Broken> {
         self.check_silent()?;
         let sent = self.stream.write_all(&self.out, deadline);
-        self.count(Count::BytesSent, self.out.len());
-        self.out.clear();
+        self.note_sent();
         if self.out.capacity() > KEPT {
             self.out.shrink_to(BUFFER);
         }
@@ -306,7 +338,7 @@ impl Conn {
             Some(true) => (Cause::Other, "the node says what nobody has asked for"),
             Some(false) => (Cause::Closed, "the node has closed the connection"),
         };
-        self.out.clear();
+        self.drop_queued();
         Err(Broken {
             sent: false,
             cause,

@@ -6,7 +6,7 @@ use std::time::Instant;
 use crate::client::Conn;
 use crate::db::bound;
 use crate::db::cache::Prepared;
-use crate::db::failed::{Failed, ended, not_run, refused, senseless, unread};
+use crate::db::failed::{Failed, behind_rows, ended, not_run, refused, rows_are_lost, senseless, unread, without_rows};
 use crate::db::part::Part;
 use crate::db::session::{Attempt, Changes, Keep, Session, Sink};
 use crate::db::sql::{Kind as Sql, Statement};
@@ -22,11 +22,33 @@ impl Session {
             sql: statement.text.as_bytes(),
             params: Params::NONE,
         };
-        let response = self
-            .conn()?
-            .call(&request, deadline)
-            .map_err(|broken| ended(statement, broken))?;
-        let changes = changes(&response, statement, "EXEC_SQL")?;
+        self.exec_request(&request, statement, deadline)
+    }
+
+    /// Sends EXEC or EXEC_SQL.
+    fn exec_request(
+        &mut self,
+        request: &Request<'_>,
+        statement: &Statement<'_>,
+        deadline: Instant,
+    ) -> Attempt<Changes> {
+        let mut last_rowid = 0;
+        let response = self.conn()?.call(request, deadline);
+        let answered = response
+            .map_err(|broken| ended(statement, broken))
+            .and_then(|response| {
+                if let Response::Result { last_insert_id, .. } = response {
+                    last_rowid = last_insert_id;
+                }
+                changes(&response, statement, request.name())
+            });
+        let changes = match answered {
+            Ok(changes) => {
+                self.state.report_rowid(last_rowid);
+                changes
+            }
+            Err(failed) => self.resolve(statement, failed, deadline)?.changes(statement),
+        };
         Ok(self.changed(changes))
     }
 
@@ -50,17 +72,14 @@ impl Session {
                 returned += drain(rows)?;
                 Ok(())
             };
-            fetch(self.conn()?, &request, statement, &mut drain, deadline)?;
-            let changes = self.changes_of(statement, returned, deadline)?;
+            let changes = match fetch(self.conn()?, &request, statement, &mut drain, deadline) {
+                Ok(()) => self.changes_of(statement, returned, deadline)?,
+                Err(failed) if failed.wants_exec() => return self.exec_sql(statement, deadline),
+                Err(failed) => self.resolve(statement, failed, deadline)?.changes(statement),
+            };
             return Ok(self.changed(changes));
         }
-        let request = Request::Exec { db, stmt, params };
-        let response = self
-            .conn()?
-            .call(&request, deadline)
-            .map_err(|broken| ended(statement, broken))?;
-        let changes = changes(&response, statement, "EXEC")?;
-        Ok(self.changed(changes))
+        self.exec_request(&Request::Exec { db, stmt, params }, statement, deadline)
     }
 
     pub(super) fn first_part(
@@ -92,7 +111,16 @@ impl Session {
         }
         let Prepared { db, id: stmt, .. } = self.prepared(statement, deadline)?;
         let request = Request::Query { db, stmt, params };
-        receive_part(self.conn()?, Some(&request), statement, part, deadline)
+        let Err(failed) = receive_part(self.conn()?, Some(&request), statement, part, deadline) else {
+            return Ok(());
+        };
+        if failed.wants_exec() {
+            return self.exec_sql(statement, deadline).map(drop);
+        }
+        let mut body = self.resolve(statement, failed, deadline)?.rows()?;
+        let described = whole_rows(&mut body).and_then(|rows| part.describe(&rows));
+        *part.body_mut() = body.into();
+        described.map_err(|error| Failed::Ended(without_rows(true, error)))
     }
 
     /// A read in one round trip.
@@ -113,14 +141,33 @@ impl Session {
         deadline: Instant,
     ) -> Attempt<()> {
         let Prepared { db, id: stmt, .. } = self.prepared(statement, deadline)?;
-        let params = Params::NONE;
-        fetch(
-            self.conn()?,
-            &Request::Query { db, stmt, params },
-            statement,
-            sink,
-            deadline,
-        )
+        let request = Request::Query {
+            db,
+            stmt,
+            params: Params::NONE,
+        };
+        let mut has_rows = false;
+        let mut take = |rows: &mut Rows<'_>| {
+            has_rows = true;
+            sink(rows)
+        };
+        let Err(failed) = fetch(self.conn()?, &request, statement, &mut take, deadline) else {
+            return Ok(());
+        };
+        if failed.wants_exec() {
+            return self.exec_sql(statement, deadline).map(drop);
+        }
+        let failed = if has_rows {
+            behind_rows(statement, failed)
+        } else {
+            failed
+        };
+        let applied = self.resolve(statement, failed, deadline)?;
+        if has_rows {
+            return Err(Failed::Ended(rows_are_lost()));
+        }
+        let taken = whole_rows(&mut applied.rows()?).and_then(|mut rows| sink(&mut rows));
+        taken.map_err(|error| Failed::Ended(without_rows(true, error)))
     }
 
     /// Refuses parameters that are too few or too many.
@@ -188,6 +235,8 @@ impl Session {
         // for the answer to something else.
         if fetch(conn, &request, statement, &mut take, deadline).is_err() {
             self.drop_connection("what a statement changed could not be asked for");
+        } else if found.last_insert_id != 0 {
+            self.state.report_rowid(found.last_insert_id);
         }
         Ok(found)
     }
@@ -214,6 +263,13 @@ pub(super) fn receive_part(
     }
     conn.take_body(part.body_mut())
         .map_err(|broken| ended(statement, broken))
+}
+
+/// Reads the rows of a receipt as a complete result.
+fn whole_rows(body: &mut Vec<u8>) -> Result<Rows<'_>> {
+    memory::reserve(body, 8, "rows")?;
+    body.extend_from_slice(&[0xff; 8]);
+    Rows::parse(body).map_err(|fault| Error::internal(format!("the rows of the receipt make no sense: {fault}")))
 }
 
 /// The answer to EXEC or EXEC_SQL.
@@ -267,7 +323,7 @@ fn drain(rows: &mut Rows<'_>) -> Result<i64> {
 }
 
 /// The engine's numbers are those of the last change on the connection; they count only where this statement made one.
-fn numbers(statement: &Statement<'_>, last_insert_id: i64, rows_affected: u64) -> Changes {
+pub(super) fn numbers(statement: &Statement<'_>, last_insert_id: i64, rows_affected: u64) -> Changes {
     let rows_affected = i64::try_from(rows_affected).unwrap_or(i64::MAX);
     match statement.kind {
         Sql::Insert if rows_affected > 0 => Changes {

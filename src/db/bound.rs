@@ -2,15 +2,18 @@
 //! on another thread.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use crate::client::WakeSlot;
 use crate::db::session::{Changes, Keep, Session};
 use crate::db::shared::SharedSession;
-use crate::db::sql::{Kind as Sql, OwnedStatement, statements};
+use crate::db::sql::{Kind as Sql, OwnedStatement, Statement, statements};
 use crate::db::stream::{ResultRows, start};
 use crate::db::value::{Owned, check_total};
 use crate::error::{Error, Kind, Result};
+use crate::limits;
 use crate::memory;
+use crate::metrics::Count;
 use crate::wire::{Params, Value};
 
 /// The savepoint around a batch inside a transaction.
@@ -93,9 +96,9 @@ fn as_values(values: &[Owned]) -> Result<Vec<Value<'_>>> {
 }
 
 pub(super) fn exec_batch(session: &SharedSession, sql: &OwnedStatement, sets: &[Vec<Owned>]) -> Result<i64> {
-    let Some(first) = sets.first() else {
+    if sets.is_empty() {
         return Ok(0);
-    };
+    }
     let statement = sql.get();
     if statement.controls_transaction() || statement.kind == Sql::Read {
         return Err(Error::misuse(
@@ -106,42 +109,59 @@ pub(super) fn exec_batch(session: &SharedSession, sql: &OwnedStatement, sets: &[
         check_total(set, sql.text())?;
     }
     session.call(|core, deadline| {
-        let inside = core.in_transaction();
-        let (begin, end) = if inside {
-            (SAVEPOINT, RELEASE)
-        } else {
-            ("BEGIN IMMEDIATE", "COMMIT")
-        };
-        let control = |core: &mut Session, sql: &str| match statements(sql).next() {
-            Some(statement) => core.exec(&statement, deadline).map(|_| ()),
-            None => Ok(()),
-        };
-        check_count(core.prepare(&statement, deadline)?, first.len())?;
-        core.outlived = false;
-        control(core, begin)?;
-        let mut values = sets.iter().map(|set| set.iter().map(Owned::as_value).collect());
-        let failure = match core.exec_many(&statement, &mut values, deadline) {
-            Ok(rows) => match control(core, end) {
-                Ok(()) => return Ok(rows),
-                Err(error) => error,
-            },
-            Err(error) => error,
-        };
-        // A transaction that is gone already needs nothing; ours alone is ended here, the caller's is told.
-        if !inside {
-            core.take_back(deadline);
-        } else if core.is_inside() {
-            let taken = control(core, ROLLBACK_TO).and_then(|()| control(core, RELEASE));
-            if taken.is_err() {
-                core.drop_connection("a part of a batch could not be taken back");
+        let (inside, mut repeats) = (core.in_transaction(), 0);
+        loop {
+            match run_batch(core, &statement, sets, deadline) {
+                // The transaction was the batch's own, and nothing of it was kept.
+                Err(error) if !inside && error.kind() == Kind::TransactionLost => {
+                    repeats += 1;
+                    if repeats > limits::REPEATS || session.wake().check().is_err() || Instant::now() >= deadline {
+                        return Err(not_kept(&error, session.wake()));
+                    }
+                    core.metrics().add(Count::RepeatedWrites, 1);
+                }
+                done => return done,
             }
-        } else if core.outlived {
-            // Not by what failed first, and of that alone the caller would hear.
-            let ended = failure.with("another set of the batch, behind that one, ended the transaction");
-            return Err(core.lose_silently(&ended));
         }
-        Err(outcome(failure, inside, session.wake()))
     })
+}
+
+fn run_batch(core: &mut Session, statement: &Statement<'_>, sets: &[Vec<Owned>], deadline: Instant) -> Result<i64> {
+    let inside = core.in_transaction();
+    let (begin, end) = if inside {
+        (SAVEPOINT, RELEASE)
+    } else {
+        ("BEGIN IMMEDIATE", "COMMIT")
+    };
+    let control = |core: &mut Session, sql: &str| match statements(sql).next() {
+        Some(statement) => core.exec(&statement, deadline).map(|_| ()),
+        None => Ok(()),
+    };
+    check_count(core.prepare(statement, deadline)?, sets.first().map_or(0, Vec::len))?;
+    core.outlived = false;
+    control(core, begin)?;
+    let mut values = sets.iter().map(|set| set.iter().map(Owned::as_value).collect());
+    let failure = match core.exec_many(statement, &mut values, deadline) {
+        Ok(rows) => match control(core, end) {
+            Ok(()) => return Ok(rows),
+            Err(error) => error,
+        },
+        Err(error) => error,
+    };
+    // A transaction that is gone already needs nothing; ours alone is ended here, the caller's is told.
+    if !inside {
+        core.take_back(deadline);
+    } else if core.is_inside() {
+        let taken = control(core, ROLLBACK_TO).and_then(|()| control(core, RELEASE));
+        if taken.is_err() {
+            core.drop_connection("a part of a batch could not be taken back");
+        }
+    } else if core.outlived {
+        // Not by what failed first, and of that alone the caller would hear.
+        let ended = failure.with("another set of the batch, behind that one, ended the transaction");
+        return Err(core.lose_silently(&ended));
+    }
+    Err(failure)
 }
 
 /// A statement with a parameter that was given no value would run with a NULL that nobody meant.
@@ -155,10 +175,7 @@ pub(super) fn check_count(parameters: u64, given: usize) -> Result<()> {
 }
 
 /// A transaction that the batch itself opened leaves nothing behind: to the caller it was one statement.
-fn outcome(failure: Error, inside: bool, wake: &WakeSlot) -> Error {
-    if inside || failure.kind() != Kind::TransactionLost {
-        return failure;
-    }
+fn not_kept(failure: &Error, wake: &WakeSlot) -> Error {
     let kind = wake.check().err().map_or(Kind::Retry, |why| why.kind());
     Error::new(
         kind,

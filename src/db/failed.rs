@@ -33,6 +33,9 @@ const LIKELY_REASONS: &str =
 /// What a connection says for good after a restore has changed the database's text encoding. A new connection works.
 const OTHER_ENCODING: &[u8] = b"attached databases must use the same text encoding as main database";
 
+/// How old versions of dqlite refuse, before its first step, a query without columns: most PRAGMAs that set something.
+const NO_COLUMNS: &str = "not an error";
+
 /// What SQLite's authorizer is told to refuse.
 const NOT_REPLICATED: &str =
     "this PRAGMA, ATTACH or VACUUM INTO does not go with a replicated database: leave it out (docs/sql.md)";
@@ -47,8 +50,17 @@ pub(super) enum Failed {
     Misreported,
     /// The connection is of no use any more.
     Ended(Error),
+    /// The same for a statement that may have been committed; the cluster may know.
+    Undecided { error: Error, is_disk_failure: bool },
     /// The same, because another thread wanted it; `unknown`: the statement may have been applied.
     Woken { unknown: bool },
+}
+
+impl Failed {
+    /// The statement was sent as a query, and has to be sent with EXEC instead.
+    pub(super) fn wants_exec(&self) -> bool {
+        matches!(self, Self::Refused(error) if error.message() == NO_COLUMNS)
+    }
 }
 
 /// Whether it may have changed the database, if it is not known whether it ran.
@@ -86,6 +98,7 @@ pub(super) fn ended(statement: &Statement<'_>, broken: Broken) -> Failed {
     let changes = may_change(statement);
     let (kind, outcome) = match broken.cause {
         Cause::Woken => return Failed::Woken { unknown: changes },
+        Cause::Closed | Cause::Other if changes => return unknown(&broken.reason, false),
         _ if changes => (Kind::Unknown, "it is not known whether the statement was applied"),
         Cause::TooLong => return Failed::Ended(Error::sql(TOO_BIG, broken.reason)),
         Cause::TimedOut => (Kind::Timeout, "nothing was changed, a retry is safe"),
@@ -122,17 +135,26 @@ pub(super) fn refused(statement: &Statement<'_>, code: u64, message: &[u8]) -> F
 
 /// The leader could not finish the statement; the others may have it all the same.
 pub(super) fn undecided(statement: &Statement<'_>, text: &str) -> Failed {
-    Failed::Ended(if may_change(statement) {
-        Error::new(
-            Kind::Unknown,
-            format!("the leader says: {text}; it is not known whether the statement was applied"),
-        )
-    } else {
-        Error::new(
-            Kind::Retry,
-            format!("the leader says: {text}; nothing was changed, a retry is safe"),
-        )
-    })
+    let reason = format!("the leader says: {text}");
+    if may_change(statement) {
+        return unknown(&reason, text == LIKELY_REASONS);
+    }
+    Failed::Ended(Error::new(Kind::Retry, reason).with("nothing was changed, a retry is safe"))
+}
+
+fn unknown(reason: &str, is_disk_failure: bool) -> Failed {
+    let error = Error::new(Kind::Unknown, reason).with("it is not known whether the statement was applied");
+    Failed::Undecided { error, is_disk_failure }
+}
+
+/// The message of a failed statement without what it says about the statement's outcome.
+pub(super) fn cause_of(error: &Error) -> &str {
+    let outcomes = ["; it is not known whether", "; nothing was changed"];
+    let end = outcomes
+        .iter()
+        .filter_map(|outcome| error.message().find(outcome))
+        .min();
+    &error.message()[..end.unwrap_or(error.message().len())]
 }
 
 pub(super) fn failure(code: u64, text: &str) -> Error {
@@ -170,6 +192,12 @@ pub(crate) fn without_rows(changes: bool, error: Error) -> Error {
         return Error::new(Kind::Unknown, error.message()).with("what the statement did stays done");
     }
     error
+}
+
+/// A receipt has shown that the statement was applied.
+pub(super) fn rows_are_lost() -> Error {
+    let text = "the statement was applied, but its connection was lost, and with it rows that cannot be sent again";
+    Error::new(Kind::Unknown, text).with("do not repeat it")
 }
 
 const KEPT: &str = "the statements before it in the text were applied";

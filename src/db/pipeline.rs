@@ -171,7 +171,9 @@ impl Session {
                         outlived |= failed.is_some();
                         total = total.saturating_add(changes.rows_affected);
                     }
-                    Err(failure @ (Failed::Ended(_) | Failed::Woken { .. })) => return Err(failure),
+                    Err(failure @ (Failed::Ended(_) | Failed::Undecided { .. } | Failed::Woken { .. })) => {
+                        return Err(failure);
+                    }
                     Err(failure) => {
                         outlived |= failed.is_some() && !matches!(failure, Failed::NotRun(_));
                         failed = failed.or(Some(failure));

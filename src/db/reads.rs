@@ -261,7 +261,7 @@ impl LocalCopy {
                 // The node has ended the read: a snapshot has come, or the read has lasted too long.
                 Err(Failed::Ended(error)) if error.kind() == Kind::Retry => Err(not_answered(&error)),
                 Err(Failed::NotRun(error)) => Err(not_answered(&error)),
-                Err(Failed::Ended(error)) => Ok(Err(error)),
+                Err(Failed::Ended(error) | Failed::Undecided { error, .. }) => Ok(Err(error)),
             };
         }
     }

@@ -1,10 +1,12 @@
 //! One connection to the leader with one database open: statements in, numbers and rows out.
 //!
 //! What may be sent twice is decided here and nowhere else. Once a byte of a request was written it is not sent again,
-//! except that the answers 10250, 12 and 5 to a single statement outside a transaction prove that it did not run.
+//! unless it changes nothing, or is known not to have been applied: from the answers 10250, 12 and 5, or from `outcome`.
 
 mod connect;
 mod losses;
+mod outcome;
+mod state;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -21,8 +23,11 @@ use crate::db::sql::{Kind as Sql, Statement, statements};
 use crate::db::transaction::Transaction;
 use crate::db::value::check_text;
 use crate::error::{Error, Kind, Result};
+use crate::limits;
 use crate::metrics::{Call, Count, Metrics};
 use crate::wire::{Params, Rows, Value};
+use outcome::Token;
+use state::ConnectionState;
 
 /// Between being told "not leader" by the leader and asking again: a transfer of leadership is under way.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
@@ -56,8 +61,9 @@ pub(crate) struct Session {
     pub(super) conditional: Option<bool>,
     /// The same for bulk requests.
     pub(super) bulk: Option<bool>,
-    /// The connection has what a new one would not: temporary objects, settings.
-    tainted: bool,
+    /// None: the leader writes no receipts.
+    token: Option<Token>,
+    pub(super) state: ConnectionState,
     transaction: Transaction,
     /// Of the last batch one failed, and others ran behind it in the same transaction.
     pub(super) outlived: bool,
@@ -105,7 +111,8 @@ impl Session {
             cache: Cache::default(),
             conditional: None,
             bulk: None,
-            tainted: false,
+            token: None,
+            state: ConnectionState::default(),
             transaction: Transaction::None,
             outlived: false,
             wake,
@@ -210,8 +217,9 @@ impl Session {
         self.cache.set_limit(statements);
     }
 
+    /// The connection has what a new one would not: temporary objects, settings.
     pub(super) fn is_tainted(&self) -> bool {
-        self.tainted
+        !self.state.is_default()
     }
 
     pub(crate) fn in_transaction(&self) -> bool {
@@ -275,7 +283,7 @@ impl Session {
 
     fn behind_kept(&mut self, error: Error) -> Error {
         // Its own code would promise that nothing was changed; the next call says it.
-        self.tainted |= error.kind() == Kind::SettingsLost;
+        self.state.has_objects |= error.kind() == Kind::SettingsLost;
         failed::behind_kept(error)
     }
 
@@ -360,9 +368,12 @@ impl Session {
 
     /// The rows of a statement failed after the first part.
     pub(super) fn rows_failed(&mut self, statement: &Statement<'_>, failed: Failed, deadline: Instant) -> Error {
-        let error = self
-            .answering()
-            .settle(statement, failed::behind_rows(statement, failed), deadline);
+        let session = self.answering();
+        let failed = match session.resolve(statement, failed::behind_rows(statement, failed), deadline) {
+            Ok(_) => Failed::Ended(failed::rows_are_lost()),
+            Err(failed) => failed,
+        };
+        let error = session.settle(statement, failed, deadline);
         self.metrics().error(&error);
         error
     }
@@ -429,7 +440,7 @@ impl Session {
                 Answer::Redirected => session.metrics().add(Count::RedirectedReads, 1),
                 Answer::Leader => {}
             }
-            let done = session.attempts(statement, deadline, attempt);
+            let done = session.attempts_until_taken(statement, deadline, taken, attempt);
             session.reads.note_leader();
             done
         });
@@ -444,6 +455,16 @@ impl Session {
         &mut self,
         statement: &Statement<'_>,
         deadline: Instant,
+        attempt: impl FnMut(&mut Self) -> Attempt<T>,
+    ) -> Result<T> {
+        self.attempts_until_taken(statement, deadline, &Cell::new(false), attempt)
+    }
+
+    fn attempts_until_taken<T: Default>(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+        taken: &Cell<bool>,
         mut attempt: impl FnMut(&mut Self) -> Attempt<T>,
     ) -> Result<T> {
         if let Transaction::Lost { reason, unknown } = &self.transaction {
@@ -468,12 +489,16 @@ impl Session {
         let mut patience = Patience::new(self.busy.retries(), deadline);
         // An attempt may lose it on the way, and what is left of the attempt must not run alone.
         let inside = self.transaction.is_open();
+        let mut repeats = 0;
         loop {
             self.connect(deadline)?;
-            let failed = match self.send_busy_limit(statement, deadline).and_then(|()| attempt(self)) {
+            let failed = match self
+                .prepare_connection(statement, deadline)
+                .and_then(|()| attempt(self))
+            {
                 Ok(done) => {
+                    self.state.note(statement, inside);
                     self.transaction.advance(&statement.kind);
-                    self.tainted |= statement.taints_session();
                     self.note_setting(statement);
                     return Ok(done);
                 }
@@ -484,6 +509,13 @@ impl Session {
                 _ if inside || self.role == Role::Copy => None,
                 Failed::NotRun(_) => {
                     self.disconnect();
+                    (Instant::now() + RETRY_PAUSE < deadline).then_some(RETRY_PAUSE)
+                }
+                Failed::Ended(error) if error.kind() == Kind::Retry && !taken.get() && repeats < limits::REPEATS => {
+                    self.disconnect();
+                    repeats += 1;
+                    self.metrics()
+                        .add(Count::RepeatedWrites, failed::may_change(statement).into());
                     (Instant::now() + RETRY_PAUSE < deadline).then_some(RETRY_PAUSE)
                 }
                 Failed::Refused(error) if error.sqlite_code() == code::BUSY as i32 => patience.next(),
@@ -509,7 +541,7 @@ impl Session {
         check_text(statement.text).map_err(Failed::Refused)?;
         self.connect(deadline).map_err(Failed::NotRun)?;
         let done = attempt(self);
-        if let Err(Failed::NotRun(_) | Failed::Ended(_) | Failed::Woken { .. }) = &done {
+        if let Err(Failed::NotRun(_) | Failed::Ended(_) | Failed::Undecided { .. } | Failed::Woken { .. }) = &done {
             self.disconnect();
         }
         done

@@ -11,7 +11,7 @@ mod token;
 use crate::error::Result;
 use crate::limits;
 use crate::memory;
-pub(super) use pragma::Setting;
+pub(super) use pragma::{Lifetime, Setting};
 use token::{Class, Token, Tokens};
 
 /// One statement of a text.
@@ -39,6 +39,22 @@ impl Statement<'_> {
     /// What it asks for, if it is a PRAGMA that the session answers itself.
     pub(super) fn setting(&self) -> Option<Setting> {
         (self.kind == Kind::Pragma).then(|| pragma::setting(Tokens::new(self.text).skip(1)))?
+    }
+
+    /// How long the effect lasts of a statement that taints the session.
+    pub(super) fn lifetime(&self, in_transaction: bool) -> Lifetime {
+        match self.kind {
+            Kind::Pragma => pragma::lifetime(Tokens::new(self.text).skip(1), in_transaction),
+            _ => Lifetime::Connection,
+        }
+    }
+
+    /// Whether its text calls the function of this name. Views and triggers are not looked into.
+    pub(super) fn calls(&self, function: &str) -> bool {
+        let tokens = || Tokens::new(self.text);
+        let mut pairs = tokens().zip(tokens().skip(1));
+        self.kind != Kind::Other
+            && pairs.any(|(name, next)| next.class == Class::Open && Name(name.text) == Name(function))
     }
 
     /// It begins or ends a transaction or savepoint: it has no parameters and no rows, and is not worth preparing.

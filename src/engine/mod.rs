@@ -4,6 +4,7 @@
 
 pub(crate) mod cipher;
 mod pages;
+mod receipts;
 mod regexp;
 pub(crate) mod reserve;
 mod snapshots;

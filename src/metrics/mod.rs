@@ -51,9 +51,12 @@ pub(crate) enum Count {
     LinearizableReads,
     BoundedReads,
     RedirectedReads,
+    ResolvedWrites,
+    RepeatedWrites,
+    UnknownWrites,
 }
 
-const COUNTS: [(&str, &str); 10] = [
+const COUNTS: [(&str, &str); 13] = [
     (
         "retries_total",
         "Statements that were sent again because they had not run.",
@@ -78,6 +81,18 @@ const COUNTS: [(&str, &str); 10] = [
     (
         "redirected_reads_total",
         "Reads that the leader had to answer because the node's own copy could not.",
+    ),
+    (
+        "resolved_writes_total",
+        "Writes whose answer was lost and whose result came from their receipt.",
+    ),
+    (
+        "repeated_writes_total",
+        "Writes whose answer was lost, that had not been applied, and that ran again.",
+    ),
+    (
+        "unknown_writes_total",
+        "Writes whose answer was lost and whose outcome or rows stayed unknown.",
     ),
 ];
 

@@ -43,7 +43,7 @@ pub(crate) use cursor::Malformed;
 pub(crate) use files::{Files, Piece};
 pub(crate) use params::Params;
 pub(crate) use request::{Refused, When, encode_empty, encode_failure};
-pub(crate) use response::{Response, Role};
+pub(crate) use response::{Response, Role, Writer};
 pub(crate) use rows::{End, Rows};
 pub(crate) use table::Request;
 pub(crate) use value::Value;

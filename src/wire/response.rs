@@ -4,6 +4,7 @@ use super::Header;
 use super::cursor::{Cursor, Malformed};
 use super::rows::Rows;
 use crate::pages::{PAGE_SIZE, Version};
+use crate::receipts::{Outcome, Receipt};
 
 /// The types of response.
 mod kind {
@@ -22,6 +23,8 @@ mod kind {
     pub(super) const INDEX: u8 = 202;
     pub(super) const SNAPSHOT: u8 = 204;
     pub(super) const PAGES: u8 = 205;
+    pub(super) const WRITER: u8 = 208;
+    pub(super) const OUTCOME: u8 = 209;
 }
 
 pub(super) const EMPTY: u8 = kind::EMPTY;
@@ -93,6 +96,16 @@ pub(crate) struct Status<'a> {
     pub(crate) databases: Vec<(&'a [u8], u64)>,
 }
 
+/// The id under which a leader writes receipts for a connection. [protocol 5.6]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Writer {
+    pub(crate) id: u64,
+    pub(crate) term: u64,
+    /// The last entry that the leader has applied.
+    pub(crate) since: u64,
+    pub(crate) voters: u64,
+}
+
 /// An answer, borrowed from the body that it came in.
 #[derive(Clone, Debug)]
 #[allow(dead_code, reason = "some fields of the protocol have no reader here")]
@@ -116,6 +129,8 @@ pub(crate) enum Response<'a> {
     /// The database is open.
     Db {
         id: u32,
+        /// Only from a leader of this release, if OPEN has asked for it.
+        writer: Option<Writer>,
     },
     /// The statement is prepared. `tail` is the offset of the SQL behind it, in schema 1 only.
     Stmt {
@@ -157,6 +172,8 @@ pub(crate) enum Response<'a> {
         numbers: &'a [[u8; 8]],
         bytes: &'a [u8],
     },
+    Writer(Writer),
+    Outcome(Outcome<'a>),
 }
 
 impl<'a> Response<'a> {
@@ -215,6 +232,8 @@ impl<'a> Response<'a> {
             Self::Index { .. } => "INDEX",
             Self::Snapshot { .. } => "SNAPSHOT",
             Self::Pages { .. } => "PAGES",
+            Self::Writer(_) => "WRITER",
+            Self::Outcome(_) => "OUTCOME",
         }
     }
 }
@@ -232,7 +251,10 @@ fn fixed<'a>(code: u8, from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed>
         kind::DB => {
             let id = from.u32("database id")?;
             from.u32("padding of the database id")?;
-            Response::Db { id }
+            Response::Db {
+                id,
+                writer: writer(from).ok(),
+            }
         }
         kind::RESULT => Response::Result {
             last_insert_id: from.u64("last insert id")?.cast_signed(),
@@ -264,7 +286,33 @@ fn fixed<'a>(code: u8, from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed>
                 bytes: from.bytes(count.saturating_mul(PAGE_SIZE as u64), "pages")?,
             }
         }
+        kind::WRITER => Response::Writer(writer(from)?),
+        kind::OUTCOME => Response::Outcome(outcome(from)?),
         _ => return from.malformed("response type"),
+    })
+}
+
+fn writer(from: &mut Cursor<'_>) -> Result<Writer, Malformed> {
+    Ok(Writer {
+        id: from.u64("writer id")?,
+        term: from.u64("term")?,
+        since: from.u64("applied index")?,
+        voters: from.u64("number of voters")?,
+    })
+}
+
+fn outcome<'a>(from: &mut Cursor<'a>) -> Result<Outcome<'a>, Malformed> {
+    Ok(match (from.u64("outcome")?, from.u64("fence")?) {
+        (0, fence) => Outcome::NotYet { fence },
+        (1, _) => {
+            from.u64("mark of the receipt")?;
+            match Receipt::read(&mut from.rest()) {
+                Some(receipt) => Outcome::Applied(receipt),
+                None => return from.malformed("receipt"),
+            }
+        }
+        (2, _) => Outcome::NotApplied,
+        _ => Outcome::Forgotten,
     })
 }
 

@@ -196,5 +196,9 @@ requests! {
         => Stage { first: u64 as Word, pages: &'a [u8] as Blob };
     207 COMMIT_PAGES, schemas 0..=0 else 1005, served by leader, sent by client
         => CommitPages { flags: u64 as Word };
+    208 WRITER, schemas 0..=0 else 1005, served by leader, sent by client
+        => Writer { last_rowid: u64 as Word };
+    209 OUTCOME, schemas 0..=0 else 1005, served by any, sent by client
+        => Outcome { term: u64 as Word, writer: u64 as Word, request: u64 as Word, since: u64 as Word, fence: u64 as Word };
     never 2 HEARTBEAT;
 }

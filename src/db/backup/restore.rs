@@ -281,24 +281,12 @@ fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, pa
 /// Whether the leader has the page interface. Fails if the file would keep an older member from ever starting again: those
 /// reject every snapshot with a database that they cannot check.
 fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
-    let is_older =
-        |answer: &Response<'_>| matches!(answer, Response::Failure { code, .. } if *code == code::UNKNOWN_REQUEST);
     task.catch_up()?;
-    let mut conn = task.take_connection()?;
-    let answer = conn.call(&Request::Pages, task.deadline());
-    if is_older(&answer.map_err(|broken| task.broken(broken))?) {
-        return Ok(false);
-    }
-    let Checked::PagesOnly(reason) = checked else {
-        return Ok(true);
+    let (true, Checked::PagesOnly(reason)) = (task.own.has_current_leader(), checked) else {
+        return Ok(task.own.has_current_leader());
     };
-    for member in members(&mut conn, task.deadline())? {
-        let deadline = task.deadline().min(Instant::now() + limits::PROBE);
-        let dialled = task.own.connector().dial(&member.address, deadline);
-        if dialled.is_ok_and(|mut conn| {
-            conn.call(&Request::Pages, deadline)
-                .is_ok_and(|answer| is_older(&answer))
-        }) {
+    for member in members(&mut task.take_connection()?, task.deadline())? {
+        if is_older(task, &member.address) {
             return Err(Error::invalid(format!(
                 "the member {} runs go-dqlite or an earlier release, and could not start with this database ({reason}): \
                  upgrade it first",
@@ -307,4 +295,17 @@ fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
         }
     }
     Ok(true)
+}
+
+/// Whether the member answers, but does not know PAGES. Old versions of dqlite show that by silence.
+fn is_older(task: &Task<'_>, address: &str) -> bool {
+    let deadline = || Instant::now() + limits::PROBE;
+    let Ok(mut conn) = task.own.connector().dial(address, deadline()) else {
+        return false;
+    };
+    conn.call(&Request::Leader, deadline()).is_ok()
+        && match conn.call(&Request::Pages, deadline()) {
+            Ok(Response::Failure { code, .. }) => code == code::UNKNOWN_REQUEST,
+            _ => true,
+        }
 }

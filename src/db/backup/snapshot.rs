@@ -2,7 +2,6 @@
 
 use crate::client::Conn;
 use crate::db::backup::Task;
-use crate::db::failed::code;
 use crate::error::{Error, Result};
 use crate::pages::{PAGE_SIZE, Version};
 use crate::wire::{Request, Response};
@@ -29,14 +28,13 @@ impl Reader {
     /// Returns None if the leader is go-dqlite or an earlier release.
     pub(super) fn open(task: &mut Task<'_>, since: Version) -> Result<Option<Self>> {
         task.catch_up()?;
+        if !task.own.has_current_leader() {
+            return Ok(None);
+        }
         let mut conn = task.take_connection()?;
         let Version { lineage, index } = since;
         let (version, size, left) = match conn.call(&Request::Snapshot { lineage, index }, task.deadline()) {
             Ok(Response::Snapshot { version, size, count }) => (version, size, count),
-            Ok(Response::Failure {
-                code: code::UNKNOWN_REQUEST,
-                ..
-            }) => return Ok(None),
             other => return Err(task.failure("SNAPSHOT", other)),
         };
         let is_complete = version.lineage != lineage;

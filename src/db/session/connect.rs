@@ -3,14 +3,17 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::{Attempt, RETRY_PAUSE, Role, Session};
+use super::{Attempt, RETRY_PAUSE, Role, Session, Token};
 use crate::client::{Broken, Conn};
 use crate::db::failed::{Failed, code, failure};
 use crate::error::{Error, Kind, Result};
+use crate::limits;
 use crate::wire::{Params, Request, Response};
 
 /// Bit of OPEN's flags: the connection reads the node's own copy, also where the node does not lead. [protocol 5]
 const OPEN_LOCAL: u64 = 1;
+/// The bit that asks for receipts. [protocol 5.6]
+const OPEN_WRITER: u64 = 2;
 
 /// Marks a connection as a spare. Our leaders then refuse views that use last_insert_rowid() or changes(), which tell of the
 /// handle's own connection (vendor/glue/gateway/pragmas.c); others ignore a PRAGMA that they do not know.
@@ -20,6 +23,7 @@ impl Session {
     /// Statements that were prepared on the connection mean nothing without it.
     pub(super) fn disconnect(&mut self) {
         self.conn = None;
+        self.token = None;
         self.cache.clear();
         self.conditional = None;
         self.bulk = None;
@@ -30,13 +34,14 @@ impl Session {
         if self.conn.is_some() {
             return Ok(());
         }
-        if std::mem::take(&mut self.tainted) {
+        if std::mem::take(&mut self.state.has_objects) {
             return Err(Error::new(
                 Kind::SettingsLost,
-                "the connection was lost, and with it the temporary tables, attached databases and settings (PRAGMA) that \
-                 were made on it; nothing was changed. Make them again: the next call runs without them",
+                "the connection was lost, and with it the temporary tables, attached databases or unusual settings (PRAGMA) \
+                 that were made on it; nothing was changed. Make them again: the next call runs without them",
             ));
         }
+        let mut repeats = 0;
         loop {
             self.wake.check()?;
             let (mut conn, address) = match self.role {
@@ -49,14 +54,27 @@ impl Session {
             }
             let request = Request::Open {
                 name: self.database.as_bytes(),
-                flags: if self.role == Role::Copy { OPEN_LOCAL } else { 0 },
+                flags: if self.role == Role::Copy {
+                    OPEN_LOCAL
+                } else {
+                    OPEN_WRITER
+                },
                 vfs: b"volatile",
             };
             let opened = conn.call(&request, deadline).map_err(Broken::into_error);
             // Why the connection was ended says more than that it was.
             self.wake.check()?;
+            // The leader may have failed just after it was found.
+            let is_lost = opened.as_ref().is_err_and(|error| error.kind() == Kind::Retry);
+            if is_lost && self.role != Role::Copy && repeats < limits::REPEATS {
+                repeats += 1;
+                continue;
+            }
             match opened? {
-                Response::Db { .. } => {
+                Response::Db { writer, .. } => {
+                    conn.count_from_here();
+                    self.token = writer.map(Token::new);
+                    self.state.move_on();
                     self.conn = Some(conn);
                     self.address = address;
                     return self.mark_spare(deadline);

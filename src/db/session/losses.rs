@@ -7,6 +7,7 @@ use crate::db::failed::{self, Failed};
 use crate::db::sql::{Statement, statements};
 use crate::db::transaction::Transaction;
 use crate::error::{Error, Kind};
+use crate::metrics::Count;
 use crate::wire::{Params, Request, Response};
 
 /// What SQLite says of BEGIN inside a transaction.
@@ -31,12 +32,19 @@ impl Session {
                 }
                 return Error::new(Kind::NoLeader, error.message());
             }
-            Failed::Ended(error) => error,
+            Failed::Ended(error) | Failed::Undecided { error, .. } => error,
             Failed::Woken { unknown } => self.woken(unknown && kept),
         };
         self.disconnect();
         if !self.transaction.is_open() || kept || error.kind() == Kind::Shutdown {
-            self.transaction.lose(error.message(), error.kind() == Kind::Unknown);
+            let is_unknown = error.kind() == Kind::Unknown;
+            self.metrics().add(Count::UnknownWrites, is_unknown.into());
+            let reason = if is_unknown {
+                error.message()
+            } else {
+                failed::cause_of(&error)
+            };
+            self.transaction.lose(reason, is_unknown);
             return error;
         }
         self.lose(&error)
@@ -85,13 +93,11 @@ impl Session {
     }
 
     fn lose(&mut self, error: &Error) -> Error {
-        self.transaction.lose(error.message(), false);
+        let cause = failed::cause_of(error);
+        self.transaction.lose(cause, false);
         Error::new(
             Kind::TransactionLost,
-            format!(
-                "{}; the transaction is gone and nothing of it was kept. Call ROLLBACK, then begin again",
-                error.message()
-            ),
+            format!("{cause}; the transaction is gone and nothing of it was kept. Call ROLLBACK, then begin again"),
         )
     }
 

@@ -38,6 +38,35 @@ pub(super) fn sets_connection<'a>(rest: impl Iterator<Item = Token<'a>>) -> bool
     false
 }
 
+/// Settings of a connection that touch nothing else, so that they can be made again on another one.
+const REPEATABLE: &str = "analysis_limit automatic_index cache_size cache_spill case_sensitive_like cell_size_check \
+    checkpoint_fullfsync count_changes empty_result_callbacks foreign_keys full_column_names fullfsync \
+    ignore_check_constraints journal_size_limit legacy_alter_table max_page_count mmap_size query_only recursive_triggers \
+    reverse_unordered_selects secure_delete short_column_names temp_store threads trusted_schema writable_schema";
+
+/// How long the effect of a statement on its connection lasts.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::db) enum Lifetime {
+    /// No longer than the open transaction.
+    Transaction,
+    /// It is lost with the connection.
+    Connection,
+    /// It is a setting of this name, which the session makes again on each connection.
+    Session(String),
+}
+
+/// The lifetime of a PRAGMA that sets something.
+pub(super) fn lifetime<'a>(rest: impl Iterator<Item = Token<'a>>, in_transaction: bool) -> Lifetime {
+    let words = rest.take_while(|token| token.class != Class::Open && token.text != "=");
+    let words: Vec<String> = words.map(|token| Name(token.text).key()).collect();
+    match words.last().map_or("", String::as_str) {
+        // SQLite ignores the first inside a transaction, and resets the second at its end.
+        "foreign_keys" | "defer_foreign_keys" if in_transaction => Lifetime::Transaction,
+        name if REPEATABLE.split(' ').any(|known| known == name) => Lifetime::Session(words.concat()),
+        _ => Lifetime::Connection,
+    }
+}
+
 /// A PRAGMA that the session answers itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Setting {

@@ -1,0 +1,256 @@
+//! Finds out whether a write whose answer was lost has been committed (docs/adr/0016).
+
+use std::time::{Duration, Instant};
+
+use super::{Attempt, Changes, Session};
+use crate::client::{Conn, Member, Role, members};
+use crate::db::attempt::numbers;
+use crate::db::failed::{Failed, failure, not_run, rows_are_lost};
+use crate::db::sql::{Statement, statements};
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::memory;
+use crate::metrics::Count;
+use crate::receipts::{Outcome, Question};
+use crate::wire::{Request, Response, Writer};
+
+/// A writer renews its `since` after this time, so that members need not remember far back to answer "not applied".
+const RENEW: Duration = Duration::from_secs(5);
+/// The pause between two questions.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// The id under which the leader writes receipts for this connection.
+pub(super) struct Token {
+    writer: Writer,
+    renewed: Instant,
+}
+
+impl Token {
+    pub(super) fn new(writer: Writer) -> Self {
+        let renewed = Instant::now();
+        Self { writer, renewed }
+    }
+}
+
+/// The result of a write, from its receipt.
+pub(in crate::db) struct Applied {
+    last_rowid: i64,
+    changes: u64,
+    code: u32,
+    payload: Option<Vec<u8>>,
+}
+
+enum Answer {
+    Applied(Applied),
+    NotApplied,
+    NotYet,
+    /// The node has forgotten it, is of an older kind, or does not answer.
+    None,
+}
+
+impl Applied {
+    pub(in crate::db) fn changes(&self, statement: &Statement<'_>) -> Changes {
+        numbers(statement, self.last_rowid, self.changes)
+    }
+
+    /// The body of the ROWS message that was lost, without its last word.
+    pub(in crate::db) fn rows(self) -> Attempt<Vec<u8>> {
+        self.payload.ok_or_else(|| Failed::Ended(rows_are_lost()))
+    }
+}
+
+impl Session {
+    /// Whether the connection's leader is of this release: it writes receipts, and has the page interface.
+    pub(in crate::db) fn has_current_leader(&self) -> bool {
+        self.token.is_some()
+    }
+
+    /// Call it before a write.
+    pub(super) fn renew_token(&mut self, deadline: Instant) -> Attempt<()> {
+        match &self.token {
+            Some(token) if token.renewed.elapsed() > RENEW => self.send_writer(0, deadline),
+            _ => Ok(()),
+        }
+    }
+
+    /// Renews the token, and sets the connection's last_insert_rowid() unless `last_rowid` is 0.
+    pub(super) fn send_writer(&mut self, last_rowid: i64, deadline: Instant) -> Attempt<()> {
+        let last_rowid = last_rowid.cast_unsigned();
+        match self.conn()?.call(&Request::Writer { last_rowid }, deadline) {
+            Ok(Response::Writer(writer)) => {
+                self.token = Some(Token::new(writer));
+                Ok(())
+            }
+            Ok(_) => Err(Failed::NotRun(Error::new(Kind::Retry, "the leader has changed"))),
+            Err(broken) => Err(not_run(&broken)),
+        }
+    }
+
+    /// Takes the failure of the connection's last request. If that request may have committed, this ends the connection and
+    /// returns the request's result, or a failure that says what is known.
+    pub(in crate::db) fn resolve(
+        &mut self,
+        statement: &Statement<'_>,
+        failed: Failed,
+        deadline: Instant,
+    ) -> Attempt<Applied> {
+        let Failed::Undecided { error, is_disk_failure } = failed else {
+            return Err(failed);
+        };
+        let (Some(token), Some(conn), true) = (&self.token, &self.conn, self.transaction.is_kept_by(&statement.kind))
+        else {
+            return Err(Failed::Ended(error));
+        };
+        // Only a restart can tell what a failed disk has kept, unless other voters continue.
+        if is_disk_failure && token.writer.voters < 2 {
+            return Err(Failed::Ended(error));
+        }
+        let mut question = Question {
+            term: token.writer.term,
+            writer: token.writer.id,
+            request: conn.requests_sent(),
+            since: token.writer.since,
+            fence: 0,
+        };
+        self.disconnect();
+        match self.sibling().ask_cluster(&mut question, deadline) {
+            Ok(Some(applied)) => {
+                self.metrics().add(Count::ResolvedWrites, 1);
+                self.state.report_rowid(applied.last_rowid);
+                if applied.code == 0 {
+                    return Ok(applied);
+                }
+                let message = String::from_utf8_lossy(applied.payload.as_deref().unwrap_or_default());
+                Err(Failed::Refused(failure(applied.code.into(), &message)))
+            }
+            Ok(None) => {
+                let error = Error::new(Kind::Retry, "the connection to the leader was lost before the commit");
+                Err(match self.in_transaction() {
+                    true => Failed::NotRun(error),
+                    false => Failed::Ended(error.with("nothing was changed, a retry is safe")),
+                })
+            }
+            Err(reason) => Err(Failed::Ended(
+                error.with(format!("asking the cluster did not help: {reason}")),
+            )),
+        }
+    }
+
+    /// Returns None if the request was not applied and never will be.
+    fn ask_cluster(&mut self, question: &mut Question, deadline: Instant) -> Result<Option<Applied>> {
+        let mut silent = Vec::new();
+        loop {
+            let answer = match self.connect(deadline) {
+                Ok(()) => self.ask_once(question, &mut silent, deadline),
+                Err(error) if error.kind() == Kind::Retry => Answer::NotYet,
+                Err(error) => return Err(error),
+            };
+            match answer {
+                Answer::Applied(applied) => return Ok(Some(applied)),
+                Answer::NotApplied => return Ok(None),
+                Answer::None => {
+                    return Err(Error::internal(
+                        "no member that answers still has the receipts of that time",
+                    ));
+                }
+                Answer::NotYet if Instant::now() + PAUSE < deadline => self.wake.pause(PAUSE)?,
+                Answer::NotYet => return Err(Error::new(Kind::Timeout, "it had not decided when the deadline passed")),
+            }
+        }
+    }
+
+    /// Asks the leader, and the other members if it cannot tell. `silent` collects those that are not worth asking again.
+    fn ask_once(&mut self, question: &mut Question, silent: &mut Vec<u64>, deadline: Instant) -> Answer {
+        let is_current = self.has_current_leader();
+        let Some(conn) = &mut self.conn else {
+            return Answer::NotYet;
+        };
+        let listed = match is_current.then(|| ask(conn, question, deadline)) {
+            Some(Some(Answer::None)) | None => members(conn, deadline).ok(),
+            Some(Some(answer)) => return answer,
+            Some(None) => None,
+        };
+        let Some(listed) = listed else {
+            self.disconnect();
+            return Answer::NotYet;
+        };
+        let mut best = Answer::None;
+        for Member { id, address, role } in listed {
+            if address == self.address || silent.contains(&id) {
+                continue;
+            }
+            // Old versions of dqlite never answer a request that they do not know.
+            let deadline = deadline.min(Instant::now() + limits::PROBE);
+            let conn = self.connector.for_call(&self.wake).dial(&address, deadline);
+            match conn
+                .ok()
+                .and_then(|mut conn| ask(&mut conn, &mut question.clone(), deadline))
+            {
+                // A spare is not sent the log, so it will never know more.
+                Some(Answer::NotYet) if role != Role::Spare => best = Answer::NotYet,
+                Some(Answer::NotYet | Answer::None) | None => silent.push(id),
+                Some(answer) => return answer,
+            }
+        }
+        if matches!(best, Answer::NotYet) && !is_current {
+            self.commit_nothing(deadline);
+        }
+        best
+    }
+
+    /// Members can tell only after an entry of the new leader's term, and an idle leader of go-dqlite appends none.
+    fn commit_nothing(&mut self, deadline: Instant) {
+        let run =
+            |session: &mut Self, sql: &str| statements(sql).try_for_each(|it| session.exec(&it, deadline).map(drop));
+        let written = run(self, "BEGIN IMMEDIATE").and_then(|()| {
+            let version = self.texts("PRAGMA user_version", deadline)?.concat().parse::<i32>();
+            let version = version.map_err(|error| Error::internal(error.to_string()))?;
+            run(self, &format!("PRAGMA user_version = {version}; COMMIT"))
+        });
+        if written.is_err() {
+            self.take_back(deadline);
+        }
+    }
+}
+
+/// Returns None if the connection has failed.
+fn ask(conn: &mut Conn, question: &mut Question, deadline: Instant) -> Option<Answer> {
+    let Question {
+        term,
+        writer,
+        request,
+        since,
+        fence,
+    } = *question;
+    Some(
+        match conn
+            .call(
+                &Request::Outcome {
+                    term,
+                    writer,
+                    request,
+                    since,
+                    fence,
+                },
+                deadline,
+            )
+            .ok()?
+        {
+            Response::Outcome(Outcome::Applied(receipt)) => Answer::Applied(Applied {
+                last_rowid: receipt.last_rowid,
+                changes: receipt.changes,
+                code: receipt.code,
+                payload: receipt
+                    .payload
+                    .and_then(|bytes| memory::copy(bytes, "rows").ok())
+                    .map(Vec::from),
+            }),
+            Response::Outcome(Outcome::NotApplied) => Answer::NotApplied,
+            Response::Outcome(Outcome::NotYet { fence }) => {
+                question.fence = fence;
+                Answer::NotYet
+            }
+            _ => Answer::None,
+        },
+    )
+}

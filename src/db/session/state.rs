@@ -1,0 +1,152 @@
+//! Remembers what a session has set on its connection, and sets it again on the next one.
+
+use std::time::Instant;
+
+use super::{Attempt, Session};
+use crate::db::failed::{Failed, may_change};
+use crate::db::sql::{Kind as Sql, Lifetime, Statement, statements};
+use crate::error::{Error, Kind, Result};
+use crate::wire::Params;
+
+#[derive(Default)]
+pub(in crate::db) struct ConnectionState {
+    /// The last text for each PRAGMA, by its name, in their order.
+    pragmas: Vec<(String, String)>,
+    /// The connection has something that cannot be made again: temporary objects, attached databases, other PRAGMAs.
+    pub(super) has_objects: bool,
+    rowid: Rowid,
+    /// The rowid that the leader has reported for the statement that is running.
+    reported_rowid: Option<i64>,
+    /// Rows were changed on the present connection.
+    has_changed: bool,
+    /// changes() or total_changes() would count from 0, because the connection is a new one.
+    lost_changes: bool,
+    lost_total: bool,
+    /// The present connection has not got the PRAGMAs and the rowid yet.
+    is_new: bool,
+}
+
+/// The value of last_insert_rowid().
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Rowid {
+    #[default]
+    Zero,
+    Known(i64),
+    /// Only the connection knows it, because the answer to a query does not report it.
+    Unreported,
+    Lost,
+}
+
+impl ConnectionState {
+    pub(super) fn is_default(&self) -> bool {
+        self.pragmas.is_empty() && !self.has_objects
+    }
+
+    pub(in crate::db) fn report_rowid(&mut self, rowid: i64) {
+        self.reported_rowid = Some(rowid);
+    }
+
+    /// Notes a statement that has succeeded.
+    pub(super) fn note(&mut self, statement: &Statement<'_>, in_transaction: bool) {
+        let changes_rows = matches!(statement.kind, Sql::Insert | Sql::Change);
+        match self.reported_rowid.take() {
+            Some(0) if self.rowid == Rowid::Lost => {}
+            Some(0) => self.rowid = Rowid::Zero,
+            Some(rowid) => self.rowid = Rowid::Known(rowid),
+            None if statement.kind == Sql::Insert => self.rowid = Rowid::Unreported,
+            None => {}
+        }
+        self.has_changed |= changes_rows;
+        self.lost_changes &= !changes_rows;
+        if !statement.taints_session() {
+            return;
+        }
+        match statement.lifetime(in_transaction) {
+            Lifetime::Transaction => {}
+            Lifetime::Connection => self.has_objects = true,
+            Lifetime::Session(name) => {
+                self.pragmas.retain(|(known, _)| *known != name);
+                self.pragmas.push((name, statement.text.to_owned()));
+            }
+        }
+    }
+
+    /// Notes that a new connection replaces the earlier one.
+    pub(super) fn move_on(&mut self) {
+        self.is_new = true;
+        if self.rowid == Rowid::Unreported {
+            self.rowid = Rowid::Lost;
+        }
+        if std::mem::take(&mut self.has_changed) {
+            (self.lost_changes, self.lost_total) = (true, true);
+        }
+    }
+
+    /// Refuses a statement that would silently get 0 from a counter of the lost connection. It does so once for each counter.
+    fn check_counters(&mut self, statement: &Statement<'_>) -> Result<()> {
+        let lost_rowid = self.rowid == Rowid::Lost;
+        if !(lost_rowid || self.lost_changes || self.lost_total) {
+            return Ok(());
+        }
+        let name = if lost_rowid && statement.calls("last_insert_rowid") {
+            self.rowid = Rowid::Zero;
+            "last_insert_rowid"
+        } else if self.lost_changes && statement.calls("changes") {
+            self.lost_changes = false;
+            "changes"
+        } else if self.lost_total && statement.calls("total_changes") {
+            self.lost_total = false;
+            "total_changes"
+        } else {
+            return Ok(());
+        };
+        Err(Error::new(
+            Kind::SettingsLost,
+            format!(
+                "the connection was lost, and with it the value of {name}(); nothing was changed. Use the numbers that the \
+                 statement itself has returned"
+            ),
+        ))
+    }
+}
+
+impl Session {
+    /// Gives a new connection the state of the earlier one. Call it before each statement.
+    pub(super) fn prepare_connection(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
+        if self.state.is_new {
+            self.repeat_pragmas(deadline)?;
+            match self.state.rowid {
+                Rowid::Known(rowid) if self.has_current_leader() => self.send_writer(rowid, deadline)?,
+                Rowid::Known(_) => self.state.rowid = Rowid::Lost,
+                _ => {}
+            }
+            self.state.is_new = false;
+        }
+        self.state.reported_rowid = None;
+        self.state.check_counters(statement).map_err(Failed::Refused)?;
+        self.send_busy_limit(statement, deadline)?;
+        if may_change(statement) {
+            self.renew_token(deadline)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn repeat_pragmas(&mut self, deadline: Instant) -> Attempt<()> {
+        for (name, text) in self.state.pragmas.clone() {
+            // Its outcome does not matter if the connection is lost.
+            let repeat = |pragma: Statement<'_>| self.exec_prepared(&pragma.as_read(), Params::NONE, deadline);
+            if let Err(failed) = statements(&text).next().map(repeat).transpose() {
+                let Failed::Refused(error) = failed else {
+                    return Err(failed);
+                };
+                self.state.pragmas.retain(|(known, _)| *known != name);
+                let text = format!(
+                    "the connection was lost, and the new leader refuses {text:?} ({error}); nothing was changed"
+                );
+                return Err(Failed::Refused(Error::new(Kind::SettingsLost, text)));
+            }
+        }
+        Ok(())
+    }
+}

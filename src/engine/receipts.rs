@@ -1,0 +1,136 @@
+//! Lets the glue call `receipts`. vendor/glue/gateway/receipts.h declares and documents these functions.
+//!
+//! That header declares them as hidden, so the library does not export them. None of them can panic. The glue calls them with
+//! the loop lock and passes only pointers that are valid for the call, which makes the references in the signatures sound.
+
+use std::alloc::{Layout, alloc};
+use std::ffi::{c_int, c_void};
+use std::ptr::{self, NonNull};
+use std::slice;
+
+use crate::receipts::{Outcome, Question, Receipt, Standing, Table, trailer_size, write_trailer};
+
+/// `struct glue_bytes`.
+#[repr(C)]
+#[derive(Clone, Copy)]
+struct Bytes {
+    start: *const u8,
+    size: usize,
+}
+
+impl Bytes {
+    /// # Safety
+    /// `start` is NULL, or points to `size` bytes that stay as they are while the result is used.
+    unsafe fn get<'a>(self) -> Option<&'a [u8]> {
+        // SAFETY: the caller's promise.
+        (!self.start.is_null()).then(|| unsafe { slice::from_raw_parts(self.start, self.size) })
+    }
+}
+
+/// `struct glue_receipt`.
+#[repr(C)]
+struct RawReceipt {
+    writer: u64,
+    request: u64,
+    last_rowid: i64,
+    changes: u64,
+    code: u32,
+    payload: Bytes,
+}
+
+impl RawReceipt {
+    fn get(&self) -> Receipt<'_> {
+        Receipt {
+            writer: self.writer,
+            request: self.request,
+            last_rowid: self.last_rowid,
+            changes: self.changes,
+            code: self.code,
+            // SAFETY: the glue keeps the payload of a receipt as long as the receipt.
+            payload: unsafe { self.payload.get() },
+        }
+    }
+}
+
+// SAFETY: no other symbol begins with glue_receipts_.
+#[unsafe(no_mangle)]
+extern "C" fn glue_receipts_new() -> Option<Box<Table>> {
+    // SAFETY: the layout is not empty, and it is the one that Box frees. Box::new would abort if memory is short.
+    unsafe {
+        let place = NonNull::new(alloc(Layout::new::<Table>()).cast::<Table>())?;
+        place.write(Table::default());
+        Some(Box::from_raw(place.as_ptr()))
+    }
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_receipts_free(table: Option<Box<Table>>) {
+    drop(table);
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_receipts_encode(receipts: *const RawReceipt, count: usize, out: *mut u8) -> usize {
+    // SAFETY: the glue passes `count` receipts, at least one.
+    let receipts = || {
+        unsafe { slice::from_raw_parts(receipts, count) }
+            .iter()
+            .map(RawReceipt::get)
+    };
+    let size = trailer_size(receipts());
+    if !out.is_null() {
+        // SAFETY: the glue has asked for the size before, and passes so much room.
+        write_trailer(receipts(), unsafe { slice::from_raw_parts_mut(out, size) });
+    }
+    size
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_receipts_note(table: &mut Table, index: u64, command: Bytes) {
+    // SAFETY: the glue passes the bytes of an entry, or NULL.
+    match unsafe { command.get() } {
+        Some(command) => table.note(index, command),
+        None => table.skip_to(index),
+    }
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_receipts_outcome(
+    table: &Table,
+    question: &mut Question,
+    node: &Standing,
+    command: unsafe extern "C" fn(log: *mut c_void, index: u64) -> Bytes,
+    log: *mut c_void,
+    found: &mut RawReceipt,
+) -> c_int {
+    /// A command of no kind, which stands for entries that are none.
+    const NO_COMMAND: &[u8] = &[0; 8];
+    // SAFETY: the glue passes a function for this log, whose entries stay while the caller has the loop lock.
+    let command =
+        |index| unsafe { command(log, index).get() }.map(|bytes| if bytes.is_empty() { NO_COMMAND } else { bytes });
+    match table.outcome(question, node, command) {
+        Outcome::NotYet { fence } => {
+            question.fence = fence;
+            0
+        }
+        Outcome::Applied(receipt) => {
+            *found = RawReceipt {
+                writer: receipt.writer,
+                request: receipt.request,
+                last_rowid: receipt.last_rowid,
+                changes: receipt.changes,
+                code: receipt.code,
+                payload: Bytes {
+                    start: receipt.payload.map_or(ptr::null(), <[u8]>::as_ptr),
+                    size: receipt.payload.unwrap_or_default().len(),
+                },
+            };
+            1
+        }
+        Outcome::NotApplied => 2,
+        Outcome::Forgotten => 3,
+    }
+}

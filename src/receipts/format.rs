@@ -1,0 +1,113 @@
+//! Writes and reads receipts, which follow the pages of a log entry. Other releases copy those bytes without reading them.
+
+const MARK: u32 = u32::from_le_bytes(*b"rcpt");
+const WORD: usize = 8;
+/// Bytes of a receipt before its payload.
+const FIXED: usize = 5 * WORD;
+/// The size of a payload that was too large to keep.
+const LOST: u32 = u32::MAX;
+
+/// The result of a request that has committed a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Receipt<'a> {
+    /// The random id that the leader gave to the connection.
+    pub(crate) writer: u64,
+    /// The number of the request on that connection.
+    pub(crate) request: u64,
+    pub(crate) last_rowid: i64,
+    pub(crate) changes: u64,
+    /// SQLite's extended code. INSERT OR FAIL fails and still commits.
+    pub(crate) code: u32,
+    /// The message of an error; else the body of a query's answer without its last word. None: the rows were too large.
+    pub(crate) payload: Option<&'a [u8]>,
+}
+
+fn word(bytes: &mut &[u8]) -> Option<u64> {
+    let (word, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(u64::from_le_bytes(*word))
+}
+
+impl<'a> Receipt<'a> {
+    pub(crate) fn size(&self) -> usize {
+        FIXED + self.payload.unwrap_or_default().len().next_multiple_of(WORD)
+    }
+
+    /// Fills `out`, which has `size` bytes.
+    pub(crate) fn write(&self, out: &mut [u8]) {
+        let length = self.payload.map_or(LOST, |payload| payload.len() as u32);
+        let last = u64::from(self.code) | u64::from(length) << 32;
+        let words = [
+            self.writer,
+            self.request,
+            self.last_rowid.cast_unsigned(),
+            self.changes,
+            last,
+        ];
+        let (fixed, rest) = out.split_at_mut(FIXED);
+        fixed.copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+        let (payload, padding) = rest.split_at_mut(self.payload.unwrap_or_default().len());
+        payload.copy_from_slice(self.payload.unwrap_or_default());
+        padding.fill(0);
+    }
+
+    /// Takes a receipt from the beginning of `bytes`.
+    pub(crate) fn read(bytes: &mut &'a [u8]) -> Option<Self> {
+        let (writer, request, last_rowid, changes) = (word(bytes)?, word(bytes)?, word(bytes)?, word(bytes)?);
+        let last = word(bytes)?;
+        let length = Some((last >> 32) as u32).filter(|length| *length != LOST);
+        let (padded, rest) = bytes.split_at_checked((length.unwrap_or(0) as usize).next_multiple_of(WORD))?;
+        *bytes = rest;
+        Some(Self {
+            writer,
+            request,
+            last_rowid: last_rowid.cast_signed(),
+            changes,
+            code: last as u32,
+            payload: length.map(|length| &padded[..length as usize]),
+        })
+    }
+}
+
+pub(crate) fn trailer_size<'a>(receipts: impl Iterator<Item = Receipt<'a>>) -> usize {
+    WORD + receipts.map(|receipt| receipt.size()).sum::<usize>()
+}
+
+/// Fills `out`, which has `trailer_size` bytes: a word with the mark and the number of receipts, then the receipts.
+pub(crate) fn write_trailer<'a>(receipts: impl ExactSizeIterator<Item = Receipt<'a>>, out: &mut [u8]) {
+    let (head, mut out) = out.split_at_mut(WORD);
+    head.copy_from_slice(&(u64::from(MARK) | (receipts.len() as u64) << 32).to_le_bytes());
+    for receipt in receipts {
+        let (own, rest) = out.split_at_mut(receipt.size());
+        receipt.write(own);
+        out = rest;
+    }
+}
+
+/// Hands the receipts of a command to `take`. Returns None if some cannot be read.
+pub(super) fn read_command<'a>(command: &'a [u8], mut take: impl FnMut(Receipt<'a>)) -> Option<()> {
+    let mut rest = trailer(command)?;
+    if rest.is_empty() {
+        return Some(());
+    }
+    let head = word(&mut rest).filter(|head| *head as u32 == MARK)?;
+    for _ in 0..head >> 32 {
+        take(Receipt::read(&mut rest)?);
+    }
+    Some(())
+}
+
+/// The bytes after the last page. They are found from the beginning, because a page may end with anything.
+fn trailer(command: &[u8]) -> Option<&[u8]> {
+    const FRAMES: u8 = 2;
+    let (header, rest) = command.split_first_chunk::<WORD>()?;
+    if header[1] != FRAMES {
+        return Some(&[]);
+    }
+    let name = rest.iter().position(|byte| *byte == 0)?;
+    // Two words follow the database's name: an unused id, and the mark of a commit.
+    let mut rest = rest.get((name + 1).next_multiple_of(WORD) + 2 * WORD..)?;
+    let sizes = word(&mut rest)?;
+    let (pages, page_size) = (sizes as u32 as usize, (sizes >> 32) as u16 as usize);
+    rest.get(pages.checked_mul(WORD + page_size)?..)
+}

@@ -1,0 +1,178 @@
+//! Remembers the last receipt of each writer, and answers the question whether a request was committed.
+
+use std::collections::HashMap;
+
+use super::format::{Receipt, read_command};
+
+/// Bytes of a table, about 65,000 writers without rows. Beyond that it forgets the older half.
+const CAPACITY: usize = 8 << 20;
+/// Bytes that a writer takes in the map, at its lowest load.
+const OVERHEAD: usize = 128;
+
+/// Asks for the outcome of a request.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Question {
+    /// The term of the leader that the request was sent to. Only an entry of this term can hold its receipt.
+    pub(crate) term: u64,
+    pub(crate) writer: u64,
+    pub(crate) request: u64,
+    /// An entry that was committed before the request was sent.
+    pub(crate) since: u64,
+    /// From an earlier `Outcome::NotYet`; 0: none.
+    pub(crate) fence: u64,
+}
+
+/// The state of the node that is asked.
+#[repr(C)]
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Standing {
+    pub(crate) applied_index: u64,
+    pub(crate) applied_term: u64,
+    pub(crate) last_index: u64,
+    /// The term in which the node leads; 0: it does not.
+    pub(crate) leads_in: u64,
+    /// The writer's connection still exists, so the request may yet arrive or be running.
+    pub(crate) is_connected: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome<'a> {
+    /// Ask again, with this fence.
+    NotYet {
+        fence: u64,
+    },
+    Applied(Receipt<'a>),
+    /// The request has not been committed, and never will be.
+    NotApplied,
+    Forgotten,
+}
+
+struct Kept {
+    index: u64,
+    /// Without its payload, which follows.
+    receipt: Receipt<'static>,
+    payload: Option<Box<[u8]>>,
+}
+
+impl Kept {
+    fn size(&self) -> usize {
+        OVERHEAD + self.payload.as_ref().map_or(0, |payload| payload.len())
+    }
+}
+
+/// The receipts that one node has applied. Members need not agree on it, because it decides nothing about the data.
+#[derive(Default)]
+pub(crate) struct Table {
+    last: HashMap<u64, Kept>,
+    size: usize,
+    /// Receipts may be missing up to this entry, and none after it.
+    gap_until: u64,
+}
+
+impl Table {
+    /// Notes the receipts of the entry that was applied last.
+    pub(crate) fn note(&mut self, index: u64, command: &[u8]) {
+        let mut is_complete = true;
+        let read = read_command(command, |receipt| is_complete &= self.keep(index, receipt).is_some());
+        if read.is_none() || !is_complete {
+            self.skip_to(index);
+        }
+        while self.size > CAPACITY {
+            self.forget_older_half();
+        }
+    }
+
+    /// Notes that the entries up to this one were not seen, because a snapshot stands for them.
+    pub(crate) fn skip_to(&mut self, index: u64) {
+        self.gap_until = self.gap_until.max(index);
+    }
+
+    /// Returns None if memory is short.
+    fn keep(&mut self, index: u64, receipt: Receipt<'_>) -> Option<()> {
+        let payload = receipt.payload.and_then(|payload| {
+            let mut copy = Vec::new();
+            copy.try_reserve_exact(payload.len()).ok()?;
+            copy.extend_from_slice(payload);
+            Some(copy.into_boxed_slice())
+        });
+        let receipt = Receipt {
+            payload: None,
+            ..receipt
+        };
+        let kept = Kept {
+            index,
+            receipt,
+            payload,
+        };
+        self.last.try_reserve(1).ok()?;
+        self.size += kept.size();
+        self.size -= self.last.insert(receipt.writer, kept).map_or(0, |old| old.size());
+        Some(())
+    }
+
+    fn forget_older_half(&mut self) {
+        let indexes = || self.last.values().map(|kept| u128::from(kept.index));
+        let mean = (indexes().sum::<u128>() / self.last.len().max(1) as u128) as u64;
+        self.last.retain(|_, kept| kept.index > mean);
+        self.size = self.last.values().map(Kept::size).sum();
+        self.skip_to(mean);
+    }
+
+    /// `command` returns an applied entry of the log if it is still in memory, and no bytes for one that is no command.
+    pub(crate) fn outcome<'a>(
+        &'a self,
+        question: &Question,
+        node: &Standing,
+        command: impl Fn(u64) -> Option<&'a [u8]>,
+    ) -> Outcome<'a> {
+        let kept = self.last.get(&question.writer);
+        if let Some(kept) = kept.filter(|kept| kept.receipt.request >= question.request) {
+            let payload = kept.payload.as_deref();
+            return match kept.receipt.request == question.request {
+                true => Outcome::Applied(Receipt {
+                    payload,
+                    ..kept.receipt
+                }),
+                // A client asks only for its last request.
+                false => Outcome::Forgotten,
+            };
+        }
+        if let Some(fence) = pending_fence(question, node) {
+            return Outcome::NotYet { fence };
+        }
+        // The request came after the writer's previous receipt. Look for it where the table has a gap.
+        let after = kept.map_or(question.since, |kept| kept.index.max(question.since));
+        for index in (after.saturating_add(1)..=self.gap_until).rev() {
+            let mut found = None;
+            let take = |receipt: Receipt<'a>| found = found.or((receipt.writer == question.writer).then_some(receipt));
+            if command(index).and_then(|command| read_command(command, take)).is_none() {
+                return Outcome::Forgotten;
+            }
+            match found {
+                Some(receipt) if receipt.request == question.request => return Outcome::Applied(receipt),
+                Some(receipt) if receipt.request > question.request => return Outcome::Forgotten,
+                Some(_) => break,
+                None => {}
+            }
+        }
+        Outcome::NotApplied
+    }
+}
+
+/// Returns None if every entry that can ever be committed with this receipt has been applied on the node.
+fn pending_fence(question: &Question, node: &Standing) -> Option<u64> {
+    // Terms rise along the log. Merely knowing a later leader is not enough: if it commits nothing, the old one may return.
+    if node.applied_term > question.term {
+        return None;
+    }
+    if node.leads_in != question.term || node.is_connected {
+        return Some(0);
+    }
+    // Without the connection this leader appends no further entry for the writer, so all are in its log already.
+    let fence = match question.fence {
+        0 => node.last_index,
+        fence => fence.min(node.last_index),
+    };
+    (node.applied_index < fence).then_some(fence)
+}

@@ -1,0 +1,396 @@
+"""A write whose answer is lost is applied exactly once, and its call returns the original result."""
+
+import asyncio
+import contextlib
+import importlib
+import itertools
+import os
+import re
+import signal
+import socket
+import struct
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import dqlitepy
+import godqlite
+import pytest
+import support
+import wire
+from processes import Members, libdqlitepy
+
+aio = importlib.import_module("libdqlitepy.aio")
+names = (f"receipts{number}.db" for number in itertools.count())
+PULSE = 203
+KILLS = int(os.environ.get("RECEIPT_KILLS", "6"))
+
+
+def forward(source, target):
+    with contextlib.suppress(OSError):
+        while data := source.recv(1 << 16):
+            target.sendall(data)
+    with contextlib.suppress(OSError):
+        target.shutdown(socket.SHUT_RDWR)
+
+
+class Proxy:
+    """Stands at a node's address, and breaks the connection at a request that contains a marker."""
+
+    def __init__(self, address, target):
+        self.target, self.fault, self.held = target, None, []
+        self.listener = socket.create_server(support.host_and_port(address))
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def lose(self, what, marker, meanwhile=lambda: None):
+        """what: the next such "request", which is kept in `held`, or its "answer". The marker may have been prepared before."""
+        self.fault = (what, marker.encode(), meanwhile)
+
+    def accept(self):
+        with contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=self.serve, args=[self.listener.accept()[0]], daemon=True).start()
+
+    def serve(self, client):
+        with contextlib.suppress(OSError, wire.Closed, struct.error), client:
+            server, prepared, marked = wire.Wire(self.target, version=client.recv(8, socket.MSG_WAITALL)), {}, None
+            server.socket.settimeout(None)
+            try:
+                while True:
+                    header = client.recv(8, socket.MSG_WAITALL)
+                    words, kind = struct.unpack_from("<IB", header)
+                    body = client.recv(words * 8, socket.MSG_WAITALL)
+                    if kind in (wire.CONNECT, PULSE):
+                        server.send(header + body)
+                        threading.Thread(target=forward, args=[server.socket, client], daemon=True).start()
+                        return forward(client, server.socket)
+                    text = prepared.get(body[4:8], b"") if kind in (wire.EXEC, wire.QUERY) else body
+                    if self.fault and kind != wire.PREPARE and self.fault[1] in text:
+                        (marked, _, meanwhile), self.fault = self.fault, None
+                    if marked == "request":
+                        self.held.append((server, header + body))
+                        return meanwhile()
+                    server.send(header + body)
+                    for answer_kind, schema, answer in self.answers(server):
+                        if kind == wire.PREPARE:
+                            prepared[answer[4:8]] = body
+                        if not marked:
+                            client.sendall(wire.message(answer_kind, answer, schema))
+                    if marked:
+                        return meanwhile()
+            finally:
+                if marked != "request":
+                    server.close()
+
+    @staticmethod
+    def answers(server):
+        while True:
+            kind, _, body = answer = server.response()
+            yield answer
+            if kind != wire.ROWS or body[-8:] != wire.MORE:
+                return
+
+
+@pytest.fixture(scope="module")
+def leader(tmp_path_factory):
+    address, bind = support.free_address(), support.free_address()
+    with libdqlitepy.Node(address, tmp_path_factory.mktemp("node"), bind_address=bind) as node:
+        node.proxy = Proxy(address, bind)
+        yield node
+        node.proxy.listener.close()
+
+
+@pytest.fixture
+def proxy(leader):
+    yield leader.proxy
+    assert leader.proxy.fault is None, "the fault did not happen"
+    while leader.proxy.held:
+        leader.proxy.held.pop()[0].close()
+
+
+@pytest.fixture
+def db(leader):
+    with closing(libdqlitepy.connect(addresses=[leader.address], database=next(names), autocommit=True)) as db:
+        db.executescript("CREATE TABLE t(a UNIQUE); CREATE TABLE counter(n); INSERT INTO counter VALUES (0)")
+        yield db
+
+
+def value(db, sql="SELECT n FROM counter"):
+    return db.execute(sql).fetchone()[0]
+
+
+def metric(name):
+    return int(re.search(rf"^dqlitepy_{name}_writes_total (\d+)", libdqlitepy.metrics(), re.M)[1])
+
+
+lost = pytest.mark.parametrize("what", ["request", "answer"])
+
+
+@lost
+def test_a_statement_returns_its_own_result(db, proxy, what):
+    counted = {"request": "repeated", "answer": "resolved"}[what]
+    before = metric(counted)
+    db.execute("INSERT INTO t (rowid, a) VALUES (40, 0)")
+    proxy.lose(what, "INSERT")
+    cursor = db.execute("INSERT INTO t VALUES (last_insert_rowid()), (?)", [7])
+    assert (cursor.lastrowid, cursor.rowcount) == (42, 2)
+    assert value(db, "SELECT last_insert_rowid()") == 42
+    proxy.lose(what, "UPDATE")
+    assert db.execute("UPDATE counter SET n = n + 1 RETURNING n, 'text'").fetchall() == [(1, "text")]
+    assert (value(db), value(db, "SELECT group_concat(a) FROM t"), metric(counted)) == (1, "0,40,7", before + 2)
+
+
+@lost
+def test_a_statement_that_fails_and_commits(db, proxy, what):
+    proxy.lose(what, "INSERT")
+    with pytest.raises(libdqlitepy.IntegrityError, match="UNIQUE constraint failed: t.a"):
+        db.execute("INSERT OR FAIL INTO t VALUES (random()), (1), (1)")
+    assert value(db, "SELECT count(*) FROM t") == 2
+
+
+def test_rows_that_are_too_large_to_keep(db, proxy):
+    before = metric("unknown")
+    proxy.lose("answer", "UPDATE")
+    with pytest.raises(libdqlitepy.OutcomeUnknownError, match="was applied.*do not repeat"):
+        db.execute("UPDATE counter SET n = n + 1 RETURNING zeroblob(100000)").fetchall()
+    assert (value(db), metric("unknown")) == (1, before + 1)
+
+
+@pytest.mark.parametrize(("begin", "end"), [("BEGIN", "COMMIT"), ("SAVEPOINT s", "RELEASE s")])
+def test_a_commit_is_confirmed_or_refused(db, proxy, begin, end):
+    proxy.lose("answer", end)
+    db.executescript(f"{begin}; UPDATE counter SET n = n + 1; {end}")
+    assert (value(db), db.in_transaction) == (1, False)
+    for marker in (end, "UPDATE"):
+        proxy.lose("request", marker)
+        with pytest.raises(libdqlitepy.TransactionLostError, match="nothing of it was kept") as error:
+            db.executescript(f"{begin}; UPDATE counter SET n = n + 1; {end}")
+        assert "not known" not in str(error.value)
+        db.rollback()
+        assert value(db) == 1
+
+
+@lost
+@pytest.mark.parametrize("marker", ["BEGIN", "UPDATE", "COMMIT"])
+def test_a_batch_runs_once(db, proxy, what, marker):
+    proxy.lose(what, marker, meanwhile=lambda: proxy.held and marker == "UPDATE" and proxy.held.pop()[0].close())
+    assert db.executemany("UPDATE counter SET n = n + ?", [[1], [10], [100]]).rowcount == 3
+    assert value(db) == 111
+
+
+def test_run_transaction_repeats_only_a_lost_transaction(leader, db, proxy):
+    def increment(connection):
+        connection.execute("UPDATE counter SET n = n + 1")
+        return value(connection)
+
+    def interrupted(connection):
+        proxy.lose("answer", "UPDATE", connection.interrupt)
+        return increment(connection)
+
+    async def with_asyncio():
+        async def increment(connection):
+            return (await connection.execute("INSERT INTO t VALUES (random())")).rowcount
+
+        async with aio.connect(addresses=[leader.address], database="asyncio.db") as connection:
+            await connection.executescript("CREATE TABLE t(a)")
+            proxy.lose("request", "COMMIT")
+            assert await connection.run_transaction(increment) == 1
+            assert await (await connection.execute("SELECT count(*) FROM t")).fetchall() == [(1,)]
+
+    proxy.lose("answer", "UPDATE")
+    assert db.run_transaction(increment) == 1
+    with pytest.raises(ZeroDivisionError):
+        db.run_transaction(lambda connection: increment(connection) / 0)
+    with pytest.raises(libdqlitepy.Error, match="interrupted"):
+        db.run_transaction(interrupted)
+    assert (value(db), db.in_transaction) == (1, False)
+    asyncio.run(with_asyncio())
+
+
+def test_a_request_that_arrives_after_the_question_never_runs(db, proxy):
+    proxy.lose("request", "UPDATE")
+    db.execute("UPDATE counter SET n = n + 1")
+    server, request = proxy.held[0]
+    with pytest.raises(wire.Closed):
+        server.send(request)
+        server.response()
+    assert value(db) == 1
+
+
+@lost
+@pytest.mark.parametrize("statement", ["SELECT 1234", "BEGIN IMMEDIATE"])
+def test_a_read_and_a_begin_are_repeated(db, proxy, what, statement):
+    proxy.lose(what, statement)
+    cursor = db.execute(statement)
+    assert db.in_transaction or cursor.fetchall() == [(1234,)]
+
+
+def test_a_session_keeps_its_state_or_says_so(db, proxy):
+    def reconnect():
+        proxy.lose("answer", "SELECT 1234")
+        db.execute("SELECT 1234")
+
+    db.executescript("PRAGMA foreign_keys = OFF; PRAGMA cache_size = 5; PRAGMA cache_size(77); PRAGMA secure_delete = 1")
+    db.executescript("BEGIN; PRAGMA foreign_keys = ON; PRAGMA defer_foreign_keys = ON; INSERT INTO t VALUES (1); COMMIT")
+    reconnect()
+    assert [value(db, f"PRAGMA {name}") for name in ("foreign_keys", "cache_size", "secure_delete")] == [0, 77, 1]
+    assert value(db, "SELECT last_insert_rowid()") == 1
+    db.execute("INSERT INTO t VALUES (2) RETURNING a").fetchall()
+    reconnect()
+    for function in ("last_insert_rowid", "changes", "total_changes"):
+        with pytest.raises(libdqlitepy.OperationalError, match=f"the value of {function}"):
+            db.execute(f"SELECT {function}()")
+    db.execute("CREATE TEMP TABLE mine(a)")
+    with pytest.raises(libdqlitepy.OperationalError, match="temporary tables"):
+        reconnect()
+    assert value(db, "PRAGMA foreign_keys") == 0
+
+
+@pytest.mark.parametrize("snapshots", [False, True])
+@lost
+def test_a_restart_between_write_and_question(tmp_path, what, snapshots):
+    address, bind = support.free_address(), support.free_address()
+    node, proxy = libdqlitepy.Node(address, tmp_path, bind_address=bind), Proxy(address, bind)
+
+    def restart():
+        if snapshots:
+            with closing(libdqlitepy.connect(node, "other.db", autocommit=True)) as other:
+                for number in range(12):
+                    other.execute(f"CREATE TABLE t{number}(a)")
+            support.wait_until(lambda: list(tmp_path.glob("snapshot-*.meta")))
+        node.stop()
+        node.start()
+
+    if snapshots:
+        assert libdqlitepy._library.lib.dqlitepy_node_set_snapshot_params(libdqlitepy._library.Handle(node.handle), 8, 64, 0) == 0
+    with node, proxy.listener, closing(libdqlitepy.connect(addresses=[address], database="app.db", autocommit=True)) as db:
+        db.executescript("CREATE TABLE counter(n); INSERT INTO counter VALUES (0)")
+        proxy.lose(what, "UPDATE", restart)
+        assert db.execute("UPDATE counter SET n = n + 1 RETURNING n").fetchall() == [(1,)]
+        assert (value(db), proxy.fault) == (1, None)
+
+
+class Writers:
+    """Threads that each increment a counter of their own, and fail at their first error."""
+
+    def __init__(self, members, ways):
+        self.members, self.stop, self.counts = members, threading.Event(), [0] * len(ways)
+        with closing(members.connect("app.db")) as db:
+            db.execute("CREATE TABLE counter(id INTEGER PRIMARY KEY, n)")
+            db.executemany("INSERT INTO counter VALUES (?, 0)", [[number] for number in range(len(ways))])
+        self.pool = ThreadPoolExecutor(len(ways))
+        self.running = [self.pool.submit(self.write, number, way) for number, way in enumerate(ways)]
+
+    def write(self, number, way):
+        with closing(self.members.connect("app.db")) as db:
+            while not self.stop.is_set():
+                way(db, f"UPDATE counter SET n = n + 1 WHERE id = {number}", self.counts[number] + 1)
+                self.counts[number] += 1
+
+    def wait_for_progress(self):
+        before = list(self.counts)
+        support.wait_until(
+            lambda: not any(it.done() and it.result() for it in self.running) and all(map(int.__gt__, self.counts, before)), 30
+        )
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.stop.set()
+        for future in self.running:
+            future.result()
+        with closing(self.members.connect("app.db")) as db:
+            assert [n for (n,) in db.execute("SELECT n FROM counter ORDER BY id")] == self.counts
+
+
+def plain(db, increment, _):
+    assert db.execute(increment).rowcount == 1
+
+
+def returning(db, increment, expected):
+    assert db.execute(increment + " RETURNING n").fetchall() == [(expected,)]
+
+
+def in_transaction(db, increment, expected):
+    assert db.run_transaction(lambda db: db.execute(increment + " RETURNING n").fetchall()) == [(expected,)]
+
+
+@pytest.mark.parametrize("ways", [[plain] * 6 + [returning] * 2, [in_transaction] * 8], ids=["statements", "transactions"])
+def test_writers_see_no_error_while_leaders_are_killed(tmp_path, ways):
+    before = metric("resolved") + metric("repeated")
+    with Members(tmp_path, 3, snapshot_entries=1000) as members, Writers(members, ways) as writers:
+        for _ in range(KILLS):
+            writers.wait_for_progress()
+            leader = members.leader()
+            members.kill(leader)
+            writers.wait_for_progress()
+            members.start(leader)
+            support.wait_until(members.all_vote, 30)
+    assert in_transaction in ways or metric("resolved") + metric("repeated") > before
+
+
+def test_an_old_leader_that_returns_commits_nothing_twice(tmp_path):
+    with Members(tmp_path, 3) as members, Writers(members, [plain] * 4 + [returning] * 2) as writers:
+        for _ in range(2):
+            writers.wait_for_progress()
+            old = members.processes[members.leader()]
+            old.send_signal(signal.SIGSTOP)
+            try:
+                writers.wait_for_progress()
+                writers.wait_for_progress()
+            finally:
+                old.send_signal(signal.SIGCONT)
+            support.wait_until(members.all_vote, 30)
+        writers.wait_for_progress()
+
+
+def test_threads_of_dqlitepy_see_no_error_on_a_follower(tmp_path):
+    """Their statements are committed in groups, through dqlitepy_node_exec."""
+    with Members(tmp_path, 3) as members:
+        members.make_leader(0)
+        members.kill(2)
+        node = dqlitepy.Node(members.addresses[2], members.directory(2), cluster=members.addresses)
+        try:
+            node.start()
+            node.open_db("app.db")
+            library = dqlitepy._ffi.get_library()
+
+            def through_node(_, increment, __):
+                code = library.dqlitepy_node_exec(node._handle, increment.encode(), dqlitepy._ffi.ffi.NULL, dqlitepy._ffi.ffi.NULL)
+                assert code == 0, support.last_error()
+
+            with Writers(members, [through_node] * 4) as writers:
+                for leader in (0, 1, 0):
+                    support.wait_until(members.all_vote, 30)
+                    members.make_leader(leader)
+                    writers.wait_for_progress()
+                    members.kill(leader)
+                    members.start(leader)
+                    writers.wait_for_progress()
+        finally:
+            support.end(node)
+
+
+@lost
+def test_a_member_answers_while_go_dqlite_leads(tmp_path, what):
+    try:
+        demo = godqlite.Demo(godqlite.GoDqlite(), tmp_path, support.free_address())
+    except godqlite.Missing as reason:
+        pytest.skip(str(reason))
+    address, bind = support.free_address(), support.free_address()
+    with contextlib.ExitStack() as stack:
+        stack.callback(demo.end)
+        proxy = Proxy(address, bind)
+        stack.enter_context(proxy.listener)
+        ours = stack.enter_context(libdqlitepy.Node(address, tmp_path / "ours", cluster=[demo.address], bind_address=bind))
+        stack.enter_context(libdqlitepy.Node(support.free_address(), tmp_path / "third", cluster=[demo.address]))
+        client = stack.enter_context(libdqlitepy.Client([demo.address]))
+        support.wait_until(lambda: [member.role for member in client.cluster()] == [0, 0, 0])
+        theirs = next(member.id for member in client.cluster() if member.address == demo.address)
+        client.transfer(ours.id)
+        db = stack.enter_context(closing(libdqlitepy.connect(addresses=[address], database="app.db", autocommit=True)))
+        db.executescript("CREATE TABLE counter(n); INSERT INTO counter VALUES (0); PRAGMA foreign_keys = OFF")
+        proxy.lose(what, "UPDATE", lambda: client.transfer(theirs))
+        assert db.execute("UPDATE counter SET n = n + 1").rowcount == 1
+        assert (value(db), value(db, "PRAGMA foreign_keys"), db.leader) == (1, 0, demo.address)
