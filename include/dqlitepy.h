@@ -284,6 +284,21 @@ extern "C" {
 #define DQLITEPY_FOR_STOP 4
 
 /**
+ * The node starts or its engine answers, with or without a majority. Since 0.2.0.
+ */
+#define DQLITEPY_PROBE_LIVE 0
+
+/**
+ * The node reaches a leader that lists it as a member. Since 0.2.0.
+ */
+#define DQLITEPY_PROBE_MEMBER 1
+
+/**
+ * As DQLITEPY_PROBE_MEMBER, and the node has its role and has applied what the leader has committed. Since 0.2.0.
+ */
+#define DQLITEPY_PROBE_READY 2
+
+/**
  * Always keeps the same number of log entries behind a snapshot. Since 0.2.0.
  */
 #define DQLITEPY_TRAILING_STATIC 0
@@ -307,6 +322,11 @@ extern "C" {
  * The node creates a cluster wherever it stands in its list. Since 0.2.0.
  */
 #define DQLITEPY_BOOTSTRAP_FORCE 2
+
+/**
+ * The first node of a list creates a cluster when all other listed nodes have said that they are empty. Since 0.2.0.
+ */
+#define DQLITEPY_BOOTSTRAP_UNANIMOUS 3
 
 /**
  * Flag of dqlitepy_session_restore: the database may have tables, which are replaced.
@@ -786,6 +806,40 @@ int dqlitepy_node_exec(dqlitepy_handle handle,
  */
 int dqlitepy_node_query(dqlitepy_handle handle, const char *sql, char **json_out);
 
+/**
+ * Returns what a node knows about itself.
+ *
+ * The result is a JSON object such as `{"state": "running", "error": null, "founded": false, "cluster_id": "5f0c..."}`.
+ * `state` is stopped, starting, joining, running, removed (from its cluster) or failed. A failed node does not serve
+ * again until it is stopped and started; `error` says why. `founded` is true if the present start has created the cluster.
+ * `cluster_id` is null until the node knows it.
+ *
+ * @param handle the node
+ * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
+ * @since 0.2.0
+ */
+int dqlitepy_node_state(dqlitepy_handle handle,
+                        char **json_out);
+
+/**
+ * Checks a node for a liveness or readiness probe. If the node does not pass, the last error says why.
+ *
+ * A spare holds no data. It is ready if the cluster has all the voters and stand-bys that it should have.
+ *
+ * @param handle the node
+ * @param probe DQLITEPY_PROBE_LIVE, DQLITEPY_PROBE_MEMBER or DQLITEPY_PROBE_READY
+ * @param leader_out receives the leader's address, or "" for DQLITEPY_PROBE_LIVE, which the caller frees with
+ *   dqlitepy_free; NULL on failure
+ * @note Blocks for about 3 s at most.
+ * @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader, or no member), DQLITEPY_STALE (it catches up),
+ *   DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed), DQLITEPY_TIMEOUT,
+ *   DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
+ * @since 0.2.0
+ */
+int dqlitepy_node_probe(dqlitepy_handle handle, int probe, char **leader_out);
+
 /* ======== Options of nodes, before their start ======== */
 
 /**
@@ -940,18 +994,35 @@ int dqlitepy_node_set_weight(dqlitepy_handle handle, unsigned long long weight);
  * Sets whether the node may create a cluster if its data directory is empty.
  *
  * A node with data always continues with it, and where a listed node already belongs to a cluster, this one joins that.
- * DQLITEPY_BOOTSTRAP_NEVER is best from the second start on: the first node of a list that has lost its data then waits
- * for the others, where it would create a second cluster if all of them are down.
+ * Use DQLITEPY_BOOTSTRAP_UNANIMOUS on several hosts, at every start: the first node of a list that has lost its data then
+ * waits for the others, where by default it creates a second cluster if none of them answers. In this mode the first
+ * start of that node returns only when all listed nodes are being started.
  *
  * @param handle a node that does not run
- * @param mode DQLITEPY_BOOTSTRAP_AUTO (default), DQLITEPY_BOOTSTRAP_NEVER, or, on one node only,
- *   DQLITEPY_BOOTSTRAP_FORCE
+ * @param mode DQLITEPY_BOOTSTRAP_AUTO (default), DQLITEPY_BOOTSTRAP_UNANIMOUS, DQLITEPY_BOOTSTRAP_NEVER, or, on one node
+ *   only, DQLITEPY_BOOTSTRAP_FORCE
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs). With DQLITEPY_BOOTSTRAP_NEVER,
  *   a node without data and without a list of others fails at start
  * @since 0.2.0
  */
-int dqlitepy_node_set_bootstrap(dqlitepy_handle handle, int mode);
+int dqlitepy_node_set_bootstrap(dqlitepy_handle handle,
+                                int mode);
+
+/**
+ * Pins the node to one cluster.
+ *
+ * An empty node then joins only that cluster and never creates one. A start with data of another cluster fails with
+ * DQLITEPY_INVALID. dqlitepy_node_recover gives a cluster a new id.
+ *
+ * @param handle a node that does not run
+ * @param cluster_id NUL-terminated, 32 hexadecimal digits, as dqlitepy_node_state and dqlitepy_client_status return them
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @since 0.2.0
+ */
+int dqlitepy_node_set_cluster_id(dqlitepy_handle handle,
+                                 const char *cluster_id);
 
 /**
  * Sets when the node writes a snapshot of its databases, and how much of the log it keeps behind one.
@@ -1007,13 +1078,18 @@ int dqlitepy_node_set_caller_threads(dqlitepy_handle handle, int enabled);
 /**
  * Creates a client for managing the cluster that the given nodes belong to. It does not connect yet.
  *
+ * If the listed nodes belong to different clusters, the cluster of most of them is used, and a tie is an error. An entry
+ * "cluster_id=ID" in the list pins the cluster: nodes of any other one are refused. This holds for the list of every client
+ * and session. dqlitepy_client_status and dqlitepy_node_state return the id.
+ *
  * @param addresses_csv NUL-terminated UTF-8 list such as "10.0.0.1:9001,10.0.0.2:9001"
  * @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
  * @note Does not block.
  * @return DQLITEPY_OK or DQLITEPY_INVALID
  * @since 0.1.0
  */
-int dqlitepy_client_create(const char *addresses_csv, dqlitepy_handle *handle_out);
+int dqlitepy_client_create(const char *addresses_csv,
+                           dqlitepy_handle *handle_out);
 
 /**
  * Sets how long each later call on the client may take.
@@ -1182,6 +1258,9 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * 30, "applied_index": 30, "version": "0.2.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of
  * the leader that the node knows, or 0. Nodes of go-dqlite, and of this library before 0.2.0, do not know the request:
  * all members but the first two are null then.
+ *
+ * The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
+ * "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
  *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node

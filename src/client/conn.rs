@@ -9,7 +9,7 @@ use crate::limits;
 use crate::memory;
 use crate::metrics::{Count, Metrics};
 use crate::net::{Cause, Stream, Waker, was_refused};
-use crate::wire::{HEADER_LEN, Header, Malformed, Request, Response, VERSION, When};
+use crate::wire::{HEADER_LEN, Header, Malformed, Profile, Request, Response, VERSION, When};
 
 /// What a connection starts with, and what it goes back to after a message that was larger than `KEPT`.
 const BUFFER: usize = 64 << 10;
@@ -155,6 +155,22 @@ impl Conn {
     pub(crate) fn call(&mut self, request: &Request<'_>, deadline: Instant) -> Result<Response<'_>, Broken> {
         self.send(request, deadline)?;
         self.answer(request.name(), deadline)
+    }
+
+    /// Sends LEADER with the request for the node's profile, which `last_body` then contains.
+    pub(super) fn ask_for_profile(&mut self, deadline: Instant) -> Result<Response<'_>, Broken> {
+        let name = Request::Leader.name();
+        self.make_room_for(&Request::Leader)?;
+        Profile::encode_request(&mut self.out);
+        if !self.took_shortcut() {
+            self.flush(name, deadline)?;
+        }
+        self.answer(name, deadline)
+    }
+
+    /// The body of the answer that was just received.
+    pub(super) fn last_body(&self) -> &[u8] {
+        self.buffer.get(self.last.clone()).unwrap_or_default()
     }
 
     /// Puts a request behind those that `flush` will send; each one's answer has to be read.

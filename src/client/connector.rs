@@ -8,10 +8,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::client::cluster_choice::{ClusterChoice, parse_list};
 use crate::client::conn::{Broken, Conn};
+use crate::client::identity::ClusterId;
 use crate::client::members::members;
 use crate::client::read_index::ReadIndex;
 use crate::client::search::{Found, Search};
+use crate::client::survey::{Introduction, introduce};
 use crate::client::wake::{Wake, WakeSlot, interrupted};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
@@ -32,6 +35,8 @@ pub(crate) trait Local: Send + Sync {
     /// Whether it was seen that the node at this address belongs to another cluster, although that one lists members of this
     /// one.
     fn is_rival(&self, address: &str) -> bool;
+    /// The id of its cluster, if it knows one.
+    fn cluster_id(&self) -> Option<ClusterId>;
     /// How new its copy of the databases is; None: it has stopped.
     fn read_index(&self) -> Option<Arc<ReadIndex>>;
 }
@@ -52,6 +57,7 @@ pub(super) struct Ways {
     local: Option<Arc<dyn Local>>,
     metrics: Arc<Metrics>,
     tls: Option<Arc<Tls>>,
+    choice: Arc<ClusterChoice>,
     /// What the connections are made for, unless whoever asks for one says.
     call: Arc<WakeSlot>,
 }
@@ -72,6 +78,18 @@ impl Connector {
         Self::counted(local, addresses, Metrics::new())
     }
 
+    /// A connector for a caller's list of addresses, which may pin the cluster's id.
+    pub(crate) fn of_list(csv: &str) -> Result<Self> {
+        let (addresses, pinned) = parse_list(csv)?;
+        Ok(Self::new(None, addresses).pinned(pinned))
+    }
+
+    /// From now on only a leader of this cluster is accepted.
+    pub(super) fn pinned(mut self, id: Option<ClusterId>) -> Self {
+        self.ways.choice = Arc::new(ClusterChoice::new(&self.addresses, id));
+        self
+    }
+
     /// One that counts what is done through it where others count too.
     pub(crate) fn counted(local: Option<Arc<dyn Local>>, addresses: Vec<Address>, metrics: Arc<Metrics>) -> Self {
         Self {
@@ -79,6 +97,7 @@ impl Connector {
                 local,
                 metrics,
                 tls: None,
+                choice: Arc::new(ClusterChoice::new(&addresses, None)),
                 call: Arc::default(),
             },
             addresses: addresses.into(),
@@ -257,6 +276,10 @@ impl Connector {
 }
 
 impl Ways {
+    pub(super) fn call(&self) -> &WakeSlot {
+        &self.call
+    }
+
     pub(super) fn dial(&self, address: &str, deadline: Instant) -> Result<Conn> {
         let stream = match &self.local {
             Some(local) if local.address() == address => local.dial()?,
@@ -289,25 +312,29 @@ impl Ways {
 
     /// The same on a connection to that node.
     pub(super) fn ask_on(&self, mut conn: Conn, address: &str, deadline: Instant) -> Result<Answer> {
-        let (id, leader) = who_leads(&mut conn, deadline)?;
-        match leader.as_str() {
-            "" => Ok(Answer::Unknown(conn)),
-            _ if id == 0 => Ok(Answer::Unknown(conn)),
-            leads if leads == address => self.check_ours(conn, address, deadline).map(Answer::Leads),
-            _ => Ok(Answer::Follows(conn, leader)),
+        let node = introduce(&mut conn, deadline)?;
+        self.choice.check_node(&node)?;
+        match &node.leader {
+            None => Ok(Answer::Unknown(conn)),
+            Some(leader) if leader == address => {
+                self.choice.check_leader(self, &mut conn, address, &node, deadline)?;
+                self.check_ours(conn, address, &node, deadline).map(Answer::Leads)
+            }
+            Some(leader) => Ok(Answer::Follows(conn, leader.clone())),
         }
     }
 
     /// A node of this process has data in one cluster only. At the address of a member that lost everything another one
     /// may have been founded, and what is written there would be written to the wrong place. If it is this node that lost
     /// everything, the cluster that it was in before lists it too, so one of its other members has to be known here.
-    fn check_ours(&self, mut leader: Conn, address: &str, deadline: Instant) -> Result<Conn> {
+    fn check_ours(&self, mut leader: Conn, address: &str, node: &Introduction, deadline: Instant) -> Result<Conn> {
         if let Some(local) = self.local.as_ref().filter(|local| local.address() != address) {
             let its_members = members(&mut leader, deadline)?;
             let lists = |address: &str| its_members.iter().any(|member| member.address == address);
             let known = local.members();
             let is_known = lists(local.address()) && known.iter().any(|member| lists(&member.to_string()));
-            if !is_known || local.is_rival(address) {
+            let ids = local.cluster_id().zip(node.cluster_id());
+            if !is_known || local.is_rival(address) || ids.is_some_and(|(ours, theirs)| ours != theirs) {
                 return Err(Error::internal(format!(
                     "leads a cluster to which {} does not belong",
                     local.address()

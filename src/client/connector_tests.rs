@@ -335,6 +335,10 @@ impl Local for Here {
         self.rival.as_deref() == Some(address)
     }
 
+    fn cluster_id(&self) -> Option<crate::client::ClusterId> {
+        None
+    }
+
     fn read_index(&self) -> Option<Arc<ReadIndex>> {
         None
     }

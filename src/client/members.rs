@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 
 use crate::client::change;
 use crate::client::conn::{Broken, Conn};
-use crate::client::connector::{Connector, text, unexpected, who_leads};
+use crate::client::connector::{Connector, text, unexpected};
+use crate::client::identity::{ClusterId, Identity};
 use crate::client::manage;
 use crate::client::manage::take_role;
 use crate::client::probe::{Metadata, describe, probe};
 use crate::client::roles;
 use crate::client::roles::{Peer, Targets};
+use crate::client::survey::introduce;
 use crate::client::wake::WakeSlot;
 use crate::error::{Error, Kind, Result};
 use crate::limits::{self, Timeout};
@@ -57,8 +59,12 @@ pub(crate) fn members(conn: &mut Conn, deadline: Instant) -> Result<Vec<Member>>
 
 impl Client {
     pub(crate) fn new(addresses: Vec<Address>) -> Self {
+        Self::with(Connector::new(None, addresses))
+    }
+
+    pub(crate) fn with(connector: Connector) -> Self {
         Self {
-            connector: Connector::new(None, addresses),
+            connector,
             timeout: Timeout::new(&limits::CLIENT_CALL),
             calls: Arc::default(),
         }
@@ -67,6 +73,12 @@ impl Client {
     /// From now on nodes are reached with these settings.
     pub(crate) fn secured(mut self, tls: Option<Arc<Tls>>) -> Self {
         self.connector = self.connector.secured(tls);
+        self
+    }
+
+    /// From now on only a leader of this cluster is accepted.
+    pub(crate) fn pinned(mut self, id: Option<ClusterId>) -> Self {
+        self.connector = self.connector.pinned(id);
         self
     }
 
@@ -106,6 +118,12 @@ impl Client {
     /// The leader's address.
     pub(crate) fn leader(&self) -> Result<String> {
         Ok(self.connector.leader(self.deadline())?.1)
+    }
+
+    /// The cluster's identity, if its leader knows one.
+    pub(crate) fn identity(&self) -> Result<Option<Identity>> {
+        let deadline = self.deadline();
+        Ok(introduce(&mut self.connector.leader(deadline)?.0, deadline)?.identity)
     }
 
     pub(crate) fn cluster(&self) -> Result<Vec<Member>> {
@@ -181,8 +199,8 @@ impl Client {
         let asked = self
             .connector
             .dial(address, limit)
-            .and_then(|mut conn| Ok((members(&mut conn, limit)?, who_leads(&mut conn, limit)?.1)));
-        let (its_members, its_leader) = match asked {
+            .and_then(|mut conn| Ok((members(&mut conn, limit)?, introduce(&mut conn, limit)?)));
+        let (its_members, node) = match asked {
             Ok(said) => said,
             Err(error) => match self.connector.ways().expects_tls(address, &error, deadline) {
                 None if matches!(error.kind(), Kind::Timeout | Kind::Retry) => return Ok(false),
@@ -194,7 +212,10 @@ impl Client {
         };
         // A node that was a member, or whose joining was interrupted, may know this cluster already. But if it has another
         // leader, one of ours has lost its data, and was in a cluster with it before.
-        let led_by_us = its_leader.is_empty() || present.iter().any(|member| member.address == its_leader);
+        let is_member = |address: &String| present.iter().any(|member| member.address == *address);
+        let ours = self.identity()?.map(|identity| identity.id);
+        let is_foreign = ours.zip(node.cluster_id()).is_some_and(|(ours, its)| ours != its);
+        let led_by_us = !is_foreign && node.leader.as_ref().is_none_or(is_member);
         let is_ours = |member: &Member| {
             present
                 .iter()

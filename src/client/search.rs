@@ -349,7 +349,7 @@ fn question(
         Err(why) => {
             let expects_tls = ways.expects_tls(address, &why, deadline);
             return Err(Denial {
-                is_final: expects_tls.is_some() || crate::net::is_tls_mismatch(&why),
+                is_final: expects_tls.is_some() || crate::net::is_tls_mismatch(&why) || why.kind() == Kind::Misuse,
                 ..Denial::silent(expects_tls.unwrap_or(why))
             });
         }

@@ -1,12 +1,16 @@
 //! How a single node is: what every node says of itself, and what only those of this library do.
 
-use crate::client::conn::Broken;
+use std::time::Instant;
+
+use crate::client::conn::{Broken, Conn};
 use crate::client::connector::{text, unexpected};
+use crate::client::identity::ClusterId;
 use crate::client::members::Client;
 use crate::client::probe::{Metadata, describe};
-use crate::error::Result;
+use crate::client::survey::introduce;
+use crate::error::{Error, Kind, Result};
 use crate::net::Address;
-use crate::wire::{Request, Response};
+use crate::wire::{Profile, Request, Response};
 
 /// The code with which nodes refuse a request that they do not know. [protocol 8]
 const UNKNOWN_REQUEST: u64 = 1005;
@@ -16,6 +20,8 @@ pub(crate) struct Status {
     pub(crate) metadata: Metadata,
     /// None from nodes of go-dqlite, and of this library before 0.2.0.
     pub(crate) more: Option<More>,
+    pub(crate) profile: Option<Profile>,
+    pub(crate) cluster_id: Option<ClusterId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +43,39 @@ impl Client {
         let deadline = self.deadline();
         let mut conn = self.connector.dial(&address.to_string(), deadline)?;
         let metadata = describe(&mut conn, deadline)?;
-        let more = match conn.call(&Request::Status, deadline).map_err(Broken::into_error)? {
+        let node = introduce(&mut conn, deadline)?;
+        Ok(Status {
+            metadata,
+            more: more(&mut conn, deadline)?,
+            cluster_id: node.cluster_id(),
+            profile: node.profile,
+        })
+    }
+}
+
+/// Returns the names and sizes of the databases of the node at the other end.
+pub(crate) fn own_databases(conn: &mut Conn, deadline: Instant) -> Result<Vec<(String, u64)>> {
+    Ok(more(conn, deadline)?.map(|more| more.databases).unwrap_or_default())
+}
+
+/// Asks the leader how much of the log is committed, for a member that has applied so much. None: it does not know the request.
+pub(crate) fn committed_index(leader: &mut Conn, member: u64, applied: u64, deadline: Instant) -> Result<Option<u64>> {
+    let request = Request::Index {
+        member,
+        applied,
+        listen_ms: 0,
+    };
+    match leader.call(&request, deadline).map_err(Broken::into_error)? {
+        Response::Index { index: 0 } => Err(Error::new(Kind::Stale, "the leader does not send its log to this node")),
+        Response::Index { index } => Ok(Some(index)),
+        Response::Failure { code, .. } if code == UNKNOWN_REQUEST => Ok(None),
+        other => Err(Error::new(Kind::NoLeader, unexpected("INDEX", &other).message())),
+    }
+}
+
+fn more(conn: &mut Conn, deadline: Instant) -> Result<Option<More>> {
+    Ok(
+        match conn.call(&Request::Status, deadline).map_err(Broken::into_error)? {
             Response::Status(status) => Some(More {
                 id: status.id,
                 leader: status.leader,
@@ -53,7 +91,6 @@ impl Client {
             }),
             Response::Failure { code, .. } if code == UNKNOWN_REQUEST => None,
             other => return Err(unexpected("STATUS", &other)),
-        };
-        Ok(Status { metadata, more })
-    }
+        },
+    )
 }

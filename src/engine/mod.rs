@@ -220,6 +220,12 @@ pub(crate) trait Owner: Send + Sync {
     /// Another node leads, or the members or their roles have changed. Called on the engine's own thread, so it must only take
     /// note.
     fn changed(&self);
+    /// Returns the node's encoded profile (`wire::Profile`), or nothing. Called as above.
+    fn profile(&self) -> Vec<u8> {
+        Vec::new()
+    }
+    /// An answer of so many bytes is sent to another process. Called as above.
+    fn answered(&self, _bytes: usize, _failed: bool) {}
 }
 
 /// A node of the engine, from its start to `stop`.
@@ -293,6 +299,8 @@ impl Engine {
             snapshot_failed: Some(snapshots::failed),
             unchecked: Some(snapshots::unchecked),
             pages: &raw const pages::FUNCTIONS,
+            profile: Some(profile),
+            answered: Some(answered),
             data: ptr::from_ref::<Callbacks>(&callbacks).cast_mut().cast(),
             arriving: options.strangers.arriving,
             pause_ms: visit::millis(options.strangers.pause),
@@ -594,6 +602,24 @@ unsafe extern "C" fn changed(data: *mut c_void) {
     // SAFETY: see `callbacks`.
     let callbacks = unsafe { callbacks(data) };
     let _ = catch_unwind(AssertUnwindSafe(|| callbacks.owner.changed()));
+}
+
+unsafe extern "C" fn profile(data: *mut c_void, into: *mut u8, room: usize) -> usize {
+    // SAFETY: see `callbacks`.
+    let callbacks = unsafe { callbacks(data) };
+    let profile = catch_unwind(AssertUnwindSafe(|| callbacks.owner.profile())).unwrap_or_default();
+    if profile.len() > room {
+        return 0;
+    }
+    // SAFETY: the glue passes a buffer of `room` bytes, and the profile is no longer.
+    unsafe { ptr::copy_nonoverlapping(profile.as_ptr(), into, profile.len()) };
+    profile.len()
+}
+
+unsafe extern "C" fn answered(data: *mut c_void, size: usize, failed: bool) {
+    // SAFETY: see `callbacks`.
+    let callbacks = unsafe { callbacks(data) };
+    let _ = catch_unwind(AssertUnwindSafe(|| callbacks.owner.answered(size, failed)));
 }
 
 fn write_text(text: &str, to: *mut c_char, size: usize) {

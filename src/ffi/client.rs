@@ -2,13 +2,13 @@
 
 use std::ffi::{c_char, c_int, c_uint, c_ulonglong};
 
-use crate::client::{Client, Role};
+use crate::client::{Client, Connector, Role};
 use crate::error::{Error, Result};
 use crate::ffi::guard::{guard, guard_always, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_node_id, object};
 use crate::handle;
+use crate::net::Address;
 use crate::net::fork;
-use crate::net::{Address, parse_csv};
 use crate::render;
 use crate::tls;
 
@@ -18,6 +18,10 @@ fn client<T>(handle: dqlitepy_handle, call: impl FnOnce(&Client) -> Result<T>) -
 }
 
 /// Creates a client for managing the cluster that the given nodes belong to. It does not connect yet.
+///
+/// If the listed nodes belong to different clusters, the cluster of most of them is used, and a tie is an error. An entry
+/// "cluster_id=ID" in the list pins the cluster: nodes of any other one are refused. This holds for the list of every client
+/// and session. dqlitepy_client_status and dqlitepy_node_state return the id.
 ///
 /// @param addresses_csv NUL-terminated UTF-8 list such as "10.0.0.1:9001,10.0.0.2:9001"
 /// @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
@@ -38,7 +42,7 @@ pub unsafe extern "C" fn dqlitepy_client_create(
         let csv = unsafe { args::text(addresses_csv, "addresses_csv") }?;
         fork::check()?;
         fork::arm();
-        *out = handle::insert(Client::new(parse_csv(csv)?).secured(tls::of_process()?))?;
+        *out = handle::insert(Client::with(Connector::of_list(csv)?).secured(tls::of_process()?))?;
         Ok(())
     }))
 }

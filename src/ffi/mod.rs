@@ -12,6 +12,9 @@ mod ret;
 mod library;
 
 mod node;
+
+mod health;
+
 mod options;
 
 mod client;

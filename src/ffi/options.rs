@@ -2,6 +2,7 @@
 
 use std::ffi::{c_char, c_int, c_uint, c_ulonglong};
 
+use crate::client::ClusterId;
 use crate::engine::{Snapshots, Trailing};
 use crate::error::{Error, Result};
 use crate::ffi::guard::guard;
@@ -21,6 +22,8 @@ pub const DQLITEPY_BOOTSTRAP_AUTO: c_int = 0;
 pub const DQLITEPY_BOOTSTRAP_NEVER: c_int = 1;
 /// The node creates a cluster wherever it stands in its list. Since 0.2.0.
 pub const DQLITEPY_BOOTSTRAP_FORCE: c_int = 2;
+/// The first node of a list creates a cluster when all other listed nodes have said that they are empty. Since 0.2.0.
+pub const DQLITEPY_BOOTSTRAP_UNANIMOUS: c_int = 3;
 
 /// Sets where the node listens, if not at its own address: another interface, or "0.0.0.0:9001" for all of them.
 ///
@@ -235,12 +238,13 @@ pub extern "C" fn dqlitepy_node_set_weight(handle: dqlitepy_handle, weight: c_ul
 /// Sets whether the node may create a cluster if its data directory is empty.
 ///
 /// A node with data always continues with it, and where a listed node already belongs to a cluster, this one joins that.
-/// DQLITEPY_BOOTSTRAP_NEVER is best from the second start on: the first node of a list that has lost its data then waits
-/// for the others, where it would create a second cluster if all of them are down.
+/// Use DQLITEPY_BOOTSTRAP_UNANIMOUS on several hosts, at every start: the first node of a list that has lost its data then
+/// waits for the others, where by default it creates a second cluster if none of them answers. In this mode the first
+/// start of that node returns only when all listed nodes are being started.
 ///
 /// @param handle a node that does not run
-/// @param mode DQLITEPY_BOOTSTRAP_AUTO (default), DQLITEPY_BOOTSTRAP_NEVER, or, on one node only,
-///   DQLITEPY_BOOTSTRAP_FORCE
+/// @param mode DQLITEPY_BOOTSTRAP_AUTO (default), DQLITEPY_BOOTSTRAP_UNANIMOUS, DQLITEPY_BOOTSTRAP_NEVER, or, on one node
+///   only, DQLITEPY_BOOTSTRAP_FORCE
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs). With DQLITEPY_BOOTSTRAP_NEVER,
 ///   a node without data and without a list of others fails at start
@@ -252,12 +256,36 @@ pub extern "C" fn dqlitepy_node_set_bootstrap(handle: dqlitepy_handle, mode: c_i
             DQLITEPY_BOOTSTRAP_AUTO => Bootstrap::Auto,
             DQLITEPY_BOOTSTRAP_NEVER => Bootstrap::Never,
             DQLITEPY_BOOTSTRAP_FORCE => Bootstrap::Force,
+            DQLITEPY_BOOTSTRAP_UNANIMOUS => Bootstrap::Unanimous,
             other => {
                 return Err(Error::invalid(format!(
-                    "bootstrap mode {other} is none: 0 is auto, 1 never, 2 force"
+                    "bootstrap mode {other} is none: 0 is auto, 1 never, 2 force, 3 unanimous"
                 )));
             }
         };
+        Ok(())
+    })
+}
+
+/// Pins the node to one cluster.
+///
+/// An empty node then joins only that cluster and never creates one. A start with data of another cluster fails with
+/// DQLITEPY_INVALID. dqlitepy_node_recover gives a cluster a new id.
+///
+/// @param handle a node that does not run
+/// @param cluster_id NUL-terminated, 32 hexadecimal digits, as dqlitepy_node_state and dqlitepy_client_status return them
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @since 0.2.0
+///
+/// # Safety
+/// `cluster_id` is NULL or a NUL-terminated string.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_node_set_cluster_id(handle: dqlitepy_handle, cluster_id: *const c_char) -> c_int {
+    configure(handle, |config| {
+        // SAFETY: the caller's promise.
+        let id = unsafe { args::text(cluster_id, "cluster_id") }?;
+        config.options.cluster_id = Some(ClusterId::parse(id)?);
         Ok(())
     })
 }

@@ -12,7 +12,6 @@ use crate::ffi::{alloc, args, dqlitepy_completion, dqlitepy_handle, dqlitepy_val
 use crate::handle;
 use crate::memory;
 use crate::net::fork;
-use crate::net::parse_csv;
 use crate::node::Node;
 use crate::queue::{Completion, Outcome, Queue, Work};
 use crate::tls;
@@ -207,7 +206,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_addresses(
         // SAFETY: the caller's promise.
         let name = unsafe { args::text(db_name, "db_name") }?;
         submit(queue, token, || {
-            let connector = Connector::new(None, parse_csv(csv)?).secured(tls::of_process()?);
+            let connector = Connector::of_list(csv)?.secured(tls::of_process()?);
             Ok(Work::OpenAt(Arc::new(connector), name.to_owned()))
         })
     })

@@ -12,7 +12,6 @@ use crate::ffi::{alloc, args, dqlitepy_handle, object, ret, rows_handle};
 use crate::handle;
 use crate::limits::{self, Timeout};
 use crate::net::fork;
-use crate::net::parse_csv;
 use crate::node::Node;
 use crate::tls;
 
@@ -84,7 +83,7 @@ pub unsafe extern "C" fn dqlitepy_session_open_addresses(
         };
         fork::check()?;
         fork::arm();
-        let connector = Arc::new(Connector::new(None, parse_csv(csv)?).secured(tls::of_process()?));
+        let connector = Arc::new(Connector::of_list(csv)?.secured(tls::of_process()?));
         let wake = Arc::new(WakeSlot::default());
         *out = handle::insert(SharedSession::open(
             name,

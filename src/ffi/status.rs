@@ -16,6 +16,9 @@ use crate::render::Tree;
 /// the leader that the node knows, or 0. Nodes of go-dqlite, and of this library before 0.2.0, do not know the request:
 /// all members but the first two are null then.
 ///
+/// The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
+/// "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
+///
 /// @param handle the client
 /// @param address NUL-terminated UTF-8 "host:port" of the node
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
@@ -42,6 +45,13 @@ pub unsafe extern "C" fn dqlitepy_client_status(
         let database = |(name, bytes): &(String, u64)| {
             Tree::Object(vec![("name", Tree::text(name)), ("bytes", Tree::Number(*bytes))])
         };
+        let profile = status.profile.as_ref();
+        let expiry = profile.and_then(|profile| profile.certificate_expiry);
+        let tls = profile.map(|profile| match expiry {
+            None => "off",
+            Some(_) if profile.accepts_plain => "optional",
+            Some(_) => "required",
+        });
         let tree = Tree::Object(vec![
             ("failure_domain", Tree::Number(status.metadata.failure_domain)),
             ("weight", Tree::Number(status.metadata.weight)),
@@ -55,6 +65,12 @@ pub unsafe extern "C" fn dqlitepy_client_status(
                 "databases",
                 more.map_or(Tree::Null, |more| Tree::list(&more.databases, database)),
             ),
+            (
+                "cluster_id",
+                status.cluster_id.map_or(Tree::Null, |id| Tree::Text(id.to_string())),
+            ),
+            ("tls", tls.map_or(Tree::Null, Tree::text)),
+            ("certificate_expiry", expiry.map_or(Tree::Null, Tree::Number)),
         ]);
         *out = alloc::handed_over(tree.into_json())?;
         Ok(())

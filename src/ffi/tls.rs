@@ -12,7 +12,7 @@ use crate::ffi::options::configure;
 use crate::ffi::{args, dqlitepy_handle};
 use crate::handle;
 use crate::limits::{self, Timeout};
-use crate::net::{fork, parse_csv};
+use crate::net::fork;
 use crate::tls::{self, Settings, Tls};
 
 /// # Safety
@@ -150,7 +150,7 @@ pub unsafe extern "C" fn dqlitepy_client_create_tls(
         };
         fork::check()?;
         fork::arm();
-        *out = handle::insert(Client::new(parse_csv(csv)?).secured(Some(Tls::new(&settings)?)))?;
+        *out = handle::insert(Client::with(Connector::of_list(csv)?).secured(Some(Tls::new(&settings)?)))?;
         Ok(())
     }))
 }
@@ -190,7 +190,7 @@ pub unsafe extern "C" fn dqlitepy_session_open_tls(
         };
         fork::check()?;
         fork::arm();
-        let connector = Connector::new(None, parse_csv(csv)?).secured(Some(Tls::new(&settings)?));
+        let connector = Connector::of_list(csv)?.secured(Some(Tls::new(&settings)?));
         let (wake, timeout) = (Arc::new(WakeSlot::default()), Timeout::new(&limits::NODE_CALL));
         *out = handle::insert(SharedSession::open(name, Arc::new(connector), wake, timeout)?)?;
         Ok(())

@@ -94,7 +94,9 @@ fn replace_in_cluster(config: &Config, me: &Entry) -> Result<Plan> {
         &config.dir,
         format!("changing the address of node {} to {}", me.id, me.address),
     );
-    let client = Client::new(others(config, me)?).secured(config.tls.clone());
+    let client = Client::new(others(config, me)?)
+        .pinned(config.options.cluster_id)
+        .secured(config.tls.clone());
     let members = client.cluster().map_err(|error| {
         let error = error.at(&doing);
         match error.kind() {

@@ -16,6 +16,7 @@ use crate::net::{self, Address};
 use crate::node::files::{self, Entry};
 use crate::node::instance::Instance;
 use crate::node::join;
+use crate::node::member_checks::MemberChecks;
 use crate::node::rival::{self, Lookout};
 
 /// Between two looks at the members while there is something to wait for; a node that waits to join tries more often.
@@ -198,6 +199,11 @@ impl Duties {
         !self.joined()
     }
 
+    /// Why the node is not a member yet.
+    pub(crate) fn why_unjoined(&self) -> Option<Error> {
+        self.state.lock().unjoined.clone()
+    }
+
     fn joined(&self) -> bool {
         self.state.lock().unjoined.is_none()
     }
@@ -258,7 +264,8 @@ fn run(duties: &Duties, instance: &Weak<Instance>) {
                     Ok(Some(rival)) => node.watch().lose(rival),
                     Ok(None) => {
                         let done = duties.calls.call(|slot| look_after(&node, &status, &mut known, slot));
-                        at_rest = done.is_ok() && known.is_at_rest(&node, &status);
+                        let checked = duties.calls.call(|slot| known.checks.run(&node, &status, slot));
+                        at_rest = done.and(checked).is_ok() && known.is_at_rest(&node, &status);
                     }
                     // It stops.
                     Err(_) => {}
@@ -297,6 +304,7 @@ struct Known {
     asked: Option<Instant>,
     lost_role: bool,
     lookout: Lookout,
+    checks: MemberChecks,
     told_of_rival: bool,
 }
 
@@ -330,6 +338,7 @@ impl Known {
             && node.config().cluster.iter().all(is_member)
             && !(status.leads && self.roles_may_change(node))
             && !waits_for_vote()
+            && !self.checks.is_urgent(node)
     }
 
     fn roles_may_change(&self, node: &Instance) -> bool {

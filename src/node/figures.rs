@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
+use crate::client;
 use crate::limits;
 use crate::metrics::{Families, Snapshot, nodes};
 use crate::node::instance::Instance;
@@ -76,6 +78,7 @@ impl Node {
         }
         if let Some(instance) = instance {
             raft(&instance, labels, into);
+            instance.watch().traffic().describe(labels, into);
             if let Some(used) = instance.tls() {
                 tls(used, labels, into);
             }
@@ -173,6 +176,18 @@ fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
         labels.clone(),
         status.snapshot_failures,
     );
+    databases(instance, labels, into);
+}
+
+fn databases(instance: &Instance, labels: &Labels, into: &mut Families) {
+    let deadline = Instant::now() + limits::QUICK;
+    let found = instance
+        .dial()
+        .and_then(|mut conn| client::own_databases(&mut conn, deadline));
+    for (name, bytes) in found.unwrap_or_default() {
+        let labels = with(labels, "database", &name);
+        into.gauge("dqlitepy_node_database_bytes", "The size of a database.", labels, bytes);
+    }
 }
 
 /// The bytes and the number of the files of each kind.

@@ -13,6 +13,7 @@ const INFO: &str = "info.yaml";
 const CLUSTER: &str = "cluster.yaml";
 const JOIN: &str = "join";
 const HANDED_OVER: &str = "handed-over";
+pub(super) const CLUSTER_ID: &str = "cluster-id";
 const LOCK: &str = "dqlite-lock";
 
 /// What the file `join` holds while a node gives up a history of its own, or is here for the first time; go-dqlite's is
@@ -132,7 +133,7 @@ pub(crate) fn forget_handover(dir: &Path) -> Result<()> {
     remove(dir, HANDED_OVER)
 }
 
-fn remove(dir: &Path, name: &str) -> Result<()> {
+pub(super) fn remove(dir: &Path, name: &str) -> Result<()> {
     let path = dir.join(name);
     match fs::remove_file(&path).and_then(|()| File::open(dir)?.sync_all()) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -343,7 +344,7 @@ pub(crate) fn in_use(dir: &Path) -> Error {
     ))
 }
 
-fn read(path: &Path) -> Result<Option<String>> {
+pub(super) fn read(path: &Path) -> Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -368,14 +369,14 @@ fn is_draft(name: &str) -> bool {
     let number = name.strip_suffix(".new").and_then(|name| name.rsplit_once('.'));
     number.is_some_and(|(_, number)| {
         let number = number.parse().unwrap_or_default();
-        [INFO, CLUSTER, JOIN, HANDED_OVER]
+        [INFO, CLUSTER, JOIN, HANDED_OVER, CLUSTER_ID]
             .iter()
             .any(|file| draft(file, number) == name)
     })
 }
 
 /// Writes a file so that after a crash there is the old one or the new one, whole; and which, is certain when this returns.
-fn replace(dir: &Path, name: &str, text: &str) -> Result<()> {
+pub(super) fn replace(dir: &Path, name: &str, text: &str) -> Result<()> {
     put(dir, name, text)?;
     File::open(dir)
         .and_then(|dir| dir.sync_all())

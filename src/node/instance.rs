@@ -24,11 +24,13 @@ use crate::log;
 use crate::metrics::Metrics;
 use crate::net::{self, Address, Listener, Stream};
 use crate::node::Config;
+use crate::node::cluster_identity;
 use crate::node::duties::Duties;
 use crate::node::files::{self, Entry};
 use crate::node::identity;
 use crate::node::join;
 use crate::node::launch::Turn;
+use crate::node::member_checks;
 use crate::node::occupied;
 use crate::node::plan::{Goal, Plan};
 use crate::node::reach;
@@ -153,6 +155,8 @@ impl Instance {
         let config = &secure::decide(config)?;
         let known = files::load_info(&config.dir)?;
         occupied::check(config, known.as_ref())?;
+        // Before the port is bound, so that members which start together do not wait for each other's answers.
+        let foreign = member_checks::before_start(config, known.as_ref())?;
         let (listener, bound, address) = listen(config, known.as_ref())?;
         reach::check(config, known.is_some())?;
         let me = Entry {
@@ -161,9 +165,10 @@ impl Instance {
             role: 0,
         };
         let plan = Plan::make(config, &me, known.as_ref())?;
+        cluster_identity::check_pinned(config, plan)?;
         let created = files::make_dir(&config.dir)?;
         let fresh = Fresh::look(&config.dir, created)?;
-        match Self::open(config, me, known, plan, bound, listener) {
+        match Self::open(config, me, known, plan, foreign, bound, listener) {
             Ok(instance) => {
                 if plan == Plan::Restart
                     && let Ok(status) = instance.status()
@@ -196,6 +201,7 @@ impl Instance {
         me: Entry,
         known: Option<Entry>,
         plan: Plan,
+        foreign: Vec<String>,
         bound: Address,
         listener: Listener,
     ) -> std::result::Result<Arc<Self>, (Error, bool)> {
@@ -225,6 +231,7 @@ impl Instance {
             tls,
             Arc::clone(&duties),
         ));
+        watch.set_foreign_members(foreign);
         let place = me.address.clone();
         let instance = Self {
             duties,
@@ -275,7 +282,8 @@ impl Instance {
         }
         let engine = started.map_err(|error| files::explain_failed_start(&self.dir, error))?;
         let engine = Arc::new(engine);
-        let door = match self.open_door(listener, &engine) {
+        let named = self.watch.name_cluster(self.config.goal);
+        let door = match named.and_then(|()| self.open_door(listener, &engine)) {
             Ok(door) => door,
             Err(error) => {
                 let _ = engine.stop();
@@ -332,7 +340,7 @@ impl Instance {
                 return true;
             }
             // No node dials itself, but a client may say that it is this one, whom every list of members names.
-            if id == me.id || address == me.address {
+            if id == me.id || address == me.address || watch.is_foreign_member(address) {
                 return false;
             }
             let deadline = Instant::now() + ASK_ENGINE;
@@ -356,12 +364,13 @@ impl Instance {
             let node = node.ok_or_else(|| Error::misuse(format!("the node at {address} is still starting")))?;
             join::follow(&node, id, leader)
         };
+        let traffic = Arc::clone(self.watch.traffic());
         let options = door::Options {
             limits: door::Limits::default(),
             admit: Box::new(admit),
             join: Box::new(join),
             engine: Box::new(move |socket, first, check, session| {
-                upgrade(&server)?.take(socket, first, check, session)
+                upgrade(&server)?.take(socket, first, traffic.count(first, check), session)
             }),
             tls: self.config.tls.clone(),
         };
@@ -459,6 +468,12 @@ impl Instance {
         let status = self.core()?.engine.inspect(ASK_ENGINE)?;
         self.watch.see(&status);
         Ok(status)
+    }
+
+    /// Fails if the engine's loop does not answer in time. A node that is changing its cluster has none to ask.
+    pub(crate) fn check_engine(&self, patience: Duration) -> Result<()> {
+        self.core()
+            .map_or(Ok(()), |core| core.engine.inspect(patience).map(drop))
     }
 
     /// Who asks this node from outside for the members is told these; none: what its log says.

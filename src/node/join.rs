@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::client::{Client, Member, WakeSlot};
+use crate::client::{Client, Identity, Member, WakeSlot};
 use crate::error::{Error, Result};
 use crate::log;
 use crate::net::{self, Address};
@@ -24,7 +24,11 @@ pub(crate) fn attempt(node: &Instance, slot: &Arc<WakeSlot>) -> Result<()> {
             me.address
         )));
     }
-    let client = Client::new(peers).secured(node.config().tls.clone()).for_call(slot);
+    let pinned = node.config().options.cluster_id;
+    let client = Client::new(peers)
+        .pinned(pinned)
+        .secured(node.config().tls.clone())
+        .for_call(slot);
     client.set_timeout(ATTEMPT_MS);
     let members = client.cluster()?;
     // Whoever leads them will open a link to this node, and may not be in the list that it was started with.
@@ -44,6 +48,9 @@ pub(crate) fn attempt(node: &Instance, slot: &Arc<WakeSlot>) -> Result<()> {
     }
     let targets = node.config().options.targets;
     client.enter(me.id, &Address::parse_peer(&me.address, "address")?, targets)?;
+    if let Some(identity) = client.identity()?.or(pinned.map(Identity::of)) {
+        node.watch().identity().set(identity)?;
+    }
     let members = client.cluster()?;
     let entries: Vec<_> = members.iter().map(entry).collect();
     node.watch().learn(&entries);
@@ -66,6 +73,12 @@ pub(crate) fn follow(node: &Arc<Instance>, id: u64, leader: &str) -> Result<()> 
         )));
     }
     let leader = Address::parse_peer(leader, "leader")?;
+    if let Some(pinned) = node.config().options.cluster_id {
+        return Err(Error::misuse(format!(
+            "the node at {} is pinned to the cluster {pinned}",
+            me.address
+        )));
+    }
     check_blank(node)?;
     let doing = Arc::clone(node);
     net::sys::spawn("dqlite-rejoin", move || {

@@ -4,16 +4,20 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
 use crate::client::{Wake, WakeSlot};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
+use crate::log;
 use crate::net;
-use crate::node::Config;
 use crate::node::instance::Instance;
+use crate::node::{Config, Goal};
+
+/// The pause between two attempts of a start that waits for a name or for other nodes.
+const RETRY: Duration = Duration::from_millis(200);
 
 pub(crate) struct Launch {
     place: String,
@@ -28,6 +32,8 @@ struct State {
     /// Until it is taken.
     instance: Option<Arc<Instance>>,
     unwanted: bool,
+    /// What the start waits for.
+    obstacle: Option<Error>,
     /// How often somebody was to look whether he still waits.
     rung: u64,
 }
@@ -50,7 +56,7 @@ impl Launch {
         let turn = Turn::wait(&config.dir, || self.state.lock().unwanted);
         let outcome = match turn {
             None => Err(self.given_up()),
-            Some(_) => catch_unwind(AssertUnwindSafe(|| Instance::start_or_attach(config))).unwrap_or_else(|_| {
+            Some(_) => catch_unwind(AssertUnwindSafe(|| self.start(config))).unwrap_or_else(|_| {
                 Err(Error::internal(
                     "a bug in libdqlitepy: the start panicked; please report it",
                 ))
@@ -72,6 +78,31 @@ impl Launch {
         };
         state.outcome = Some(outcome);
         self.changed.notify_all();
+    }
+
+    /// Repeats the start while it fails with `Kind::NoLeader`: the node's name does not resolve yet, or listed nodes do not
+    /// answer. Such an attempt has changed nothing.
+    fn start(&self, config: &Config) -> Result<Arc<Instance>> {
+        loop {
+            let obstacle = match Instance::start_or_attach(config) {
+                Err(error) if error.kind() == Kind::NoLeader && config.goal == Goal::Serve => error,
+                done => return done,
+            };
+            let mut state = self.state.lock();
+            if state.obstacle.is_none() {
+                log::info(format_args!("{obstacle}"));
+            }
+            state.obstacle = Some(obstacle);
+            self.changed.wait_while_for(&mut state, |state| !state.unwanted, RETRY);
+            if state.unwanted {
+                return Err(self.given_up());
+            }
+        }
+    }
+
+    /// What the start waited for last, if anything.
+    pub(crate) fn obstacle(&self) -> Option<Error> {
+        self.state.lock().obstacle.clone()
     }
 
     fn given_up(&self) -> Error {
@@ -103,6 +134,11 @@ impl Launch {
                 return Ok(());
             }
             if state.rung == rung && self.changed.wait_until(&mut state, deadline).timed_out() {
+                if let Some(obstacle) = state.obstacle.clone() {
+                    return Err(
+                        obstacle.with("the node goes on trying in the background; start waits again, stop ends it")
+                    );
+                }
                 return Err(Error::new(
                     Kind::Timeout,
                     format!(
@@ -120,6 +156,7 @@ impl Launch {
     /// If it is not over, the node stops as soon as it has started. Waits for that until the deadline.
     pub(crate) fn give_up(&self, deadline: Instant) -> Result<()> {
         self.state.lock().unwanted = true;
+        self.changed.notify_all();
         Turn::wake_all();
         let mut state = self.state.lock();
         while state.outcome.is_none() {

@@ -1,17 +1,21 @@
 //! A node as one handle sees it: configured, running, stopped. Several handles may stand for one running node.
 
 mod address_change;
+mod cluster_identity;
 mod duties;
 mod figures;
 mod files;
+mod founding;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod health;
 mod identity;
 mod inspect;
 mod instance;
 mod join;
 mod launch;
 mod look;
+mod member_checks;
 mod mirror;
 mod newcomer;
 mod occupied;
@@ -20,6 +24,7 @@ mod plan;
 mod reach;
 mod rival;
 mod secure;
+mod traffic;
 mod watch;
 
 use std::collections::HashMap;
@@ -30,7 +35,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
-use crate::client::{self, Connector, Targets, WakeSlot};
+use crate::client::{self, ClusterId, Connector, Targets, WakeSlot};
 use crate::db::{self, Changes, Database, LikeIndexes, ReadMode, Reads, SharedSession};
 use crate::engine::Snapshots;
 use crate::error::{Error, Kind, Result};
@@ -77,6 +82,8 @@ pub(crate) struct Options {
     /// Statements of this process may run on the thread that calls.
     pub(crate) caller_threads: bool,
     pub(crate) bootstrap: Bootstrap,
+    /// The only cluster that the node may belong to.
+    pub(crate) cluster_id: Option<ClusterId>,
 }
 
 impl Default for Options {
@@ -94,14 +101,17 @@ impl Default for Options {
             block_size: None,
             caller_threads: true,
             bootstrap: Bootstrap::default(),
+            cluster_id: None,
         }
     }
 }
 
 pub(crate) use figures::{figures, figures_of_all};
 pub(crate) use files::Entry;
+pub(crate) use founding::Bootstrap;
+pub(crate) use health::Probe;
 pub(crate) use inspect::{Directory, addresses, inspect};
-pub(crate) use plan::{Bootstrap, Goal};
+pub(crate) use plan::Goal;
 
 pub(crate) struct Node {
     config: Mutex<Config>,

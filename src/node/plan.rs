@@ -6,9 +6,10 @@ use crate::client::Role;
 use crate::error::{Error, Result};
 use crate::net::Address;
 use crate::node::files::{self, Entry, Join};
+use crate::node::founding::{self, Bootstrap};
 use crate::node::{Config, address_change, rival};
 
-/// How long another member may take to say whether it belongs to a cluster, before the first of the list founds one.
+/// How long another member may take to say who leads, before a recovery.
 const SURVEY: Duration = Duration::from_secs(2);
 
 /// The way in which a node with data starts.
@@ -31,17 +32,6 @@ impl Goal {
             Self::ChangeAddress => ": stop it, then change its address",
         }
     }
-}
-
-/// Whether a node whose directory is empty may found a cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Bootstrap {
-    /// If it is alone or the first of its list.
-    #[default]
-    Auto,
-    Never,
-    /// Wherever it stands in its list.
-    Force,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,12 +66,14 @@ impl Plan {
             return Ok(plan);
         }
         if !config.dir.exists() {
-            return Self::for_new(config, address);
+            return founding::decide(config, address);
         }
         match files::load_join(&config.dir)? {
             Some(Join::Reset) => return Ok(Self::Reset),
             // It has asked nobody yet to be taken in, and may still found a cluster if it is told to.
-            Some(Join::New) if config.options.bootstrap == Bootstrap::Force => return Self::for_new(config, address),
+            Some(Join::New) if matches!(config.options.bootstrap, Bootstrap::Force | Bootstrap::Unanimous) => {
+                return founding::decide(config, address);
+            }
             Some(Join::New | Join::Pending) => return Ok(Self::Join),
             None => {}
         }
@@ -94,7 +86,7 @@ impl Plan {
         if (members.len() > 1 && heard) || files::has_raft_log(&config.dir)? {
             return Ok(Self::Restart);
         }
-        let plan = Self::for_new(config, address)?;
+        let plan = founding::decide(config, address)?;
         // Founding writes both files first, so this is a spare that has lost the list of its cluster.
         if plan == Self::Bootstrap && members.is_empty() && files::load_info(&config.dir)?.is_some() {
             return Err(Error::internal(format!(
@@ -136,37 +128,5 @@ impl Plan {
             )));
         }
         Ok(Self::Recover)
-    }
-
-    /// Alone, or first in the list while nobody else belongs to a cluster: found one. Otherwise the others decide.
-    fn for_new(config: &Config, address: &str) -> Result<Self> {
-        let others: Vec<&Address> = config
-            .cluster
-            .iter()
-            .filter(|member| member.to_string() != address)
-            .collect();
-        let bootstrap = config.options.bootstrap;
-        if others.is_empty() {
-            return match bootstrap {
-                Bootstrap::Auto | Bootstrap::Force => Ok(Self::Bootstrap),
-                Bootstrap::Never => Err(Error::invalid(format!(
-                    "the node at {address} never founds a cluster (dqlitepy_node_set_bootstrap) and knows no member of one; \
-                     start it with a cluster list, or let it found one"
-                ))),
-            };
-        }
-        let may = match bootstrap {
-            Bootstrap::Auto => config.cluster.first().is_some_and(|first| first.to_string() == address),
-            Bootstrap::Never => false,
-            Bootstrap::Force => true,
-        };
-        if may
-            && others
-                .iter()
-                .all(|member| rival::members_of(member, config.tls.as_deref(), SURVEY).is_empty())
-        {
-            return Ok(Self::Bootstrap);
-        }
-        Ok(Self::Join)
     }
 }

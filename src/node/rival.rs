@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use crate::client::{Conn, Member, WakeSlot, members, who_leads};
 use crate::engine::Status;
 use crate::error::{Error, Result};
+use crate::log;
 use crate::metrics::Metrics;
 use crate::net::{Address, Stream};
 use crate::node::instance::Instance;
@@ -116,6 +117,10 @@ impl Lookout {
         own: &[Member],
         slot: &Arc<WakeSlot>,
     ) -> Option<Error> {
+        if node.watch().identity().get().is_some_and(|it| it.is_recovered()) {
+            self.warn_of_old_members(node, status, own, slot);
+            return None;
+        }
         let settled = SETTLED.max(2 * election_timeout(node));
         if let Some(seen) = self.seen.as_ref().filter(|seen| seen.since.elapsed() >= settled) {
             // Who stops at once leaves the others without a leader, and then they cannot tell any more.
@@ -137,6 +142,25 @@ impl Lookout {
             ..now
         });
         None
+    }
+
+    /// A recovered cluster never stops for another one: the old members have to. Those of earlier versions do not know that.
+    fn warn_of_old_members(&mut self, node: &Arc<Instance>, status: &Status, own: &[Member], slot: &Arc<WakeSlot>) {
+        let ours = own.iter().find(|member| member.id == status.leader);
+        let (false, Some(ours), Some(asked)) = (self.seen.is_some(), ours, self.next_stranger(node, own)) else {
+            return;
+        };
+        self.seen = Look { node, slot, own, ours }.through(&asked).ok().flatten();
+        if let Some(seen) = &self.seen {
+            log::warn(format_args!(
+                "node {} at {} belongs to a recovered cluster, while {} still leads the old one ({}). Stop the old members, \
+                 and start them with empty data directories",
+                node.me().id,
+                node.me().address,
+                seen.leader,
+                list(&seen.its_members)
+            ));
+        }
     }
 
     /// A listed node that is no member. One at a time: a host that does not answer takes a while.

@@ -7,23 +7,25 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::client::{ReadIndex, WakeSlot};
+use crate::client::{Identity, ReadIndex, WakeSlot};
 use crate::engine::cipher::Ended;
 use crate::engine::{self, Dialled, Piece, Progress, Reach, Stage, Start, Status};
 use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::net::{self, Address};
 use crate::node::Config;
+use crate::node::cluster_identity::ClusterIdentity;
 use crate::node::duties::Duties;
 use crate::node::files::{self, Entry, Join};
 use crate::node::look::Look;
 use crate::node::mirror::Mirror;
 use crate::node::newcomer::Newcomers;
 use crate::node::outage::{self, News, Outage};
-use crate::node::plan::Plan;
+use crate::node::plan::{Goal, Plan};
 use crate::node::secure::Unreached;
+use crate::node::traffic::Traffic;
 use crate::tls::Tls;
-use crate::wire::link;
+use crate::wire::{Profile, link};
 
 /// How long the engine may take to dial a peer; its pool has a thread for each.
 const DIAL_PEER: Duration = Duration::from_secs(5);
@@ -53,6 +55,14 @@ pub(crate) struct Watch {
     rivals: Mutex<Vec<String>>,
     /// How often the node was told to leave its cluster for another.
     moves: Mutex<u64>,
+    identity: ClusterIdentity,
+    /// The members' addresses at which a node of another cluster has answered.
+    foreign: Mutex<Vec<String>>,
+    /// The leader does not list this node any more.
+    removed: AtomicBool,
+    /// A database was written.
+    has_data: AtomicBool,
+    traffic: Arc<Traffic>,
     mirror: Mirror,
     newcomers: Newcomers,
     /// Parts of the log that the last start left out.
@@ -91,6 +101,11 @@ impl Watch {
         let reads = Arc::new(ReadIndex::new(me.id));
         let is_new = plan == Plan::Join && matches!(files::load_join(&dir), Ok(None | Some(Join::New)));
         let watch = Self {
+            identity: ClusterIdentity::load(&dir),
+            foreign: Mutex::default(),
+            removed: AtomicBool::new(false),
+            has_data: AtomicBool::new(false),
+            traffic: Arc::default(),
             dir,
             me,
             known: info,
@@ -162,6 +177,61 @@ impl Watch {
             && !self.others.lock().iter().any(|other| other.to_string() == address)
     }
 
+    pub(crate) fn identity(&self) -> &ClusterIdentity {
+        &self.identity
+    }
+
+    pub(crate) fn has_founded(&self) -> bool {
+        *self.plan.lock() == Plan::Bootstrap
+    }
+
+    /// Gives a cluster that was just founded or recovered its identity. A recovery that fails must keep the old one, because
+    /// the new one would stop the other members.
+    pub(crate) fn name_cluster(&self, goal: Goal) -> Result<()> {
+        let plan = *self.plan.lock();
+        match plan {
+            Plan::Bootstrap if self.identity.id().is_none() => self.identity.create(true),
+            Plan::Recover if goal == Goal::Recover => {
+                let members = files::load_cluster(&self.dir).into_iter().chain(self.known.clone());
+                let mut former: Vec<String> = members.map(|member| member.address).collect();
+                former.sort();
+                former.dedup();
+                self.identity.set(Identity::recovered(self.identity.get(), former))?;
+                self.keep(std::slice::from_ref(&self.me), self.moves()).map(drop)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn foreign_members(&self) -> Vec<String> {
+        self.foreign.lock().clone()
+    }
+
+    pub(crate) fn set_foreign_members(&self, addresses: Vec<String>) {
+        *self.foreign.lock() = addresses;
+    }
+
+    pub(crate) fn has_foreign_members(&self) -> bool {
+        !self.foreign.lock().is_empty()
+    }
+
+    pub(crate) fn is_foreign_member(&self, address: &str) -> bool {
+        self.foreign.lock().iter().any(|foreign| foreign == address)
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.removed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the value before.
+    pub(crate) fn set_removed(&self, removed: bool) -> bool {
+        self.removed.swap(removed, Ordering::Relaxed)
+    }
+
+    pub(crate) fn traffic(&self) -> &Arc<Traffic> {
+        &self.traffic
+    }
+
     pub(crate) fn reads(&self) -> &Arc<ReadIndex> {
         &self.reads
     }
@@ -180,19 +250,29 @@ impl Watch {
 
     /// Keeps the members, also for the next start; false if the node has left them since `moves` was asked for.
     pub(crate) fn keep(&self, members: &[Entry], moves: u64) -> Result<bool> {
+        self.unless_moved(moves, || {
+            self.learn(members);
+            if members.len() > 1 {
+                self.identity.note_other_members()?;
+            }
+            files::store_cluster(&self.dir, members)
+        })
+    }
+
+    /// Stores something about the cluster; false if the node has left it since `moves` was asked for.
+    pub(crate) fn unless_moved(&self, moves: u64, store: impl FnOnce() -> Result<()>) -> Result<bool> {
         let now = self.moves.lock();
         if *now != moves {
             return Ok(false);
         }
-        self.learn(members);
-        files::store_cluster(&self.dir, members)?;
-        Ok(true)
+        store().map(|()| true)
     }
 
     /// From now on these are the members whom it asks to take it in.
     pub(crate) fn leave_for(&self, members: &[Entry]) -> Result<()> {
         let mut now = self.moves.lock();
         *now += 1;
+        self.identity.forget()?;
         self.learn(members);
         files::store_cluster(&self.dir, members)
     }
@@ -246,6 +326,7 @@ impl Watch {
         }
         let news = self.outage.lock().see(status, Instant::now());
         match news {
+            Some(News::NoLeader(_)) if self.is_removed() => {}
             Some(News::NoLeader(lasted)) => {
                 outage::tell_missing(
                     self.me.clone(),
@@ -328,6 +409,9 @@ impl engine::Owner for Watch {
         }
         files::remove_drafts(&self.dir)?;
         let plan = *self.plan.lock();
+        if self.is_new() || matches!(plan, Plan::Reset | Plan::Bootstrap) {
+            self.identity.forget()?;
+        }
         if plan.joins() {
             files::store_join(&self.dir, if self.is_new() { Join::New } else { Join::Pending })?;
         }
@@ -405,10 +489,14 @@ impl engine::Owner for Watch {
     }
 
     fn applied(&self, index: u64, database: Option<&str>) {
+        if database.is_some() {
+            self.has_data.store(true, Ordering::Relaxed);
+        }
         self.reads.replica().applied(index, database);
     }
 
     fn restored(&self, index: u64) {
+        self.has_data.store(true, Ordering::Relaxed);
         self.reads.replica().restored(index);
     }
 
@@ -422,6 +510,24 @@ impl engine::Owner for Watch {
 
     fn changed(&self) {
         self.duties.expect_news();
+    }
+
+    fn profile(&self) -> Vec<u8> {
+        let tls = self.tls.as_deref();
+        let profile = Profile {
+            is_new: self.is_new(),
+            is_empty: !self.has_data.load(Ordering::Relaxed) && self.others.lock().is_empty(),
+            certificate_expiry: tls.map(|tls| u64::try_from(tls.not_after()).unwrap_or_default()),
+            accepts_plain: tls.is_none_or(Tls::accepts_plain),
+            identity: self.identity.get().map(|it| it.to_string()).unwrap_or_default(),
+        };
+        let mut bytes = Vec::new();
+        profile.encode(&mut bytes);
+        bytes
+    }
+
+    fn answered(&self, bytes: usize, failed: bool) {
+        self.traffic.count_answer(bytes, failed);
     }
 
     fn left_out(&self, peer: u64, what: &str) {

@@ -10,6 +10,7 @@
 //! | `fields` | the kinds of field that the table names, and what the door demands of each |
 //! | `request`, `params` | encoding requests, and checking those of a stranger |
 //! | `response`, `rows`, `files` | decoding answers |
+//! | `profile` | what a node says about itself behind its answer to LEADER |
 //! | `link` | what nodes send each other, and whether that is whole |
 //! | `value`, `cursor` | single values, and the primitives below them |
 //!
@@ -25,6 +26,7 @@ mod files;
 pub(crate) mod fuzz;
 pub(crate) mod link;
 mod params;
+mod profile;
 #[cfg(test)]
 mod properties;
 #[cfg(test)]
@@ -42,6 +44,7 @@ mod vectors;
 pub(crate) use cursor::Malformed;
 pub(crate) use files::{Files, Piece};
 pub(crate) use params::Params;
+pub(crate) use profile::Profile;
 pub(crate) use request::{Refused, When, encode_empty, encode_failure};
 pub(crate) use response::{Response, Role, Writer};
 pub(crate) use rows::{End, Rows};

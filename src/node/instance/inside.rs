@@ -4,7 +4,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Weak};
 
 use super::Instance;
-use crate::client::{Local, ReadIndex};
+use crate::client::{ClusterId, Local, ReadIndex};
 use crate::engine;
 use crate::error::{Error, Kind, Result};
 use crate::net::{Address, Shortcut, Stream};
@@ -50,6 +50,10 @@ impl Local for Inside {
         self.0
             .upgrade()
             .is_some_and(|instance| instance.watch.is_rival(address))
+    }
+
+    fn cluster_id(&self) -> Option<ClusterId> {
+        self.0.upgrade()?.watch.identity().id()
     }
 
     fn read_index(&self) -> Option<Arc<ReadIndex>> {

@@ -1,12 +1,13 @@
 //! The port and the new files of a node that starts. A failed start gives both back.
 
 use std::fs;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use crate::error::Result;
+use crate::error::{Error, Kind, Result};
 use crate::net::{self, Address, Listener};
-use crate::node::Config;
 use crate::node::files::{self, Created, Entry};
+use crate::node::{Config, Goal};
 
 /// The content of the directory before the start, so that a failed start can remove what it added.
 pub(super) struct Fresh {
@@ -54,9 +55,24 @@ pub(super) fn listen(config: &Config, known: Option<&Entry>) -> Result<(Listener
         Some(bind) => bind.clone(),
         None => address.clone(),
     };
-    let (listener, bound) = net::listen(&bind)?;
+    let (listener, bound) = net::listen(&bind).map_err(|error| await_name(config, &bind, error))?;
     if address.port() == 0 {
         address = address.with_port(bound.port());
     }
     Ok((listener, bind.with_port(bound.port()), address.to_string()))
+}
+
+/// A new container's name may not resolve yet, or still resolve to the address of its predecessor. So a node with a cluster
+/// list tries again, which `Kind::NoLeader` asks for.
+fn await_name(config: &Config, bind: &Address, error: Error) -> Error {
+    let is_name = bind.host().parse::<IpAddr>().is_err();
+    let may_wait = config.goal == Goal::Serve && !config.cluster.is_empty();
+    if !(is_name && may_wait && matches!(error.kind(), Kind::Invalid | Kind::Timeout)) {
+        return error;
+    }
+    let message = format!(
+        "the node at {} waits for its name to resolve to this host: {error}",
+        config.address
+    );
+    Error::new(Kind::NoLeader, message)
 }

@@ -1,0 +1,88 @@
+//! The state of a node, and probes for supervisors and load balancers.
+
+use std::ffi::{c_char, c_int};
+
+use crate::error::Error;
+use crate::ffi::guard::{guard, with};
+use crate::ffi::{alloc, args, dqlitepy_handle, object};
+use crate::node::{Node, Probe};
+use crate::render::Tree;
+
+/// The node starts or its engine answers, with or without a majority. Since 0.2.0.
+pub const DQLITEPY_PROBE_LIVE: c_int = 0;
+/// The node reaches a leader that lists it as a member. Since 0.2.0.
+pub const DQLITEPY_PROBE_MEMBER: c_int = 1;
+/// As DQLITEPY_PROBE_MEMBER, and the node has its role and has applied what the leader has committed. Since 0.2.0.
+pub const DQLITEPY_PROBE_READY: c_int = 2;
+
+/// Returns what a node knows about itself.
+///
+/// The result is a JSON object such as `{"state": "running", "error": null, "founded": false, "cluster_id": "5f0c..."}`.
+/// `state` is stopped, starting, joining, running, removed (from its cluster) or failed. A failed node does not serve
+/// again until it is stopped and started; `error` says why. `founded` is true if the present start has created the cluster.
+/// `cluster_id` is null until the node knows it.
+///
+/// @param handle the node
+/// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
+/// @since 0.2.0
+///
+/// # Safety
+/// `json_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_node_state(handle: dqlitepy_handle, json_out: *mut *mut c_char) -> c_int {
+    // SAFETY: the caller's promise.
+    guard(with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+        let state = object::<Node>(handle)?.state();
+        let optional = |text: Option<String>| text.map_or(Tree::Null, Tree::Text);
+        let tree = Tree::Object(vec![
+            ("state", Tree::text(state.name)),
+            ("error", optional(state.error.map(|error| error.to_string()))),
+            ("founded", Tree::Flag(state.founded)),
+            ("cluster_id", optional(state.cluster_id.map(|id| id.to_string()))),
+        ]);
+        *out = alloc::handed_over(tree.into_json())?;
+        Ok(())
+    }))
+}
+
+/// Checks a node for a liveness or readiness probe. If the node does not pass, the last error says why.
+///
+/// A spare holds no data. It is ready if the cluster has all the voters and stand-bys that it should have.
+///
+/// @param handle the node
+/// @param probe DQLITEPY_PROBE_LIVE, DQLITEPY_PROBE_MEMBER or DQLITEPY_PROBE_READY
+/// @param leader_out receives the leader's address, or "" for DQLITEPY_PROBE_LIVE, which the caller frees with
+///   dqlitepy_free; NULL on failure
+/// @note Blocks for about 3 s at most.
+/// @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader, or no member), DQLITEPY_STALE (it catches up),
+///   DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed), DQLITEPY_TIMEOUT,
+///   DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
+/// @since 0.2.0
+///
+/// # Safety
+/// `leader_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_node_probe(
+    handle: dqlitepy_handle,
+    probe: c_int,
+    leader_out: *mut *mut c_char,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    guard(with(unsafe { args::out_text(leader_out, "leader_out") }, |out| {
+        let node = object::<Node>(handle)?;
+        let probe = match probe {
+            DQLITEPY_PROBE_LIVE => Probe::Live,
+            DQLITEPY_PROBE_MEMBER => Probe::Member,
+            DQLITEPY_PROBE_READY => Probe::Ready,
+            other => {
+                return Err(Error::invalid(format!(
+                    "there is no probe {other}: 0 is live, 1 member, 2 ready"
+                )));
+            }
+        };
+        *out = alloc::handed_over(node.probe(probe)?.into_bytes())?;
+        Ok(())
+    }))
+}

@@ -1,0 +1,91 @@
+//! The profile that a node of this library appends to its answer to LEADER when it is asked to. [protocol 5.6]
+//!
+//! The question uses the word of LEADER that other nodes ignore. So it costs no round trip, and no node refuses it.
+
+use super::cursor::{Cursor, Malformed, begin, finish, put_text, put_u64};
+use super::table::Request;
+
+/// The word of LEADER that asks for the profile. vendor/glue/connections/node_profile.c has the same.
+const MARK: u64 = u64::from_le_bytes(*b"profile?");
+
+const NEW: u64 = 1;
+const EMPTY: u64 = 2;
+const TLS: u64 = 4;
+const PLAIN: u64 = 8;
+
+/// What a node says about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Profile {
+    /// It started with an empty directory and has not found a cluster to join yet.
+    pub(crate) is_new: bool,
+    /// It has no data and knows no other member.
+    pub(crate) is_empty: bool,
+    /// When its certificate expires, in seconds since 1970; None without TLS.
+    pub(crate) certificate_expiry: Option<u64>,
+    /// It accepts connections without TLS.
+    pub(crate) accepts_plain: bool,
+    /// Its cluster's identity as text; empty if it knows none.
+    pub(crate) identity: String,
+}
+
+impl Profile {
+    /// Appends a LEADER request that also asks for the profile.
+    pub(crate) fn encode_request(out: &mut Vec<u8>) {
+        let start = begin(Request::Leader.kind(), 0, out);
+        put_u64(MARK, out);
+        finish(start, out);
+    }
+
+    /// Appends the words that follow the fields of NODE.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let flags = [
+            (self.is_new, NEW),
+            (self.is_empty, EMPTY),
+            (self.certificate_expiry.is_some(), TLS),
+            (self.accepts_plain, PLAIN),
+        ];
+        put_u64(flags.iter().filter(|(set, _)| *set).map(|(_, bit)| bit).sum(), out);
+        put_u64(self.certificate_expiry.unwrap_or(0), out);
+        put_text(self.identity.as_bytes(), out);
+    }
+
+    /// Reads the profile from the body of a NODE answer; None if the node has sent none.
+    pub(crate) fn decode(body: &[u8]) -> Result<Option<Self>, Malformed> {
+        let mut from = Cursor::new(body);
+        from.u64("node id")?;
+        from.text("node address")?;
+        if from.is_empty() {
+            return Ok(None);
+        }
+        let (flags, expiry) = (from.u64("profile flags")?, from.u64("certificate expiry")?);
+        Ok(Some(Self {
+            is_new: flags & NEW != 0,
+            is_empty: flags & EMPTY != 0,
+            certificate_expiry: (flags & TLS != 0).then_some(expiry),
+            accepts_plain: flags & PLAIN != 0,
+            identity: String::from_utf8_lossy(from.text("cluster identity")?).into_owned(),
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_profile_is_optional_and_survives_the_wire() {
+        let mut body = Vec::new();
+        put_u64(7, &mut body);
+        put_text(b"10.0.0.7:9001", &mut body);
+        assert_eq!(Profile::decode(&body).unwrap(), None);
+        let profile = Profile {
+            is_empty: true,
+            certificate_expiry: Some(1_800_000_000),
+            identity: "text\n".to_owned(),
+            ..Profile::default()
+        };
+        profile.encode(&mut body);
+        assert_eq!(Profile::decode(&body).unwrap(), Some(profile));
+        assert!(Profile::decode(&body[..body.len() - 8]).is_err());
+    }
+}
