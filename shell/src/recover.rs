@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::{MetadataExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -260,7 +261,7 @@ impl Plan {
         ];
         for (n, (other, copy)) in self.others.iter().zip(&self.copies[1..]).enumerate() {
             lines.push(format!(
-                "  {}. {} moves to {}, so that its node starts empty and joins.",
+                "  {}. {} moves to {}, so that its node starts empty and joins. Its certificates stay.",
                 n + 3,
                 other.display(),
                 copy.display()
@@ -300,6 +301,15 @@ impl Plan {
                     other.display()
                 ))
             })?;
+            restore_certificates(copy, other).map_err(|error| {
+                Failure::new(format!(
+                    "node {} is the only member of its cluster now, but copying the certificates from {} back to {} failed: \
+                     {error}. What to do: copy them before its node starts",
+                    self.id,
+                    copy.display(),
+                    other.display()
+                ))
+            })?;
         }
         Ok(())
     }
@@ -315,7 +325,7 @@ impl Plan {
         );
         text.push_str(&format!(
             "Every other member starts with an empty directory and this node in its list:\n  \
-             dqlitepy serve DIR --address ADDRESS --cluster {},ADDRESS\n",
+             dqlitepy serve DIR --address ADDRESS --cluster {},ADDRESS --bootstrap never\n",
             self.address
         ));
         text
@@ -333,6 +343,44 @@ impl Plan {
             "emptied": self.others,
             "emptied_copies": self.copies[1..],
         })
+    }
+}
+
+/// Makes the emptied directory `to` anew if there are certificates among the files that were moved to `from`. Without them
+/// its node would start without TLS.
+fn restore_certificates(from: &Path, to: &Path) -> io::Result<()> {
+    let is_certificate = |file: &fs::DirEntry| {
+        let name = file.file_name().to_string_lossy().into_owned();
+        // The files tls-only and tls-optional say whether the node accepts connections without TLS.
+        name.starts_with("tls-") || [".crt", ".key", ".pem"].iter().any(|ending| name.ends_with(ending))
+    };
+    let mut files = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
+    files.retain(is_certificate);
+    if files.is_empty() {
+        return Ok(());
+    }
+    fs::create_dir(to)?;
+    fs::set_permissions(to, fs::metadata(from)?.permissions())?;
+    copy_owner(from, to)?;
+    for file in files {
+        let target = to.join(file.file_name());
+        if file.file_type()?.is_symlink() {
+            symlink(fs::read_link(file.path())?, &target)?;
+        } else {
+            fs::copy(file.path(), &target)?;
+            fs::File::open(&target)?.sync_all()?;
+        }
+        copy_owner(&file.path(), &target)?;
+    }
+    fs::File::open(to)?.sync_all()
+}
+
+/// Root may recover the directories of a service's user. Other users cannot give files away, and need not.
+fn copy_owner(from: &Path, to: &Path) -> io::Result<()> {
+    let original = fs::symlink_metadata(from)?;
+    match lchown(to, Some(original.uid()), Some(original.gid())) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        done => done,
     }
 }
 

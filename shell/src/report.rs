@@ -25,10 +25,26 @@ pub(crate) fn table(names: &[&str], rows: &[Vec<String>]) -> Result<()> {
 }
 
 pub(crate) fn json(value: &serde_json::Value) -> Result<()> {
+    let mut value = value.clone();
+    add_id_texts(&mut value);
     let json = format!("{value:#}\n");
     match io::stdout().is_terminal() {
         true => text(&for_terminal(&json)),
         false => text(&json),
+    }
+}
+
+/// Repeats every node id as text, because jq and JavaScript round numbers above 2^53.
+fn add_id_texts(value: &mut serde_json::Value) {
+    if let Some(items) = value.as_array_mut() {
+        items.iter_mut().for_each(add_id_texts);
+    } else if let Some(object) = value.as_object_mut() {
+        object.values_mut().for_each(add_id_texts);
+        for name in ["id", "voted_for"] {
+            if let Some(id) = object.get(name).and_then(serde_json::Value::as_u64) {
+                object.insert(format!("{name}_text"), id.to_string().into());
+            }
+        }
     }
 }
 

@@ -10,6 +10,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 import harness  # noqa: E402
+import hosts  # noqa: E402
 import lossy_disk  # noqa: E402
 from skips import pytest_sessionfinish  # noqa: E402, F401
 
@@ -74,3 +75,10 @@ def make_disk(disk_program, request):
             pytest.skip(str(reason))
 
     return make
+
+
+@pytest.fixture
+def site(network, tmp_path):
+    """A network for hosts that run `dqlitepy serve`: see hosts.py."""
+    with hosts.open_site(tmp_path) as made:
+        yield made

@@ -2,6 +2,7 @@
 
 mod change;
 mod status;
+mod verdict;
 
 pub(crate) use change::{add, assign, remove, transfer};
 pub(crate) use status::{Status, status};

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::verdict;
 use crate::connect;
 use crate::library::{Client, Failure, Member, Result};
 use crate::options::Cluster;
@@ -24,10 +25,13 @@ pub(crate) struct Status {
     /// Show it anew every so many seconds
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2")]
     watch: Option<u32>,
+    /// Exit with 1 if a member is unreachable, lags, or belongs to another cluster
+    #[arg(long, conflicts_with = "watch")]
+    check: bool,
 }
 
 pub(crate) fn status(options: Status) -> Result<i32> {
-    let Status { cluster, watch } = options;
+    let Status { cluster, watch, check } = options;
     let addresses = connect::prepare(&cluster.addresses, &cluster.connect)?;
     let client = Client::new(&addresses, cluster.connect.timeout_ms(10))?;
     let _running = Running::client(&client);
@@ -39,7 +43,7 @@ pub(crate) fn status(options: Status) -> Result<i32> {
         }
         show(&found, cluster.json)?;
         let Some(seconds) = watch else {
-            return Ok(if found["leader"].is_null() { 3 } else { 0 });
+            return Ok(exit_code(&found, check));
         };
         let until = Instant::now() + Duration::from_secs(seconds.max(1).into());
         while Instant::now() < until {
@@ -49,6 +53,19 @@ pub(crate) fn status(options: Status) -> Result<i32> {
             thread::sleep(Duration::from_millis(50));
         }
     }
+}
+
+fn exit_code(found: &Value, check: bool) -> i32 {
+    if found["leader"].is_null() {
+        return 3;
+    }
+    let faults = found["faults"].as_array().into_iter().flatten().filter(|_| check);
+    let faults: Vec<&str> = faults.filter_map(Value::as_str).collect();
+    if faults.is_empty() {
+        return 0;
+    }
+    eprintln!("The cluster is not healthy: {}", for_terminal(&faults.join("; ")));
+    1
 }
 
 /// Asks the leader for the members, and each of them how it is. Without a leader the given addresses have to do.
@@ -82,14 +99,23 @@ fn look(client: &Client, addresses: &str) -> Result<Value> {
         member["behind"] = behind.into();
         member["leader"] = (Some(&member["address"]) == leader.as_deref().map(Value::from).as_ref()).into();
     }
-    Ok(json!({ "leader": leader, "problem": problem, "members": found }))
+    let its_leader = found.iter().find(|member| member["leader"] == true);
+    let faults = verdict::faults(&found);
+    Ok(json!({
+        "leader": leader,
+        "problem": problem,
+        "cluster_id": its_leader.map(|leader| &leader["cluster_id"]),
+        "healthy": faults.is_empty(),
+        "faults": faults,
+        "members": found,
+    }))
 }
 
 fn given(addresses: &str) -> Vec<Member> {
     let addresses = addresses
         .split(',')
         .map(str::trim)
-        .filter(|address| !address.is_empty());
+        .filter(|address| !address.is_empty() && !address.starts_with("cluster_id="));
     let member = |address: &str| Member {
         id: 0,
         address: address.to_owned(),
@@ -113,7 +139,17 @@ fn ask(member: &Member) -> Value {
         Err(Failure { message, .. }) => described["error"] = message.into(),
         Ok(answer) => {
             described["response_ms"] = ((elapsed * 100.0).round() / 100.0).into();
-            for name in ["last_index", "databases", "version", "failure_domain", "weight"] {
+            for name in [
+                "last_index",
+                "databases",
+                "version",
+                "failure_domain",
+                "weight",
+                "applied_index",
+                "cluster_id",
+                "tls",
+                "certificate_expiry",
+            ] {
                 described[name] = answer[name].clone();
             }
             if described["id"].is_null() {
@@ -140,6 +176,7 @@ fn show(found: &Value, as_json: bool) -> Result<()> {
             "behind",
             "databases",
             "version",
+            "tls",
         ],
         &rows,
     )?;
@@ -150,6 +187,9 @@ fn show(found: &Value, as_json: bool) -> Result<()> {
             member["address"].as_str().unwrap_or_default(),
             for_terminal(reason)
         );
+    }
+    if let Some(id) = found["cluster_id"].as_str() {
+        eprintln!("Cluster id: {}", for_terminal(id));
     }
     if let Some(problem) = found["problem"].as_str() {
         eprintln!("No leader: {}", for_terminal(problem));
@@ -187,6 +227,7 @@ fn row(member: &Value) -> Vec<String> {
         known(behind),
         known(databases),
         known(member["version"].as_str().map(str::to_owned)),
+        known(member["tls"].as_str().map(str::to_owned)),
     ]
 }
 

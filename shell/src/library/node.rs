@@ -2,7 +2,32 @@
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
-use super::{Result, c_string, check, raw, text_of};
+use super::{Failure, Result, c_string, check, raw, text_of};
+
+/// When a node with an empty directory creates a cluster.
+#[derive(Clone, Copy)]
+#[repr(i32)]
+pub(crate) enum Bootstrap {
+    Auto = raw::DQLITEPY_BOOTSTRAP_AUTO,
+    Unanimous = raw::DQLITEPY_BOOTSTRAP_UNANIMOUS,
+    Never = raw::DQLITEPY_BOOTSTRAP_NEVER,
+    Force = raw::DQLITEPY_BOOTSTRAP_FORCE,
+}
+
+#[derive(Clone, Copy)]
+#[repr(i32)]
+pub(crate) enum Probe {
+    Live = raw::DQLITEPY_PROBE_LIVE,
+    Member = raw::DQLITEPY_PROBE_MEMBER,
+    Ready = raw::DQLITEPY_PROBE_READY,
+}
+
+impl Failure {
+    /// A start that waits for other nodes or for a name, and not for its own disk.
+    pub(crate) fn lacks_other_nodes(&self) -> bool {
+        self.code == raw::DQLITEPY_NOLEADER
+    }
+}
 
 pub(crate) struct Node {
     handle: raw::dqlitepy_handle,
@@ -46,6 +71,58 @@ impl Node {
     pub(crate) fn set_failure_domain(&self, domain: u64) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { raw::dqlitepy_node_set_failure_domain(self.handle, domain) })
+    }
+
+    pub(crate) fn set_standbys(&self, standbys: u32) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { raw::dqlitepy_node_set_standbys(self.handle, standbys) })
+    }
+
+    pub(crate) fn set_bootstrap(&self, mode: Bootstrap) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { raw::dqlitepy_node_set_bootstrap(self.handle, mode as c_int) })
+    }
+
+    pub(crate) fn set_cluster_id(&self, id: &str) -> Result<()> {
+        let id = c_string(id, "the cluster's id")?;
+        // SAFETY: the string lives through the call.
+        check(unsafe { raw::dqlitepy_node_set_cluster_id(self.handle, id.as_ptr()) })
+    }
+
+    pub(crate) fn set_start_timeout(&self, milliseconds: u32) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { raw::dqlitepy_node_set_start_timeout(self.handle, milliseconds) })
+    }
+
+    fn state(&self) -> Result<serde_json::Value> {
+        // SAFETY: `text_of` passes a writable place.
+        let json = text_of(|out| unsafe { raw::dqlitepy_node_state(self.handle, out) })?;
+        serde_json::from_str(&json).map_err(|_| Failure::new(format!("the node's state cannot be read: {json}")))
+    }
+
+    /// Whether it runs as a member of a cluster.
+    pub(crate) fn is_running(&self) -> bool {
+        self.state().is_ok_and(|state| state["state"] == "running")
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.state().is_ok_and(|state| state["state"] == "stopped")
+    }
+
+    /// Why the node does not serve any more, if it has failed.
+    pub(crate) fn failure(&self) -> Option<Failure> {
+        self.state().ok()?["error"].as_str().map(Failure::new)
+    }
+
+    /// Whether its start has created a new cluster.
+    pub(crate) fn founded(&self) -> Result<bool> {
+        Ok(self.state()?["founded"] == true)
+    }
+
+    /// Returns the leader's address, or why the node does not pass.
+    pub(crate) fn probe(&self, probe: Probe) -> Result<String> {
+        // SAFETY: `text_of` passes a writable place.
+        text_of(|out| unsafe { raw::dqlitepy_node_probe(self.handle, probe as c_int, out) })
     }
 
     pub(crate) fn start(&self) -> Result<()> {

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::output::for_terminal;
 
-pub(super) fn say(level: &str, message: &str) {
+pub(crate) fn say(level: &str, message: &str) {
     static JOURNAL: OnceLock<bool> = OnceLock::new();
     let journal = *JOURNAL.get_or_init(|| env::var_os("JOURNAL_STREAM").is_some());
     let message = for_terminal(message).replace('\n', " ");

@@ -1,58 +1,56 @@
 //! `dqlitepy serve`: a node without any code around it.
 
+mod events;
 mod http;
 mod log;
 mod options;
+mod service;
 
-use std::sync::mpsc::{self, Receiver};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use sd_notify::NotifyState;
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
 
-use crate::library::{Failure, Node, Result, generate_id, inspect};
-use http::Http;
-use log::say;
+use crate::library::{Failure, Node, Probe, Result, generate_id, inspect};
+pub(crate) use log::say;
 pub(crate) use options::Serve;
+pub(crate) use service::Service;
 
-/// How often systemd is told that a long start goes on.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// After so long a start reports what it waits for.
+const START_MS: u32 = 2000;
+/// How often the log repeats that.
+const REPEAT: Duration = Duration::from_secs(30);
+/// How much more time systemd is asked for while a log is loaded.
+const EXTEND_US: u32 = 60_000_000;
+/// How often the node's state is checked, in case the log has dropped the message about its failure.
+const CHECK: Duration = Duration::from_secs(10);
+/// How often a thread that waits for a call checks whether to interrupt it.
+const POLL: Duration = Duration::from_millis(100);
 
-/// Runs a node until a signal ends it.
+/// Runs a node until a signal ends it, or until it fails.
 pub(crate) fn serve(options: &Serve) -> Result<i32> {
-    crate::library::set_log(say)?;
-    let signals = listen()?;
     let address = address(options)?;
-    let id = options.id.map_or_else(|| generate_id(&address), Ok)?;
-    let node = Node::new(id, &address, &options.directory, &options.cluster)?;
-    if let Some(bind) = &options.bind {
-        node.set_bind_address(bind)?;
+    let node = Arc::new(create(options, &address)?);
+    let service = Service::new(&node);
+    let events = events::listen(Arc::clone(&service))?;
+    let starting = service.hold("the node is starting");
+    // Before the start, which may wait for other members for a long time: the probes say so meanwhile.
+    if let Some(place) = &options.http {
+        let at = http::open(place, Arc::clone(&service))?;
+        let pages = format!("HTTP: http://{at}/metrics, /livez, /healthz and /readyz");
+        say("info", &pages);
     }
-    if let Some(voters) = options.voters {
-        node.set_voters(voters)?;
+    if start(&node, &service)? {
+        drop(starting);
+        notify(&[NotifyState::Ready, NotifyState::Status("the node serves")]);
+        let cluster = if node.founded()? { ", in a new cluster" } else { "" };
+        let serves = format!("the node at {address} serves {}{cluster}", options.directory);
+        say("info", &serves);
+        supervise(&service, &events);
     }
-    if let Some(domain) = options.failure_domain {
-        node.set_failure_domain(domain)?;
-    }
-    // Before the start, which may wait for other members for a long time: /healthz says so meanwhile.
-    let http = options
-        .http
-        .as_ref()
-        .map(|place| Http::open(place, &address))
-        .transpose()?;
-    if let Some(http) = &http {
-        say("info", &format!("HTTP: http://{}/metrics and /healthz", http.address()));
-    }
-    if !start(&node, &signals)? {
-        return Ok(0);
-    }
-    notify(&[NotifyState::Ready, NotifyState::Status("the node serves")]);
-    say("info", &format!("the node at {address} serves {}", options.directory));
-    let _ = signals.recv();
-    stop(&node);
-    Ok(0)
+    stop(&node)
 }
 
 /// The address that was given, or the one that the directory knows.
@@ -70,75 +68,103 @@ fn address(options: &Serve) -> Result<String> {
     })
 }
 
-/// Signals that ask the node to stop. The second one ends the process, whatever it is doing.
-fn listen() -> Result<Receiver<()>> {
-    let failed = |error: std::io::Error| Failure::new(format!("listening for signals: {error}"));
-    let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(failed)?;
-    let (asked, asks) = mpsc::channel();
-    let listener = move || {
-        for (n, signal) in signals.forever().enumerate() {
-            if n > 0 {
-                std::process::exit(128 + signal);
-            }
-            let _ = asked.send(());
-        }
-    };
-    thread::Builder::new()
-        .name("signals".to_owned())
-        .spawn(listener)
-        .map_err(failed)?;
-    Ok(asks)
+fn create(options: &Serve, address: &str) -> Result<Node> {
+    let id = options.id.map_or_else(|| generate_id(address), Ok)?;
+    // Only a node with a list waits for its name to resolve. A list of the node alone changes nothing else.
+    let lists_itself =
+        options.cluster.is_empty() && !address.ends_with(":0") && address.starts_with(char::is_alphabetic);
+    let cluster = if lists_itself { address } else { &options.cluster };
+    let node = Node::new(id, address, &options.directory, cluster)?;
+    node.set_start_timeout(START_MS)?;
+    node.set_bootstrap(options.bootstrap.into())?;
+    if let Some(id) = &options.cluster_id {
+        node.set_cluster_id(id)?;
+    }
+    if let Some(bind) = &options.bind {
+        node.set_bind_address(bind)?;
+    }
+    if let Some(voters) = options.voters {
+        node.set_voters(voters)?;
+    }
+    if let Some(standbys) = options.standbys {
+        node.set_standbys(standbys)?;
+    }
+    if let Some(domain) = options.failure_domain {
+        node.set_failure_domain(domain)?;
+    }
+    Ok(node)
 }
 
-/// Waits until the node serves, however long the other members take; false if a signal came first.
-fn start(node: &Node, signals: &Receiver<()>) -> Result<bool> {
-    thread::scope(|scope| {
-        let (started, starts) = mpsc::channel();
-        scope.spawn(move || {
-            loop {
-                let done = node.start();
-                // The start goes on in the background; starting again waits for it.
-                let waits = done.as_ref().is_err_and(Failure::is_temporary);
-                if started.send(done).is_err() || !waits {
-                    return;
-                }
-            }
+/// Waits until the node serves, however long the other members take; false if a signal or a failure came first.
+fn start(node: &Node, service: &Service) -> Result<bool> {
+    let mut logged: Option<Instant> = None;
+    loop {
+        // The start goes on in the background; starting again waits for it.
+        let waiting = match call_unless(node, Node::start, || service.is_stopping()) {
+            _ if service.is_stopping() => return Ok(false),
+            Err(failure) if failure.is_temporary() => failure,
+            done => return done.map(|()| true),
+        };
+        if logged.is_none_or(|logged| logged.elapsed() >= REPEAT) {
+            logged = Some(Instant::now());
+            say("warning", &waiting.message);
+        }
+        notify(&match waiting.lacks_other_nodes() {
+            // Otherwise `systemctl start`, and the boot of this host, would wait for the other hosts.
+            true => [NotifyState::Ready, NotifyState::Status("waiting for the other members")],
+            false => [
+                NotifyState::ExtendTimeoutUsec(EXTEND_US),
+                NotifyState::Status("loading the data"),
+            ],
         });
+    }
+}
+
+/// Returns when a signal has come or the node has failed.
+fn supervise(service: &Service, events: &Receiver<()>) {
+    while !service.is_stopping() {
+        let _ = events.recv_timeout(CHECK);
+    }
+}
+
+/// Stops the node. The result is an error if the node has failed, so that the supervisor starts it again.
+fn stop(node: &Node) -> Result<i32> {
+    notify(&[NotifyState::Stopping, NotifyState::Status("handing over")]);
+    if node.is_running() {
+        say("info", "stopping: another member takes over first, if there is one");
+        // A handover would wait for a leader until its deadline, and the others may be stopping too.
+        match call_unless(node, Node::handover, || node.probe(Probe::Member).is_err()) {
+            Err(failure) if failure.is_interrupt() => say("warning", "no handover, because there is no leader"),
+            Err(failure) => say("warning", &failure.message),
+            Ok(()) => {}
+        }
+    }
+    let failure = node.failure();
+    let stopped = if node.is_stopped() { Ok(()) } else { node.stop() };
+    failure.map_or(stopped, Err)?;
+    say("info", "stopped");
+    Ok(0)
+}
+
+/// Makes a call on another thread, and interrupts it once `give_up` returns true.
+fn call_unless(node: &Node, call: fn(&Node) -> Result<()>, give_up: impl Fn() -> bool) -> Result<()> {
+    thread::scope(|scope| {
+        let (done, outcome) = mpsc::channel();
+        let thread = thread::Builder::new().spawn_scoped(scope, move || drop(done.send(call(node))));
+        thread.map_err(|error| Failure::new(format!("starting a thread: {error}")))?;
+        let mut given_up = false;
         loop {
-            match starts.recv_timeout(Duration::from_millis(100)) {
-                Ok(Err(failure)) if failure.is_temporary() => {
-                    say("warning", &failure.message);
-                    let microseconds = u32::try_from(PATIENCE.as_micros()).unwrap_or(u32::MAX);
-                    notify(&[
-                        NotifyState::Status("waiting for the other members"),
-                        NotifyState::ExtendTimeoutUsec(microseconds),
-                    ]);
-                }
-                Ok(done) => return done.map(|()| true),
-                Err(mpsc::RecvTimeoutError::Disconnected) => {
-                    return Err(Failure::new("the start ended without a result"));
-                }
-                Err(mpsc::RecvTimeoutError::Timeout) if signals.try_recv().is_ok() => {
-                    drop(starts);
-                    node.interrupt();
-                    return Ok(false);
-                }
-                Err(mpsc::RecvTimeoutError::Timeout) => {}
+            match outcome.recv_timeout(POLL) {
+                Ok(outcome) => return outcome,
+                Err(RecvTimeoutError::Disconnected) => return Err(Failure::new("the call ended without a result")),
+                Err(RecvTimeoutError::Timeout) => given_up = given_up || give_up(),
+            }
+            // Repeatedly, because an interrupt ends only a call that has begun.
+            if given_up {
+                node.interrupt();
             }
         }
     })
-}
-
-fn stop(node: &Node) {
-    notify(&[NotifyState::Stopping, NotifyState::Status("handing over")]);
-    say("info", "stopping: another member takes over first, if there is one");
-    if let Err(failure) = node.handover() {
-        say("warning", &failure.message);
-    }
-    match node.stop() {
-        Ok(()) => say("info", "stopped"),
-        Err(failure) => say("error", &failure.message),
-    }
 }
 
 /// Tells systemd, if it has started this process.

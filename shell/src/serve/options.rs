@@ -1,6 +1,8 @@
 //! The options of `dqlitepy serve`.
 
-use clap::Args;
+use clap::{Args, ValueEnum};
+
+use crate::library::Bootstrap;
 
 #[derive(Args, Debug)]
 pub(crate) struct Serve {
@@ -13,6 +15,12 @@ pub(crate) struct Serve {
     /// The members of a new cluster, or of one to join: the same list for each of them
     #[arg(long, value_name = "ADDRESSES", env = "DQLITEPY_CLUSTER", default_value = "")]
     pub(crate) cluster: String,
+    /// When a node with an empty directory creates a cluster; use "unanimous" on several hosts
+    #[arg(long, value_name = "MODE", env = "DQLITEPY_BOOTSTRAP", default_value = "auto")]
+    pub(crate) bootstrap: BootstrapMode,
+    /// Join only the cluster with this id, and refuse data of any other one
+    #[arg(long, value_name = "ID", env = "DQLITEPY_CLUSTER_ID")]
+    pub(crate) cluster_id: Option<String>,
     /// Address to listen on, if it is another one
     #[arg(long, value_name = "ADDRESS", env = "DQLITEPY_BIND")]
     pub(crate) bind: Option<String>,
@@ -22,10 +30,36 @@ pub(crate) struct Serve {
     /// How many members vote; the same for each of them [default: 3]
     #[arg(long, env = "DQLITEPY_VOTERS")]
     pub(crate) voters: Option<u32>,
+    /// How many further members hold the data; the same for each of them [default: 3]
+    #[arg(long, env = "DQLITEPY_STANDBYS")]
+    pub(crate) standbys: Option<u32>,
     /// Nodes that can fail together have the same number [default: 0]
     #[arg(long, env = "DQLITEPY_FAILURE_DOMAIN")]
     pub(crate) failure_domain: Option<u64>,
-    /// Serve /metrics and /healthz by HTTP: a port, which listens on loopback only, or an address
+    /// Serve /metrics, /livez, /healthz and /readyz by HTTP: a port, which listens on loopback only, or an address
     #[arg(long, value_name = "PORT", env = "DQLITEPY_HTTP")]
     pub(crate) http: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum BootstrapMode {
+    /// The first node of the list does, unless another one answers that it belongs to a cluster
+    Auto,
+    /// The first node of the list does, when all others have answered that they are empty
+    Unanimous,
+    /// This node never does
+    Never,
+    /// This node does, wherever it stands in the list, unless another one answers that it belongs to a cluster
+    Force,
+}
+
+impl From<BootstrapMode> for Bootstrap {
+    fn from(mode: BootstrapMode) -> Self {
+        match mode {
+            BootstrapMode::Auto => Self::Auto,
+            BootstrapMode::Unanimous => Self::Unanimous,
+            BootstrapMode::Never => Self::Never,
+            BootstrapMode::Force => Self::Force,
+        }
+    }
 }

@@ -1,0 +1,66 @@
+//! Decides from the members' answers whether a cluster is healthy.
+
+use serde_json::Value;
+
+/// A member of a busy cluster always lacks a few log entries.
+const TOLERATED_LAG: u64 = 100;
+
+/// Returns what is wrong with the members that `status` has asked; nothing if they are healthy.
+pub(super) fn faults(members: &[Value]) -> Vec<String> {
+    let leader = members.iter().find(|member| member["leader"] == true);
+    let described = |member: &Value| {
+        let address = member["address"].as_str().unwrap_or_default();
+        Some(format!("{address} {}", fault(member, leader)?))
+    };
+    let mut faults: Vec<String> = members.iter().filter_map(described).collect();
+    if leader.is_none() {
+        faults.insert(0, "there is no leader".to_owned());
+    }
+    faults
+}
+
+fn fault(member: &Value, leader: Option<&Value>) -> Option<String> {
+    if member["reachable"] != true {
+        return Some("is unreachable".to_owned());
+    }
+    let leader = leader?;
+    if let (Some(its), Some(ours)) = (member["cluster_id"].as_str(), leader["cluster_id"].as_str())
+        && its != ours
+    {
+        return Some(format!("belongs to another cluster, {its}"));
+    }
+    let lag = leader["applied_index"]
+        .as_u64()?
+        .saturating_sub(member["applied_index"].as_u64()?);
+    match member["role"].as_str() {
+        Some("spare") => None,
+        _ if member["applied_index"] == 0 => Some("has no data".to_owned()),
+        _ => (lag > TOLERATED_LAG).then(|| format!("has not applied {lag} log entries")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn members_that_lag_or_belong_elsewhere_are_faults() {
+        let member = |address: &str, role: &str, applied: u64, cluster: &str| {
+            json!({ "address": address, "role": role, "reachable": true, "leader": address == "a",
+                    "applied_index": applied, "cluster_id": cluster })
+        };
+        let members = [
+            member("a", "voter", 500, "x"),
+            member("b", "voter", 450, "x"),
+            member("c", "spare", 0, "x"),
+            member("d", "voter", 1, "x"),
+            member("e", "voter", 500, "y"),
+        ];
+        assert!(faults(&members[..3]).is_empty());
+        let expected = ["d has not applied 499 log entries", "e belongs to another cluster, y"];
+        assert_eq!(faults(&members), expected);
+        assert_eq!(faults(&members[1..3]), ["there is no leader"]);
+    }
+}

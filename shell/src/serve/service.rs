@@ -1,0 +1,112 @@
+//! The state of `serve` that its HTTP pages report.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use crate::library::{self, Failure, Node, Probe, Result};
+
+type Metrics = Box<dyn Fn() -> String + Send + Sync>;
+
+pub(crate) struct Service {
+    /// The HTTP threads never end, and must not keep the node.
+    node: Weak<Node>,
+    stopping: AtomicBool,
+    /// Why the service is not ready, whatever the node's state is.
+    holds: Mutex<Vec<String>>,
+    metrics: Mutex<Vec<Metrics>>,
+}
+
+/// Keeps the service from being ready until it is dropped.
+pub(crate) struct Hold {
+    service: Arc<Service>,
+    reason: String,
+}
+
+impl Service {
+    pub(super) fn new(node: &Arc<Node>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::downgrade(node),
+            stopping: AtomicBool::new(false),
+            holds: Mutex::default(),
+            metrics: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn hold(self: &Arc<Self>, reason: &str) -> Hold {
+        lock(&self.holds).push(reason.to_owned());
+        Hold {
+            service: Arc::clone(self),
+            reason: reason.to_owned(),
+        }
+    }
+
+    /// Appends the text that `source` returns to every answer of /metrics.
+    #[allow(dead_code, reason = "for parts of the program that run beside the node")]
+    pub(crate) fn add_metrics(&self, source: impl Fn() -> String + Send + Sync + 'static) {
+        lock(&self.metrics).push(Box::new(source));
+    }
+
+    pub(super) fn begin_stopping(&self) {
+        self.stopping.store(true, Ordering::Release);
+    }
+
+    /// Whether a signal has come or the node has failed.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire) || self.failure().is_some()
+    }
+
+    /// Why the node has failed, if it has.
+    pub(super) fn failure(&self) -> Option<Failure> {
+        self.node.upgrade()?.failure()
+    }
+
+    /// Passes before the start and during the stop, too: a supervisor must not kill a process that does either.
+    pub(super) fn live(&self) -> Result<()> {
+        match self.node.upgrade() {
+            Some(node) if !node.is_stopped() && !self.stopping.load(Ordering::Acquire) => {
+                node.probe(Probe::Live).map(drop)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the leader's address.
+    pub(super) fn member(&self) -> Result<String> {
+        self.node.upgrade().ok_or_else(stopping)?.probe(Probe::Member)
+    }
+
+    /// Returns the leader's address.
+    pub(super) fn ready(&self) -> Result<String> {
+        let node = self.node.upgrade().filter(|_| !self.stopping.load(Ordering::Acquire));
+        let leader = node.ok_or_else(stopping)?.probe(Probe::Ready)?;
+        match lock(&self.holds).last() {
+            Some(reason) => Err(Failure::new(reason)),
+            None if self.is_stopping() => Err(stopping()),
+            None => Ok(leader),
+        }
+    }
+
+    pub(super) fn metrics(&self) -> Result<String> {
+        let mut text = library::metrics()?;
+        text.extend(lock(&self.metrics).iter().map(|source| source()));
+        Ok(text)
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let mut holds = lock(&self.service.holds);
+        if let Some(at) = holds.iter().position(|reason| *reason == self.reason) {
+            holds.remove(at);
+        }
+    }
+}
+
+fn stopping() -> Failure {
+    Failure::new("the node is stopping")
+}
+
+/// The lists stay valid if a thread panics while it holds their lock.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
