@@ -24,7 +24,7 @@ pub(crate) struct Options {
 }
 
 /// How to reach a cluster.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Connect {
     /// Seconds that a statement may take, or a command about the cluster [default: 600, or 10]
     #[arg(long, value_name = "SECONDS", help_heading = "Connection")]

@@ -10,9 +10,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use clap::Args;
 use serde_json::{Value, json};
 
+use crate::connect;
 use crate::doctor;
 use crate::library::{Client, Failure, Node, Result, inspect};
-use crate::options::Confirm;
+use crate::options::{Confirm, Connect};
 use crate::report;
 use crate::terminal::{Bar, Unit, confirm};
 
@@ -95,6 +96,8 @@ fn leader_of_others(directory: &str) -> Result<Option<String>> {
     if addresses.is_empty() {
         return Ok(None);
     }
+    // For the directory's certificate.
+    connect::prepare(directory, &Connect::default())?;
     Ok(Client::new(&addresses.join(","), LEADER_MS)?.leader().ok())
 }
 

@@ -31,7 +31,7 @@ impl Drop for Connection {
 
 impl Traffic {
     /// Counts a connection. `first` is its version word and its first request; `check` sees the others.
-    pub(crate) fn count(self: &Arc<Self>, first: &[u8], mut check: Check) -> Check {
+    pub(crate) fn count(self: &Arc<Self>, first: &[u8], check: Check) -> Check {
         let header = first.get(size_of::<u64>()..).and_then(<[u8]>::first_chunk);
         let Some(header) = header.map(Header::parse).filter(|header| !header.comes_first()) else {
             return check;
@@ -39,13 +39,15 @@ impl Traffic {
         add(&self.opened, 1);
         self.count_request(header);
         let connection = Connection(Arc::clone(self));
-        Box::new(move |moment| {
+        let Check { mut ask, read_only } = check;
+        let ask = Box::new(move |moment: Moment<'_>| {
             let Connection(traffic) = &connection;
             if let Moment::Header(bytes) = moment {
                 traffic.count_request(Header::parse(bytes));
             }
-            check(moment)
-        })
+            ask(moment)
+        });
+        Check { ask, read_only }
     }
 
     fn count_request(&self, header: Header) {
