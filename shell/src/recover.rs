@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::io;
+use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -292,6 +293,11 @@ impl Plan {
             .to_str()
             .ok_or_else(|| Failure::new("the directory's name is not UTF-8"))?;
         let node = Node::new(self.id, &self.address, name, "")?;
+        if self.address == self.before
+            && let Some(loopback) = loopback_instead_of(&self.address)
+        {
+            node.set_bind_address(&loopback)?;
+        }
         node.recover()?;
         node.stop()?;
         for (other, copy) in self.others.iter().zip(&self.copies[1..]) {
@@ -347,6 +353,14 @@ impl Plan {
             "emptied_copies": self.copies[1..],
         })
     }
+}
+
+/// A free port on loopback, if `address` is not this host's. A directory may be recovered on another host or in another pod.
+fn loopback_instead_of(address: &str) -> Option<String> {
+    let error = TcpListener::bind(address).err()?;
+    let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
+    let free = free.ok().filter(|_| error.kind() != io::ErrorKind::AddrInUse)?;
+    Some(free.to_string())
 }
 
 /// Makes the emptied directory `to` anew if there are certificates among the files that were moved to `from`. Without them

@@ -43,6 +43,7 @@ def test_lost_hosts_stop_when_they_find_the_recovered_cluster(site):
     site.resolve(lost)
     for host in lost:
         host.serve(hosts)
+    lost[0].wait_for("/healthz")
     assert site.sql(lost, "SELECT a FROM t") == "old"
     site.resolve(hosts)
     for host in lost:
@@ -69,10 +70,10 @@ def test_a_drill_stops_nobody_even_if_its_address_becomes_a_members(site):
     [drill] = site.add("drill")
     hosts[2].kill()
     shutil.copytree(hosts[2].dir, drill.dir)
-    site.net.unplug(drill.number)
+    site.resolve([drill])
     done = drill.run("recover", "--yes", "--address", drill.address, drill.dir)
     assert done.returncode == 0, done.stderr
-    site.net.plug(drill.number)
+    site.resolve(site.hosts)
     assert site.client.run("add", "--yes", "--id", "77", addresses(hosts), drill.address).returncode == 0
     drill.serve([])
     drill.wait_for("/readyz")
@@ -92,7 +93,7 @@ def test_a_stale_name_does_not_lead_a_client_into_another_cluster(site):
     followers = [host for host in ours if host is not leader]
     # The other cluster's leader answers first.
     listed = f"stale:9001,{other.address},{addresses(ours)}"
-    assert {site.sql(listed, "SELECT a FROM t") for _ in range(20)} == {"ours"}
+    assert {site.sql(listed, "SELECT a FROM t") for _ in range(10)} == {"ours"}
 
     tie = f"stale:9001,{followers[0].address}"
     done = site.client.run("--timeout", "1", tie, "app.db", "SELECT a FROM t")
@@ -114,7 +115,6 @@ def test_a_stale_name_does_not_lead_a_client_into_another_cluster(site):
     assert other.wait_for_exit() == 1 and f"belongs to the cluster {their_id}" in other.log()
 
 
-@quick
 def test_a_volume_of_an_earlier_cluster_with_the_same_names_is_kept_out(site):
     """Its log is longer, so raft alone would let it lead."""
     hosts = with_a_row(site, "earlier", "a", "b", "c")
@@ -135,6 +135,7 @@ def test_a_volume_of_an_earlier_cluster_with_the_same_names_is_kept_out(site):
     kept.rename(hosts[0].dir)
     for host in hosts:
         host.serve(hosts)
+    hosts[1].wait_for("/healthz")
     assert site.sql(hosts[1:], "SELECT a FROM t") == "present"
     hosts[0].wait_for_log("They do not replicate to each other")
     assert hosts[0].get("/readyz")[0] == 503

@@ -57,8 +57,7 @@ def test_never_and_force(site):
     second.wait_for_log("in a new cluster")
 
 
-@pytest.mark.quick
-@pytest.mark.parametrize("listed", [True, False])
+@pytest.mark.parametrize("listed", [True, pytest.param(False, marks=pytest.mark.quick)])
 def test_a_start_waits_for_the_nodes_own_name(site, listed):
     [host] = site.add("a")
     site.resolve([])

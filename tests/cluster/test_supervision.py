@@ -105,8 +105,7 @@ def test_the_log_the_probes_and_status_follow_the_members(site):
     follower.wait_for("/readyz")
 
 
-@quick
-@pytest.mark.parametrize("wiped", [False, True])
+@pytest.mark.parametrize("wiped", [pytest.param(False, marks=quick), True])
 def test_a_member_that_catches_up_is_healthy_but_not_ready(site, wiped):
     hosts = site.start(site.add("a", "b", "c"))
     slow = next(host for host in hosts if host is not site.leader(hosts))
@@ -125,8 +124,7 @@ def test_a_member_that_catches_up_is_healthy_but_not_ready(site, wiped):
     assert metric(slow, "database_bytes", 'database="app.db"') > 6_000_000
 
 
-@quick
-@pytest.mark.parametrize("who", ["leader", "follower"])
+@pytest.mark.parametrize("who", ["leader", pytest.param("follower", marks=quick)])
 def test_a_member_without_a_majority_is_alive_and_stops_at_once(site, who):
     hosts = site.start(site.add("a", "b", "c"))
     leader = site.leader(hosts)
