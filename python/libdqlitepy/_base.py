@@ -15,7 +15,7 @@ from libdqlitepy._library import Handle, check, finalizer, lib, text
 from libdqlitepy._row import Description, Row
 from libdqlitepy._statement import Cache, Statement
 from libdqlitepy._values import PARSE_COLNAMES, Page, Values, parse_time
-from libdqlitepy.node import Node, addresses_csv
+from libdqlitepy.node import Node, addresses_csv, pin
 
 MODES = {"DEFERRED": 0, "IMMEDIATE": 1, "EXCLUSIVE": 2, "READ ONLY": 3}
 READ_MODES = {"leader": 0, "linearizable": 1, "bounded": 2}
@@ -135,6 +135,7 @@ class Options:
         database: str,
         *,
         addresses: str | Iterable[str] | None,
+        cluster_id: str | None,
         timeout: float | None,
         busy_timeout: float | None,
         autocommit: bool,
@@ -146,7 +147,10 @@ class Options:
         if check_same_thread:
             raise errors.NotSupportedError("check_same_thread=True is not supported: threads may share a connection")
         self.node = node
-        handle, self.members = session_target(node, addresses)
+        handle, members = session_target(node, addresses)
+        if handle and cluster_id is not None:
+            raise errors.InterfaceError("cluster_id goes with addresses; for a node, give it to Node(...)")
+        self.members = members + pin(cluster_id)
         name = text(database, "the database's name")
         self.opening: tuple[Callable[..., int], int | bytes, bytes] = (
             (lib.dqlitepy_queue_session_open, handle, name)

@@ -73,6 +73,8 @@ _SIGNATURES: dict[str, list[Any]] = {
     "node_set_failure_domain": [Handle, c_ulonglong],
     "node_set_weight": [Handle, c_ulonglong],
     "node_set_bootstrap": [Handle, c_int],
+    "node_set_cluster_id": [Handle, c_char_p],
+    "node_state": [Handle, _TEXT_OUT],
     "node_metrics": [Handle, c_int, _TEXT_OUT],
     "metrics": [c_int, _TEXT_OUT],
     "set_log_callback": [c_void_p, c_void_p],

@@ -125,6 +125,7 @@ def connect(
     database: str = "db.sqlite",
     *,
     addresses: str | Iterable[str] | None = None,
+    cluster_id: str | None = None,
     timeout: float | None = None,
     busy_timeout: float | None = None,
     autocommit: bool = False,
@@ -139,12 +140,14 @@ def connect(
     the transactions of other connections (default: 10). With `autocommit` each statement is committed by itself; without it
     the first one that changes something begins a transaction, which commit() or rollback() ends. `read_mode` is where reads
     are answered: by the "leader" (default), or by `node` itself, "linearizable" or "bounded:500" (at most 500 ms old); see
-    docs/reads.md. `isolation_level` is as in the module sqlite3: None means `autocommit`.
+    docs/reads.md. `isolation_level` is as in the module sqlite3: None means `autocommit`. With `cluster_id` only that
+    cluster is used, wherever `addresses` lead; see docs/clusters.md.
     """
     options = Options(
         node,
         database,
         addresses=addresses,
+        cluster_id=cluster_id,
         timeout=timeout,
         busy_timeout=busy_timeout,
         autocommit=autocommit,

@@ -16,7 +16,7 @@ from libdqlitepy._statement import numbers_of
 from libdqlitepy._waiting import interruptible
 
 VOTER, STANDBY, SPARE = 0, 1, 2
-BOOTSTRAP_AUTO, BOOTSTRAP_NEVER, BOOTSTRAP_FORCE = 0, 1, 2
+BOOTSTRAP_AUTO, BOOTSTRAP_NEVER, BOOTSTRAP_FORCE, BOOTSTRAP_UNANIMOUS = 0, 1, 2, 3
 
 
 class Tls(NamedTuple):
@@ -67,6 +67,7 @@ class Node:
         failure_domain: int | None = None,
         weight: int | None = None,
         bootstrap: int | None = None,
+        cluster_id: str | None = None,
         tls: Tls | None = None,
         tls_plain: bool | None = None,
         timeout_ms: int | None = None,
@@ -93,6 +94,7 @@ class Node:
             (lib.dqlitepy_node_set_failure_domain, failure_domain),
             (lib.dqlitepy_node_set_weight, weight),
             (lib.dqlitepy_node_set_bootstrap, bootstrap),
+            (lib.dqlitepy_node_set_cluster_id, None if cluster_id is None else text(cluster_id, "the cluster's id")),
             (lib.dqlitepy_node_set_tls_plain, tls_plain),
             (lib.dqlitepy_node_set_timeout, timeout_ms),
             (lib.dqlitepy_node_set_start_timeout, start_timeout_ms),
@@ -139,6 +141,11 @@ class Node:
                 lib.dqlitepy_node_stop(handle)
             raise
         _running.add(self)
+
+    def state(self) -> dict[str, Any]:
+        """What the node knows about itself: "state", "error", "founded" and "cluster_id", as dqlitepy_node_state has them."""
+        state: dict[str, Any] = json.loads(text_from(lib.dqlitepy_node_state, self.handle))
+        return state
 
     def metrics(self) -> dict[str, Any]:
         """The node's figures: role, term, log and others. See docs/metrics.md."""
@@ -215,10 +222,10 @@ class NodeInfo(NamedTuple):
 class Client:
     """Looks after the members of a cluster, of which it knows some addresses."""
 
-    def __init__(self, cluster: Iterable[str], *, timeout_ms: int | None = None) -> None:
+    def __init__(self, cluster: Iterable[str], *, timeout_ms: int | None = None, cluster_id: str | None = None) -> None:
         self.cluster_addresses = [cluster] if isinstance(cluster, str) else list(cluster)
         handle = Handle()
-        check(lib.dqlitepy_client_create(addresses_csv(self.cluster_addresses), byref(handle)))
+        check(lib.dqlitepy_client_create(addresses_csv(self.cluster_addresses) + pin(cluster_id), byref(handle)))
         self._handle = handle.value
         self._close = finalizer(self, lib.dqlitepy_client_close, self._handle)
         if timeout_ms is not None:
@@ -270,6 +277,13 @@ class Client:
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self.close()
+
+
+def pin(cluster_id: str | None) -> bytes:
+    """The end of a list of addresses that allows only the cluster with this id."""
+    if cluster_id is not None and not cluster_id.isalnum():
+        raise errors.ProgrammingError(f"{cluster_id!r} is not a cluster id: that has 32 hexadecimal digits")
+    return b"" if cluster_id is None else b",cluster_id=" + text(cluster_id, "the cluster's id")
 
 
 def addresses_csv(addresses: str | Iterable[str]) -> bytes:
