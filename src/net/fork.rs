@@ -1,7 +1,8 @@
 //! A forked child has our memory, but none of our threads: nothing of ours can work there. What runs in the child takes no lock,
 //! because any thread of the parent may have held it. Our descriptors are closed there (vendor/glue/node/descriptors.c).
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::marker::PhantomData;
+use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, Ordering};
 
 use crate::error::{Error, Result};
 
@@ -9,6 +10,9 @@ use crate::error::{Error, Result};
 static USED: AtomicBool = AtomicBool::new(false);
 
 static CHILD: AtomicBool = AtomicBool::new(false);
+
+/// Changes only in a child's fork handler, where the process has one thread.
+static GENERATION: AtomicU64 = AtomicU64::new(0);
 
 /// When the library is loaded: later a thread could fork while another one does it.
 #[used]
@@ -37,7 +41,67 @@ pub(crate) fn check() -> Result<()> {
     Ok(())
 }
 
+/// Counts the forks between the process that loaded the library and this one.
+#[inline]
+pub(crate) fn generation() -> u64 {
+    GENERATION.load(Ordering::Relaxed)
+}
+
+/// Returns whether this process can start a node.
+#[allow(dead_code)]
+pub(crate) fn may_start_node() -> bool {
+    check().is_ok()
+}
+
+/// A static whose value each process makes for itself on first use. A forked child never locks or drops its parent's value.
+#[allow(dead_code)]
+pub(crate) struct PerProcess<T: Default> {
+    current: AtomicPtr<(u64, T)>,
+    /// Makes this `Sync` only if `T` is.
+    shared: PhantomData<T>,
+}
+
+#[allow(dead_code)]
+impl<T: Default> PerProcess<T> {
+    pub(crate) const fn new() -> Self {
+        Self {
+            current: AtomicPtr::new(std::ptr::null_mut()),
+            shared: PhantomData,
+        }
+    }
+
+    /// Returns this process's value. Threads that race for the first use each call `T::default`, and one result is kept.
+    #[inline]
+    pub(crate) fn get(&'static self) -> &'static T {
+        let seen = self.current.load(Ordering::Acquire);
+        // SAFETY: the pointer is null or comes from a box in `replace` that is never freed.
+        match unsafe { seen.as_ref() } {
+            Some((made_in, value)) if *made_in == generation() => value,
+            _ => self.replace(seen),
+        }
+    }
+
+    #[cold]
+    fn replace(&'static self, seen: *mut (u64, T)) -> &'static T {
+        let new = Box::into_raw(Box::new((generation(), T::default())));
+        let kept = match self
+            .current
+            .compare_exchange(seen, new, Ordering::AcqRel, Ordering::Acquire)
+        {
+            Ok(_) => new,
+            Err(winner) => {
+                // SAFETY: no other thread has seen this box.
+                drop(unsafe { Box::from_raw(new) });
+                winner
+            }
+        };
+        // SAFETY: a thread of this process published the box, and a published box is never freed.
+        unsafe { &(*kept).1 }
+    }
+}
+
 extern "C" fn in_child() {
+    GENERATION.fetch_add(1, Ordering::Relaxed);
     CHILD.store(USED.load(Ordering::Relaxed), Ordering::Relaxed);
 }
 
