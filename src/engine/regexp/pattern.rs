@@ -100,7 +100,7 @@ fn run_nfa(nfa: &NFA, text: &[u8], stride: usize, stop: &mut dyn FnMut() -> bool
                 State::Sparse(transitions) => next.extend(transitions.matches(text, at)),
                 State::Dense(transitions) => next.extend(transitions.matches(text, at)),
                 State::Look { look, next } => {
-                    current.extend(nfa.look_matcher().matches(*look, text, at).then_some(next))
+                    current.extend(nfa.look_matcher().matches(*look, text, at).then_some(next));
                 }
                 State::Union { alternates } => current.extend(alternates),
                 State::BinaryUnion { alt1, alt2 } => current.extend([alt1, alt2]),
