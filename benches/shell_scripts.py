@@ -72,7 +72,9 @@ def main() -> None:
                     shell, node = run_with_node(options.program, folder, script, rows)
                 rounds.append((sqlite, shell, node, (shell + node) / sqlite))
         sqlite, shell, node, ratio = map(statistics.median, zip(*rounds, strict=True))
-        print(f"{options.megabytes} MB {name}: sqlite3 {sqlite:.2f} s, program {shell:.2f} s, node {node:.2f} s, ratio {ratio:.2f}")
+        print(
+            f"{options.megabytes} MB {name}: sqlite3 {sqlite:.2f} s, program {shell:.2f} s, node {node:.2f} s, ratio {ratio:.2f}"
+        )
 
 
 if __name__ == "__main__":

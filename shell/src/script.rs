@@ -211,7 +211,11 @@ impl<'a> Script<'a> {
     }
 
     /// Reports an error with its place. It ends the script unless the user said `.bail off`.
-    fn fail(&mut self, failure: Failure, line: usize) -> Result<()> {
+    fn fail(&mut self, mut failure: Failure, line: usize) -> Result<()> {
+        // The library reports an interruption inside a transaction as the loss of that transaction.
+        if is_interrupted() && failure.exit_code() == 1 {
+            failure.code = Failure::interrupted().code;
+        }
         let message = format!("{}{failure}", self.place(line));
         if self.shell.bail || failure.is_interrupt() || failure.is_closed() {
             let failed_in = &mut self.shell.applied.failed_in;

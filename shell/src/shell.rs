@@ -36,6 +36,8 @@ pub(crate) struct Shell {
     pub(crate) failed: bool,
     pub(crate) applied: Applied,
     pub(crate) readonly: bool,
+    /// The session of the last .await, and the version of the database that it saw.
+    pub(crate) awaited: Option<(u64, u64)>,
 }
 
 impl Shell {
@@ -61,6 +63,7 @@ impl Shell {
             failed: false,
             applied: Applied::default(),
             readonly: false,
+            awaited: None,
         }
     }
 

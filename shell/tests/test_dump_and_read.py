@@ -10,7 +10,7 @@ import uuid
 from contextlib import closing
 
 import pytest
-from conftest import PROGRAM, run
+from conftest import PROGRAM, run, wait_until
 
 
 @pytest.fixture
@@ -54,7 +54,8 @@ def test_a_wide_table_is_dumped(db):
 
 
 def test_strings_that_are_not_utf8_keep_their_bytes(db):
-    script = b"-- f\xfcr\nCREATE TABLE gr\xfcn(a, b DEFAULT '\xe4'); INSERT INTO 'gr\xfcn'(a) /* \xfc */ VALUES('\xfc''s'), ('a\0b');\n"
+    script = b"-- f\xfcr\nCREATE TABLE gr\xfcn(a, b DEFAULT '\xe4');"
+    script += b"INSERT INTO 'gr\xfcn'(a) /* \xfc */ VALUES('\xfc''s'), ('a\0b');\n"
     done = run(*db, stdin=script)
     assert (done.returncode, done.stderr.count("not UTF-8")) == (0, 1), done.stderr
     assert run(*db, "SELECT typeof(a), hex(a), hex(b) FROM grün").stdout == "text|FC2773|E4\ntext|610062|E4\n"
@@ -94,8 +95,11 @@ def test_a_transaction_spans_arguments_and_files(db, tmp_path):
         ("BEGIN; 1 2 ROLLBACK;", ""),
         ("1 BEGIN; 2 3 ROLLBACK;", "; the statement before it was applied"),
         ("BEGIN; 1 2 COMMIT;", "; 4 statements before it were applied"),
-        ("BEGIN; SAVEPOINT a; 1 SAVEPOINT b; 2 3 ROLLBACK TO \"A\"; COMMIT;", "; 3 statements before it were applied"),
-        ("\n.bail off\nBEGIN; 1 INSERT OR ROLLBACK INTO t SELECT * FROM t; 2\n.bail on\n", "; the statement before it was applied"),
+        ('BEGIN; SAVEPOINT a; 1 SAVEPOINT b; 2 3 ROLLBACK TO "A"; COMMIT;', "; 3 statements before it were applied"),
+        (
+            "\n.bail off\nBEGIN; 1 INSERT OR ROLLBACK INTO t SELECT * FROM t; 2\n.bail on\n",
+            "; the statement before it was applied",
+        ),
     ],
 )
 def test_statements_that_were_rolled_back_are_not_counted(db, script, summary):
@@ -138,3 +142,13 @@ def test_many_statements_in_one_line(db):
     done = run(*db, stdin=script)
     assert done.stdout == "100000|4999950000\n"
     assert "line 1: no such column: missing; 100003 statements" in done.stderr
+
+
+def test_ctrl_c_inside_a_transaction_ends_the_script(db):
+    endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) INSERT INTO t SELECT count(*) FROM n"
+    with subprocess.Popen([PROGRAM, *db, ".bail off", "BEGIN", endless, ".print continued"], stdout=subprocess.PIPE) as process:
+        try:
+            wait_until("the lock", lambda: "locked" in run(*db, ".timeout 0", "DELETE FROM t").stderr)
+        finally:
+            process.send_signal(2)
+        assert (process.communicate(timeout=60)[0], process.returncode) == (b"", 130)

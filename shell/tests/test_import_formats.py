@@ -71,6 +71,7 @@ def test_ordinary_files(load, name, options):
         ("name;price\nA;1,5\nB;2,5\n", "--csv", [{"name": "A", "price": "1,5"}, {"name": "B", "price": "2,5"}]),
         ('"a,x";"b"\n"c,y";"d"\n', "--csv", [{"a,x": "c,y", "b": "d"}]),
         ("name\nAnn\nSmith, John\nBob\n", "", [{"name": "Ann"}, {"name": "Smith, John"}, {"name": "Bob"}]),
+        ("name\nAnn\nSmith,John\n", "--csv", [{"name": "Ann"}, {"name": "Smith"}]),
         ("a,b\n", "--separator tab --columns line", [{"line": "a,b"}]),
         ('"Q1" report\na,b\n1,2\n', "--skip 1", [{"a": "1", "b": "2"}]),
         ('a,b\n"x" y,2\n', "--quote none", [{"a": '"x" y', "b": "2"}]),
@@ -86,9 +87,16 @@ def test_headers_and_options(load, content, options, expected):
 @pytest.mark.parametrize("later", ['12" single', "plain"])
 def test_quotes_in_a_tsv_do_not_merge_rows(load, later):
     titles = ["one", '"Weird Al', "three", later, "five"]
-    done, rows = load("n\ttitle\n" + "".join(f"{n}\t{title}\n" for n, title in enumerate(titles)), before=".mode tabs", options="")
+    done, rows = load(
+        "n\ttitle\n" + "".join(f"{n}\t{title}\n" for n, title in enumerate(titles)), before=".mode tabs", options=""
+    )
     assert [row["title"] for row in rows] == titles
     assert "quotes are ordinary characters" in done.stderr
+
+
+def test_quotes_that_may_join_rows_of_a_ragged_tsv_are_reported(load):
+    done, _ = load('a\tb\n1\t"Weird Al\n2\n3\t12"\n')
+    assert "quotes join lines 2 to 4" in done.stderr
 
 
 MANY = "a,b\n" + "1,some text that fills the first transaction\n" * 40_000
@@ -156,7 +164,9 @@ def test_what_pythons_csv_module_writes_is_read_back(load, seed):
     pieces = ["a", "é", " ", ",", ";", "\t", "|", '"', "\n", "\r\n", "1"]
     rows = [{"n": str(n), **{name: "".join(pick.choices(pieces, k=pick.randrange(5))) for name in "xy"}} for n in range(50)]
     text = io.StringIO()
-    writer = csv.DictWriter(text, ["n", "x", "y"], delimiter=",;\t"[seed % 3], quoting=[csv.QUOTE_MINIMAL, csv.QUOTE_ALL][seed % 2])
+    writer = csv.DictWriter(
+        text, ["n", "x", "y"], delimiter=",;\t"[seed % 3], quoting=[csv.QUOTE_MINIMAL, csv.QUOTE_ALL][seed % 2]
+    )
     writer.writeheader()
     writer.writerows(rows)
     done, found = load(text.getvalue())

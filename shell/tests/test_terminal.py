@@ -142,10 +142,20 @@ def test_a_long_operation_shows_its_progress_and_can_be_cancelled(alone: Cluster
 
 def test_names_and_data_do_not_reach_the_terminal_as_escape_sequences(alone: Cluster, tmp_path: Path) -> None:
     red = "\x1b[31m"
-    schema = f"""CREATE TABLE "t{red}"("c{red}"); CREATE INDEX "i{red}" ON "t{red}"("c{red}"); INSERT INTO "t{red}" VALUES('{red}')"""
+    schema = (
+        f"""CREATE TABLE "t{red}"("c{red}"); CREATE INDEX "i{red}" ON "t{red}"("c{red}"); INSERT INTO "t{red}" VALUES('{red}')"""
+    )
     assert run("--create", alone.csv, "escapes.db", schema).returncode == 0
     echoed = f".echo on\nSELECT 1 -- {red}\n;"
-    for command in [".tables", ".schema", ".indexes", ".dump", echoed, ".once /dev/stdout\n.dump", f"ATTACH '' AS '{red}';\n.databases"]:
+    for command in [
+        ".tables",
+        ".schema",
+        ".indexes",
+        ".dump",
+        echoed,
+        ".once /dev/stdout\n.dump",
+        f"ATTACH '' AS '{red}';\n.databases",
+    ]:
         terminal = Terminal(tmp_path, alone.csv, "escapes.db", command, ".print finished")
         shown = terminal.expect("finished")
         assert red not in shown, command

@@ -1,6 +1,7 @@
 //! Dot commands: those of sqlite3 that make sense for a database that lives in a cluster, and those of go-dqlite and rqlite.
 
 mod arguments;
+mod changes;
 mod cluster;
 mod dump;
 mod files;
@@ -38,6 +39,7 @@ macro_rules! commands {
 }
 
 const COMMANDS: &[Command] = commands! {
+    "await" "?SECONDS?" "Wait until the database changes; fail if it does not within SECONDS" changes::await_change;
     "backup" "?DB? FILE" "Write the database to FILE, which any SQLite can open" restore::backup;
     "bail" "on|off" "Stop a script at its first error. Default: on" settings::bail;
     "changes" "on|off" "Show the number of rows changed by SQL" settings::changes;

@@ -40,7 +40,11 @@ pub(super) fn timer(shell: &mut Shell, words: &[String]) -> Result<()> {
 pub(super) fn timeout(shell: &mut Shell, words: &[String]) -> Result<()> {
     let usage = || Failure::new("Usage: .timeout MS");
     let [word] = words else { return Err(usage()) };
-    shell.session.set_busy_timeout(word.parse().map_err(|_| usage())?)
+    let milliseconds: u32 = word.parse().map_err(|_| usage())?;
+    shell.session.set_busy_timeout(milliseconds)?;
+    // Only the PRAGMA also shortens the leader's own wait.
+    let milliseconds = milliseconds.min(i32::MAX.unsigned_abs());
+    shell.session.exec(&format!("PRAGMA busy_timeout = {milliseconds}"))
 }
 
 pub(super) fn mode(shell: &mut Shell, words: &[String]) -> Result<()> {

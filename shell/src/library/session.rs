@@ -75,6 +75,23 @@ impl Session {
         })
     }
 
+    /// The version of the database, which grows with every change.
+    pub(crate) fn database_version(&self) -> Result<u64> {
+        let mut version = 0;
+        // SAFETY: the place for the version lives through the call.
+        check(unsafe { raw::dqlitepy_session_database_version(self.handle, &raw mut version) }).map(|()| version)
+    }
+
+    /// Waits until the version is above `since`, and returns it. None: it is not, after the session's timeout.
+    pub(crate) fn await_change(&self, since: u64) -> Result<Option<u64>> {
+        let mut version = 0;
+        // SAFETY: the place for the version lives through the call.
+        match unsafe { raw::dqlitepy_session_await_change(self.handle, since, &raw mut version) } {
+            raw::DQLITEPY_TIMEOUT => Ok(None),
+            code => check(code).map(|()| Some(version)),
+        }
+    }
+
     /// Runs one statement of any kind for its rows.
     pub(crate) fn query(&self, sql: &str) -> Result<Rows<'_>> {
         let mut rows = 0;

@@ -25,7 +25,7 @@ pub(super) struct Survey {
     pub(super) last_values: Vec<u64>,
     /// The number of records whose fields are all empty, after the first one that has a value.
     pub(super) empty_rows: u64,
-    /// The first and last line of the first record that has several lines.
+    /// The first and last line of the first record whose quotes may have joined rows: a field has line ends and separators.
     spanning: Option<(u64, u64)>,
 }
 
@@ -77,7 +77,7 @@ impl Sample {
     }
 
     /// Whether the separator divides the file into columns, apart from titles.
-    fn is_table(&self) -> bool {
+    pub(super) fn is_table(&self) -> bool {
         let titles = self.widths().take_while(|width| *width == 1).count();
         let agreeing = self.widths().filter(|width| *width == self.width).count();
         let most_agree = titles <= MOST_TITLES && agreeing >= 2 && agreeing * 2 > self.records.len() - titles;
@@ -233,17 +233,19 @@ fn check_quotes(input: &Input, dialect: Dialect, skip: u64, is_given: bool, note
         }
         (Err(failure), _) => return Err(failure),
     };
-    if let Some((first, last)) = survey.spanning
-        && !is_given
-        && is_regular(input, literal, skip)?
-    {
-        let doubt = format!("quotes join lines {first} to {last} into one row, although each looks like a row");
-        if !is_csv {
+    let Some((first, last)) = survey.spanning.filter(|_| !is_given) else {
+        return Ok(survey);
+    };
+    let doubt = format!("quotes join lines {first} to {last} into one row");
+    match (is_csv, is_regular(input, literal, skip)?) {
+        (true, false) => {}
+        (false, true) => {
             return Err(Failure::new(format!(
-                "{doubt}. What to do: say --quote none if quotes are ordinary characters, else --quote '\"'"
+                "{doubt}, although each looks like a row. What to do: say --quote none if quotes are ordinary characters, \
+                 else --quote '\"'"
             )));
         }
-        notes.push(format!("{doubt}; --quote none keeps them apart"));
+        _ => notes.push(format!("{doubt}; --quote none keeps them apart")),
     }
     Ok(survey)
 }
@@ -272,7 +274,8 @@ fn read_all(input: &Input, records: &mut Records<'_>, dialect: Dialect, skip: u6
         }
         width = width.max(record.filled());
         empty_rows += u64::from(record.filled() == 0 && record.fields.len() > 1 && width > 1);
-        if record.end > record.line {
+        let joins_rows = |field: &String| field.contains(['\n', '\r']) && field.contains(dialect.separator);
+        if record.end > record.line && record.fields.iter().any(joins_rows) {
             spanning.get_or_insert((record.line, record.end));
         }
         if record.line % 1024 == 0 {

@@ -2,7 +2,7 @@
 
 use std::io::BufRead;
 
-use chardetng::EncodingDetector;
+use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 use crate::library::{Failure, Result};
@@ -80,9 +80,9 @@ fn single_bytes(file: impl BufRead, notes: &mut Vec<String>) -> Result<&'static 
             "line {invalid} is not UTF-8, but line {valid} is. What to do: repair the file, or name its encoding with --encoding"
         )));
     }
-    let mut detector = EncodingDetector::new();
+    let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
     detector.feed(&sample, true);
-    let guess = detector.guess(None, false);
+    let guess = detector.guess(None, Utf8Detection::Deny);
     let text = WINDOWS_1252.decode_without_bom_handling(&sample).0;
     let word = text
         .split(|c: char| c.is_ascii() && !c.is_ascii_alphabetic())
@@ -99,7 +99,11 @@ fn single_bytes(file: impl BufRead, notes: &mut Vec<String>) -> Result<&'static 
     Err(Failure::new(format!(
         "line {invalid} is not UTF-8, and the file does not look like Windows-1252. What to do: name its encoding, such as \
          --encoding {}, or convert it with iconv -t UTF-8",
-        if is_other { guess.name() } else { "macintosh" }
+        if is_other {
+            guess.name()
+        } else {
+            "macintosh or windows-1252"
+        }
     )))
 }
 

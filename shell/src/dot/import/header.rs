@@ -144,7 +144,7 @@ fn count_titles(survey: &Survey, request: &Request) -> Result<usize> {
         .take_while(|record| cells(record) <= 1 && record.filled() < filled)
         .count();
     let full = records.iter().position(|record| record.filled() >= filled).unwrap_or(0);
-    if full == 0 || full > MOST_TITLES {
+    if full == 0 || full > MOST_TITLES || (width > 1 && !survey.sample.is_table()) {
         return Ok(0);
     }
     let (before, header) = (&records[full - 1], &records[full]);
