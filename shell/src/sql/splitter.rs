@@ -263,9 +263,12 @@ mod tests {
     fn dot_commands_are_lines() {
         let (found, rest) = split(".mode list;\nselect 1\n.5;\n .no\n;.no;\n.print 'a\n.quit");
         let texts: Vec<&str> = found.iter().map(|(_, text)| text.trim_end()).collect();
-        assert_eq!(texts, [".mode list;", "select 1\n.5;", ".no\n;", ".no;", ".print 'a"]);
+        assert_eq!(
+            texts,
+            [".mode list;", "select 1\n.5;", ".no\n;", ".no;", ".print 'a", ".quit"]
+        );
         assert_eq!(found[4].0, 6);
-        assert_eq!(rest.as_deref(), Some(".quit"));
+        assert_eq!(rest, None);
     }
 
     #[test]
