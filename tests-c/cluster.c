@@ -171,8 +171,8 @@ static void options_are_checked(void)
 		CHECK_ERROR_HAS(text);
 	}
 	CHECK_RC(dqlitepy_node_set_bootstrap(node, -1), DQLITEPY_INVALID);
-	CHECK_RC(dqlitepy_node_set_bootstrap(node, 3), DQLITEPY_INVALID);
-	CHECK_ERROR_HAS("bootstrap mode 3");
+	CHECK_RC(dqlitepy_node_set_bootstrap(node, 4), DQLITEPY_INVALID);
+	CHECK_ERROR_HAS("bootstrap mode 4");
 	CHECK_OK(dqlitepy_node_set_bootstrap(node, DQLITEPY_BOOTSTRAP_NEVER));
 	CHECK_RC(dqlitepy_node_start(node), DQLITEPY_INVALID);
 	CHECK_ERROR_HAS("never founds a cluster");
