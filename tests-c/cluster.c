@@ -897,6 +897,13 @@ static void two_clusters(void)
 	cluster.addresses[3] = free_address();
 	cluster.size = 4;
 	start(3, quickly);
+	/* The client stays with the cluster that it knows. */
+	char *leader = NULL;
+	CHECK_OK(dqlitepy_client_set_timeout(cluster.client, 2000));
+	CHECK_RC(dqlitepy_client_leader(cluster.client, &leader), DQLITEPY_NOLEADER);
+	CHECK_ERROR_HAS("this client has used the cluster");
+	CHECK_OK(dqlitepy_client_close(cluster.client));
+	CHECK_OK(dqlitepy_client_create(cluster.list, &cluster.client));
 	WAIT_UNTIL(10, is_mixed, &two);
 	CHECK_OK(dqlitepy_node_open_db(cluster.nodes[0], "test.db"));
 	CHECK_OK(dqlitepy_node_open_db(cluster.nodes[3], "test.db"));

@@ -153,6 +153,7 @@ fn check(found: &[Value]) -> Result<()> {
         let members = directory["members"].as_array().into_iter().flatten();
         members.filter_map(|member| member["id"].as_u64()).collect()
     };
+    check_cluster_ids(found)?;
     let first = members(&found[0]);
     for other in &found[1..] {
         if !members(other).iter().any(|id| first.contains(id)) {
@@ -171,6 +172,26 @@ fn check(found: &[Value]) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// A cluster and the one that was recovered from it have the same members, and the old one may have the longer log.
+fn check_cluster_ids(found: &[Value]) -> Result<()> {
+    let mut known = found.iter().filter_map(|directory| {
+        let name = text(&directory["directory"]);
+        let file = fs::read_to_string(Path::new(&name).join("cluster-id")).ok()?;
+        let id = file.lines().next().filter(|id| id.len() == 32)?;
+        Some((name, id.to_owned()))
+    });
+    let Some((first, id)) = known.next() else {
+        return Ok(());
+    };
+    match known.find(|(_, other)| *other != id) {
+        Some((second, other)) => Err(Failure::new(format!(
+            "{first} and {second} belong to different clusters, {id} and {other}. What to do: leave out the directory with the \
+             outdated data"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Members that are a majority need no recovery, which would lose what one of them alone has.

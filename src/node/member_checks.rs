@@ -172,7 +172,9 @@ fn ask_named_leaders(connector: &Connector, me: &Entry, survey: &mut Survey) -> 
 fn compare(node: &Instance, id: ClusterId, others: &[String], reports: &[Report]) {
     let watch = node.watch();
     if let Err(replaced) = check_not_replaced(id, reports, node.dir()) {
-        return watch.lose(replaced);
+        watch.lose(replaced);
+        // At once, because the engine would go on serving the outdated data to other processes.
+        return node.close_door();
     }
     // A member that does not answer keeps its mark.
     let mut foreign = watch.foreign_members();

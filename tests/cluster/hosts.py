@@ -3,6 +3,9 @@
 DQLITEPY_PROGRAM names another build of the program to test.
 """
 
+# harness.py has no annotations.
+# mypy: allow-untyped-calls
+
 from __future__ import annotations
 
 import contextlib
@@ -25,9 +28,7 @@ HTTP = 9090
 WAIT = 20
 
 # Names resolve through the file "hosts" in the folder $1, and through nothing else.
-WITH_NAMES = (
-    'mount --bind "$1/hosts" /etc/hosts && mount --bind "$1/nsswitch.conf" /etc/nsswitch.conf && shift && exec "$@"'
-)
+WITH_NAMES = 'mount --bind "$1/hosts" /etc/hosts && mount --bind "$1/nsswitch.conf" /etc/nsswitch.conf && shift && exec "$@"'
 
 
 class Host:

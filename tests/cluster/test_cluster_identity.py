@@ -36,6 +36,7 @@ def test_lost_hosts_stop_when_they_find_the_recovered_cluster(site):
     for host in hosts:
         host.kill()
     assert survivor.run("recover", "--yes", survivor.dir).returncode == 0
+    mixed = survivor.run("recover", "--dry-run", survivor.dir, lost[0].dir)
     survivor.serve(hosts)
     site.sql([survivor], "UPDATE t SET a = 'new'")
 
@@ -52,6 +53,8 @@ def test_lost_hosts_stop_when_they_find_the_recovered_cluster(site):
     lost[0].serve(hosts)
     assert lost[0].wait_for_exit() == 1
     assert "was replaced by a recovery" in lost[0].log() and " serves " not in lost[0].log()
+
+    assert mixed.returncode == 1 and "belong to different clusters" in mixed.stderr
 
     lost[0].wipe()
     lost[0].serve(hosts)
