@@ -3,9 +3,6 @@
 DQLITEPY_PROGRAM names another build of the program to test.
 """
 
-# harness.py has no annotations.
-# mypy: allow-untyped-calls
-
 from __future__ import annotations
 
 import contextlib
