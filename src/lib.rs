@@ -2,6 +2,7 @@
 //! ffi -> handle -> queue -> node -> db -> client -> wire -> net, with the door beside and the engine at the bottom.
 
 mod client;
+mod consensus;
 mod db;
 mod door;
 mod engine;

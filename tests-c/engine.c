@@ -131,13 +131,12 @@ bool glue_is_deaf(struct raft *which)
 	return false;
 }
 
-struct glue_beat_rules promises;
-uint64_t promises_now;
+bool has_promised;
 
 bool glue_may_stand(struct raft *which)
 {
 	(void)which;
-	return glue_beat_may_stand(&promises, promises_now);
+	return !has_promised;
 }
 
 bool members_receive;

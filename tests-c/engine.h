@@ -8,7 +8,6 @@
 #include <setjmp.h>
 #include <stdbool.h>
 
-#include "glue/raft/heartbeat.h"
 #include "raft.h"
 
 /* The engine has one of its own, which ends nothing. */
@@ -23,16 +22,10 @@ extern bool asserts;
 /* For a test that takes the part of raft's core. */
 void glue_not_installed(void);
 
-/* What the member under test has promised to its leader, and the time by which it decides. */
-extern struct glue_beat_rules promises;
-extern uint64_t promises_now;
+/* The member under test has promised its leader not to vote. */
+extern bool has_promised;
 /* What a leader hears when nobody has answered it. */
 extern bool members_receive;
-
-/* raft_heartbeats.c: tests without raft's code. */
-void a_leader_reads_nothing_old(void);
-void nor_while_a_member_changes_its_release(void);
-void a_member_of_an_earlier_release_slows_all_down(void);
 
 /* What the engine hears when it asks whether to take a snapshot. */
 extern bool snapshot_is_due;

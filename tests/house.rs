@@ -26,8 +26,9 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("client", &["wire", "net", "tls"]),
     ("door", &["engine", "wire", "net", "tls"]),
     ("render", &["wire"]),
-    ("engine", &["tls", "pages", "receipts"]),
+    ("engine", &["consensus", "tls", "pages", "receipts"]),
     ("pages", &[]),
+    ("consensus", &[]),
     ("net", &["tls"]),
     ("tls", &[]),
     ("wire", &["pages", "receipts"]),
@@ -121,7 +122,8 @@ fn every_export_stands_behind_the_guard() {
         "dqlitepy_wrong",
     ];
     let mut exports = 0;
-    for (name, text) in sources() {
+    // Only the glue calls the functions of that file. tests-c/elf.sh checks that they are not exported.
+    for (name, text) in sources().into_iter().filter(|(name, _)| name != "engine/consensus.rs") {
         for item in text.split("#[unsafe(no_mangle)]").skip(1) {
             exports += 1;
             let function: String = item

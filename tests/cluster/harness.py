@@ -236,6 +236,19 @@ class Net:
             f"route del local {self.host(target)} dev lo table 77",
         )
 
+    def reject(self, target, sources):
+        """To `sources` the target seems to reset their connections and to refuse new ones. It hears nothing of them any more.
+        `admit` ends that."""
+        host = self.host(target)
+        script = f"ip route add local {host} dev lo && ss --kill --tcp state established dst {host}"
+        changes = [subprocess.Popen([*self.enter(one), "sh", "-c", script], stdout=subprocess.DEVNULL) for one in sources]
+        for change in changes:
+            assert change.wait(30) == 0, script
+
+    def admit(self, target, sources):
+        for source in sources:
+            self.inside(source, f"route del local {self.host(target)} dev lo")
+
     def limit(self, number, rate):
         """Both ways: `rate` such as "1gbit", None for no limit."""
         ends = [("-n", self.switch, f"v{number}"), ("-n", self.name(number), "eth0")]

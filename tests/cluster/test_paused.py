@@ -128,7 +128,7 @@ def test_a_leader_that_nobody_can_answer_is_replaced(cluster):
 
 EARLIER = os.environ.get("CLUSTER_EARLIER_LIBRARY")
 needs_earlier = pytest.mark.skipif(
-    not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no libdqlitepy.so without heartbeats, such as that of commit 74c322c"
+    not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no libdqlitepy.so of an earlier release"
 )
 
 
@@ -187,7 +187,7 @@ def test_a_leader_that_is_cut_off_reads_nothing_old(cluster, capsys):
 @needs_earlier
 @pytest.mark.parametrize("leads", [True, False])
 def test_nor_does_one_amid_members_of_an_earlier_release(cluster, capsys, leads):
-    """Its lease is as long as raft's timers allow, so nobody may replace it earlier."""
+    """An earlier leader relies on a long lease, and an earlier voter promises nothing."""
     three = cluster(3)
     three[1].library = Path(EARLIER)
     three.start()
@@ -196,4 +196,4 @@ def test_nor_does_one_amid_members_of_an_earlier_release(cluster, capsys, leads)
     with capsys.disabled():
         part = "led by" if leads else "with"
         print(f"\ncut off, {part} an earlier release: answers for {served:.2f} s, writes after {wrote:.2f} s")
-    assert wrote > 2.5
+    assert served < wrote

@@ -49,6 +49,11 @@ class Remote:
         assert line, self.process.stderr.read()
         return json.loads(line)
 
+    def pause(self):
+        """Returns when all threads have stopped. Until one of them has handled the signal, the others go on serving."""
+        os.kill(self.process.pid, signal.SIGSTOP)
+        os.waitpid(self.process.pid, os.WUNTRACED)
+
     def end(self):
         os.kill(self.process.pid, signal.SIGCONT)
         self.process.kill()
@@ -121,7 +126,7 @@ def pause_and_fail(nodes, addresses, number):
         for _ in range(BEFORE_QUICK):
             connection.send(request(what, number))
             connection.response()
-    os.kill(leader.process.pid, signal.SIGSTOP)
+    leader.pause()
     for what, connection in asked:
         connection.send(request(what, number)[:8])
     with support.Within(10):
@@ -135,7 +140,7 @@ def pause_and_fail(nodes, addresses, number):
         if kind != wire.FAILURE or wire.Failure(body).code != NOT_LEADER:
             old[what] = kind, body
         connection.close()
-    assert not old, f"round {number}: {sorted(old)}"
+    assert not old, f"round {number}: {old}"
 
 
 @pytest.mark.parametrize("three", [0], indirect=True, ids=["usual timers"])
@@ -161,7 +166,7 @@ def test_a_write_that_is_not_replicated_returns_no_rows(three):
     others = [node for node in nodes if node is not leader]
     with wire.Wire(leader.address).open() as connection:
         for node in others:
-            os.kill(node.process.pid, signal.SIGSTOP)
+            node.pause()
         connection.send(wire.message(wire.QUERY_SQL, wire.word(0) + wire.text("INSERT INTO t VALUES ('x') RETURNING a")))
         # Without the others it gives the lead up.
         kind, _, body = connection.response()
@@ -208,7 +213,7 @@ def pause_and_read(nodes, addresses, old, new):
     write(leader, old)
     readers = [wire.Wire(leader.address).open() for _ in range(READS)]
     query = wire.message(wire.QUERY_SQL, wire.word(0) + wire.text("SELECT a FROM t"))
-    os.kill(leader.process.pid, signal.SIGSTOP)
+    leader.pause()
     # What is complete only after the write still stands first in line, before the news of the other leader.
     for reader in readers:
         reader.send(query[:8])

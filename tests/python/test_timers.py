@@ -68,9 +68,9 @@ def test_short_timers(three):  # noqa: F811
 
 @pytest.mark.parametrize("three", [1000], indirect=True)
 def test_long_timers(three):  # noqa: F811
-    """15 s at least, of which a heartbeat may be over. Without the option another one leads after 6 s at most."""
+    """4.3 s at least, of which 0.75 s may be over since the last beat. Without the option another one leads after 1 s."""
     with heirs_of(three) as heirs:
-        until = time.monotonic() + 7
+        until = time.monotonic() + 2.5
         while time.monotonic() < until:
             assert not one_leads(heirs)
             time.sleep(0.05)

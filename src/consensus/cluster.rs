@@ -1,0 +1,85 @@
+//! Holds the part of raft's state that the rules depend on, and computes majorities.
+
+/// Where a node stands in raft. `struct glue_standing` in vendor/glue/raft/rules.h has the same layout.
+#[derive(Clone, Copy, Default)]
+#[repr(C)]
+pub(crate) struct Standing {
+    pub(crate) id: u64,
+    pub(crate) term: u64,
+    /// 0: none.
+    pub(crate) leader: u64,
+    /// The term of the last committed entry.
+    pub(crate) committed_term: u64,
+    pub(crate) election_timeout: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Cluster {
+    pub(crate) standing: Standing,
+    /// Empty if memory was short. No majority exists then.
+    voters: Vec<u64>,
+}
+
+impl Cluster {
+    /// Returns true if the voters have changed.
+    pub(super) fn update(&mut self, standing: Standing, voters: impl Iterator<Item = u64> + Clone) -> bool {
+        self.standing = standing;
+        if voters.clone().eq(self.voters.iter().copied()) {
+            return false;
+        }
+        self.voters.clear();
+        if self.voters.try_reserve(voters.clone().count()).is_ok() {
+            self.voters.extend(voters);
+        }
+        true
+    }
+
+    pub(super) fn leads(&self) -> bool {
+        self.standing.leader != 0 && self.standing.leader == self.standing.id
+    }
+
+    pub(super) fn follows(&self) -> bool {
+        self.standing.leader != 0 && !self.leads()
+    }
+
+    pub(super) fn votes(&self) -> bool {
+        self.is_voter(self.standing.id)
+    }
+
+    pub(super) fn is_voter(&self, id: u64) -> bool {
+        self.voters.contains(&id)
+    }
+
+    pub(super) fn is_only_voter(&self) -> bool {
+        self.voters == [self.standing.id]
+    }
+
+    /// Returns the highest value that a majority of the voters has reached. This node has reached every value.
+    pub(super) fn reached_by_majority(&self, value_of: impl Fn(u64) -> u64) -> u64 {
+        let value = |id: &u64| match *id == self.standing.id {
+            true => u64::MAX,
+            false => value_of(*id),
+        };
+        let values = self.voters.iter().map(value);
+        let reached = |least: &u64| 2 * values.clone().filter(|value| value >= least).count() > self.voters.len();
+        values.clone().filter(reached).max().unwrap_or(0)
+    }
+
+    /// Makes `records` hold one record for each other voter, and keeps those that exist.
+    pub(super) fn align<T: Default>(&self, records: &mut Vec<(u64, T)>) {
+        records.retain(|(id, _)| self.is_voter(*id));
+        for &id in &self.voters {
+            if id != self.standing.id && record(records, id).is_none() && records.try_reserve(1).is_ok() {
+                records.push((id, T::default()));
+            }
+        }
+    }
+}
+
+pub(super) fn record<T>(records: &[(u64, T)], id: u64) -> Option<&T> {
+    records.iter().find(|(of, _)| *of == id).map(|(_, record)| record)
+}
+
+pub(super) fn record_mut<T>(records: &mut [(u64, T)], id: u64) -> Option<&mut T> {
+    records.iter_mut().find(|(of, _)| *of == id).map(|(_, record)| record)
+}

@@ -1,0 +1,133 @@
+//! Decides when a leader sends beats, and when it opens connections for them.
+
+use super::cluster::{Cluster, record, record_mut};
+
+/// With a shorter election timeout raft's own timers are quick, and there are no beats.
+pub(super) const LEAST_TIMEOUT_MS: u64 = 3000;
+
+const LONGEST_DIAL_PAUSE_MS: u64 = 5000;
+
+/// A beat, or the answer to it (docs/protocol.md). `struct glue_beat` in vendor/glue/raft/rules.h has the same layout.
+#[derive(Clone, Copy, Default)]
+#[repr(C)]
+pub(crate) struct Beat {
+    /// 0 in an answer: the member does not follow this leader.
+    pub(crate) term: u64,
+    /// By the leader's clock. The answer repeats it.
+    pub(crate) sent_at: u64,
+    /// After so long a silence the member may replace the leader; 0: raft's timers decide.
+    pub(crate) patience: u64,
+}
+
+/// 857 ms by default.
+pub(super) const fn patience(election_timeout: u64) -> u64 {
+    election_timeout * 2 / 7
+}
+
+/// 1035 ms by default: the interval at rest, and 660 ms for an outage and TCP's retransmission after it.
+pub(super) const fn patience_at_rest(election_timeout: u64) -> u64 {
+    election_timeout * 69 / 200
+}
+
+#[derive(Default)]
+struct Voter {
+    /// When the last beat was sent that it answered as a follower of this leader; 0: none.
+    followed_at: u64,
+    answered_at: u64,
+    dialled_at: u64,
+    /// Includes those that are being dialled.
+    connections: u32,
+    dial_pause: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Heartbeat {
+    voters: Vec<(u64, Voter)>,
+    /// Nothing is being written, so there are fewer beats.
+    pub(crate) at_rest: bool,
+    /// When the event loop was last seen to run.
+    pub(crate) loop_ran_at: u64,
+}
+
+impl Heartbeat {
+    pub(super) fn update(&mut self, cluster: &Cluster, new_leader: bool, now: u64) {
+        cluster.align(&mut self.voters);
+        if new_leader {
+            self.loop_ran_at = now;
+            for (_, voter) in &mut self.voters {
+                voter.followed_at = 0;
+                voter.dial_pause = 0;
+            }
+        }
+    }
+
+    pub(crate) fn interval(&self, cluster: &Cluster) -> u64 {
+        cluster.standing.election_timeout / if self.at_rest { 8 } else { 20 }
+    }
+
+    /// Returns None if this node does not lead, its event loop hangs, or `to` does not vote.
+    pub(crate) fn next_beat(&self, cluster: &Cluster, to: u64, now: u64) -> Option<Beat> {
+        let timeout = cluster.standing.election_timeout;
+        let hangs = now.saturating_sub(self.loop_ran_at) >= timeout * 3 / 2;
+        (cluster.leads() && !hangs && cluster.is_voter(to)).then(|| Beat {
+            term: cluster.standing.term,
+            sent_at: now,
+            patience: match self.at_rest {
+                true => patience_at_rest(timeout),
+                false => patience(timeout),
+            },
+        })
+    }
+
+    pub(crate) fn take_answer(&mut self, cluster: &Cluster, from: u64, answer: Beat, now: u64) {
+        if let Some(voter) = record_mut(&mut self.voters, from) {
+            voter.answered_at = now;
+            if answer.term == cluster.standing.term && answer.patience != 0 && answer.sent_at <= now {
+                voter.followed_at = voter.followed_at.max(answer.sent_at);
+            }
+        }
+    }
+
+    /// Returns true if all voters have answered beats lately, and so would miss this leader soon.
+    pub(crate) fn reaches_all(&self, cluster: &Cluster, now: u64) -> bool {
+        let longest = patience_at_rest(cluster.standing.election_timeout);
+        let follows = |voter: &Voter| voter.followed_at != 0 && now.saturating_sub(voter.followed_at) < longest;
+        cluster.leads() && !self.voters.is_empty() && self.voters.iter().all(|(_, voter)| follows(voter))
+    }
+
+    /// Returns true if no answer of this voter was taken for three beats.
+    pub(crate) fn is_late(&self, cluster: &Cluster, id: u64, now: u64) -> bool {
+        record(&self.voters, id).is_some_and(|voter| now.saturating_sub(voter.answered_at) > 3 * self.interval(cluster))
+    }
+
+    /// Returns true if the caller has to dial this voter. `heard`: the voter has just sent a raft message.
+    ///
+    /// The kernel retries the connection to a voter that was out of reach ever more rarely. Once the voter is heard again, a new
+    /// connection gets through at once.
+    pub(crate) fn begin_dial(&mut self, cluster: &Cluster, id: u64, heard: bool, now: u64) -> bool {
+        let uses_beats = cluster.leads() && cluster.standing.election_timeout >= LEAST_TIMEOUT_MS;
+        let is_stuck = heard && self.is_late(cluster, id, now);
+        let interval = self.interval(cluster);
+        let Some(voter) = record_mut(&mut self.voters, id).filter(|_| uses_beats) else {
+            return false;
+        };
+        let waited = now.saturating_sub(voter.dialled_at);
+        let dials = (is_stuck && waited > interval) || (voter.connections == 0 && waited >= voter.dial_pause);
+        if dials {
+            voter.connections += 1;
+            voter.dialled_at = now;
+        }
+        dials
+    }
+
+    /// A connection has ended, or could not be made.
+    pub(crate) fn end_connection(&mut self, id: u64, was_answered: bool) {
+        if let Some(voter) = record_mut(&mut self.voters, id) {
+            voter.connections = voter.connections.saturating_sub(1);
+            voter.dial_pause = match was_answered {
+                true => 0,
+                false => (2 * voter.dial_pause + 100).min(LONGEST_DIAL_PAUSE_MS),
+            };
+        }
+    }
+}

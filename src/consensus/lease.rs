@@ -1,0 +1,143 @@
+//! Decides whether a leader may answer a read.
+//!
+//! The leader sends *lease requests* to the voters, in numbered rounds. A request is an empty AppendEntries message whose
+//! previous index lies far behind every log and encodes the round. Every raft rejects it at once, without using its disk, and
+//! repeats the index and its own term. So the answers of a majority confirm that the node led when the round began. Voters of
+//! this release also promise not to vote for a while (`promise`), and a majority of promises is a lease.
+
+use super::cluster::{Cluster, record, record_mut};
+
+/// The lease, counted from the beginning of a round.
+pub(super) const LEASE_MS: u64 = 100;
+
+/// Earlier releases refuse indexes above 10^15, which leaves 48 bits from here on.
+const FIRST_REQUEST: u64 = 1 << 49;
+const ROUND_BITS: u32 = 34;
+const ROUND_MASK: u64 = (1 << ROUND_BITS) - 1;
+const TERM_MASK: u64 = (1 << 14) - 1;
+
+/// Reads that arrive while so many rounds are unconfirmed share the next one.
+const MOST_OPEN_ROUNDS: u64 = 4;
+/// An answer to an older round confirms it, but gives no lease.
+const REMEMBERED_ROUNDS: usize = 8;
+/// Limits the requests that pile up for a voter that does not read them.
+const MOST_UNANSWERED: u32 = 64;
+
+pub(crate) fn is_lease_request(previous_index: u64) -> bool {
+    previous_index >> 48 == FIRST_REQUEST >> 48
+}
+
+/// A voter rejects a request of an earlier term with its current term, in which the same node may lead again. So the index names
+/// the term, too.
+fn request_index(term: u64, round: u64) -> u64 {
+    FIRST_REQUEST | ((term & TERM_MASK) << ROUND_BITS) | (round & ROUND_MASK)
+}
+
+#[derive(Default)]
+struct Voter {
+    answered_round: u64,
+    lease_until: u64,
+    unanswered: u32,
+}
+
+#[derive(Default)]
+pub(crate) struct Lease {
+    term: u64,
+    /// The last round that has begun in this term; 0: none.
+    round: u64,
+    began_at: [u64; REMEMBERED_ROUNDS],
+    voters: Vec<(u64, Voter)>,
+}
+
+impl Lease {
+    pub(super) fn update(&mut self, cluster: &Cluster) {
+        if self.term != cluster.standing.term {
+            self.term = cluster.standing.term;
+            self.round = 0;
+            self.voters.clear();
+        }
+        cluster.align(&mut self.voters);
+    }
+
+    /// Until a leader has committed an entry of its term, it knows neither what is committed nor which voters count.
+    fn is_established(cluster: &Cluster) -> bool {
+        cluster.leads() && (cluster.standing.committed_term == cluster.standing.term || cluster.is_only_voter())
+    }
+
+    /// Returns for how long no other leader can be elected. A leader that is giving up its vote has no lease, because it may
+    /// leave a single voter behind, which elects itself when it starts.
+    pub(crate) fn time_left(&self, cluster: &Cluster, now: u64) -> u64 {
+        if !Self::is_established(cluster) || !cluster.votes() {
+            return 0;
+        }
+        let until = cluster.reached_by_majority(|id| record(&self.voters, id).map_or(0, |voter| voter.lease_until));
+        until.saturating_sub(now)
+    }
+
+    fn confirmed_round(&self, cluster: &Cluster) -> u64 {
+        cluster.reached_by_majority(|id| record(&self.voters, id).map_or(0, |voter| voter.answered_round))
+    }
+
+    /// Returns the round that a read has to wait for if it arrives now and finds no lease.
+    pub(crate) fn next_round(&self) -> u64 {
+        self.round + 1
+    }
+
+    /// Returns true if a read that waits for this round may be answered.
+    pub(crate) fn confirms(&self, cluster: &Cluster, round: u64, now: u64) -> bool {
+        self.time_left(cluster, now) > 0 || (Self::is_established(cluster) && self.confirmed_round(cluster) >= round)
+    }
+
+    /// Returns true if a read should begin a round, so that later reads find a lease.
+    pub(crate) fn needs_renewal(&self, cluster: &Cluster, time_left: u64, now: u64) -> bool {
+        let is_recent = self.round > 0 && now.saturating_sub(self.began_at[slot(self.round)]) < LEASE_MS / 2;
+        time_left < LEASE_MS / 2 && !is_recent && cluster.leads()
+    }
+
+    /// Returns true if a read that waits for this round should begin it now.
+    pub(crate) fn needs_round(&self, cluster: &Cluster, round: u64) -> bool {
+        round > self.round && self.round.saturating_sub(self.confirmed_round(cluster)) < MOST_OPEN_ROUNDS
+    }
+
+    pub(crate) fn begin_round(&mut self, now: u64) {
+        self.round += 1;
+        self.began_at[slot(self.round)] = now;
+    }
+
+    /// Returns the previous index for a request of the current round to this member, or None if it has too many already.
+    pub(crate) fn request_for(&mut self, id: u64) -> Option<u64> {
+        if let Some(voter) = record_mut(&mut self.voters, id) {
+            if voter.unanswered >= MOST_UNANSWERED {
+                return None;
+            }
+            voter.unanswered += 1;
+        }
+        Some(request_index(self.term, self.round))
+    }
+
+    /// The voter reads its messages, or has a new connection.
+    pub(crate) fn resume_requests(&mut self, id: u64) {
+        if let Some(voter) = record_mut(&mut self.voters, id) {
+            voter.unanswered = 0;
+        }
+    }
+
+    /// Takes an answer of the current term. `promised` is false for go-dqlite and earlier releases.
+    pub(crate) fn take_answer(&mut self, from: u64, rejected_index: u64, promised: bool) {
+        let age = self.round.wrapping_sub(rejected_index) & ROUND_MASK;
+        let round = self.round.saturating_sub(age);
+        if round == 0 || rejected_index != request_index(self.term, round) {
+            return;
+        }
+        if let Some(voter) = record_mut(&mut self.voters, from) {
+            voter.answered_round = voter.answered_round.max(round);
+            if promised && age < REMEMBERED_ROUNDS as u64 {
+                voter.lease_until = voter.lease_until.max(self.began_at[slot(round)] + LEASE_MS);
+            }
+        }
+    }
+}
+
+fn slot(round: u64) -> usize {
+    (round % REMEMBERED_ROUNDS as u64) as usize
+}

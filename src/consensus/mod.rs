@@ -1,0 +1,89 @@
+//! Decides when a leader may answer reads, when a member may vote, and when a leader counts as silent, without I/O.
+//!
+//! Reads are safe because of `lease` and `promise` alone (docs/adr/0015). `heartbeat` and `silence` only decide how soon a
+//! leader is replaced. Times are milliseconds of a clock that continues while the process is stopped or its host sleeps.
+
+mod cluster;
+mod heartbeat;
+mod lease;
+mod promise;
+mod silence;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use cluster::{Cluster, Standing};
+pub(crate) use heartbeat::{Beat, Heartbeat};
+pub(crate) use lease::{Lease, is_lease_request};
+pub(crate) use promise::Promise;
+pub(crate) use silence::Silence;
+
+/// The state of one node. Events that concern several of its parts are methods here.
+#[derive(Default)]
+pub(crate) struct Rules {
+    pub(crate) cluster: Cluster,
+    pub(crate) lease: Lease,
+    pub(crate) promise: Promise,
+    pub(crate) heartbeat: Heartbeat,
+    pub(crate) silence: Silence,
+}
+
+impl Rules {
+    /// Takes over raft's current state.
+    pub(crate) fn observe(
+        &mut self,
+        standing: Standing,
+        voters: impl Iterator<Item = u64> + Clone,
+        heard_leader: bool,
+        now: u64,
+    ) {
+        let before = self.cluster.standing;
+        let changed = (before.term, before.leader) != (standing.term, standing.leader);
+        let new_voters = self.cluster.update(standing, voters);
+        if new_voters || before.term != standing.term {
+            self.lease.update(&self.cluster);
+        }
+        if new_voters || changed {
+            self.heartbeat.update(&self.cluster, changed, now);
+        }
+        if changed {
+            self.silence.restart(now);
+        } else if heard_leader {
+            self.silence.hear_raft(now);
+        }
+        if new_voters && !self.cluster.votes() {
+            self.silence.expect_no_beats();
+        }
+    }
+
+    /// Makes the promise that an AppendEntries message asks for. The message is of the current term or a later one, and raft
+    /// has not answered it yet.
+    pub(crate) fn receive_append(&mut self, from: u64, term: u64, previous_index: u64, has_entries: bool, now: u64) {
+        if has_entries {
+            let follows = (from, term) == (self.cluster.standing.leader, self.cluster.standing.term);
+            let patience = if follows { self.silence.agreed_patience() } else { 0 };
+            self.promise.to_earlier_release(&self.cluster, term, patience, now);
+        } else if is_lease_request(previous_index) {
+            self.promise.to_lease_request(term, now);
+            self.silence.expect_beats_of(from);
+        }
+    }
+
+    pub(crate) fn answer_beat(&mut self, from: u64, beat: Beat, now: u64) -> Beat {
+        let answer = self.silence.answer(&self.cluster, from, beat, now);
+        if answer.term != 0 {
+            self.promise
+                .to_earlier_release(&self.cluster, answer.term, answer.patience, now);
+        }
+        answer
+    }
+
+    /// Returns how long this node must not vote, not even for itself. After a result of 0 it answers no beat until the next
+    /// `observe`, so that the heartbeat thread makes no promise while the vote is cast.
+    pub(crate) fn wait_before_vote(&mut self, now: u64) -> u64 {
+        let wait = self.promise.time_left(now);
+        if wait == 0 {
+            self.cluster.standing.leader = 0;
+        }
+        wait
+    }
+}

@@ -1,0 +1,152 @@
+//! Tests the limits of the rules one by one. tests/simulation tests them together with raft.
+
+use super::lease::LEASE_MS;
+use super::promise::PROMISE_MS;
+use super::{Beat, Rules, Standing, is_lease_request};
+
+const START: u64 = 10_000;
+const TERM: u64 = 5;
+
+fn observe(rules: &mut Rules, id: u64, term: u64, committed_term: u64, voters: &[u64]) {
+    let standing = Standing {
+        id,
+        term,
+        leader: 1,
+        committed_term,
+        election_timeout: 3000,
+    };
+    rules.observe(standing, voters.iter().copied(), false, START);
+}
+
+/// Node 1 leads.
+fn node(id: u64, voters: &[u64]) -> Rules {
+    let mut rules = Rules::default();
+    observe(&mut rules, id, TERM, TERM, voters);
+    rules
+}
+
+fn begin_round(leader: &mut Rules) -> u64 {
+    leader.lease.begin_round(START);
+    leader.lease.request_for(2).unwrap()
+}
+
+fn lease(leader: &Rules) -> u64 {
+    leader.lease.time_left(&leader.cluster, START)
+}
+
+fn beat(sent_at: u64, patience: u64) -> Beat {
+    Beat {
+        term: TERM,
+        sent_at,
+        patience,
+    }
+}
+
+#[test]
+fn a_lease_needs_promises_of_more_than_half() {
+    for count in 2..=7 {
+        let voters: Vec<u64> = (1..=count).collect();
+        let mut leader = node(1, &voters);
+        let request = begin_round(&mut leader);
+        for id in 2..=count {
+            leader.lease.take_answer(id, request, true);
+            assert_eq!(lease(&leader), if 2 * id > count { LEASE_MS } else { 0 });
+        }
+    }
+}
+
+#[test]
+fn answers_without_a_promise_confirm_only_earlier_reads() {
+    let mut leader = node(1, &[1, 2, 3]);
+    let earlier = leader.lease.next_round();
+    let request = begin_round(&mut leader);
+    let later = leader.lease.next_round();
+    leader.lease.take_answer(2, request, false);
+    assert!(leader.lease.confirms(&leader.cluster, earlier, START));
+    assert!(!leader.lease.confirms(&leader.cluster, later, START));
+}
+
+#[test]
+fn an_answer_to_a_request_of_an_earlier_term_counts_for_nothing() {
+    let mut leader = node(1, &[1, 2, 3]);
+    let request = begin_round(&mut leader);
+    observe(&mut leader, 1, TERM + 1, TERM + 1, &[1, 2, 3]);
+    begin_round(&mut leader);
+    leader.lease.take_answer(2, request, true);
+    assert!(!leader.lease.confirms(&leader.cluster, 1, START));
+}
+
+#[test]
+fn a_leader_has_no_lease_before_its_first_commit_or_without_its_vote() {
+    let mut leader = node(1, &[1, 2]);
+    let request = begin_round(&mut leader);
+    leader.lease.take_answer(2, request, true);
+    observe(&mut leader, 1, TERM, TERM - 1, &[1, 2]);
+    assert!(!leader.lease.confirms(&leader.cluster, 1, START));
+    observe(&mut leader, 1, TERM, TERM, &[2]);
+    assert_eq!(lease(&leader), 0);
+}
+
+#[test]
+fn earlier_releases_accept_the_index_of_every_request() {
+    let mut leader = Rules::default();
+    observe(&mut leader, 1, u64::MAX, 0, &[1, 2]);
+    let request = begin_round(&mut leader);
+    assert!(is_lease_request(request) && request < 1_000_000_000_000_000);
+}
+
+#[test]
+fn requests_to_a_voter_that_does_not_answer_are_limited() {
+    let mut leader = node(1, &[1, 2, 3]);
+    assert!((0..1000).filter_map(|_| leader.lease.request_for(2)).count() < 100);
+    leader.lease.resume_requests(2);
+    assert!(leader.lease.request_for(2).is_some());
+}
+
+#[test]
+fn a_voter_keeps_the_long_promise_until_a_leader_asks_for_the_short_one() {
+    let mut voter = node(2, &[1, 2, 3]);
+    voter.receive_append(1, TERM, 7, true, START);
+    assert_eq!(voter.wait_before_vote(START), 1800);
+    voter.receive_append(1, TERM, begin_round(&mut node(1, &[1, 2, 3])), false, START);
+    voter.receive_append(1, TERM, 8, true, START);
+    voter.answer_beat(1, beat(1, 857), START);
+    assert_eq!(voter.wait_before_vote(START), PROMISE_MS);
+}
+
+#[test]
+fn beats_of_an_earlier_release_decide_how_long_the_promise_is() {
+    let mut voter = node(2, &[1, 2, 3]);
+    voter.answer_beat(1, beat(1, 857), START);
+    voter.receive_append(1, TERM, 7, true, START);
+    assert_eq!(voter.wait_before_vote(START), 749);
+    voter.answer_beat(1, beat(2, 0), START);
+    assert_eq!(voter.wait_before_vote(START), 1800);
+}
+
+#[test]
+fn a_voter_that_is_about_to_vote_answers_no_beat() {
+    let mut voter = node(2, &[1, 2, 3]);
+    assert_eq!(voter.wait_before_vote(START), 0);
+    assert_eq!(voter.answer_beat(1, beat(1, 857), START).term, 0);
+}
+
+#[test]
+fn beats_replace_raft_messages_for_ten_election_timeouts() {
+    let mut voter = node(2, &[1, 2, 3]);
+    for (number, now) in [(1, START + 29_000), (2, START + 30_000)] {
+        assert_eq!(voter.answer_beat(1, beat(number, 857), now).term, TERM);
+        assert!(voter.silence.outlasts_timer(&voter.cluster, now));
+    }
+    assert_eq!(voter.answer_beat(1, beat(3, 857), START + 30_100).term, 0);
+    assert!(!voter.silence.outlasts_timer(&voter.cluster, START + 31_000));
+}
+
+#[test]
+fn only_a_leader_of_this_release_is_missed_before_its_first_beat() {
+    let mut voter = node(2, &[1, 2, 3]);
+    assert!(!voter.silence.has_lost_leader(&voter.cluster, START + 2000));
+    voter.receive_append(1, TERM, begin_round(&mut node(1, &[1, 2, 3])), false, START);
+    assert!(!voter.silence.has_lost_leader(&voter.cluster, START + 1000));
+    assert!(voter.silence.has_lost_leader(&voter.cluster, START + 1035));
+}

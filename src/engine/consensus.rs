@@ -1,0 +1,184 @@
+//! Lets the glue call the rules of `consensus`. vendor/glue/raft/rules.h declares and documents these functions.
+//!
+//! That header declares them as hidden, so the library does not export them. None of them can panic. The glue passes only
+//! pointers that are valid for the call, which makes the references in the signatures sound.
+
+use std::alloc::{Layout, alloc};
+use std::ffi::{c_char, c_int};
+use std::ptr::NonNull;
+use std::slice;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::consensus::{Beat, Rules, Standing, is_lease_request};
+
+/// The event loop and the heartbeat thread share the rules.
+type Shared = Mutex<Rules>;
+
+fn lock(shared: &Shared) -> MutexGuard<'_, Rules> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// `struct raft_server`; heartbeat.c asserts the layout and the value of `VOTER`.
+#[repr(C)]
+struct Member {
+    id: u64,
+    address: *const c_char,
+    role: c_int,
+}
+
+const VOTER: c_int = 1;
+
+/// `struct glue_view`.
+#[repr(C)]
+struct View {
+    standing: Standing,
+    members: Option<NonNull<Member>>,
+    count: usize,
+}
+
+fn observe(rules: &mut Rules, view: &View, heard_leader: bool, now: u64) {
+    // SAFETY: this is raft's list of members with its length, and the caller holds the loop lock, so it does not change.
+    let members = (view.members).map(|first| unsafe { slice::from_raw_parts(first.as_ptr(), view.count) });
+    let voters = members.unwrap_or_default().iter().filter(|member| member.role == VOTER);
+    rules.observe(view.standing, voters.map(|member| member.id), heard_leader, now);
+}
+
+// SAFETY: no other symbol begins with glue_rules_.
+#[unsafe(no_mangle)]
+extern "C" fn glue_rules_new() -> Option<Box<Shared>> {
+    // SAFETY: the layout is not empty, and it is the one that Box frees. Box::new would abort if memory is short.
+    unsafe {
+        let place = NonNull::new(alloc(Layout::new::<Shared>()).cast::<Shared>())?;
+        place.write(Shared::default());
+        Some(Box::from_raw(place.as_ptr()))
+    }
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_rules_free(shared: Option<Box<Shared>>) {
+    drop(shared);
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_rules_is_lease_request(previous_index: u64) -> bool {
+    is_lease_request(previous_index)
+}
+
+/// Defines C functions whose first argument is the shared state, which is locked while the body runs.
+macro_rules! with_rules {
+    ($(fn $name:ident($rules:ident $(, $argument:ident: $type:ty)*) $(-> $result:ty)? $body:block)*) => {$(
+        // SAFETY: as above.
+        #[unsafe(no_mangle)]
+        extern "C" fn $name(shared: &Shared $(, $argument: $type)*) $(-> $result)? {
+            let $rules = &mut *lock(shared);
+            $body
+        }
+    )*};
+}
+
+with_rules! {
+    fn glue_rules_observe(rules, view: &View, heard_leader: bool, now: u64) {
+        observe(rules, view, heard_leader, now);
+    }
+
+    fn glue_rules_has_lease(rules, view: &View, now: u64, renew: &mut bool) -> bool {
+        observe(rules, view, false, now);
+        let left = rules.lease.time_left(&rules.cluster, now);
+        *renew = rules.lease.needs_renewal(&rules.cluster, left, now);
+        left > 0
+    }
+    fn glue_rules_next_round(rules) -> u64 {
+        rules.lease.next_round()
+    }
+    fn glue_rules_confirms(rules, view: &View, round: u64, now: u64) -> bool {
+        observe(rules, view, false, now);
+        rules.lease.confirms(&rules.cluster, round, now)
+    }
+    fn glue_rules_needs_round(rules, round: u64) -> bool {
+        rules.lease.needs_round(&rules.cluster, round)
+    }
+    fn glue_rules_begin_round(rules, now: u64) {
+        rules.lease.begin_round(now);
+    }
+    fn glue_rules_request_for(rules, view: &View, to: u64, now: u64) -> u64 {
+        observe(rules, view, false, now);
+        rules.lease.request_for(to).unwrap_or(0)
+    }
+    fn glue_rules_resume_requests(rules, to: u64) {
+        rules.lease.resume_requests(to);
+    }
+    fn glue_rules_take_lease_answer(rules, from: u64, rejected_index: u64, promised: bool) {
+        rules.lease.take_answer(from, rejected_index, promised);
+    }
+
+    fn glue_rules_start(rules, election_timeout: u64, now: u64) {
+        rules.promise.after_start(election_timeout, now);
+    }
+    fn glue_rules_receive_append(rules, from: u64, term: u64, previous_index: u64, has_entries: bool, now: u64) {
+        rules.receive_append(from, term, previous_index, has_entries, now);
+    }
+    fn glue_rules_wait_before_vote(rules, now: u64) -> u64 {
+        rules.wait_before_vote(now)
+    }
+
+    fn glue_rules_answer_beat(rules, from: u64, beat: &Beat, now: u64) -> Beat {
+        rules.answer_beat(from, *beat, now)
+    }
+    fn glue_rules_take_over(rules, now: u64) {
+        rules.silence.take_over(&rules.cluster, now);
+    }
+    fn glue_rules_loop_deadline(rules) -> u64 {
+        rules.silence.loop_deadline(&rules.cluster).unwrap_or(0)
+    }
+    fn glue_rules_thread_deadline(rules) -> u64 {
+        rules.silence.thread_deadline(&rules.cluster).unwrap_or(0)
+    }
+    fn glue_rules_notice_silence(rules, now: u64) -> bool {
+        rules.silence.notice(now);
+        rules.silence.has_lost_leader(&rules.cluster, now)
+    }
+    fn glue_rules_has_lost_leader(rules, now: u64) -> bool {
+        rules.silence.has_lost_leader(&rules.cluster, now)
+    }
+    fn glue_rules_doubts_leader(rules, now: u64) -> bool {
+        rules.silence.doubts_leader(&rules.cluster, now)
+    }
+    fn glue_rules_outlasts_timer(rules, now: u64) -> bool {
+        rules.silence.outlasts_timer(&rules.cluster, now)
+    }
+    fn glue_rules_hears_beats(rules) -> bool {
+        rules.silence.hears_beats(&rules.cluster)
+    }
+
+    fn glue_rules_beat_interval(rules) -> u64 {
+        rules.heartbeat.interval(&rules.cluster)
+    }
+    fn glue_rules_rest(rules, at_rest: bool) {
+        rules.heartbeat.at_rest = at_rest;
+    }
+    fn glue_rules_loop_ran(rules, now: u64) {
+        rules.heartbeat.loop_ran_at = now;
+    }
+    fn glue_rules_next_beat(rules, to: u64, now: u64, beat: &mut Beat) -> bool {
+        let next = rules.heartbeat.next_beat(&rules.cluster, to, now);
+        *beat = next.unwrap_or_default();
+        next.is_some()
+    }
+    fn glue_rules_take_beat_answer(rules, from: u64, answer: &Beat, now: u64) {
+        rules.heartbeat.take_answer(&rules.cluster, from, *answer, now);
+    }
+    fn glue_rules_beats_reach_all(rules, now: u64) -> bool {
+        rules.heartbeat.reaches_all(&rules.cluster, now)
+    }
+    fn glue_rules_beat_is_late(rules, of: u64, now: u64) -> bool {
+        rules.heartbeat.is_late(&rules.cluster, of, now)
+    }
+    fn glue_rules_begin_dial(rules, to: u64, heard: bool, now: u64) -> bool {
+        rules.heartbeat.begin_dial(&rules.cluster, to, heard, now)
+    }
+    fn glue_rules_end_connection(rules, to: u64, was_answered: bool) {
+        rules.heartbeat.end_connection(to, was_answered);
+    }
+}

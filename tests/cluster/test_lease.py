@@ -1,0 +1,174 @@
+"""Tries to make a replaced leader answer with old data, and measures failover at awkward moments.
+
+With CLUSTER_EARLIER_LIBRARY the same runs with a leader, or with voters, of that release.
+"""
+
+import os
+import statistics
+import threading
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from harness import OK, wait_until
+from test_paused import BACK, EARLIER, QUERY, Reader, lead, needs_earlier, wire
+
+ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "3"))
+
+
+@pytest.fixture(
+    params=[
+        pytest.param([], id="current", marks=pytest.mark.quick),
+        pytest.param([1], id="earlier leader", marks=needs_earlier),
+        pytest.param([2, 3], id="earlier voters", marks=needs_earlier),
+    ]
+)
+def three(cluster, request):
+    """Three voters. Node 1 leads, and the table has the row 'old'."""
+    made = cluster(3)
+    for number in request.param:
+        made[number].library = Path(EARLIER)
+    with_three_voters(made)
+    lead(made, made[1])
+    made[1].open_db().exec("CREATE TABLE t(a); INSERT INTO t VALUES ('old')")
+    for node in made.nodes:
+        node.open_db()
+    return made
+
+
+def with_three_voters(made):
+    made.start()
+    wait_until(lambda: [role for _, role in made.members().values()] == [0] * 3, BACK, "three voters")
+    return made
+
+
+def write(node, sql="UPDATE t SET a = 'new'"):
+    wait_until(lambda: node.worker.call("exec", sql=sql).code == OK, BACK, "a write")
+    return time.monotonic()
+
+
+class Connection(wire.Wire):
+    def __init__(self, three, number):
+        self.socket = three.net.dial(three.observer_host, number)
+        self.send(wire.VERSION)
+
+
+def follows_node_1(three, number):
+    with Connection(three, number) as connection:
+        return three[1].address.encode() in connection.call(wire.LEADER, wire.word(0), wire.NODE)
+
+
+@contextmanager
+def no_stale_read(three, writer):
+    """Reads on node 1 all the time. After the body, which is the fault, `writer` writes through another leader."""
+    reader = Reader(three.net, three.observer_host, 1)
+    old_reads, answered, done = [], [], threading.Event()
+
+    def read():
+        while not done.wait(0.002):
+            began = time.monotonic()
+            reader.send(QUERY)
+            kind, _, body = reader.response()
+            if kind == wire.ROWS and b"old" in body:
+                old_reads.append(began)
+            answered.append(began)
+
+    thread = threading.Thread(target=read)
+    thread.start()
+    try:
+        wait_until(lambda: len(old_reads) > 100, BACK, "reads")
+        yield
+        acknowledged = write(writer)
+        # The read that is under way may have begun before the acknowledgement.
+        count = len(answered)
+        wait_until(lambda: len(answered) >= count + 2, BACK, "a later read")
+    finally:
+        done.set()
+        thread.join()
+        reader.close()
+    assert old_reads[-1] < acknowledged, f"old data {old_reads[-1] - acknowledged:.3f} s after the write"
+
+
+def test_a_leader_that_seems_to_refuse_connections_reads_nothing_old(three):
+    """The followers see resets and refusals, as from a dead process. The leader sees nothing."""
+    with no_stale_read(three, three[2]):
+        three.net.reject(1, [2, 3])
+
+
+def test_a_leader_whose_transfer_has_failed_reads_nothing_old(three):
+    """The paused member finds the old TimeoutNow when it continues."""
+    three[2].worker.pause()
+    three.watch("transfer", id=three[2].id)
+    wait_until(lambda: follows_node_1(three, 1), BACK, "the transfer has failed")
+    with no_stale_read(three, three[2]):
+        three.net.cut(2, 1)
+        three[2].worker.resume()
+
+
+def test_a_leader_whose_last_follower_restarts_reads_nothing_old(three):
+    follower, running = three[2], three[2].worker
+    follower.worker = None
+    follower.spawn()
+    with no_stale_read(three, three[3]):
+        three.net.cut(1, 3)
+        wait_until(lambda: not follows_node_1(three, 3), BACK, "node 3 has lost its leader")
+        three.net.cut(2, 1)
+        running.kill()
+        follower.worker.send("start")
+
+
+def last_index(node):
+    return node.worker.ok("metrics")["dqlitepy_node_last_index"]["samples"][0]["value"]
+
+
+def test_reads_without_a_lease_write_nothing(three):
+    if EARLIER and three[1].library == Path(EARLIER):
+        pytest.skip("earlier leaders prove their lease with entries")
+    before = last_index(three[1])
+    for _ in range(5):
+        assert three[1].query("SELECT a FROM t") == [{"a": "old"}]
+        threading.Event().wait(0.15)  # longer than the lease
+    assert last_index(three[1]) == before
+
+
+def vanish(made, leader):
+    """Returns the seconds until a survivor can write."""
+    survivor = next(node for node in made.nodes if node is not leader)
+    made.net.unplug(leader.number)
+    began = time.monotonic()
+    wait_until(lambda: survivor.worker.call("open_db").code == OK, BACK, "a leader")
+    return write(survivor, "CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES (1)") - began
+
+
+def check_gaps(capsys, what, gaps):
+    """Raft's timers take 2.5 s at least. Only the long form expects a quiet machine."""
+    with capsys.disabled():
+        print(f"\n{what}, {len(gaps)} rounds: next write after median {statistics.median(gaps):.3f} s, max {max(gaps):.3f} s")
+    assert statistics.median(gaps) <= 2.0, gaps
+    assert ROUNDS < 50 or max(gaps) <= 2.0, gaps
+
+
+@pytest.mark.quick
+def test_the_leader_of_a_new_cluster_vanishes(cluster, capsys):
+    gaps = []
+    for _ in range(ROUNDS):
+        made = with_three_voters(cluster(3))
+        # A write behind the last promotion shows that it is committed.
+        made[1].open_db().exec("CREATE TABLE t(a)")
+        gaps.append(vanish(made, made.leader()))
+        made.finish()
+    check_gaps(capsys, "leader of a new cluster cut", gaps)
+
+
+@pytest.mark.quick
+def test_the_leader_vanishes_when_a_voter_has_just_returned(cluster, capsys):
+    made, gaps = with_three_voters(cluster(3)), []
+    for _ in range(ROUNDS):
+        leader = made.settled_leader(BACK)
+        voter = next(node for node in made.nodes if node is not leader)
+        voter.kill()
+        voter.start()
+        gaps.append(vanish(made, leader))
+        made.net.plug(leader.number)
+    check_gaps(capsys, "leader cut after a voter's return", gaps)
