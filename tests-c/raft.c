@@ -53,6 +53,7 @@ static struct raft_io_snapshot_get *reading;
 static raft_time clock_says = 1;
 static unsigned votes, answers; /* those of a follower */
 static raft_index acknowledged; /* in its last answer */
+static raft_term told_term; /* in its last answer to a request for its vote */
 static bool refuses; /* to append */
 static bool sends_nothing;
 static struct raft_io_send *sending;
@@ -131,6 +132,7 @@ static int stand_in_send(struct raft_io *which,
 		return RAFT_NOMEM;
 	}
 	if (message->type == RAFT_IO_REQUEST_VOTE_RESULT) {
+		told_term = message->request_vote_result.term;
 		votes += message->request_vote_result.vote_granted;
 	}
 	if (message->type == RAFT_IO_APPEND_ENTRIES_RESULT) {
@@ -671,6 +673,130 @@ static void a_change_that_the_disk_refuses(void)
 	check_three_members(2);
 }
 
+static void a_refused_pre_vote_tells_the_later_term(void)
+{
+	struct raft_message message = { .type = RAFT_IO_REQUEST_VOTE, .server_id = 2, .server_address = "2" };
+	message.request_vote = (struct raft_request_vote){
+		.term = 3, .candidate_id = 2, .last_log_index = 9, .last_log_term = 2, .pre_vote = true
+	};
+	start_on_stand_in();
+	recvCb(&io, &message);
+	CHECK_INT(votes, 0);
+	CHECK_INT(told_term, 5);
+}
+
+static void a_snapshot_replaces_entries_of_a_later_term(void)
+{
+	struct raft_message message = { .type = RAFT_IO_INSTALL_SNAPSHOT, .server_id = 2, .server_address = "2" };
+	start_on_stand_in();
+	receive_entry(5, 2, 5, 1);
+	appending->cb(appending, 0);
+	message.install_snapshot = (struct raft_install_snapshot){
+		.term = 6, .last_index = 2, .last_term = 4, .conf_index = 1, .data = { .base = raft_malloc(8), .len = 8 }
+	};
+	CHECK_INT(configurationCopy(&raft.configuration, &message.install_snapshot.conf), 0);
+	recvCb(&io, &message);
+	CHECK(storing != NULL);
+}
+
+/* Two voters are left, and this leader's removal is in its own log only. */
+static void remove_itself_and_step_down(void)
+{
+	static struct raft_change change;
+	lead_and_commit();
+	CHECK_INT(raft_remove(&raft, &change, 3, was_changed), 0);
+	appending->cb(appending, 0);
+	keep(3);
+	CHECK_INT(raft_remove(&raft, &change, 1, was_changed), 0);
+	appending->cb(appending, 0);
+	convertToFollower(&raft);
+}
+
+static void a_leader_that_removed_itself_completes_the_change(void)
+{
+	struct raft_message vote = { .type = RAFT_IO_REQUEST_VOTE_RESULT, .server_id = 2, .server_address = "2" };
+	remove_itself_and_step_down();
+	clock_says += 10 * raft.election_timeout;
+	tickCb(&io);
+	CHECK_INT(raft.state, RAFT_CANDIDATE);
+	vote.request_vote_result = (struct raft_request_vote_result){ .term = raft.current_term, .vote_granted = true };
+	recvCb(&io, &vote);
+	CHECK_INT(raft.state, RAFT_LEADER);
+	CHECK_INT(raft.commit_index, 3);
+	appending->cb(appending, 0);
+	keep(5);
+	CHECK_INT(raft.configuration_committed_index, 4);
+	CHECK_INT(raft.state, RAFT_FOLLOWER);
+}
+
+static void a_leader_that_removed_itself_still_votes(void)
+{
+	struct raft_message message = { .type = RAFT_IO_REQUEST_VOTE, .server_id = 2, .server_address = "2" };
+	message.request_vote = (struct raft_request_vote){ .term = 8, .candidate_id = 2, .last_log_index = 4, .last_log_term = 7 };
+	remove_itself_and_step_down();
+	recvCb(&io, &message);
+	CHECK_INT(votes, 1);
+}
+
+/* Stores a list of the voters 1 to `count` from the leader of term 5, which does not say that it is committed. */
+static void receive_members(raft_index index, raft_id count)
+{
+	static const char *const addresses[] = { "1", "2", "3", "4", "5" };
+	struct raft_message message = { .type = RAFT_IO_APPEND_ENTRIES, .server_id = 2, .server_address = "2" };
+	struct raft_entry *entry = raft_calloc(1, sizeof *entry);
+	struct raft_configuration members;
+	raft_configuration_init(&members);
+	for (raft_id id = 1; id <= count; id++) {
+		raft_configuration_add(&members, id, addresses[id - 1], RAFT_VOTER);
+	}
+	*entry = (struct raft_entry){ .term = 5, .type = RAFT_CHANGE };
+	CHECK_INT(configurationEncode(&members, &entry->buf), 0);
+	raft_configuration_close(&members);
+	entry->batch = entry->buf.base;
+	message.append_entries = (struct raft_append_entries){
+		.term = 5, .prev_log_index = index - 1, .prev_log_term = logTermOf(raft.log, index - 1), .entries = entry, .n_entries = 1
+	};
+	recvCb(&io, &message);
+	appending->cb(appending, 0);
+}
+
+static void the_last_member_leads_in_a_new_term(void)
+{
+	start_on_stand_in();
+	receive_members(2, 1);
+	CHECK_INT(convertToCandidate(&raft, false), 0);
+	CHECK_INT(raft.state, RAFT_LEADER);
+	CHECK_INT(raft.current_term, 6);
+}
+
+static void a_truncated_change_restores_the_one_before(void)
+{
+	start_on_stand_in();
+	io.truncate = stand_in_truncate;
+	receive_members(2, 4);
+	receive_members(3, 5);
+	receive_entry(6, 3, 6, 1);
+	CHECK_INT(raft.configuration.n, 4);
+}
+
+static void no_snapshot_holds_later_members(void)
+{
+	start_on_stand_in();
+	raft.fsm->snapshot = no_snapshot;
+	snapshot_is_due = true;
+	receive_members(2, 4);
+	receive_members(3, 5);
+	receive_members(4, 4);
+	/* As raft_start leaves it. */
+	raft.configuration_committed_index = 3;
+	receive_entry(5, 5, 5, 2);
+	CHECK_INT(raft.last_applied, 2);
+	CHECK_INT(raft.configuration_committed_index, 3);
+	CHECK(!tried);
+	receive_entry(5, 6, 5, 3);
+	CHECK(tried);
+}
+
 int main(int argc, char **argv)
 {
 	static const struct test tests[] = {
@@ -697,6 +823,13 @@ int main(int argc, char **argv)
 		{ "no_change_before_an_entry_of_the_term", no_change_before_an_entry_of_the_term, 0 },
 		{ "a_change_that_the_log_refuses", a_change_that_the_log_refuses, 0 },
 		{ "a_change_that_the_disk_refuses", a_change_that_the_disk_refuses, 0 },
+		{ "a_refused_pre_vote_tells_the_later_term", a_refused_pre_vote_tells_the_later_term, 0 },
+		{ "a_snapshot_replaces_entries_of_a_later_term", a_snapshot_replaces_entries_of_a_later_term, 0 },
+		{ "a_leader_that_removed_itself_completes_the_change", a_leader_that_removed_itself_completes_the_change, 0 },
+		{ "a_leader_that_removed_itself_still_votes", a_leader_that_removed_itself_still_votes, 0 },
+		{ "the_last_member_leads_in_a_new_term", the_last_member_leads_in_a_new_term, 0 },
+		{ "a_truncated_change_restores_the_one_before", a_truncated_change_restores_the_one_before, 0 },
+		{ "no_snapshot_holds_later_members", no_snapshot_holds_later_members, 0 },
 		{ NULL, NULL, 0 },
 	};
 	return check_main(argc, argv, tests);
