@@ -3,7 +3,7 @@ CARGO := scripts/cargo
 
 # Recipes of one run share target/ and ports, so they follow one another; cargo and cc use all processors by themselves.
 .NOTPARALLEL:
-.PHONY: all lib static header demo test asan cluster-test storm power-loss peer-test setup fmt clean distclean help
+.PHONY: all lib static header demo test asan cluster-test simulate storm power-loss peer-test setup fmt clean distclean help
 .PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-tls hot-functions
 .PHONY: cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
 .PHONY: shell wheel dist python-test install uninstall deb arm64 check-install upgrade lint
@@ -86,6 +86,9 @@ cluster-test: shell ## clusters in network namespaces: joins, failover, faults, 
 
 storm: lib ## writers under kills, pauses and partitions, with checkers; STORM="--seconds 3600 --seed 7"
 	build/venv/bin/python tests/cluster/storm.py $(STORM)
+
+simulate: lib ## raft and the lease in a deterministic simulation; SIMULATE="--seconds 3600 --seed 7"
+	tests/simulation/run $(SIMULATE)
 
 power-loss: lib ## power losses with a disk that forgets unflushed writes (root only); ROUNDS=200 SEED=7
 	CLUSTER_TEST_SECONDS=86400 build/venv/bin/python -m pytest -q -s -rs tests/cluster/test_power_loss.py

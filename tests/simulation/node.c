@@ -1,0 +1,251 @@
+/* Starts and crashes nodes, and replaces the parts of the glue that need SQLite, sockets or threads. */
+#include "simulation.h"
+
+#include "glue/raft/acknowledged_bytes.h"
+#include "raft/log.h"
+#include "raft/uv.h"
+
+struct node nodes[MOST_NODES + 1];
+__thread struct glue_guard *glue_guard_top;
+
+/* ---- the database ---- */
+
+static int apply(struct raft_fsm *fsm, const struct raft_buffer *command)
+{
+	here->process->database.digest = digest_of(here->process->database.digest, command);
+	return 0;
+}
+
+static int take_snapshot(struct raft_fsm *fsm, struct raft_buffer *buffers[], unsigned *n)
+{
+	*n = 1;
+	*buffers = allocate(sizeof **buffers);
+	**buffers = copy_of(&(struct raft_buffer){ &here->process->database, sizeof(struct database) });
+	return 0;
+}
+
+static int restore(struct raft_fsm *fsm, struct raft_buffer *snapshot)
+{
+	here->process->database = *(struct database *)snapshot->base;
+	raft_free(snapshot->base);
+	return 0;
+}
+
+/* ---- raft's clock and timer ---- */
+
+static int init(struct raft_io *io, raft_id id, const char *address)
+{
+	return 0;
+}
+
+static void tick(uv_timer_t *timer)
+{
+	here->process->tick(&here->process->engine.raft_io);
+}
+
+static int start(struct raft_io *io, unsigned ms, raft_io_tick_cb on_tick, raft_io_recv_cb on_message)
+{
+	here->process->tick = on_tick;
+	here->process->receive = on_message;
+	return uv_timer_start(&((struct uv *)io->impl)->timer, tick, ms, ms);
+}
+
+static raft_time time_now(struct raft_io *io)
+{
+	return clock_of(here);
+}
+
+static int draw(struct raft_io *io, int least, int most)
+{
+	return least + (int)below((uint64_t)(most - least));
+}
+
+/* ---- the node's owner ---- */
+
+static void ignore_change(void *data)
+{
+}
+
+static void ignore_progress(void *data, const struct glue_progress *progress)
+{
+}
+
+static bool is_whole(void *data, const struct glue_piece *piece)
+{
+	return true;
+}
+
+static void left_out(void *data, uint64_t peer, const char *what)
+{
+	/* Only a TimeoutNow may be ignored then. */
+	if (raft_of(here)->snapshot.put.data == NULL) {
+		violation("node %" PRIu64 " sent %s", peer, what);
+	}
+}
+
+static void boot(void *data, uint64_t number)
+{
+	static struct raft_fsm fsm = { .version = 1, .apply = apply, .snapshot = take_snapshot, .restore = restore };
+	struct glue_node *glue = &here->process->glue;
+	struct dqlite_node *engine = &here->process->engine;
+	struct raft *raft = &engine->raft;
+	glue->engine = engine;
+	engine->connect_func_arg = glue;
+	glue->rules = glue_rules_new();
+	glue->options = (struct glue_options){
+		.changed = ignore_change,
+		.progress = ignore_progress,
+		.whole = is_whole,
+		.left_out = left_out,
+		.snapshot_threshold = settings.snapshot_threshold,
+	};
+	engine->raft_io = (struct raft_io){
+		.version = 2,
+		.impl = allocate(sizeof(struct uv)),
+		.init = init,
+		.start = start,
+		.send = glue_send,
+		.snapshot_get = glue_snapshot_get,
+		.time = time_now,
+		.random = draw,
+	};
+	attach_disk(&engine->raft_io);
+	if (raft_init(raft, &engine->raft_io, &fsm, here->id, here->address) != 0) {
+		violation("raft_init failed");
+	}
+	/* As dqlite's server.c. */
+	raft_set_election_timeout(raft, settings.election_timeout);
+	raft_set_heartbeat_timeout(raft, settings.election_timeout == 3000 ? 500 : settings.election_timeout / 10);
+	raft_set_snapshot_trailing(raft, settings.snapshot_threshold);
+	raft_set_pre_vote(raft, true);
+	raft_set_max_catch_up_rounds(raft, 100);
+	raft_set_max_catch_up_round_duration(raft, 50 * 1000);
+	glue_voters_open(glue);
+	glue_outgoing_open(glue);
+	glue_election_open(&glue->election, raft, &engine->loop);
+	glue_lease_open(&glue->lease, raft, &engine->loop);
+	glue_promises_open(&glue->promises, raft, &engine->loop);
+	glue_install_open(&glue->install, raft, &engine->loop);
+	glue->transfers = glue_transfers_open(glue);
+	if (raft_start(raft) != 0) {
+		violation("node %" PRIu64 " does not start: %s", here->id, raft->errmsg);
+	}
+	aim_at(here);
+	trace_milestone(here, "starts in term %" PRIu64 " with a log up to %" PRIu64, raft->current_term, logLastIndex(raft->log));
+}
+
+void start_node(struct node *node)
+{
+	if (node->process == NULL) {
+		node->process = allocate(sizeof *node->process);
+		node->host_is_down = false;
+		on_loop(node, 0, boot, NULL, 0);
+	}
+}
+
+void crash_node(struct node *node, bool with_host)
+{
+	lose_unsynced_writes(node);
+	node->process = NULL;
+	node->host_is_down = with_host;
+	end_connections_of(node);
+	end_beats_of(node);
+}
+
+void forget_promises(struct node *node)
+{
+	if (node->release != CURRENT && !leads(node)) {
+		glue_rules_free(node->process->glue.rules);
+		node->process->glue.rules = glue_rules_new();
+	}
+}
+
+/* ---- stand-ins for the glue ---- */
+
+void dqlite_fail(const char *assertion, const char *file, unsigned line, const char *function)
+{
+	violation("an assertion failed in %s, line %u: %s", function, line, assertion);
+}
+
+void glue_convert_to_unavailable(struct raft *raft)
+{
+	violation("raft stopped on node %" PRIu64 ": %s", raft->id, raft->errmsg);
+}
+
+void glue_not_installed(void)
+{
+	violation("a snapshot was not installed");
+}
+
+int glue_fsm_apply(struct raft *raft, const struct raft_buffer *command)
+{
+	return raft->fsm->apply(raft->fsm, command);
+}
+
+int glue_restore(struct raft_fsm *fsm, struct raft_buffer *snapshot)
+{
+	return fsm->restore(fsm, snapshot);
+}
+
+void glue_applied(struct raft *raft, const struct raft_buffer *command)
+{
+	check_database(here);
+}
+
+void glue_restored(struct raft *raft)
+{
+	check_database(here);
+}
+
+void glue_snapshot_ended(struct raft *raft, int status)
+{
+}
+
+bool glue_snapshot_is_due(struct raft *raft)
+{
+	return raft->last_applied >= logSnapshotIndex(raft->log) + settings.snapshot_threshold;
+}
+
+unsigned glue_trailing_on_disk(struct raft *raft, raft_index snapshot)
+{
+	return raft->snapshot.trailing;
+}
+
+uint64_t glue_trailing_bytes(uint64_t snapshot_size)
+{
+	return UINT64_MAX;
+}
+
+bool glue_waits_for_readers(struct raft *raft, struct raft_io_snapshot_put *install, int status, raft_io_snapshot_put_cb installed)
+{
+	return false;
+}
+
+bool glue_answers_must_defer(const struct glue_node *node, const struct raft_message *message)
+{
+	return false;
+}
+
+bool glue_answers_defer(struct glue_node *node, const struct raft_message *message)
+{
+	return false;
+}
+
+void glue_prefault_heap(struct glue_heap_growth *heap, size_t used)
+{
+}
+
+uint64_t glue_tcp_acknowledged(int fd)
+{
+	return 0;
+}
+
+size_t glue_stream_unsent(const uv_stream_t *stream)
+{
+	return 0;
+}
+
+int uv_fileno(const uv_handle_t *handle, uv_os_fd_t *fd)
+{
+	return UV_EBADF;
+}

@@ -1,0 +1,6 @@
+//! Compiles the library's rules and their C functions alone, for the simulator.
+
+#[path = "../../src/engine/consensus.rs"]
+mod c_functions;
+#[path = "../../src/consensus/mod.rs"]
+mod consensus;

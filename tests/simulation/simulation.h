@@ -1,0 +1,235 @@
+/*
+ * Declares the parts of the simulator, which runs the patched raft, its glue and src/consensus in one thread, on a simulated
+ * network, disk and clock. A seed decides everything. docs/simulation.md describes its use.
+ */
+#ifndef DQLITEPY_SIMULATION_H
+#define DQLITEPY_SIMULATION_H
+
+#include <inttypes.h>
+#include <stdbool.h>
+
+#include "glue/node/node.h"
+#include "raft.h"
+
+/* True time, in microseconds. */
+typedef uint64_t micros;
+#define MS ((micros)1000)
+#define SECONDS (1000 * MS)
+
+enum { MOST_NODES = 8, MOST_ENTRIES = 1 << 16 };
+
+struct stored_entry {
+	raft_term term;
+	unsigned short type;
+	struct raft_buffer bytes;
+};
+
+/* What the commands have computed. */
+struct database {
+	uint64_t digest;
+};
+
+/* What survives a crash. */
+struct disk {
+	raft_term term;
+	raft_id vote;
+	raft_index first, last;
+	struct stored_entry *entries; /* by index */
+	struct raft_snapshot *snapshot;
+};
+
+/* An earlier release sends no lease requests and promises nothing, but relies on a long lease. */
+enum release { CURRENT, EARLIER, EARLIER_WITH_BEATS };
+
+/* What a crash ends. */
+struct process {
+	struct glue_node glue;
+	struct dqlite_node engine;
+	struct database database;
+	raft_io_tick_cb tick;
+	raft_io_recv_cb receive;
+	uv_poll_t *watched[MOST_NODES + 1]; /* outgoing connections, by peer */
+	struct disk_job *first_job, *last_job;
+	micros paused_until, busy_until; /* of all threads, and of the event loop */
+	micros thread_wakes_at;
+	uint64_t beats_due;
+	unsigned short seen_state;
+	raft_index seen_commit;
+	uint64_t seen_members;
+	/* The lease of an earlier release, by the node's clock. */
+	raft_index proving_index;
+	uint64_t proving_since, proven_at, beat_proven_at[MOST_NODES + 1];
+	bool has_beaten;
+};
+
+struct node {
+	raft_id id;
+	char address[2];
+	enum release release;
+	uint64_t clock_offset, clock_rate; /* per mille */
+	struct disk disk;
+	struct process *process; /* NULL: it has crashed */
+	bool host_is_down;
+};
+
+/* Drawn for each run, so that runs differ in kind and not only in order. */
+struct settings {
+	unsigned nodes, voters, election_timeout, snapshot_threshold;
+	micros latency, disk_latency, write_pause, read_pause, fault_pause;
+	unsigned loss, duplication, delay; /* per mille of the messages */
+	unsigned aim;			   /* per mille of the moments */
+};
+
+extern struct settings settings;
+/* By id, so the first is not used. */
+extern struct node nodes[MOST_NODES + 1];
+#define EACH_NODE(name) for (struct node *name = &nodes[1]; name <= &nodes[settings.nodes]; name++)
+
+static inline struct raft *raft_of(const struct node *node)
+{
+	return &node->process->engine.raft;
+}
+
+static inline bool leads(const struct node *node)
+{
+	return node->process != NULL && raft_of(node)->state == RAFT_LEADER;
+}
+
+/* ---- events.c ---- */
+
+extern micros now;
+extern uint64_t steps;
+/* The node whose code runs. */
+extern struct node *here;
+
+void seed_random(uint64_t seed);
+uint64_t below(uint64_t limit);
+bool chance(unsigned per_mille);
+/* Each order of magnitude is equally likely. */
+micros between(micros least, micros most);
+uint64_t clock_of(const struct node *node);
+micros true_duration(const struct node *node, uint64_t ms);
+void *allocate(size_t size);
+
+typedef void (*action)(void *data, uint64_t number);
+void in_world(micros delay, action act, void *data, uint64_t number);
+/* These wait while the node is paused, and are dropped if its process ends. */
+void on_loop(struct node *node, micros delay, action act, void *data, uint64_t number);
+void on_thread(struct node *node, micros delay, action act, void *data, uint64_t number);
+void run_next_event(void);
+
+/* ---- node.c ---- */
+
+void start_node(struct node *node);
+void crash_node(struct node *node, bool with_host);
+/* An earlier release forgets whatever the rules have promised. */
+void forget_promises(struct node *node);
+
+/* ---- disk.c ---- */
+
+struct raft_buffer copy_of(const struct raft_buffer *bytes);
+void format_disk(struct node *node, const struct raft_configuration *members);
+void attach_disk(struct raft_io *io);
+void lose_unsynced_writes(struct node *node);
+
+/* ---- network.c ---- */
+
+/* What happens to the connections that one node opens to another. */
+enum route { OPEN, DROPS, RESETS };
+extern enum route routes[MOST_NODES + 1][MOST_NODES + 1];
+
+micros latency(void);
+enum route route_to(const struct node *from, const struct node *to);
+void reset_connection(struct node *from, struct node *to, bool tell_sender, bool tell_receiver);
+void end_connections_of(struct node *node);
+/* The descriptor of an outgoing connection is this number plus the peer's id. */
+enum { FIRST_DESCRIPTOR = 1 << 30 };
+
+/* ---- heartbeats.c ---- */
+
+void end_beats_of(const struct node *node);
+
+/* ---- clients.c ---- */
+
+extern raft_index acknowledged_index;
+extern micros last_write_began, last_read_began; /* of those that succeeded */
+
+void start_clients(void);
+void change_members_at(struct node *node);
+void transfer_at(struct node *node);
+
+/* ---- faults.c ---- */
+
+void start_faults(void);
+void end_faults(void);
+/* Something has happened at this node that makes a fault interesting. */
+void aim_at(struct node *node);
+/* The same when a leader has received its promise. That happens all the time, so most of these moments pass. */
+void aim_at_promise(struct node *voter);
+
+/* ---- checks.c ---- */
+
+uint64_t digest_of(uint64_t digest, const struct raft_buffer *bytes);
+void check_first_entry(const struct raft_configuration *members);
+void check_appended(struct node *node, const struct raft_entry entries[], unsigned n);
+void check_database(struct node *node);
+void check_snapshot(const struct raft_snapshot *snapshot);
+void check_step(struct node *node);
+void check_leases(void);
+bool has_recovered(micros since);
+
+/* ---- report.c ---- */
+
+#define TRANSITIONS(X) \
+	X(STOOD, "follower becomes candidate") \
+	X(ELECTED, "node becomes leader") \
+	X(OUTVOTED, "candidate becomes follower") \
+	X(DEPOSED, "leader steps down") \
+	X(TWO_LEADERS, "leader elected while a former one still leads") \
+	X(EVEN_ELECTION, "leader elected by an even number of voters") \
+	X(UNCOMMITTED_ELECTION, "leader elected amid a change of members") \
+	X(TRUNCATED, "log truncated") \
+	X(CHANGE_BEGUN, "change of members begun") \
+	X(CHANGE_REFUSED, "change of members refused") \
+	X(CHANGE_DONE, "change of members committed") \
+	X(TIMEOUT_NOW, "TimeoutNow sent") \
+	X(VOTE_HELD, "message held back by a promise") \
+	X(SNAPSHOT_TAKEN, "snapshot taken") \
+	X(SNAPSHOT_INSTALLED, "snapshot installed") \
+	X(WRITE_DONE, "write acknowledged") \
+	X(WRITE_FAILED, "write failed") \
+	X(READ_BY_LEASE, "read answered under the lease") \
+	X(READ_BY_MAJORITY, "read answered after asking the majority") \
+	X(READ_REFUSED, "read refused") \
+	X(EARLIER_LEASE, "lease of an earlier release renewed") \
+	X(SILENCE, "silence noticed by the heartbeat thread") \
+	X(WRITES_LOST, "unsynced write dropped by a crash") \
+	X(RESET, "connection reset") \
+	X(LOST, "message lost") \
+	X(DUPLICATED, "message duplicated") \
+	X(DELAYED, "message overtaken") \
+	X(RECOVERED, "cluster recovered after the faults")
+
+#define AS_ENUMERATOR(name, text) name,
+enum transition { TRANSITIONS(AS_ENUMERATOR) TRANSITION_COUNT };
+
+/* Shared by the process of a run and the one that starts it. */
+struct report {
+	uint64_t reached[TRANSITION_COUNT];
+	uint64_t steps;
+	micros simulated;
+};
+
+extern struct report *report;
+/* The first step that is printed. */
+extern uint64_t trace_from;
+
+void reach(enum transition transition);
+void print_transitions(void);
+void trace(const struct node *node, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* As trace, but also before `trace_from` once that is set: faults and changes of state explain a failure much later. */
+void trace_milestone(const struct node *node, const char *format, ...) __attribute__((format(printf, 2, 3)));
+void trace_message(const struct raft_message *message);
+void violation(const char *format, ...) __attribute__((format(printf, 1, 2), noreturn));
+
+#endif
