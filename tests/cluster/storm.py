@@ -7,6 +7,7 @@ The seed decides which faults come, when, upon whom and how long; what the machi
 `--nodes 3,5` clusters of both sizes live through it side by side; `--runs 5` is five storms one after another, with the
 seeds N to N + 4. `--load rows=6x0,bank=1x50` has six writers of rows on each node that never rest, one that makes 50
 transfers a second, and of registers, whose checker bears no more than some tens of operations a second, the usual one.
+With an even number of nodes all of them vote; otherwise three do.
 `--tls` encrypts all connections; its certificates come from the program of `make shell`. TMPDIR says where records and
 databases are. Exit code 0 if every check holds, 1 if one does not, 77 if clusters cannot be tested here. Prints the seed,
 what was done, what came of it and the verdict. With a fault the records and logs stay in the directory that is named.
@@ -62,6 +63,7 @@ FAULTS = {
     "cut leader": (1, (0.5, 6.0)),
     "reset": (2, (0.0, 0.5)),
     "reset around paused leader": (1, (0.0, 2.5)),
+    "reject leader": (2, (0.3, 3.0)),
     "transfer leader": (4, (0.5, 4.0)),
     "interrupt": (2, (0.5, 3.0)),
 }
@@ -69,7 +71,7 @@ FAULTS = {
 
 # What no storm of a minute does without, however its dice fall.
 NAMED = ("kill leader", "pause leader", "stop leader", "unplug leader", "partition", "split leader", "cut leader", "reset",
-         "transfer leader", "interrupt")
+         "reject leader", "transfer leader", "interrupt")
 
 # Of each kind of operation so many have to be done in a second of the storm, on the average. With less it would prove nothing.
 # Two storms at once on a slow disk share some ten commits a second, so it is a small part of what the writers are there for.
@@ -175,7 +177,7 @@ class Storm:
         if name == "interrupt":
             return nodes
         if name in ("kill minority", "partition"):
-            return rng.sample(nodes, rng.randint(1, (len(nodes) - 1) // 2))
+            return rng.sample(nodes, rng.randint(1, len(nodes) // 2))
         leader = self.cluster.find_leader() if name.endswith("leader") else None
         return [leader or rng.choice(nodes)]
 
@@ -219,6 +221,13 @@ class Storm:
             node.worker.resume()
             self.paused.append((node, began, time.monotonic()))
 
+    def do_reject(self, fault, victims, rng):
+        """The others see resets and refusals, as if the leader's process had ended, while it goes on serving its own clients."""
+        others = [node.number for node in self.cluster.nodes if node not in victims]
+        self.net.reject(victims[0].number, others)
+        self.wait(fault.lasts)
+        self.net.admit(victims[0].number, others)
+
     def do_stop(self, fault, victims, rng):
         for node in victims:
             node.worker.ok("stop")
@@ -249,9 +258,9 @@ class Storm:
         return self.cluster.nodes[number - 1] if number <= len(self.cluster.nodes) else None
 
     def do_split(self, fault, victims, rng):
-        """The leader with a minority on one side."""
+        """The leader with a minority on one side, or with half of an even number."""
         others = [node for node in self.cluster.nodes if node not in victims]
-        friends = rng.sample(others, (len(self.cluster.nodes) - 1) // 2 - 1)
+        friends = rng.sample(others, len(self.cluster.nodes) // 2 - 1)
         self.do_partition(fault, victims + friends, rng)
 
     def do_cut(self, fault, victims, rng):
@@ -407,7 +416,7 @@ def too_little(outcome, load):
 
 def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print):
     """One run; the outcome."""
-    with harness.Cluster(work, nodes) as cluster:
+    with harness.Cluster(work, nodes, options={"voters": nodes} if nodes % 2 == 0 else None) as cluster:
         run = Storm(cluster, seed, load, say)
         run.prepare()
         run.blow(plan(seed, seconds, faults))
