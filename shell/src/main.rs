@@ -9,9 +9,10 @@
 //! | `shell`, `prompt`, `script`, `applied`, `dot` | SQL and dot commands |
 //! | `options`, `invocation` | the command line |
 //! | `connect` | reaching a cluster |
-//! | `cluster`, `doctor`, `recover`, `serve` | the subcommands |
+//! | `backup`, `cluster`, `doctor`, `recover`, `serve` | the subcommands |
 
 mod applied;
+mod backup;
 mod certs;
 mod cluster;
 mod connect;
@@ -53,6 +54,11 @@ fn run(options: Options) -> Result<i32> {
     if let Some(Command::Serve(options)) = &options.command {
         return serve::serve(options);
     }
+    if let Some(Command::Backup(command)) = &options.command
+        && command.is_service()
+    {
+        return command.run();
+    }
     terminal::listen().map_err(|error| Failure::new(format!("listening for signals: {error}")))?;
     match options.command {
         None => run_sql(options.sql),
@@ -79,6 +85,7 @@ fn run(options: Options) -> Result<i32> {
             member,
             confirm,
         }) => cluster::transfer(&cluster, member.as_deref(), &confirm),
+        Some(Command::Backup(command)) => command.run(),
         Some(Command::Doctor { directories, json }) => doctor::doctor(&directories, json),
         Some(Command::Recover(options)) => recover::recover(&options),
         Some(Command::Serve(options)) => serve::serve(&options),

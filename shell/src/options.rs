@@ -117,6 +117,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         confirm: Confirm,
     },
+    #[command(flatten)]
+    Backup(crate::backup::Command),
     /// Examine a data directory without changing it, also while its node runs
     Doctor {
         #[arg(required = true, value_name = "DIR")]

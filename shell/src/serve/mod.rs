@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use sd_notify::NotifyState;
 
+use crate::backup::NodeBackup;
 use crate::library::{Failure, Node, Probe, Result, generate_id, inspect};
 pub(crate) use log::say;
 pub(crate) use options::Serve;
@@ -32,8 +33,10 @@ const POLL: Duration = Duration::from_millis(100);
 /// Runs a node until a signal ends it, or until it fails.
 pub(crate) fn serve(options: &Serve) -> Result<i32> {
     let address = address(options)?;
+    let mut backup = NodeBackup::prepare(&options.backup, &options.directory, &address)?;
     let node = Arc::new(create(options, &address)?);
     let service = Service::new(&node);
+    service.add_metrics(backup.metrics());
     let events = events::listen(Arc::clone(&service))?;
     let starting = service.hold("the node is starting");
     // Before the start, which may wait for other members for a long time: the probes say so meanwhile.
@@ -42,7 +45,7 @@ pub(crate) fn serve(options: &Serve) -> Result<i32> {
         let pages = format!("HTTP: http://{at}/metrics, /livez, /healthz and /readyz");
         say("info", &pages);
     }
-    if start(&node, &service)? {
+    if start(&node, &service)? && backup.start(node.founded()?, &|| service.is_stopping())? {
         drop(starting);
         notify(&[NotifyState::Ready, NotifyState::Status("the node serves")]);
         let cluster = if node.founded()? { ", in a new cluster" } else { "" };
@@ -50,6 +53,7 @@ pub(crate) fn serve(options: &Serve) -> Result<i32> {
         say("info", &serves);
         supervise(&service, &events);
     }
+    backup.stop();
     stop(&node)
 }
 

@@ -39,6 +39,8 @@ pub(crate) struct Serve {
     /// Serve /metrics, /livez, /healthz and /readyz by HTTP: a port, which listens on loopback only, or an address
     #[arg(long, value_name = "PORT", env = "DQLITEPY_HTTP")]
     pub(crate) http: Option<String>,
+    #[command(flatten)]
+    pub(crate) backup: crate::backup::NodeOptions,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -41,7 +41,6 @@ impl Service {
     }
 
     /// Appends the text that `source` returns to every answer of /metrics.
-    #[allow(dead_code, reason = "for parts of the program that run beside the node")]
     pub(crate) fn add_metrics(&self, source: impl Fn() -> String + Send + Sync + 'static) {
         lock(&self.metrics).push(Box::new(source));
     }

@@ -53,11 +53,11 @@ pub(crate) fn exit(code: i32) -> ! {
     process::exit(code)
 }
 
-pub(super) fn remember(path: PathBuf) {
+pub(crate) fn remember(path: PathBuf) {
     UNFINISHED.lock().unwrap_or_else(PoisonError::into_inner).push(path);
 }
 
-pub(super) fn forget(path: &PathBuf) {
+pub(crate) fn forget(path: &PathBuf) {
     UNFINISHED
         .lock()
         .unwrap_or_else(PoisonError::into_inner)

@@ -1,0 +1,311 @@
+//! The names and checksums of the store's format, which docs/backup-format.md specifies.
+
+use std::time::Duration;
+
+use twox_hash::XxHash3_64;
+
+use super::clock::Time;
+
+/// The folder that holds everything of this version of the format.
+pub(super) const VERSION: &str = "v1";
+pub(super) const PAGE: usize = 4096;
+/// File systems limit a name to 255 bytes, so a longer one continues in a folder whose parent has this ending.
+pub(super) const CONTINUED: &str = "~~";
+const LONGEST_NAME: usize = 200;
+
+/// The folder of a database. Capital letters are escaped too, because some file systems ignore case.
+pub(super) fn database_folder(database: &str) -> String {
+    let mut folder = format!("{VERSION}/");
+    let mut length = 0;
+    for byte in database.bytes() {
+        if length >= LONGEST_NAME {
+            folder.push_str(CONTINUED);
+            folder.push('/');
+            length = 0;
+        }
+        if matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-') || (byte == b'.' && length > 0) {
+            folder.push(char::from(byte));
+            length += 1;
+        } else {
+            folder.push_str(&format!("~{byte:02x}"));
+            length += 3;
+        }
+    }
+    folder
+}
+
+/// The reverse of `database_folder`; None for a folder that it does not produce.
+pub(super) fn database_name(folder: &str) -> Option<String> {
+    let escaped = folder.split_once('/')?.1.replace(&format!("{CONTINUED}/"), "");
+    let mut parts = escaped.split('~');
+    let mut name = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        name.push(u8::from_str_radix(part.get(..2)?, 16).ok()?);
+        name.extend(part.get(2..)?.bytes());
+    }
+    String::from_utf8(name)
+        .ok()
+        .filter(|name| database_folder(name) == folder)
+}
+
+/// Names a history: one full copy and the changes after it, written by one process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct HistoryId {
+    pub(super) began: Time,
+    pub(super) random: u64,
+}
+
+impl HistoryId {
+    pub(super) fn name(self) -> String {
+        format!("{}-{:016x}", self.began.compact(), self.random)
+    }
+
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        let (began, random) = name.split_once('-')?;
+        let id = Self {
+            began: Time::from_compact(began)?,
+            random: u64::from_str_radix(random, 16).ok()?,
+        };
+        (id.name() == name).then_some(id)
+    }
+
+    pub(super) fn folder(self, database: &str) -> String {
+        format!("{}/{}", database_folder(database), self.name())
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Full,
+    Changes,
+    /// The database was deleted. The file holds no pages.
+    Deleted,
+}
+
+impl Kind {
+    fn ending(self, is_encrypted: bool) -> String {
+        let kind = match self {
+            Self::Full => "db",
+            Self::Changes => "pages",
+            Self::Deleted => "deleted",
+        };
+        format!("{kind}.lz4{}", if is_encrypted { ".age" } else { "" })
+    }
+}
+
+/// One stored state of a database. The file's name holds all of this, so a listing suffices to plan a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Step {
+    /// 0 is the full copy.
+    pub(super) number: u64,
+    pub(super) kind: Kind,
+    /// The state has no write that began after this time.
+    pub(super) time: Time,
+    /// The state has every write that was acknowledged before this time.
+    pub(super) confirmed: Time,
+    /// The last such time for the previous state.
+    pub(super) previous_confirmed: Time,
+    pub(super) pages: u32,
+    /// Of the whole database.
+    pub(super) checksum: u64,
+    pub(super) is_encrypted: bool,
+    pub(super) file_bytes: u64,
+    pub(super) file_hash: u64,
+}
+
+impl Step {
+    /// The part of the name that the file's hash covers.
+    pub(super) fn label(&self) -> String {
+        format!(
+            "{:010}-{}-{}-{}-{}-{:016x}",
+            self.number,
+            self.time.compact(),
+            self.time.since(self.confirmed).as_millis(),
+            self.time.since(self.previous_confirmed).as_millis(),
+            self.pages,
+            self.checksum
+        )
+    }
+
+    pub(super) fn name(&self) -> String {
+        let ending = self.kind.ending(self.is_encrypted);
+        format!("{}-{}-{:016x}.{ending}", self.label(), self.file_bytes, self.file_hash)
+    }
+
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        let fields: Vec<&str> = name.split('-').collect();
+        let [number, time, confirmed, previous, pages, checksum, bytes, rest] = fields[..] else {
+            return None;
+        };
+        let (hash, ending) = rest.split_once('.')?;
+        let is_encrypted = ending.ends_with(".age");
+        let kinds = [Kind::Full, Kind::Changes, Kind::Deleted];
+        let time = Time::from_compact(time)?;
+        let step = Self {
+            number: number.parse::<u32>().ok()?.into(),
+            kind: kinds.into_iter().find(|kind| kind.ending(is_encrypted) == ending)?,
+            time,
+            confirmed: time.minus(Duration::from_millis(confirmed.parse().ok()?)),
+            previous_confirmed: time.minus(Duration::from_millis(previous.parse().ok()?)),
+            pages: pages.parse().ok()?,
+            checksum: u64::from_str_radix(checksum, 16).ok()?,
+            is_encrypted,
+            file_bytes: bytes.parse().ok()?,
+            file_hash: u64::from_str_radix(hash, 16).ok()?,
+        };
+        (step.name() == name && (step.number == 0) == (step.kind == Kind::Full)).then_some(step)
+    }
+
+    pub(super) fn database_bytes(&self) -> u64 {
+        u64::from(self.pages) * PAGE as u64
+    }
+}
+
+/// An empty file that states that a step exists and was still current at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Mark {
+    pub(super) number: u64,
+    pub(super) confirmed: Time,
+}
+
+impl Mark {
+    pub(super) fn name(self) -> String {
+        format!("{:010}-{}.mark", self.number, self.confirmed.compact())
+    }
+
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        let (number, time) = name.strip_suffix(".mark")?.split_once('-')?;
+        Some(Self {
+            number: number.parse::<u32>().ok()?.into(),
+            confirmed: Time::from_compact(time)?,
+        })
+    }
+}
+
+/// A hash of each page of a database. Their sum is the database's checksum, so a change costs only its own pages.
+pub(super) struct PageHashes {
+    seed: u64,
+    hashes: Vec<u64>,
+    sum: u64,
+}
+
+impl PageHashes {
+    pub(super) fn new(history: HistoryId) -> Self {
+        Self {
+            seed: history.random,
+            hashes: Vec::new(),
+            sum: 0,
+        }
+    }
+
+    /// Pages are numbered from 1.
+    pub(super) fn hash(&self, number: u32, page: &[u8]) -> u64 {
+        XxHash3_64::oneshot_with_seed(self.seed.wrapping_add(number.into()), page)
+    }
+
+    pub(super) fn get(&self, number: u32) -> Option<u64> {
+        self.hashes.get((number as usize).checked_sub(1)?).copied()
+    }
+
+    /// Sets a page's hash. The database grows if the page is behind its end.
+    pub(super) fn set(&mut self, number: u32, hash: u64) {
+        if number > self.pages() {
+            self.resize(number - 1);
+            self.hashes.push(0);
+        }
+        if let Some(old) = self.hashes.get_mut((number as usize).wrapping_sub(1)) {
+            self.sum = self.sum.wrapping_sub(*old).wrapping_add(hash);
+            *old = hash;
+        }
+    }
+
+    /// New pages hold zeros, as in a file that grows.
+    pub(super) fn resize(&mut self, pages: u32) {
+        for removed in self.hashes.drain(self.hashes.len().min(pages as usize)..) {
+            self.sum = self.sum.wrapping_sub(removed);
+        }
+        for before in self.pages()..pages {
+            let hash = self.hash(before + 1, &[0; PAGE]);
+            self.sum = self.sum.wrapping_add(hash);
+            self.hashes.push(hash);
+        }
+    }
+
+    pub(super) fn pages(&self) -> u32 {
+        self.hashes.len() as u32
+    }
+
+    pub(super) fn checksum(&self) -> u64 {
+        self.sum
+    }
+
+    /// The checksum that `resize` and `set` would lead to. Each page appears at most once, and none is behind the end.
+    pub(super) fn checksum_after(&self, pages: u32, changes: &[(u32, u64)]) -> u64 {
+        let old = |number: u32| self.get(number).unwrap_or_else(|| self.hash(number, &[0; PAGE]));
+        let sum = (pages..self.pages()).fold(self.sum, |sum, before| sum.wrapping_sub(old(before + 1)));
+        let sum = (self.pages()..pages).fold(sum, |sum, before| sum.wrapping_add(old(before + 1)));
+        changes.iter().fold(sum, |sum, (number, hash)| {
+            sum.wrapping_sub(old(*number)).wrapping_add(*hash)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_database_name_stays_inside_its_folder() {
+        for name in [
+            "app.db",
+            "..",
+            "../../x",
+            "/etc",
+            "A b",
+            "~7e",
+            "~~/",
+            &"ü.".repeat(150),
+        ] {
+            let folder = database_folder(name);
+            assert!(
+                folder
+                    .split('/')
+                    .all(|part| !part.starts_with('.') && (1..=255).contains(&part.len()))
+            );
+            assert_eq!(database_name(&folder).as_deref(), Some(name));
+        }
+        assert_eq!(database_folder("My app.db"), "v1/~4dy~20app.db");
+        assert_eq!(database_name("v1/App"), None);
+    }
+
+    #[test]
+    fn names_keep_their_form() {
+        let name = "0000000012-20260131T120000.250Z-3-1004-25-00000000000000ab-310-00000000000000cd.pages.lz4.age";
+        let step = Step::parse(name).map(|step| (step.number, step.confirmed, step.pages, step.file_bytes));
+        assert_eq!(step, Some((12, Time(1_769_860_800_247), 25, 310)));
+        assert_eq!(Step::parse(&name.replace("pages", "db")), None);
+    }
+
+    #[test]
+    fn the_predicted_checksum_is_the_one_after_the_change() {
+        let mut hashes = PageHashes::new(HistoryId {
+            began: Time(0),
+            random: u64::MAX,
+        });
+        for (pages, changes) in [
+            (3, &[(1, 7), (3, 8)][..]),
+            (9, &[(2, 1), (8, 2)]),
+            (2, &[(2, 5)]),
+            (4, &[]),
+        ] {
+            let predicted = hashes.checksum_after(pages, changes);
+            changes.iter().for_each(|(number, hash)| hashes.set(*number, *hash));
+            hashes.resize(pages);
+            assert_eq!(hashes.checksum(), predicted);
+            assert_eq!(
+                hashes.hashes.iter().fold(0, |sum: u64, hash| sum.wrapping_add(*hash)),
+                predicted
+            );
+        }
+    }
+}
