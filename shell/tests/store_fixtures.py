@@ -1,0 +1,62 @@
+"""Fixtures for the tests of backups."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from conftest import Cluster, wait_until
+from stores import KEYS, WEED, Bucket, Folder, Seaweed
+
+
+@pytest.fixture(scope="session")
+def seaweed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seaweed]:
+    """One server for all tests."""
+    if not WEED:
+        pytest.skip("SeaweedFS is missing; scripts/fetch-seaweedfs installs it")
+    server = Seaweed(tmp_path_factory.mktemp("seaweed"))
+    try:
+        wait_until("the start of SeaweedFS", server.is_ready, 120)
+        yield server
+    finally:
+        server.process.kill()
+        server.process.wait()
+
+
+@pytest.fixture
+def isolated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No account or proxy of the machine is used, and safety copies go to the test's folder."""
+    for name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Folder:
+    """An empty folder."""
+    return Folder(tmp_path / "store")
+
+
+@pytest.fixture
+def bucket(seaweed: Seaweed, monkeypatch: pytest.MonkeyPatch) -> Bucket:
+    """An unused prefix, and the variables that lead to it."""
+    for name, value in {**KEYS, "AWS_ENDPOINT_URL": seaweed.endpoint}.items():
+        monkeypatch.setenv(name, value)
+    return Bucket(seaweed)
+
+
+@pytest.fixture(params=["folder", "bucket"])
+def store(request: pytest.FixtureRequest) -> Any:
+    """Each kind of store."""
+    return request.getfixturevalue(request.param)
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Cluster]:
+    """A new cluster of one node."""
+    made = Cluster(tmp_path, 1)
+    yield made
+    made.close()
