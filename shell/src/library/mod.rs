@@ -16,7 +16,7 @@ use std::fmt;
 pub(crate) use client::{Client, Member, Role};
 pub(crate) use directory::{addresses, inspect};
 pub(crate) use node::{Bootstrap, Node, Probe, generate_id, metrics, set_log};
-pub(crate) use pages::{Snapshot, Version};
+pub(crate) use pages::Version;
 pub(crate) use rows::{Rows, Value};
 pub(crate) use session::Session;
 
