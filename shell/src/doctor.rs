@@ -125,7 +125,7 @@ fn describe(found: &Value) -> String {
     if problems.is_empty() {
         lines.push("  No problems found.".to_owned());
     }
-    for problem in problems {
+    for (n, problem) in problems.iter().enumerate() {
         let kind = if problem["severe"] == true { "Damage" } else { "Note" };
         let file = text(&problem["file"]);
         let place = if file.is_empty() {
@@ -134,9 +134,17 @@ fn describe(found: &Value) -> String {
             format!("{file} ")
         };
         lines.push(format!("  {kind}: {place}{}.", text(&problem["problem"])));
-        if problem["advice"] != "" {
+        let is_repeated = problems
+            .get(n + 1)
+            .is_some_and(|next| next["advice"] == problem["advice"]);
+        if problem["advice"] != "" && !is_repeated {
             lines.push(format!("    What to do: {}.", text(&problem["advice"])));
         }
+    }
+    let commands = list(found, "commands");
+    if !commands.is_empty() {
+        lines.push("  Commands, to be run as the node's user while it is stopped. They delete nothing:".to_owned());
+        lines.extend(commands.iter().map(|command| format!("    {}", text(command))));
     }
     lines.join("\n") + "\n"
 }

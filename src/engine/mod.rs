@@ -4,6 +4,7 @@
 
 pub(crate) mod cipher;
 mod consensus;
+pub(crate) mod lz4;
 mod pages;
 mod receipts;
 mod regexp;
@@ -16,9 +17,8 @@ pub(crate) mod visit;
 #[cfg(sanitized)]
 mod wrong;
 
-// Nothing of these crates is called from Rust; naming them links their C libraries.
+// Nothing of this crate is called from Rust; naming it links its C library.
 use libuv_sys2 as _;
-use lz4_sys as _;
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::os::fd::{IntoRawFd, OwnedFd};
@@ -312,6 +312,7 @@ impl Engine {
         };
         sqlite::make_ready();
         regexp::provide();
+        let failures = reserve::failures();
         let mut node = ptr::null_mut();
         let mut reason = [0 as c_char; sys::GLUE_ERRMSG_SIZE as usize];
         // SAFETY: all pointers live through the call; the strings are copied by it; `callbacks` is boxed, so its address
@@ -329,7 +330,7 @@ impl Engine {
                     .to_string_lossy()
                     .into_owned();
                 forget_if_lost(callbacks);
-                Err(refusal.unwrap_or_else(|| Error::internal(reason)))
+                Err(refusal.unwrap_or_else(|| reserve::explain_failed_start(reason, failures)))
             }
         }
     }

@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::engine::sys;
+use crate::error::{Error, Kind};
 
 /// Up to here an allocation may have all of the reserve. Larger ones have the first half, and from 1 MiB on none of it.
 const SMALL: usize = 64 << 10;
@@ -26,6 +27,25 @@ pub(crate) fn is_short() -> bool {
     // SAFETY: a number that C changes by atomic operations only.
     let used = unsafe { AtomicU32::from_ptr(&raw mut sys::glue_reserve_used) };
     used.load(Ordering::Relaxed) != 0 && !has_come_back()
+}
+
+/// Counts the allocations that have failed in this process.
+pub(super) fn failures() -> u32 {
+    // SAFETY: a number that C changes by atomic operations only.
+    unsafe { AtomicU32::from_ptr(&raw mut sys::glue_failed_allocations) }.load(Ordering::Relaxed)
+}
+
+/// Returns the error of a start that has failed for the engine's `reason`. The engine often blames the file for which it had no
+/// memory, so the reason counts only if no allocation has failed since `failures` returned `before`.
+pub(super) fn explain_failed_start(reason: String, before: u32) -> Error {
+    if failures() == before {
+        return Error::internal(reason);
+    }
+    Error::new(
+        Kind::NoMemory,
+        "too little memory: a node holds its databases and its log in memory. Raise the limit of the process (ulimit -v, \
+         LimitAS), or free memory, and start again with the same files",
+    )
 }
 
 /// Whether malloc has something to spare.

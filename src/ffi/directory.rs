@@ -14,14 +14,15 @@ use crate::render::Tree;
 /// The result is a JSON object with these members: `running` (a process holds the directory); `node` (id and address, or
 /// null); `members` (id, address and role, from the newest list in the log); `term` and `voted_for`; `last_index` and
 /// `last_term` of the newest log entry; `snapshots` (name, index, term, bytes); `segments` (name, open, first_index,
-/// entries, bytes); `bytes` of all files; `problems` (`severe`: the node does not start or has lost data; `file`,
-/// `problem`, `advice`). Of several directories of one cluster, the one with the highest `last_term`, and among those the
-/// highest `last_index`, has everything that was acknowledged. The log is read and its checksums are verified; of
-/// snapshots only the beginning is read.
+/// entries, bytes); `bytes` of all files; `problems` (`severe`: the node does not start, or only by setting damaged
+/// files aside; `file`, `problem`, `advice`); `commands` (lines for a POSIX shell that the advice refers to).
+/// Of several directories of one cluster, the one with the highest `last_term`, and among those the
+/// highest `last_index`, has everything that was acknowledged. The checksums of the log and of the newest snapshot are
+/// verified, and the certificates are read.
 ///
 /// @param path NUL-terminated UTF-8 path
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
-/// @note Blocks as long as reading the log takes.
+/// @note Blocks as long as reading the log and the newest snapshot takes.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory) or DQLITEPY_INTERNAL (it cannot be read)
 /// @since 0.2.0
 ///
@@ -115,5 +116,9 @@ fn describe(directory: &node::Directory) -> Tree {
         ("segments", segments),
         ("bytes", Tree::Number(directory.bytes)),
         ("problems", problems),
+        (
+            "commands",
+            Tree::list(&directory.commands, |command| Tree::text(command)),
+        ),
     ])
 }

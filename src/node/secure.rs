@@ -99,6 +99,11 @@ fn text(dir: &Path, name: &str) -> String {
     dir.join(name).to_string_lossy().into_owned()
 }
 
+/// The names of the pools in a data directory.
+pub(super) fn pool_files() -> impl Iterator<Item = &'static str> {
+    POOLS.into_iter().map(|(_, _, file)| file).chain([CLIENTS])
+}
+
 fn pools(dir: &Path) -> Vec<PoolSource> {
     let source = |(rights, name, file)| {
         let named = variable(name);

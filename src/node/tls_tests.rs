@@ -255,3 +255,32 @@ fn a_cluster_moves_to_tls_while_it_serves() {
     let plain = Client::new(&cluster[0], None).unwrap().call(true, &Request::Leader);
     assert!(failure(plain).contains("takes encrypted connections only"));
 }
+
+/// Nodes of one process share their certificate if it comes from `dqlitepy_set_tls` or the environment.
+#[test]
+fn a_node_that_accepts_plain_connections_does_not_open_another_one() {
+    let shared = Tls::new(&settings(&Authority::new())).unwrap();
+    let start = |dir: &Dir, plain| {
+        let address = free_address();
+        let node = super::tests::node(1, &address, dir);
+        node.configure(|config| {
+            config.tls = Some(Arc::clone(&shared));
+            config.accepts_plain = plain;
+            Ok(())
+        })
+        .unwrap();
+        node.start().unwrap();
+        (node, address)
+    };
+    let dirs = [Dir::new("before"), Dir::new("open"), Dir::new("after")];
+    let nodes = [
+        start(&dirs[0], None),
+        start(&dirs[1], Some(true)),
+        start(&dirs[2], None),
+    ];
+    let is_open = |(_, address): &(Node, String)| {
+        let answer = Client::new(address, None).unwrap().call(true, &Request::Leader);
+        answer.is_some_and(|(kind, _)| kind == 1)
+    };
+    assert_eq!(nodes.each_ref().map(is_open), [false, true, false]);
+}

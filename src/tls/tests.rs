@@ -238,3 +238,38 @@ fn changed_files_are_read_again_unless_they_are_not_usable() {
     assert!(tls.not_after() > until);
     fs::remove_dir_all(dir).unwrap();
 }
+
+#[test]
+fn overlapping_pools_give_the_fewest_rights_that_keep_the_members_connected() {
+    let (members, others) = (Authority::new(), Authority::new());
+    let node = Tls::new(&members.settings(&["db1"])).unwrap();
+    let with = |pools: &[(Rights, &String)]| {
+        let source = |&(rights, pem): &(Rights, &String)| PoolSource {
+            rights,
+            pem: pem.clone(),
+            is_optional: false,
+        };
+        node.for_node(pools.iter().map(source).collect())
+    };
+    let rights = |node: &Tls, pair: &Pair| {
+        let client = Tls::new(&members.settings_of(pair)).unwrap();
+        let mut accepted = node.accept().unwrap();
+        assert_eq!(talk(&mut client.dial("db1").unwrap(), &mut accepted), (None, None));
+        accepted.rights().unwrap()
+    };
+    let (member, listed, other) = (members.sign(&["db2"]), members.sign(&["app"]), others.sign(&["app"]));
+    let (of_members, of_others) = (members.pem(), others.pem());
+
+    let both = with(&[(Rights::Administrator, &of_others), (Rights::Reader, &of_others)]).unwrap();
+    assert_eq!(rights(&both, &other), Rights::Reader);
+    // One certificate of the members' authority is listed by itself.
+    let pinned = with(&[(Rights::Client, &listed.certificate)]).unwrap();
+    assert_eq!(
+        [&member, &listed].map(|pair| rights(&pinned, pair)),
+        [Rights::Member, Rights::Client]
+    );
+    let same = with(&[(Rights::Client, &of_members)]).unwrap();
+    assert_eq!(rights(&same, &member), Rights::Member);
+    let refusal = with(&[(Rights::Reader, &of_members)]).err().unwrap();
+    assert!(refusal.message().contains("an authority of their own"), "{refusal}");
+}

@@ -230,7 +230,9 @@ WRITES = [
 def test_a_reader_changes_nothing_whatever_it_sends(hosts):
     hosts.ok(*CREATE)
     serve_alone(hosts)
-    tables = "CREATE VIRTUAL TABLE words USING fts5(a); INSERT INTO words VALUES ('x'); CREATE VIRTUAL TABLE r USING rtree(i, a, b)"
+    tables = (
+        "CREATE VIRTUAL TABLE words USING fts5(a); INSERT INTO words VALUES ('x'); CREATE VIRTUAL TABLE r USING rtree(i, a, b)"
+    )
     hosts.ok(f'dqlitepy {using("certs/app")} db1:9001 app.db "{tables}"')
 
     def content():
@@ -260,10 +262,15 @@ def test_a_reader_changes_nothing_whatever_it_sends(hosts):
     for kind in (wire.ADD, wire.ASSIGN, wire.REMOVE, wire.TRANSFER, wire.WEIGHT, wire.JOIN):
         with Peer(hosts, "certs/reports") as peer:
             assert peer.call(kind, word(9) + word(0) if kind == wire.ASSIGN else member) == NOT_AUTHORISED
+    for kind in (wire.STAGE, wire.COMMIT_PAGES):
+        with Peer(hosts, "certs/reports") as peer:
+            assert (peer.open(), peer.call(kind)) == (0, NOT_AUTHORISED)
     assert content() == before
     with Peer(hosts, "certs/db1") as peer:
         assert peer.call(wire.DUMP, text("new.db")) != 0
-    reads = "SELECT * FROM t; SELECT * FROM words('x'); SELECT * FROM r; SELECT name FROM pragma_table_info('t'); PRAGMA quick_check"
+    reads = (
+        "SELECT * FROM t; SELECT * FROM words('x'); SELECT * FROM r; SELECT name FROM pragma_table_info('t'); PRAGMA quick_check"
+    )
     assert hosts.ok(f'dqlitepy {using("certs/reports")} db1:9001 app.db "{reads}"') == "1\nx\na\nok\n"
     assert "CREATE TABLE t" in hosts.ok(f"dqlitepy {using('certs/reports')} db1:9001 app.db .dump")
 

@@ -1,4 +1,4 @@
-"""Hosts db1 to db3 and a client's host, on which shell commands and `dqlitepy serve` run, and a client that sends raw requests."""
+"""Hosts db1 to db3 and a client host that run shell commands and nodes, and a client that sends raw requests."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ CLIENT_HOST = 4
 
 LEADER, OPEN, PREPARE, EXEC, QUERY, EXEC_SQL, QUERY_SQL = 0, 3, 4, 5, 6, 8, 9
 CONNECT, ADD, ASSIGN, REMOVE, DUMP, TRANSFER, WEIGHT, JOIN, PULSE = 11, 12, 13, 14, 15, 17, 19, 201, 203
+STAGE, COMMIT_PAGES = 206, 207
 
 
 class Hosts:

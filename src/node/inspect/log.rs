@@ -6,12 +6,14 @@
 
 use std::path::Path;
 
-use super::{Problem, checksum, configuration, content, word};
+use super::{checksum, configuration, content, word};
 use crate::error::Result;
 use crate::node::files::{self, Entry};
 
 /// The type of an entry that holds the cluster's members.
 const CHANGE: u8 = 3;
+/// The size with which open segments are created.
+const PREPARED: usize = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Log {
@@ -28,8 +30,17 @@ pub(crate) struct Segment {
     pub(crate) open: bool,
     /// 0 in an open one without entries.
     pub(crate) first_index: u64,
+    /// Those that can be read.
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
+    /// Of a closed one as its name says, also if it is damaged.
+    pub(super) last_index: u64,
+    /// The bytes up to the end of the last entry that can be read.
+    pub(super) readable: usize,
+    pub(super) damage: Option<String>,
+    pub(super) begins_with_members: bool,
+    /// A start removes it unread: it was only prepared, or a crash has interrupted the truncation that wrote it.
+    pub(super) is_unused: bool,
 }
 
 /// The sums over the batches of a segment.
@@ -38,79 +49,84 @@ struct Batches {
     entries: u64,
     last_term: u64,
     members: Option<Vec<Entry>>,
-    /// The offset at which reading stopped, if that was before the end.
-    bad: Option<usize>,
+    begins_with_members: bool,
+    /// The offset at which reading stopped.
+    end: usize,
+}
+
+/// The position of a segment in the log. Closed ones come first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Closed { first: u64, last: u64 },
+    Open(u64),
+}
+
+fn place(name: &str) -> Option<Place> {
+    let (before, behind) = name.split_once('-').filter(|_| files::is_segment(name))?;
+    let last = behind.parse().ok()?;
+    Some(
+        before
+            .parse()
+            .map_or(Place::Open(last), |first| Place::Closed { first, last }),
+    )
 }
 
 /// None if a segment vanished meanwhile. `reach` is the last entry that the snapshot holds.
-pub(super) fn read(
-    dir: &Path,
-    names: &[String],
-    reach: u64,
-    running: bool,
-    problems: &mut Vec<Problem>,
-) -> Result<Option<Log>> {
+pub(super) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> Result<Option<Log>> {
+    let mut places: Vec<_> = names.iter().filter_map(|name| Some((place(name)?, name))).collect();
+    places.sort_unstable();
     let mut log = Log::default();
-    let mut damage = |name: &str, what: String| {
-        problems.push(Problem {
-            severe: true,
-            file: name.to_owned(),
-            what,
-            advice: String::new(),
-        });
-    };
-    // By name the closed ones come first, in the order of their entries.
-    for name in names.iter().filter(|name| files::is_segment(name)) {
+    let mut before = reach;
+    // The open segment that ends in an incomplete write, which is damage if another one with content follows.
+    let mut torn: Option<usize> = None;
+    for (at, &(place, name)) in places.iter().enumerate() {
         let Some(bytes) = content(dir, name)? else {
             return Ok(None);
         };
-        let closed = name
-            .split_once('-')
-            .and_then(|(first, last)| Some((first.parse().ok()?, last.parse().ok()?)));
         let found = batches(&bytes);
-        let before = if log.last_index == 0 { reach } else { log.last_index };
-        let mut first_index = before + 1;
-        if let Some((first, last)) = closed {
-            let (first, last): (u64, u64) = (first, last);
-            if first > before + 1 && first > reach + 1 {
-                damage(
-                    name,
-                    format!("entries {} to {} are missing before it", before + 1, first - 1),
-                );
+        let has_rest = bytes[found.end..].iter().any(|byte| *byte != 0);
+        let from_here = format!("is damaged from byte {} on", found.end);
+        let (first_index, last_index, is_unused, damage) = match place {
+            Place::Closed { first, last } => {
+                let expected = (last + 1).saturating_sub(first);
+                let is_half =
+                    matches!(places.get(at + 1), Some((Place::Closed { first: next, .. }, _)) if *next == first);
+                let is_whole = found.end == bytes.len() && found.entries == expected && expected > 0;
+                let what = format!("{from_here}: {} of {expected} entries can be read", found.entries);
+                (first, last, is_half, (!is_whole).then_some(what))
             }
-            let expected = (last + 1).saturating_sub(first);
-            if let Some(at) = found.bad {
-                damage(
-                    name,
-                    format!(
-                        "is damaged from byte {at} on: {} of {expected} entries can be read",
-                        found.entries
-                    ),
-                );
-            } else if found.entries != expected {
-                damage(name, format!("holds {} entries instead of {expected}", found.entries));
+            Place::Open(_) => {
+                let is_unused = found.end == 0 && !has_rest;
+                if let Some(earlier) = torn.take_if(|_| !is_unused) {
+                    let earlier = &mut log.segments[earlier];
+                    earlier.damage = Some(format!("is damaged from byte {} on", earlier.readable));
+                }
+                let is_torn = has_rest && !running;
+                torn = is_torn.then_some(at).or(torn);
+                let damage = (is_torn && is_damage(&bytes, found.end)).then_some(from_here);
+                let first = if found.entries > 0 { before + 1 } else { 0 };
+                (first, before + found.entries, is_unused, damage)
             }
-            first_index = first;
-        } else if let Some(at) = found.bad
-            && !running
-            && is_damage(&bytes, at)
-        {
-            damage(
-                name,
-                format!("is damaged from byte {at} on, and more entries come behind that"),
-            );
+        };
+        if !is_unused {
+            before = last_index;
         }
-        if found.entries > 0 {
-            log.last_index = first_index + found.entries - 1;
+        if found.entries > 0 && !is_unused {
+            log.last_index = (first_index + found.entries).saturating_sub(1);
             log.last_term = found.last_term;
             log.members = found.members.or(log.members);
         }
         log.segments.push(Segment {
             name: name.clone(),
-            open: closed.is_none(),
-            first_index: if found.entries > 0 { first_index } else { 0 },
+            open: matches!(place, Place::Open(_)),
+            first_index,
             entries: found.entries,
             bytes: bytes.len() as u64,
+            last_index,
+            readable: found.end,
+            damage,
+            begins_with_members: found.begins_with_members,
+            is_unused,
         });
     }
     Ok(Some(log))
@@ -118,20 +134,10 @@ pub(super) fn read(
 
 fn batches(bytes: &[u8]) -> Batches {
     let mut found = Batches::default();
-    let is_blank = |at: usize| bytes[at..].iter().all(|byte| *byte == 0);
-    if word(bytes, 0) != Some(1) {
-        // A segment that was prepared and never used is all zeros.
-        found.bad = (bytes.is_empty() || !is_blank(0)).then_some(0);
-        return found;
-    }
-    let mut at = 8;
-    while at < bytes.len() {
-        match batch(&bytes[at..], &mut found) {
-            Some(size) => at += size,
-            None => {
-                found.bad = (!is_blank(at)).then_some(at);
-                break;
-            }
+    if word(bytes, 0) == Some(1) {
+        found.end = 8;
+        while let Some(size) = batch(&bytes[found.end..], &mut found) {
+            found.end += size;
         }
     }
     found
@@ -171,6 +177,7 @@ fn batch(bytes: &[u8], found: &mut Batches) -> Option<usize> {
         let (payload, behind) = rest.split_at_checked(size)?;
         found.last_term = term;
         if kind == CHANGE {
+            found.begins_with_members |= found.entries == 0 && n == 0;
             found.members = configuration(payload).or(found.members.take());
         }
         rest = behind;
@@ -179,9 +186,9 @@ fn batch(bytes: &[u8], found: &mut Batches) -> Option<usize> {
     Some(end)
 }
 
-/// Whether a batch of an open segment that cannot be read is damage: a write that a crash has interrupted is the last one.
+/// Whether the rest of an open segment that cannot be read is damage. A crash interrupts only the last write, and leaves the
+/// file's size as it is, and its format valid or zero.
 fn is_damage(bytes: &[u8], at: usize) -> bool {
-    (at + 8..bytes.len())
-        .step_by(8)
-        .any(|at| header(&bytes[at..]).is_some())
+    let mut later = (at + 8..bytes.len()).step_by(8);
+    bytes.len() < PREPARED || !matches!(word(bytes, 0), Some(0 | 1)) || later.any(|at| header(&bytes[at..]).is_some())
 }

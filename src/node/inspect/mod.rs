@@ -1,8 +1,11 @@
 //! A data directory as a reader sees it who changes nothing: who the node is, what its log and its snapshots hold, and what is
 //! wrong with them. The node may be running meanwhile.
 
+mod content;
+mod damage;
 mod log;
 mod problems;
+mod repair;
 mod snapshots;
 
 use std::io::ErrorKind;
@@ -11,7 +14,8 @@ use std::path::Path;
 use crate::error::{Error, Result};
 use crate::node::files::{self, Entry};
 use log::Log;
-use snapshots::Snapshot;
+use problems::Findings;
+use snapshots::{Snapshot, State};
 
 /// A running node renames and removes files. Then the reading begins again, so many times at most.
 const ATTEMPTS: usize = 5;
@@ -29,8 +33,11 @@ pub(crate) struct Directory {
     pub(crate) term: u64,
     pub(crate) voted_for: u64,
     pub(crate) log: Log,
+    /// Those that are whole.
     pub(crate) snapshots: Vec<Snapshot>,
     pub(crate) problems: Vec<Problem>,
+    /// The shell commands that the advice refers to.
+    pub(crate) commands: Vec<String>,
     /// Bytes of all files.
     pub(crate) bytes: u64,
 }
@@ -38,11 +45,31 @@ pub(crate) struct Directory {
 /// Something that an operator should know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
-    /// The node does not start with it, or has lost something.
+    /// The node does not start with it, or only by setting damaged files aside.
     pub(crate) severe: bool,
     pub(crate) file: String,
     pub(crate) what: String,
     pub(crate) advice: String,
+}
+
+impl Problem {
+    fn damage(file: &str, what: &str) -> Self {
+        Self {
+            severe: true,
+            file: file.to_owned(),
+            what: what.to_owned(),
+            advice: String::new(),
+        }
+    }
+
+    /// Turns the damage into a note unless a start needs the file.
+    fn needed_if(mut self, is_needed: bool) -> Self {
+        if !is_needed {
+            self.severe = false;
+            self.what.push_str(", but the node does not need it");
+        }
+        self
+    }
 }
 
 impl Directory {
@@ -58,7 +85,7 @@ impl Directory {
     }
 }
 
-/// Reads a data directory, of this library or of go-dqlite. Takes as long as reading its log does.
+/// Reads a data directory, of this library or of go-dqlite. Takes as long as reading its log and its newest snapshot does.
 pub(crate) fn inspect(dir: &Path) -> Result<Directory> {
     for _ in 1..ATTEMPTS {
         match read(dir)? {
@@ -104,8 +131,7 @@ pub(crate) fn addresses(path: &Path) -> Result<Vec<String>> {
 
 /// None if a file vanished in between.
 fn read(dir: &Path) -> Result<Option<Directory>> {
-    let mut names = list(dir)?;
-    names.sort();
+    let names = list(dir)?;
     let node = files::load_info(dir);
     if node.as_ref().is_ok_and(Option::is_none) && !files::has_raft_state(dir)? {
         return Err(Error::invalid(format!(
@@ -120,33 +146,51 @@ fn read(dir: &Path) -> Result<Option<Directory>> {
     for name in &names {
         directory.bytes += std::fs::metadata(dir.join(name)).map_or(0, |found| found.len());
     }
-    match node {
-        Ok(node) => directory.node = node,
-        Err(error) => directory.problems.push(Problem {
-            severe: true,
-            file: "info.yaml".to_owned(),
-            what: error.message().to_owned(),
-            advice: String::new(),
-        }),
-    }
-    (directory.term, directory.voted_for) = votes(dir, &mut directory.problems);
-    let Some(snapshots) = snapshots::read(dir, &names, directory.running, &mut directory.problems)? else {
+    let Some(snapshots) = snapshots::read(dir, &names)? else {
         return Ok(None);
     };
-    directory.snapshots = snapshots;
-    let reach = directory.snapshots.last().map_or(0, |snapshot| snapshot.index);
-    let Some(log) = log::read(dir, &names, reach, directory.running, &mut directory.problems)? else {
+    let reach = snapshots.iter().rfind(|snapshot| snapshot.bytes > 0);
+    let Some(log) = log::read(
+        dir,
+        &names,
+        reach.map_or(0, |snapshot| snapshot.index),
+        directory.running,
+    )?
+    else {
         return Ok(None);
     };
+    let has_log = snapshots.iter().any(Snapshot::is_listed) || log.segments.iter().any(|segment| !segment.is_unused);
+    let votes = damage::votes(dir, has_log);
+    (directory.term, directory.voted_for) = (votes.term, votes.voted_for);
+    directory.node = node.as_ref().ok().cloned().flatten();
+    directory.snapshots = snapshots
+        .iter()
+        .filter(|it| it.state == State::Whole)
+        .cloned()
+        .collect();
     directory.log = log;
     directory.members = members(dir, &directory);
-    problems::look(dir, &names, &mut directory);
+    let findings = Findings {
+        names: &names,
+        info: node.err(),
+        votes: votes.problems,
+        snapshots: &snapshots,
+    };
+    (directory.problems, directory.commands) = problems::find(dir, &directory, findings);
+    // A running node may have renamed or removed a segment while the names were listed, which looks like a gap.
+    if directory.running && directory.problems.iter().any(|problem| problem.severe) && list(dir)? != names {
+        return Ok(None);
+    }
     Ok(Some(directory))
 }
 
 fn list(dir: &Path) -> Result<Vec<String>> {
     match std::fs::metadata(dir) {
-        Ok(found) if found.is_dir() => files::list(dir),
+        Ok(found) if found.is_dir() => {
+            let mut names = files::list(dir)?;
+            names.sort();
+            Ok(names)
+        }
         Ok(_) => Err(Error::invalid(format!(
             "{} is a file, not a data directory",
             dir.display()
@@ -169,31 +213,6 @@ fn members(dir: &Path, directory: &Directory) -> Vec<Entry> {
         (None, Some(snapshot)) => snapshot.members.clone(),
         (None, None) => files::load_cluster(dir),
     }
-}
-
-/// The term and the vote: two files are written in turn, and the one with the higher version counts.
-fn votes(dir: &Path, problems: &mut Vec<Problem>) -> (u64, u64) {
-    const SIZE: usize = 32;
-    let mut newest = (0, 0, 0);
-    for name in ["metadata1", "metadata2"] {
-        let Ok(bytes) = std::fs::read(dir.join(name)) else {
-            continue;
-        };
-        let word = |at: usize| word(&bytes, at * 8);
-        match (bytes.len(), word(0), word(1)) {
-            (SIZE, Some(1), Some(version)) if version > 0 => {
-                newest = newest.max((version, word(2).unwrap_or(0), word(3).unwrap_or(0)));
-            }
-            _ => problems.push(Problem {
-                severe: false,
-                file: name.to_owned(),
-                what: "cannot be read; it holds the node's term and vote".to_owned(),
-                advice: "The node starts from the other one of metadata1 and metadata2, with auto-recovery on"
-                    .to_owned(),
-            }),
-        }
-    }
-    (newest.1, newest.2)
 }
 
 /// Eight bytes, as all files of raft have their numbers.

@@ -1,0 +1,297 @@
+"""doctor reports damage exactly if a start fails or sets files aside, and after its advice the node starts.
+
+DOCTOR_ROUNDS=N adds N rounds in which several files are damaged at once.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import json
+import os
+import random
+import re
+import shutil
+import signal
+import struct
+import subprocess
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from conftest import PROGRAM, Cluster, free_addresses, run, wait_until
+
+ROWS = 40
+
+
+def write(directory: Path, address: str, compression: int, size: int) -> None:
+    """Runs a node, and ends as kill -9 does when there are two snapshots, closed segments and an open one with entries."""
+    library = ctypes.CDLL(str(PROGRAM.with_name("libdqlitepy.so")))
+    node = ctypes.c_uint64()
+    assert library.dqlitepy_node_create(ctypes.c_uint64(7), address.encode(), bytes(directory), ctypes.byref(node)) == 0
+    assert library.dqlitepy_node_set_snapshot_params(node, 16, 16, 0) == 0
+    assert library.dqlitepy_node_set_snapshot_compression(node, compression) == 0
+    assert library.dqlitepy_node_start(node) == 0
+    insert = f"INSERT INTO t VALUES (randomblob({size}));"
+    assert run("--create", address, "app.db", "CREATE TABLE t (a)").returncode == 0
+    for snapshots, rows in ((1, 16), (2, 16), (2, ROWS - 32)):
+        assert run(address, "app.db", insert * rows).returncode == 0
+        wait_until("a snapshot", lambda wanted=snapshots: len(list(directory.glob("snapshot-*[0-9]"))) == wanted)
+    os._exit(0)
+
+
+@dataclass
+class Node:
+    directory: Path
+    address: str
+
+    def copy(self, place: Path) -> Node:
+        # A name that the commands have to quote.
+        target = place / "it's $HOME"
+        shutil.rmtree(target, ignore_errors=True)
+        return Node(shutil.copytree(self.directory, target), self.address)
+
+    def files(self, pattern: str) -> list[Path]:
+        return sorted(self.directory.glob(pattern), key=lambda path: [int(n) for n in re.findall(r"\d+", path.name)])
+
+    def start(self, *options: str, memory: int | None = None) -> tuple[str, int | None]:
+        """Returns the log of a start, and the number of rows; None if the start fails."""
+        log = self.directory.with_name("log")
+        limit = ["prlimit", f"--as={memory}"] if memory else []
+        with log.open("wb") as output:
+            process = subprocess.Popen([*limit, PROGRAM, "serve", self.directory, *options], stderr=output)
+        try:
+            said = lambda: log.read_text(errors="replace")  # noqa: E731
+            wait_until("the end of the start", lambda: process.poll() is not None or " serves " in said(), 120)
+            assert process.poll() in (None, 1), said()
+            if process.poll() or memory:
+                return said(), None if process.poll() else 0
+            return said(), int(run(self.directory, "app.db", "SELECT count(*) FROM t").stdout or 0)
+        finally:
+            process.kill()
+            process.wait()
+
+
+def written(place: Path, compression: int = 1, size: int = 1000) -> Node:
+    node = Node(place / "node", *free_addresses(1))
+    subprocess.run([sys.executable, __file__, node.directory, node.address, str(compression), str(size)], check=True)
+    for unused in node.files("open-*")[2:]:
+        unused.unlink()
+    # As after a second election.
+    vote = (node.directory / "metadata1").read_bytes()
+    (node.directory / "metadata2").write_bytes(vote[:8] + struct.pack("<Q", 2) + vote[16:])
+    return node
+
+
+@pytest.fixture(scope="module")
+def whole(tmp_path_factory: pytest.TempPathFactory) -> Node:
+    return written(tmp_path_factory.mktemp("whole"))
+
+
+def follow(report: str) -> None:
+    """Runs the commands as they are printed."""
+    for line in report.partition("Commands, ")[2].splitlines()[1:]:
+        subprocess.run(["sh", "-c", line], check=True, timeout=60)
+
+
+def compare(node: Node, place: Path) -> str:
+    """Compares the verdict with the start of a copy, follows the advice, and returns the report."""
+    before = {path.name: path.stat().st_mtime_ns for path in node.directory.iterdir()}
+    verdict = run("doctor", node.directory)
+    report = verdict.stdout
+    assert verdict.stderr == ""
+    assert {path.name: path.stat().st_mtime_ns for path in node.directory.iterdir()} == before
+    said, rows = node.copy(place / "trial").start()
+    assert (verdict.returncode == 1) == (rows is None or "are damaged" in said), report + said
+    if verdict.returncode == 1:
+        follow(report)
+        options = re.search(r"start the node with (--address \S+ --id \d+)", report)
+        said, repaired = node.start(*(options[1].split() if options else []))
+        assert repaired is not None, report + said
+        assert "are damaged" not in said, report + said
+        assert repaired >= (rows or 0), report
+        if "up to" not in report.partition("What to do")[2] and not options:
+            # Damage in the last write looks like a crash during it.
+            assert repaired >= ROWS - 1, report
+        assert run("doctor", node.directory).returncode == 0
+    return report
+
+
+def position(data: bytes, rng: random.Random) -> int:
+    return rng.randrange(max(1, len(data.rstrip(b"\0"))))
+
+
+def overwrite(data: bytes, rng: random.Random, filling: Callable[[int], bytes]) -> bytes:
+    at = position(data, rng)
+    size = min(len(data) - at, rng.choice((1, 8, 512, 4096)))
+    return data[:at] + filling(size) + data[at + size :]
+
+
+def flip(data: bytes, rng: random.Random) -> bytes:
+    at = position(data, rng)
+    return data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1 :]
+
+
+# Those of tests/python/test_damage.py.
+KINDS: dict[str, Callable[[bytes, random.Random], bytes | None]] = {
+    "cut": lambda data, rng: data[: position(data, rng)],
+    "empty": lambda *_: b"",
+    "zeroed": lambda data, rng: overwrite(data, rng, bytes),
+    "flipped": flip,
+    "noise": lambda data, rng: overwrite(data, rng, rng.randbytes),
+    "missing": lambda *_: None,
+}
+FILES = {
+    "first segment": ("0*", 0),
+    "last segment": ("0*", -1),
+    "open segment": ("open-*", 0),
+    "older snapshot": ("snapshot-*[0-9]", 0),
+    "snapshot": ("snapshot-*[0-9]", -1),
+    "older meta": ("*.meta", 0),
+    "meta": ("*.meta", -1),
+    "vote": ("metadata2", 0),
+    "info": ("info.yaml", 0),
+    "cluster": ("cluster.yaml", 0),
+}
+
+
+def damage(path: Path, kind: str, rng: random.Random) -> None:
+    data = KINDS[kind](path.read_bytes(), rng)
+    if data is None:
+        path.unlink()
+    elif path.name != "info.yaml" or not re.search(rb"Address: [\w.]+:\d+\s*(\n|$)", data) or kind == "zeroed":
+        path.write_bytes(data)
+    else:
+        # With another valid address the node would listen there.
+        path.write_bytes(data.replace(b"Address", b"Addrdss"))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("file", FILES)
+def test_one_damaged_file(whole: Node, tmp_path: Path, file: str, kind: str) -> None:
+    node, (pattern, index) = whole.copy(tmp_path), FILES[file]
+    damage(node.files(pattern)[index], kind, random.Random(file + kind))
+    compare(node, tmp_path)
+
+
+@pytest.mark.parametrize("seed", range(4 + int(os.environ.get("DOCTOR_ROUNDS", "0"))))
+def test_several_damaged_files(whole: Node, tmp_path: Path, seed: int) -> None:
+    node, rng = whole.copy(tmp_path), random.Random(seed)
+    paths = sorted({node.files(pattern)[index] for pattern, index in FILES.values()})
+    for path in rng.sample(paths, 3):
+        # Nothing shows that the newest segments are gone, so no advice can tell of the loss.
+        is_segment = re.match("open|0", path.name)
+        damage(path, rng.choice(["flipped", "noise"] if is_segment else list(KINDS)), rng)
+    compare(node, tmp_path)
+
+
+@pytest.mark.parametrize("patterns", ["*.meta", "snapshot-*", "metadata?", "0* open-* snapshot-* cluster.yaml"])
+def test_a_copy_that_left_files_out(whole: Node, tmp_path: Path, patterns: str) -> None:
+    node = whole.copy(tmp_path)
+    for pattern in patterns.split():
+        for path in node.files(pattern):
+            path.unlink()
+    compare(node, tmp_path)
+
+
+def test_what_a_crash_leaves_is_no_damage(whole: Node, tmp_path: Path) -> None:
+    node = whole.copy(tmp_path)
+    # A write that was cut off, and a truncation that has written the shorter segment only.
+    segment = node.files("open-*")[0]
+    data = segment.read_bytes()
+    segment.write_bytes(data[: len(data.rstrip(b"\0")) - 8].ljust(len(data), b"\0"))
+    last = node.files("0*")[-1]
+    shutil.copy(last, last.with_name(f"{last.name[:16]}-{int(last.name[17:]) - 1:016}"))
+    assert "No problems found" in compare(node, tmp_path)
+    # A first write of which only a later block has reached the disk.
+    node = whole.copy(tmp_path)
+    (node.directory / "open-99").write_bytes((bytes(4096) + b"x" * 4096).ljust(len(data), b"\0"))
+    assert "No problems found" in compare(node, tmp_path)
+
+
+def test_a_snapshot_without_compression_that_is_cut_off(tmp_path: Path) -> None:
+    node = written(tmp_path, compression=0)
+    snapshot = node.files("snapshot-*[0-9]")[-1]
+    os.truncate(snapshot, snapshot.stat().st_size // 2)
+    assert f"Damage: {snapshot.name}" in compare(node, tmp_path)
+
+
+def test_a_lone_node_keeps_what_precedes_the_damage(tmp_path: Path) -> None:
+    """Without a snapshot, and with another closed segment behind the damaged one, which no start gets past."""
+    cluster = Cluster(tmp_path, 1)
+    try:
+        run("--create", cluster.csv, "app.db", "CREATE TABLE t (a)", "INSERT INTO t VALUES (1);" * ROWS)
+        cluster.stop(0)
+        cluster.start(0)
+        assert run(cluster.csv, "app.db", "INSERT INTO t VALUES (1)").returncode == 0
+        cluster.stop(0)
+    finally:
+        cluster.close()
+    node = Node(cluster.directory(0), cluster.csv)
+    segment = max(node.files("0*"), key=lambda path: path.stat().st_size)
+    os.truncate(segment, segment.stat().st_size // 2)
+    assert "later writes are lost" in compare(node, tmp_path)
+    assert 0 < (node.start()[1] or 0) < ROWS
+
+
+@pytest.mark.parametrize("name", ["cluster.crt", "cluster.key", "clients.crt", "readers.crt"])
+def test_a_broken_certificate(whole: Node, tmp_path: Path, name: str) -> None:
+    node, certs = whole.copy(tmp_path), tmp_path / "certs"
+    run("certs", certs, node.address, "--client", "app", "--reader", "reports")
+    shutil.copytree(certs / "127.0.0.1", node.directory, dirs_exist_ok=True)
+    os.truncate(node.directory / name, 100)
+    verdict = run("doctor", node.directory)
+    assert verdict.returncode == 1
+    assert f"Damage: {name}" in verdict.stdout
+    assert "from the folder that dqlitepy certs wrote" in verdict.stdout
+    assert node.start()[1] is None
+    shutil.copytree(certs / "127.0.0.1", node.directory, dirs_exist_ok=True)
+    assert "No problems found" in compare(node, tmp_path)
+
+
+def test_a_member_joins_anew(tmp_path: Path) -> None:
+    """The first member, whose damage hides that there are others."""
+    cluster = Cluster(tmp_path, 3)
+    try:
+        run("--create", cluster.csv, "app.db", "CREATE TABLE t (a); INSERT INTO t VALUES (1)")
+        noted = cluster.directory(0) / "cluster.yaml"
+        wait_until("three voters in cluster.yaml", lambda: noted.read_text().count("Role: 0") == 3)
+        cluster.stop(0, signal.SIGKILL)
+        node = Node(cluster.directory(0), cluster.addresses[0])
+        me = json.loads(run("doctor", "--json", node.directory).stdout)["node"]
+        (node.directory / "info.yaml").unlink()
+        for segment in node.files("open-*"):
+            os.truncate(segment, 100)
+        lines = re.search(f'"(ID: {me["id"]})" and "(.*?)"', run("doctor", node.directory).stdout)
+        assert lines
+        (node.directory / "info.yaml").write_text("\n".join(lines.groups()))
+        report = run("doctor", node.directory).stdout
+        listed = re.search(r"While the other members have a leader.* --cluster (\S+)\. ", report)
+        assert listed, report
+        cluster.leader()
+        follow(report)
+        cluster.start(0, cluster=listed[1])
+        wait_until("a cluster in which all vote", cluster.all_vote, 120)
+        assert run("doctor", node.directory).returncode == 0
+        assert run(node.address, "app.db", "SELECT a FROM t").stdout == "1\n"
+    finally:
+        cluster.close()
+
+
+def test_too_little_memory_is_not_called_damage(tmp_path: Path) -> None:
+    node = written(tmp_path, size=1 << 20)
+    refusals = []
+    for megabytes in range(64, 4096, 20):
+        said, rows = node.start(memory=megabytes << 20)
+        assert not re.search("damage|corrupt|malformed|joins anew", said), said
+        if rows is not None:
+            break
+        refusals.append(said)
+    assert any("too little memory" in said for said in refusals), refusals
+    assert not node.files("corrupt-*")
+    assert node.start()[1] == ROWS
+
+
+if __name__ == "__main__":
+    write(Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]), int(sys.argv[4]))
