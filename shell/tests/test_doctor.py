@@ -58,7 +58,8 @@ class Node:
     def start(self, *options: str, memory: int | None = None) -> tuple[str, int | None]:
         """Returns the log of a start, and the number of rows; None if the start fails."""
         log = self.directory.with_name("log")
-        limit = ["prlimit", f"--as={memory}"] if memory else []
+        # Each further arena of malloc would take 64 MB of the limit.
+        limit = ["env", "MALLOC_ARENA_MAX=1", "prlimit", f"--as={memory}"] if memory else []
         with log.open("wb") as output:
             process = subprocess.Popen([*limit, PROGRAM, "serve", self.directory, *options], stderr=output)
         try:
@@ -283,7 +284,7 @@ def test_too_little_memory_is_not_called_damage(tmp_path: Path) -> None:
     node = written(tmp_path, size=1 << 20)
     refusals = []
     for megabytes in range(64, 4096, 20):
-        said, rows = node.start(memory=megabytes << 20)
+        said, rows = node.start("--address", node.address, memory=megabytes << 20)
         assert not re.search("damage|corrupt|malformed|joins anew", said), said
         if rows is not None:
             break
