@@ -102,9 +102,15 @@ def test_a_leader_whose_transfer_has_failed_reads_nothing_old(three):
     three[2].worker.pause()
     three.watch("transfer", id=three[2].id)
     wait_until(lambda: follows_node_1(three, 1), BACK, "the transfer has failed")
-    with no_stale_read(three, three[2]):
-        three.net.cut(2, 1)
-        three[2].worker.resume()
+    # The member may also drop the message. Then the leader has to go before the member can write.
+    unplug = threading.Timer(3.0, three.net.partition, [[1, three.observer_host], [2, 3]])
+    try:
+        with no_stale_read(three, three[2]):
+            three.net.cut(2, 1)
+            three[2].worker.resume()
+            unplug.start()
+    finally:
+        unplug.cancel()
 
 
 def test_a_leader_whose_last_follower_restarts_reads_nothing_old(three):
