@@ -50,6 +50,7 @@ const TOPICS: &[(&str, &str)] = &[
     ),
     ("dqlitepy_directory_inspect", "Data directories, log, metrics"),
     ("dqlitepy_set_tls", "TLS: who may connect"),
+    ("sqlite3_dqlitepy_init", "The SQLite extension"),
 ];
 
 fn with_topics(mut header: String) -> Result<String> {

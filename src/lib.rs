@@ -7,6 +7,7 @@ mod db;
 mod door;
 mod engine;
 mod error;
+mod extension;
 mod ffi;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;

@@ -13,8 +13,22 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "ffi",
         &[
-            "handle", "queue", "node", "client", "db", "engine", "net", "pages", "render", "tls",
+            "handle",
+            "queue",
+            "node",
+            "client",
+            "db",
+            "engine",
+            "net",
+            "pages",
+            "render",
+            "tls",
+            "extension",
         ],
+    ),
+    (
+        "extension",
+        &["node", "client", "db", "engine", "net", "pages", "tls", "wire"],
     ),
     ("handle", &["queue", "node", "client", "db"]),
     ("queue", &["node", "client", "db", "net"]),

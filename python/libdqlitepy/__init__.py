@@ -8,6 +8,7 @@
 libdqlitepy.aio is the same for asyncio, libdqlitepy.sqlalchemy the dialect for SQLAlchemy.
 """
 
+from libdqlitepy._extension import register_vfs
 from libdqlitepy._library import lib as _lib
 from libdqlitepy.dbapi import *  # noqa: F403 (the names of PEP 249)
 from libdqlitepy.dbapi import __all__ as _dbapi_names
@@ -79,5 +80,6 @@ __all__ = [  # noqa: PLE0604
     "get_version",
     "log_to",
     "metrics",
+    "register_vfs",
     "set_tls",
 ]

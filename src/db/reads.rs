@@ -69,8 +69,8 @@ impl Reads {
     /// With the mode that the environment sets, for programs that do not: `leader`, `linearizable` or `bounded:MS`.
     pub(crate) fn of_environment() -> Result<Self> {
         let reads = Self::default();
-        if let Ok(setting) = env::var(VARIABLE) {
-            reads.set(parse(&setting)?, false);
+        if let Some(mode) = ReadMode::of_environment() {
+            reads.set(mode?, false);
         }
         Ok(reads)
     }
@@ -91,20 +91,27 @@ impl Reads {
     }
 }
 
-fn parse(setting: &str) -> Result<ReadMode> {
-    let age = |text: &str| text.parse::<u32>().ok().map(|ms| Duration::from_millis(ms.into()));
-    match setting.trim() {
-        "" | "leader" => Ok(ReadMode::Leader),
-        "linearizable" => Ok(ReadMode::Linearizable),
+impl ReadMode {
+    pub(crate) fn of_environment() -> Option<Result<Self>> {
+        env::var(VARIABLE).ok().map(|setting| Self::parse(&setting, VARIABLE))
+    }
+
+    /// `name` is the setting's name, for the error.
+    pub(crate) fn parse(setting: &str, name: &str) -> Result<Self> {
+        let age = |text: &str| text.parse::<u32>().ok().map(|ms| Duration::from_millis(ms.into()));
+        match setting.trim() {
+        "" | "leader" => Ok(Self::Leader),
+        "linearizable" => Ok(Self::Linearizable),
         other => other
             .strip_prefix("bounded:")
             .and_then(age)
-            .map(ReadMode::Bounded)
+            .map(Self::Bounded)
             .ok_or_else(|| {
                 Error::invalid(format!(
-                    "{VARIABLE}={other}: it is leader, linearizable, or bounded:MS with the greatest age in milliseconds"
+                    "{name}={other}: it is leader, linearizable, or bounded:MS with the greatest age in milliseconds"
                 ))
             }),
+    }
     }
 }
 
@@ -154,6 +161,22 @@ impl Session {
             Err(reason) if local_only => Answer::Local(Err(reason)),
             Err(_) => Answer::Redirected,
         }
+    }
+
+    /// Runs a read that names its own state on this node's own copy, however old that is. Returns whether it has succeeded.
+    pub(super) fn try_own_copy(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+        attempt: &mut impl FnMut(&mut Self) -> Attempt<()>,
+    ) -> bool {
+        let wants_copy = self.reads().get().0 != ReadMode::Leader;
+        let Some(mut copy) = wants_copy.then(|| self.take_copy()).flatten() else {
+            return false;
+        };
+        let has_read = !copy.index.leads() && copy.session.attempt_once(statement, deadline, attempt).is_ok();
+        self.keep_copy(copy);
+        has_read
     }
 }
 
@@ -303,6 +326,7 @@ mod tests {
 
     #[test]
     fn the_environment_names_a_mode() {
+        let parse = |text| ReadMode::parse(text, VARIABLE);
         assert_eq!(parse("linearizable").unwrap(), ReadMode::Linearizable);
         assert_eq!(parse(" leader\n").unwrap(), ReadMode::Leader);
         let bounded = ReadMode::Bounded(Duration::from_millis(250));

@@ -194,6 +194,10 @@ impl Session {
         sibling
     }
 
+    pub(super) fn is_on_copy(&self) -> bool {
+        self.role == Role::Copy
+    }
+
     pub(super) fn wake(&self) -> &WakeSlot {
         &self.wake
     }

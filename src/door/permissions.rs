@@ -11,13 +11,13 @@ pub(super) const NOT_AUTHORISED: u64 = 23;
 fn needed(kind: u8) -> Rights {
     match kind {
         // LEADER, CLIENT, DUMP, CLUSTER, DESCRIBE, STATUS, INDEX, and reading pages.
-        0 | 1 | 15 | 16 | 18 | 200 | 202 | 204 | 205 => Rights::Reader,
+        0 | 1 | 15 | 16 | 18 | 200 | 202 | 204 | 205 | 210 | 211 => Rights::Reader,
         // OPEN and statements. SQLite refuses a reader's writes (vendor/glue/connections/read_only_clients.c).
         3..=10 => Rights::Reader,
         // WRITER and OUTCOME, which a session also sends around a write that is refused.
         208 | 209 => Rights::Reader,
         // Writing pages.
-        206 | 207 => Rights::Client,
+        206 | 207 | 212 => Rights::Client,
         // ADD, ASSIGN, REMOVE, TRANSFER, WEIGHT, and JOIN, which tells a node that it was added.
         12 | 13 | 14 | 17 | 19 | 201 => Rights::Administrator,
         _ => Rights::Member,

@@ -13,6 +13,7 @@ mod snapshots;
 pub(crate) mod sqlite;
 mod sys;
 mod temporary_files;
+mod undo;
 pub(crate) mod visit;
 #[cfg(sanitized)]
 mod wrong;
@@ -35,7 +36,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::error::{Error, Kind, Result};
 use crate::limits;
-use crate::pages::Histories;
+use crate::pages::{Histories, Undo};
 use crate::tls::SharedSession;
 
 /// The id that go-dqlite gives the first node of a cluster: digest("1", 0). [protocol 10]
@@ -254,6 +255,7 @@ struct Callbacks {
     _temporary_files: temporary_files::Fallback,
     address: String,
     histories: Mutex<Histories>,
+    undo: Mutex<Undo>,
     snapshot_failures: AtomicU64,
 }
 
@@ -269,6 +271,7 @@ impl Engine {
             _temporary_files: temporary_files::Fallback::new(options.dir),
             address: options.address.to_owned(),
             histories: Mutex::default(),
+            undo: Mutex::default(),
             snapshot_failures: AtomicU64::new(0),
         });
         let raw = sys::glue_options {
@@ -300,6 +303,7 @@ impl Engine {
             snapshot_failed: Some(snapshots::failed),
             unchecked: Some(snapshots::unchecked),
             pages: &raw const pages::FUNCTIONS,
+            undo: &raw const undo::FUNCTIONS,
             profile: Some(profile),
             answered: Some(answered),
             data: ptr::from_ref::<Callbacks>(&callbacks).cast_mut().cast(),

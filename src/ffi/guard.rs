@@ -105,7 +105,8 @@ pub(super) fn message_of(error: &Error) -> String {
     error.message().replace('\0', " ")
 }
 
-fn caught<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
+/// Runs `body` so that neither a panic nor the thread's cancellation leaves it.
+pub(super) fn caught<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
     silence_panics();
     let _ = INSIDE.try_with(|inside| inside.set(true));
     let outcome = uncancelled(|| catch_unwind(AssertUnwindSafe(body)));

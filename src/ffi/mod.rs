@@ -36,6 +36,8 @@ mod metrics;
 
 mod tls;
 
+mod extension;
+
 use std::ffi::{c_char, c_int, c_ulonglong, c_void};
 use std::sync::Arc;
 

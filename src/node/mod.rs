@@ -460,6 +460,24 @@ impl Node {
         })
     }
 
+    /// Returns the way to the leader through this node. Fails if the node does not run.
+    pub(crate) fn connector(&self) -> Result<Arc<Connector>> {
+        self.call(|running| Ok(Arc::clone(&running.connector)))
+    }
+
+    /// Returns the way to the cluster while another process runs this node.
+    pub(crate) fn outside_connector(&self) -> Result<Connector> {
+        let config = secure::decide(&self.config.lock())?;
+        let others = config.cluster.iter().filter(|other| **other != config.address);
+        let addresses = [&config.address].into_iter().chain(others).cloned().collect();
+        Ok(Connector::new(None, addresses).secured(config.tls))
+    }
+
+    /// Whether a node runs on the directory. Ask only while this one does not.
+    pub(crate) fn is_held_elsewhere(&self) -> bool {
+        files::check_unlocked(&self.config.lock().dir).is_err()
+    }
+
     /// The frame around every call on a running node.
     fn call<T>(&self, call: impl FnOnce(&Running) -> Result<T>) -> Result<T> {
         let running = self.running()?;

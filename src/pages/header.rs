@@ -62,3 +62,40 @@ pub(crate) fn for_replication(page: &mut Page, size: u32, schema_version: u32) {
 pub(crate) fn for_file(page: &mut Page) {
     page[JOURNAL_MODE].fill(1);
 }
+
+pub(crate) const HEADER_SIZE: usize = 100;
+
+pub(crate) fn is_in_wal_mode(page: &Page) -> bool {
+    page[JOURNAL_MODE] != [1, 1]
+}
+
+/// Changes bytes of a replicated page 1, from `offset` on, into those of a file with a rollback journal and this change counter.
+pub(crate) fn show_as_file(bytes: &mut [u8], offset: usize, counter: u32, size: u32) {
+    let (counter, size) = (counter.to_be_bytes(), size.to_be_bytes());
+    for (start, values) in [
+        (JOURNAL_MODE.start, &[1, 1][..]),
+        (Field::ChangeCounter as usize, &counter),
+        (Field::Size as usize, &size),
+        (Field::ValidFor as usize, &counter),
+    ] {
+        for (at, value) in (start..).zip(values) {
+            if let Some(byte) = at.checked_sub(offset).and_then(|at| bytes.get_mut(at)) {
+                *byte = *value;
+            }
+        }
+    }
+}
+
+/// Turns page 1 of a file into the one to replicate. Returns None if it differs from the `stored` one only in what every commit
+/// to a file changes, so that a small commit stays one page.
+pub(crate) fn to_commit(written: &Page, stored: &Page) -> Option<Page> {
+    let mut page = *written;
+    for range in [JOURNAL_MODE, 24..28, Field::ValidFor as usize..HEADER_SIZE] {
+        page[range.clone()].copy_from_slice(&stored[range]);
+    }
+    if page == *stored {
+        return None;
+    }
+    for_replication(&mut page, Field::Size.get(written), Field::SchemaVersion.get(written));
+    Some(page)
+}

@@ -1,14 +1,18 @@
 //! Rules for databases as sequences of pages, without I/O: what a commit of pages may contain, and which pages have changed.
 
+mod answers;
 mod commit;
 mod empty;
 mod header;
 mod history;
+mod undo;
 
+pub(crate) use answers::{MOST_FETCHED, UNKNOWN, describe, fetch};
 pub(crate) use commit::{Commit, LARGEST_COMMIT};
 pub(crate) use empty::EmptyDatabase;
-pub(crate) use header::{Field, for_file, for_replication};
+pub(crate) use header::{Field, HEADER_SIZE, for_file, for_replication, is_in_wal_mode, show_as_file, to_commit};
 pub(crate) use history::{Histories, Version};
+pub(crate) use undo::{Current, Undo};
 
 /// Bytes of a page. The engine knows no other size.
 pub(crate) const PAGE_SIZE: usize = 4096;
@@ -17,3 +21,20 @@ pub(crate) const PAGE_SIZE: usize = 4096;
 pub(crate) const LOCK_PAGE: u32 = (1 << 30) / PAGE_SIZE as u32 + 1;
 
 pub(crate) type Page = [u8; PAGE_SIZE];
+
+/// The state of a database after an entry of the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Position {
+    /// The record of the node that has named this state. Other nodes recognize it by index and term.
+    pub(crate) lineage: u64,
+    pub(crate) index: u64,
+    pub(crate) term: u64,
+}
+
+/// Returns a page of zeros, or None if memory is short.
+pub(crate) fn new_page() -> Option<Box<Page>> {
+    let mut bytes = Vec::new();
+    bytes.try_reserve_exact(PAGE_SIZE).ok()?;
+    bytes.resize(PAGE_SIZE, 0);
+    bytes.into_boxed_slice().try_into().ok()
+}

@@ -46,7 +46,7 @@ pub(crate) use files::{Files, Piece};
 pub(crate) use params::Params;
 pub(crate) use profile::Profile;
 pub(crate) use request::{Refused, When, encode_empty, encode_failure};
-pub(crate) use response::{Response, Role, Writer};
+pub(crate) use response::{Response, Role, Update, Writer};
 pub(crate) use rows::{End, Rows};
 pub(crate) use table::Request;
 pub(crate) use value::Value;

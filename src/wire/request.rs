@@ -136,7 +136,9 @@ impl<'a> Request<'a> {
                 (address.len(), Params::NONE)
             }
             Self::Join { leader, .. } => (leader.len(), Params::NONE),
-            Self::Stage { pages, .. } => (pages.len(), Params::NONE),
+            Self::Stage { numbers, pages } | Self::CommitPages { numbers, pages, .. } => {
+                (numbers.len() + pages.len(), Params::NONE)
+            }
             _ => (0, Params::NONE),
         };
         LEAST + text + params.room()

@@ -3,7 +3,7 @@
 use super::Header;
 use super::cursor::{Cursor, Malformed};
 use super::rows::Rows;
-use crate::pages::{PAGE_SIZE, Version};
+use crate::pages::{PAGE_SIZE, Page, Position, UNKNOWN, Version};
 use crate::receipts::{Outcome, Receipt};
 
 /// The types of response.
@@ -25,6 +25,7 @@ mod kind {
     pub(super) const PAGES: u8 = 205;
     pub(super) const WRITER: u8 = 208;
     pub(super) const OUTCOME: u8 = 209;
+    pub(super) const VERSION: u8 = 210;
 }
 
 pub(super) const EMPTY: u8 = kind::EMPTY;
@@ -174,6 +175,39 @@ pub(crate) enum Response<'a> {
     },
     Writer(Writer),
     Outcome(Outcome<'a>),
+    Version(Update<'a>),
+}
+
+/// The newest state of a database, and how it differs from the one that the client has named.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Update<'a> {
+    pub(crate) position: Position,
+    /// No later entry has changed the database.
+    pub(crate) last_change: u64,
+    /// The numbers of the changed pages, as words. None: the node does not know them.
+    pub(crate) changed: Option<&'a [[u8; 8]]>,
+    /// The content of the first of these pages.
+    pub(crate) pages: &'a [Page],
+}
+
+fn update<'a>(from: &mut Cursor<'a>) -> Result<Update<'a>, Malformed> {
+    let position = Position {
+        lineage: from.u64("lineage")?,
+        index: from.u64("index")?,
+        term: from.u64("term")?,
+    };
+    let last_change = from.u64("last change")?;
+    let (count, sent) = (from.u64("number of changed pages")?, from.u64("number of pages")?);
+    let changed = (count != UNKNOWN).then(|| from.bytes(count.saturating_mul(8), "page numbers"));
+    Ok(Update {
+        position,
+        last_change,
+        changed: changed.transpose()?.map(|words| words.as_chunks().0),
+        pages: from
+            .bytes(sent.saturating_mul(PAGE_SIZE as u64), "pages")?
+            .as_chunks()
+            .0,
+    })
 }
 
 impl<'a> Response<'a> {
@@ -234,6 +268,7 @@ impl<'a> Response<'a> {
             Self::Pages { .. } => "PAGES",
             Self::Writer(_) => "WRITER",
             Self::Outcome(_) => "OUTCOME",
+            Self::Version(_) => "VERSION",
         }
     }
 }
@@ -288,6 +323,7 @@ fn fixed<'a>(code: u8, from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed>
         }
         kind::WRITER => Response::Writer(writer(from)?),
         kind::OUTCOME => Response::Outcome(outcome(from)?),
+        kind::VERSION => Response::Version(update(from)?),
         _ => return from.malformed("response type"),
     })
 }

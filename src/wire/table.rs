@@ -193,12 +193,18 @@ requests! {
     205 PAGES, schemas 0..=0 else 1005, served by leader, sent by client
         => Pages;
     206 STAGE, schemas 0..=0 else 1005, served by leader, sent by client
-        => Stage { first: u64 as Word, pages: &'a [u8] as Blob };
+        => Stage { numbers: &'a [u8] as Blob, pages: &'a [u8] as Blob };
     207 COMMIT_PAGES, schemas 0..=0 else 1005, served by leader, sent by client
-        => CommitPages { flags: u64 as Word };
+        => CommitPages { flags: u64 as Word, numbers: &'a [u8] as Blob, pages: &'a [u8] as Blob };
     208 WRITER, schemas 0..=0 else 1005, served by leader, sent by client
         => Writer { last_rowid: u64 as Word };
     209 OUTCOME, schemas 0..=0 else 1005, served by any, sent by client
         => Outcome { term: u64 as Word, writer: u64 as Word, request: u64 as Word, since: u64 as Word, fence: u64 as Word };
+    210 VERSION, schemas 0..=0 else 1005, served by any, sent by client
+        => Version { lineage: u64 as Word, index: u64 as Word, term: u64 as Word };
+    211 FETCH, schemas 0..=0 else 1005, served by any, sent by client
+        => Fetch { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, first: u64 as Word, count: u64 as Word };
+    212 LOCK, schemas 0..=0 else 1005, served by leader, sent by client
+        => Lock { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, wait_ms: u64 as Word };
     never 2 HEARTBEAT;
 }

@@ -99,7 +99,8 @@ def test_writes_during_a_snapshot_are_not_in_it(three, db, request):
 
 
 def stage(wire, first, data):
-    wire.call(STAGE, word(first) + word(len(data)) + data, EMPTY)
+    numbers = b"".join(word((first + offset) % 2**64) for offset in range(max(len(data) // PAGE, 1)))
+    wire.call(STAGE, word(len(numbers)) + numbers + word(len(data)) + data, EMPTY)
 
 
 def test_no_commit_stops_the_followers(three, db, request):
@@ -134,7 +135,7 @@ def test_no_commit_stops_the_followers(three, db, request):
             with pytest.raises(Failure, match="^21"):
                 for first, data in commit:
                     stage(wire, first, data)
-                wire.call(COMMIT_PAGES, word(0), RESULT)
+                wire.call(COMMIT_PAGES, word(0) * 3, RESULT)
             wire.execute("COMMIT")
         for end in ("COMMIT", "ROLLBACK", None):
             wire.execute("BEGIN IMMEDIATE")
@@ -148,7 +149,7 @@ def test_no_commit_stops_the_followers(three, db, request):
     with Wire(three.addresses[three.leader()]).open(request.node.name) as wire:
         wire.execute("BEGIN IMMEDIATE")
         stage(wire, 1, header(100, b"\xff" * 3996) + random.Random(2).randbytes((size - 1) * PAGE))
-        wire.call(COMMIT_PAGES, word(0), RESULT)
+        wire.call(COMMIT_PAGES, word(0) * 3, RESULT)
     assert copy.update() == (size, False)
     for member in range(3):
         three.make_leader(member)

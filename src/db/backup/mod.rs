@@ -30,6 +30,7 @@ use crate::pages::Version;
 use crate::wire::Response;
 
 pub(crate) use restore::Restore;
+pub(super) use restore::older_member;
 pub(crate) use snapshot::Snapshot;
 
 /// Is told how much of how much is done; false ends the operation.

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::Instant;
 
-use crate::client::members;
+use crate::client::{Connector, members};
 use crate::db::backup::check::Checked;
 use crate::db::backup::source::Source;
 use crate::db::backup::staging::Staging;
@@ -285,22 +285,26 @@ fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     let (true, Checked::PagesOnly(reason)) = (task.own.has_current_leader(), checked) else {
         return Ok(task.own.has_current_leader());
     };
-    for member in members(&mut task.take_connection()?, task.deadline())? {
-        if is_older(task, &member.address) {
-            return Err(Error::invalid(format!(
-                "the member {} runs go-dqlite or an earlier release, and could not start with this database ({reason}): \
-                 upgrade it first",
-                member.address
-            )));
-        }
+    match older_member(task.own.connector(), task.deadline())? {
+        Some(address) => Err(Error::invalid(format!(
+            "the member {address} runs go-dqlite or an earlier release, and could not start with this database ({reason}): \
+             upgrade it first"
+        ))),
+        None => Ok(true),
     }
-    Ok(true)
+}
+
+/// Returns the address of a member that runs go-dqlite or an earlier release.
+pub(in crate::db) fn older_member(connector: &Connector, deadline: Instant) -> Result<Option<String>> {
+    let listed = members(&mut connector.leader(deadline)?.0, deadline)?;
+    let mut addresses = listed.into_iter().map(|member| member.address);
+    Ok(addresses.find(|address| is_older(connector, address)))
 }
 
 /// Whether the member answers, but does not know PAGES. Old versions of dqlite show that by silence.
-fn is_older(task: &Task<'_>, address: &str) -> bool {
+fn is_older(connector: &Connector, address: &str) -> bool {
     let deadline = || Instant::now() + limits::PROBE;
-    let Ok(mut conn) = task.own.connector().dial(address, deadline()) else {
+    let Ok(mut conn) = connector.dial(address, deadline()) else {
         return false;
     };
     conn.call(&Request::Leader, deadline()).is_ok()

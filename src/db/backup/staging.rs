@@ -4,6 +4,7 @@ use crate::client::{Broken, Conn};
 use crate::db::backup::Task;
 use crate::db::failed::code;
 use crate::error::{Error, Kind, Result};
+use crate::pages::PAGE_SIZE;
 use crate::wire::{Request, Response};
 
 /// The flag of COMMIT_PAGES for pages that do not continue the database's history.
@@ -22,8 +23,9 @@ impl Staging {
 
     /// Sends consecutive pages, whose numbers are higher than all before.
     pub(super) fn add(&mut self, task: &Task<'_>, first: u32, pages: &[u8]) -> Result<()> {
-        let first = first.into();
-        match self.conn.call(&Request::Stage { first, pages }, task.deadline()) {
+        let numbers = (u64::from(first)..).take(pages.len() / PAGE_SIZE);
+        let numbers = &numbers.flat_map(u64::to_le_bytes).collect::<Vec<u8>>();
+        match self.conn.call(&Request::Stage { numbers, pages }, task.deadline()) {
             Ok(Response::Empty) => Ok(()),
             other => Err(task.failure("STAGE", other)),
         }
@@ -31,9 +33,14 @@ impl Staging {
 
     /// Fails with `Kind::Unknown` if the pages may have been committed.
     pub(super) fn commit(mut self, task: &Task<'_>) -> Result<()> {
-        let answer = self
-            .conn
-            .call(&Request::CommitPages { flags: REPLACES }, task.deadline());
+        let answer = self.conn.call(
+            &Request::CommitPages {
+                flags: REPLACES,
+                numbers: &[],
+                pages: &[],
+            },
+            task.deadline(),
+        );
         let is_undecided = match &answer {
             Ok(Response::Result { .. }) => return Ok(()),
             Ok(Response::Failure { code, .. }) => matches!(*code, code::LEADERSHIP_LOST | code::IO_ERROR),

@@ -1,0 +1,216 @@
+//! The pages of one database that the connections of a process share. A commit drops only the pages that it has changed.
+
+use crate::db::Source;
+use crate::pages::{PAGE_SIZE, Page, Position, new_page};
+use crate::wire::Update;
+
+/// 64 MiB.
+const MOST_PAGES: usize = (64 << 20) / PAGE_SIZE;
+
+/// A state of the database. Indexes can be compared within one epoch only.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct State {
+    pub(super) position: Position,
+    /// No entry after this one and up to the position has changed the database.
+    last_change: u64,
+    epoch: u64,
+}
+
+impl State {
+    pub(super) fn has_content_of(&self, other: &Self) -> bool {
+        self.epoch == other.epoch
+            && self.last_change <= other.position.index
+            && other.last_change <= self.position.index
+    }
+}
+
+struct Entry {
+    /// The page has had this content from this entry of the log on.
+    since: u64,
+    page: Box<Page>,
+}
+
+#[derive(Default)]
+pub(super) struct Cache {
+    state: State,
+    /// The records of the leader and of the own copy. Another record may belong to another log, so it begins a new epoch.
+    lineages: [u64; 2],
+    /// By page number.
+    pages: Vec<Option<Entry>>,
+    count: usize,
+    /// Where the search for a page to drop continues.
+    hand: usize,
+}
+
+impl Cache {
+    pub(super) fn state(&self) -> State {
+        self.state
+    }
+
+    /// Takes the answer to a question about `asked`. Returns the newest known state, which another thread may have brought.
+    pub(super) fn learn(&mut self, asked: &State, source: Source, update: &Update<'_>) -> State {
+        let (now, known) = (update.position, self.state);
+        if std::mem::replace(&mut self.lineages[source as usize], now.lineage) != now.lineage {
+            self.clear();
+            self.state = State {
+                position: now,
+                last_change: update.last_change,
+                epoch: known.epoch + 1,
+            };
+            return self.state;
+        }
+        if now.index <= known.position.index {
+            return known;
+        }
+        self.state.position = now;
+        if update.last_change <= known.position.index {
+            return self.state;
+        }
+        self.state.last_change = update.last_change;
+        let Some(changed) = update.changed.filter(|_| asked.epoch == known.epoch) else {
+            self.clear();
+            return self.state;
+        };
+        for (at, word) in changed.iter().enumerate() {
+            self.replace(u64::from_le_bytes(*word) as u32, update.pages.get(at));
+        }
+        self.state
+    }
+
+    /// Takes the answer to a commit of `pages` on top of `base`, after which the database has `size` pages.
+    pub(super) fn learn_own(&mut self, base: &State, update: &Update<'_>, pages: &[(u32, &Page)], size: u32) -> State {
+        let is_next =
+            self.state.has_content_of(base) && self.lineages[Source::Leader as usize] == update.position.lineage;
+        if !is_next {
+            let newest = self.learn(base, Source::Leader, update);
+            // The connection continues from its own commit, even if the cache is further.
+            return State {
+                position: update.position,
+                last_change: update.last_change,
+                ..newest
+            };
+        }
+        (self.state.position, self.state.last_change) = (update.position, update.last_change);
+        for (at, (number, page)) in pages.iter().enumerate() {
+            self.replace(*number, Some(*page).filter(|_| at < MOST_PAGES / 4));
+        }
+        for number in size.saturating_add(1)..self.pages.len() as u32 {
+            self.replace(number, None);
+        }
+        self.state
+    }
+
+    pub(super) fn get(&self, number: u32, state: &State) -> Option<&Page> {
+        let entry = self.pages.get(number as usize)?.as_ref()?;
+        let is_valid = state.epoch == self.state.epoch
+            && (entry.since..=self.state.position.index).contains(&state.position.index);
+        (is_valid || state.has_content_of(&self.state)).then_some(&entry.page)
+    }
+
+    /// Keeps consecutive pages of `state`. Returns false if the database has changed since.
+    pub(super) fn put(&mut self, first: u32, pages: &[Page], state: &State) -> bool {
+        let is_current = state.has_content_of(&self.state);
+        for (number, page) in (first..=u32::MAX).zip(pages).filter(|_| is_current) {
+            if self.get(number, state).is_none() {
+                self.replace(number, Some(page));
+            }
+        }
+        is_current
+    }
+
+    fn clear(&mut self) {
+        (self.pages, self.count) = (Vec::new(), 0);
+    }
+
+    /// Without memory the page is only dropped.
+    fn replace(&mut self, number: u32, content: Option<&Page>) {
+        let at = number as usize;
+        let old = self.take(at);
+        let more = (at + 1).saturating_sub(self.pages.len());
+        let Some(content) = content.filter(|_| self.pages.try_reserve(more).is_ok()) else {
+            return;
+        };
+        self.pages.resize_with(self.pages.len() + more, || None);
+        if let Some(mut page) = old.or_else(|| self.evict()).or_else(new_page) {
+            *page = *content;
+            self.pages[at] = Some(Entry {
+                since: self.state.last_change,
+                page,
+            });
+            self.count += 1;
+        }
+    }
+
+    fn take(&mut self, at: usize) -> Option<Box<Page>> {
+        let entry = self.pages.get_mut(at)?.take()?;
+        self.count -= 1;
+        Some(entry.page)
+    }
+
+    /// Drops pages in the order of their numbers. The host's own cache keeps those that are used most.
+    fn evict(&mut self) -> Option<Box<Page>> {
+        if self.count < MOST_PAGES {
+            return None;
+        }
+        (0..self.pages.len()).find_map(|_| {
+            self.hand = (self.hand + 1) % self.pages.len();
+            self.take(self.hand)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn update(lineage: u64, index: u64, last_change: u64, changed: Option<&[[u8; 8]]>) -> Update<'_> {
+        let position = Position {
+            lineage,
+            index,
+            term: 1,
+        };
+        Update {
+            position,
+            last_change,
+            changed,
+            pages: &[],
+        }
+    }
+
+    fn filled(lineage: u64) -> (Cache, State) {
+        let mut cache = Cache::default();
+        let state = cache.learn(&State::default(), Source::Leader, &update(lineage, 10, 9, None));
+        assert!(cache.put(1, &[[1; PAGE_SIZE]; 3], &state));
+        (cache, state)
+    }
+
+    #[test]
+    fn a_change_drops_only_its_pages_and_is_hidden_from_older_states() {
+        let (mut cache, old) = filled(7);
+        let new = cache.learn(&old, Source::Leader, &update(7, 12, 11, Some(&[2_u64.to_le_bytes()])));
+        assert!(cache.get(1, &old).is_some() && cache.get(1, &new).is_some() && cache.get(2, &new).is_none());
+        assert!(!cache.put(2, &[[1; PAGE_SIZE]], &old));
+        assert!(cache.put(2, &[[2; PAGE_SIZE]], &new));
+        assert!(cache.get(2, &old).is_none());
+        let late = cache.learn(&old, Source::Leader, &update(7, 10, 9, Some(&[])));
+        assert_eq!(cache.get(2, &late), Some(&[2; PAGE_SIZE]));
+    }
+
+    #[test]
+    fn another_record_or_unknown_changes_drop_everything() {
+        for answer in [update(8, 10, 9, Some(&[])), update(7, 12, 11, None)] {
+            let (mut cache, old) = filled(7);
+            let new = cache.learn(&old, Source::Leader, &answer);
+            assert!(cache.get(1, &new).is_none() && !new.has_content_of(&old));
+        }
+    }
+
+    #[test]
+    fn the_cache_is_limited() {
+        let (mut cache, state) = filled(7);
+        for number in 4..MOST_PAGES as u32 + 100 {
+            cache.put(number, &[[1; PAGE_SIZE]], &state);
+        }
+        assert_eq!(cache.pages.iter().flatten().count(), MOST_PAGES);
+    }
+}

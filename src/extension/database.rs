@@ -1,0 +1,113 @@
+//! What the connections of a process to one database share: the page cache and idle sessions.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use super::cache::Cache;
+use super::keeper::Keeper;
+use super::settings::Settings;
+use crate::db::{PagedSession, Reads};
+use crate::error::Result;
+use crate::limits::{self, Timeout};
+use crate::net::fork::PerProcess;
+
+/// Web frameworks connect for each request, so databases stay open without connections, but only so many.
+const MOST_UNUSED: usize = 8;
+
+/// The one that was opened last is at the end.
+static OPEN: PerProcess<Mutex<Vec<Arc<Database>>>> = PerProcess::new();
+
+pub(super) struct Database {
+    settings: Settings,
+    keeper: Arc<Keeper>,
+    reads: Arc<Reads>,
+    timeout: Timeout,
+    idle: Mutex<Vec<Session>>,
+    has_looked_for_older: AtomicBool,
+    pub(super) cache: Mutex<Cache>,
+}
+
+/// A session, and the number of the keeper's route that it uses.
+pub(super) struct Session(Box<PagedSession>, u64);
+
+impl Deref for Session {
+    type Target = PagedSession;
+
+    fn deref(&self) -> &PagedSession {
+        &self.0
+    }
+}
+
+impl DerefMut for Session {
+    fn deref_mut(&mut self) -> &mut PagedSession {
+        &mut self.0
+    }
+}
+
+impl Database {
+    pub(super) fn open(settings: Settings) -> Result<Arc<Self>> {
+        let mut open = OPEN.get().lock();
+        let database = match open.iter().position(|known| known.settings == settings) {
+            Some(at) => open.remove(at),
+            None => Arc::new(Self::new(settings)?),
+        };
+        let is_unused = |known: &Arc<Self>| Arc::strong_count(known) == 1;
+        if open.iter().filter(|known| is_unused(known)).count() >= MOST_UNUSED
+            && let Some(oldest) = open.iter().position(is_unused)
+        {
+            open.remove(oldest);
+        }
+        open.push(Arc::clone(&database));
+        Ok(database)
+    }
+
+    fn new(settings: Settings) -> Result<Self> {
+        let (reads, timeout) = (Reads::default(), Timeout::new(&limits::NODE_CALL));
+        reads.set(settings.read_mode, false);
+        timeout.set(settings.timeout_ms);
+        Ok(Self {
+            keeper: Keeper::of(&settings.cluster)?,
+            settings,
+            reads: Arc::new(reads),
+            timeout,
+            idle: Mutex::default(),
+            has_looked_for_older: AtomicBool::new(false),
+            cache: Mutex::default(),
+        })
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.settings.database
+    }
+
+    pub(super) fn deadline(&self) -> Instant {
+        Instant::now() + self.timeout.get()
+    }
+
+    pub(super) fn take_session(&self, deadline: Instant) -> Result<Session> {
+        while let Some(session) = self.idle.lock().pop() {
+            if session.1 == self.keeper.changes() {
+                return Ok(session);
+            }
+        }
+        let route = self.keeper.changes();
+        let session = PagedSession::new(self.keeper.connector(deadline)?, self.name(), &self.reads)?;
+        Ok(Session(Box::new(session), route))
+    }
+
+    pub(super) fn keep_session(&self, session: Session) {
+        let mut idle = self.idle.lock();
+        if idle.len() < limits::SPARES {
+            idle.push(session);
+        }
+    }
+
+    /// Returns true once.
+    pub(super) fn should_look_for_older_members(&self) -> bool {
+        !self.has_looked_for_older.swap(true, Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,173 @@
+//! Lets one process of a host run the node. The others reach the cluster as clients, and one of them takes over when it ends.
+
+use std::fs::{DirBuilder, File, TryLockError};
+use std::os::unix::fs::DirBuilderExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+use super::settings::{Cluster, NodeSettings};
+use crate::client::Connector;
+use crate::engine;
+use crate::error::{Error, Kind, Result};
+use crate::log;
+use crate::net::fork::{self, PerProcess};
+use crate::net::sys;
+use crate::node::Node;
+use crate::tls::{self, Tls};
+
+/// Between two attempts to start the node, and between two checks that it still runs.
+const PAUSE: Duration = Duration::from_secs(1);
+
+static KEEPERS: PerProcess<Mutex<Vec<Arc<Keeper>>>> = PerProcess::new();
+
+/// The way of this process to one cluster. It lasts as long as the process.
+pub(super) struct Keeper {
+    cluster: Cluster,
+    /// None: the node is starting for the first time.
+    route: Mutex<Option<Result<Arc<Connector>>>>,
+    decided: Condvar,
+    /// Counts the changes of `route`, after which sessions are made anew.
+    changes: AtomicU64,
+}
+
+impl Keeper {
+    /// Does not wait for the node's start.
+    pub(super) fn of(cluster: &Cluster) -> Result<Arc<Self>> {
+        let mut all = KEEPERS.get().lock();
+        if let Some(known) = all.iter().find(|known| known.cluster == *cluster) {
+            return Ok(Arc::clone(known));
+        }
+        let dir = |cluster: &Cluster| cluster.node.as_ref().map(|node| node.dir.clone());
+        if let Some(ours) =
+            dir(cluster).filter(|ours| all.iter().any(|known| dir(&known.cluster).as_ref() == Some(ours)))
+        {
+            return Err(Error::invalid(format!(
+                "this process already uses the directory {} with another address, cluster, bind, bootstrap or certificate",
+                ours.display()
+            )));
+        }
+        let keeper = Arc::new(Self {
+            cluster: cluster.clone(),
+            route: Mutex::new(None),
+            decided: Condvar::new(),
+            changes: AtomicU64::new(0),
+        });
+        keeper.begin()?;
+        all.push(Arc::clone(&keeper));
+        Ok(keeper)
+    }
+
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
+    }
+
+    pub(super) fn connector(&self, deadline: Instant) -> Result<Arc<Connector>> {
+        let mut route = self.route.lock();
+        self.decided
+            .wait_while_until(&mut route, |route| route.is_none(), deadline);
+        route.clone().unwrap_or_else(|| {
+            Err(Error::new(
+                Kind::NoLeader,
+                "the node is still starting: it reads its data, or waits for the other members",
+            ))
+        })
+    }
+
+    fn set(&self, route: Result<Arc<Connector>>) {
+        *self.route.lock() = Some(route);
+        self.changes.fetch_add(1, Ordering::AcqRel);
+        self.decided.notify_all();
+    }
+
+    fn begin(self: &Arc<Self>) -> Result<()> {
+        let tls = self.cluster.tls.as_ref().map(Tls::new).transpose()?;
+        let Some(settings) = self.cluster.node.clone() else {
+            let tls = if tls.is_some() { tls } else { tls::of_process()? };
+            self.set(Ok(Arc::new(
+                Connector::new(None, self.cluster.members.clone()).secured(tls),
+            )));
+            return Ok(());
+        };
+        let node = make_node(&settings, &self.cluster, tls)?;
+        let client = Arc::new(node.outside_connector()?);
+        if !fork::may_start_node() {
+            self.set(Ok(client));
+            return Ok(());
+        }
+        let failed = |error| Error::invalid(format!("dir {}: {error}", settings.dir.display()));
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&settings.dir)
+            .map_err(failed)?;
+        let (keeper, directory) = (Arc::clone(self), File::open(&settings.dir).map_err(failed)?);
+        sys::spawn("dqlite-keeper", move || keeper.keep(&node, &directory, &client))
+            .map(drop)
+            .map_err(|error| Error::internal(format!("no thread for the node: {error}")))
+    }
+
+    /// The lock on the directory itself elects the process. The engine's own lock comes too late for that: after the port.
+    fn keep(&self, node: &Node, directory: &File, client: &Arc<Connector>) {
+        // Where directories cannot be locked, the processes compete for the engine's lock.
+        if let Err(TryLockError::WouldBlock) = directory.try_lock() {
+            self.set(Ok(Arc::clone(client)));
+            let _ = directory.lock();
+        }
+        let mut is_client = false;
+        loop {
+            if !node.is_held_elsewhere() {
+                is_client = false;
+                self.run(node);
+            } else if !std::mem::replace(&mut is_client, true) {
+                // A program that does not use the extension, such as `dqlitepy serve`, runs the node.
+                self.set(Ok(Arc::clone(client)));
+            }
+            thread::sleep(PAUSE);
+        }
+    }
+
+    /// Returns when the node has failed, or has not started.
+    fn run(&self, node: &Node) {
+        let started = node.start().and_then(|()| node.connector());
+        let error = match started {
+            Ok(connector) => {
+                self.set(Ok(connector));
+                loop {
+                    thread::sleep(PAUSE);
+                    if let Err(error) = node.connector() {
+                        let _ = node.stop();
+                        break error;
+                    }
+                }
+            }
+            Err(_) if node.is_held_elsewhere() => return,
+            Err(error) => error,
+        };
+        log::error(format_args!("the node of the SQLite extension does not run: {error}"));
+        self.set(Err(error.at("the node does not run")));
+    }
+}
+
+fn make_node(settings: &NodeSettings, cluster: &Cluster, tls: Option<Arc<Tls>>) -> Result<Node> {
+    let dir = settings
+        .dir
+        .to_str()
+        .ok_or_else(|| Error::invalid("dir is not UTF-8"))?;
+    let node = Node::new(
+        engine::generate_id(&settings.address)?,
+        &settings.address,
+        dir,
+        cluster.members.clone(),
+    )?;
+    node.configure(|config| {
+        config.bind.clone_from(&settings.bind);
+        config.options.bootstrap = settings.bootstrap;
+        config.tls = tls;
+        Ok(())
+    })?;
+    Ok(node)
+}

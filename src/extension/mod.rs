@@ -1,0 +1,11 @@
+//! Shows a replicated database to the host's own SQLite as a file of pages (docs/extension.md). `ffi::extension` is the VFS on top.
+
+mod cache;
+mod database;
+mod file;
+mod keeper;
+mod settings;
+mod snapshot;
+
+pub(crate) use file::{File, Host, Level};
+pub(crate) use settings::Settings;

@@ -1,0 +1,193 @@
+//! Reads the name and the settings of a replicated database from a URI or a marker file.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::db::{self, ReadMode};
+use crate::error::{Error, Result};
+use crate::net::{self, Address};
+use crate::node::Bootstrap;
+use crate::tls;
+
+/// The first line of a marker is this text and the version of its format.
+const MARKER: &str = "dqlitepy marker ";
+const LONGEST_MARKER: u64 = 16 << 10;
+
+const KEYS: [&str; 11] = [
+    "database",
+    "address",
+    "dir",
+    "cluster",
+    "bind",
+    "bootstrap",
+    "read_mode",
+    "timeout_ms",
+    "tls_cert",
+    "tls_key",
+    "tls_ca",
+];
+/// Keys of a URI that SQLite reads itself. Drivers' own keys begin with an underscore.
+const SQLITE_KEYS: [&str; 5] = ["vfs", "mode", "cache", "psow", "modeof"];
+
+/// The node that one process of the host runs.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct NodeSettings {
+    pub(super) address: String,
+    pub(super) dir: PathBuf,
+    pub(super) bind: Option<Address>,
+    pub(super) bootstrap: Bootstrap,
+}
+
+/// How a process reaches a cluster.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Cluster {
+    pub(super) node: Option<NodeSettings>,
+    pub(super) members: Vec<Address>,
+    pub(super) tls: Option<tls::Settings>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Settings {
+    pub(super) database: String,
+    pub(super) cluster: Cluster,
+    pub(super) read_mode: ReadMode,
+    /// 0: the process's limit for calls.
+    pub(super) timeout_ms: u32,
+}
+
+impl Settings {
+    pub(crate) fn of_uri(path: &Path, pairs: &[(String, String)]) -> Result<Self> {
+        let pairs = pairs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let ours = pairs.filter(|(key, _)| !SQLITE_KEYS.contains(key) && !key.starts_with('_'));
+        Self::new(path, &ours.collect::<Vec<_>>()).map_err(|error| error.at("the URI"))
+    }
+
+    /// Returns None if the file is no marker.
+    pub(crate) fn of_marker(path: &Path) -> Option<Result<Self>> {
+        // Closing any descriptor of a real database would drop the process's locks on it. Its size is a multiple of 512.
+        let found = fs::metadata(path).ok()?;
+        if !found.is_file() || found.len().is_multiple_of(512) || found.len() > LONGEST_MARKER {
+            return None;
+        }
+        let bytes = fs::read(path).ok()?;
+        let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+        let parsed = parse_marker(text.strip_prefix(MARKER.as_bytes())?).and_then(|pairs| Self::new(path, &pairs));
+        Some(parsed.map_err(|error| error.at(format!("the marker {}", path.display()))))
+    }
+
+    fn new(path: &Path, pairs: &[(&str, &str)]) -> Result<Self> {
+        for (at, (key, value)) in pairs.iter().enumerate() {
+            if !KEYS.contains(key) {
+                return Err(Error::invalid(format!(
+                    "{key:?} is no setting; the settings are {}",
+                    KEYS.join(", ")
+                )));
+            }
+            if value.is_empty() || pairs[..at].iter().any(|(earlier, _)| earlier == key) {
+                return Err(Error::invalid(format!("{key} needs exactly one value")));
+            }
+        }
+        let get = |wanted: &str| pairs.iter().find(|(key, _)| *key == wanted).map(|(_, value)| *value);
+        // Workers may have different working directories.
+        let beside = |name: &str| path.parent().unwrap_or(Path::new("")).join(name);
+        let database = get("database")
+            .or_else(|| path.file_name()?.to_str())
+            .unwrap_or_default();
+        db::check_name(database)?;
+        let cluster = Cluster {
+            node: node(&get, &beside)?,
+            members: get("cluster").map(net::parse_csv).transpose()?.unwrap_or_default(),
+            tls: certificates(&get, &beside)?,
+        };
+        if cluster.node.is_none() && cluster.members.is_empty() {
+            return Err(Error::invalid(
+                "set address and dir for a node on this host, cluster for nodes elsewhere, or all three",
+            ));
+        }
+        let read_mode = get("read_mode").map(|mode| ReadMode::parse(mode, "read_mode"));
+        let timeout_ms = get("timeout_ms").map(|text| text.parse().ok().filter(|ms| *ms > 0));
+        Ok(Self {
+            database: database.to_owned(),
+            cluster,
+            read_mode: read_mode
+                .or_else(ReadMode::of_environment)
+                .unwrap_or(Ok(ReadMode::Linearizable))?,
+            timeout_ms: timeout_ms
+                .unwrap_or(Some(0))
+                .ok_or_else(|| Error::invalid("timeout_ms is a number of milliseconds above 0"))?,
+        })
+    }
+}
+
+type Get<'a, 'b> = &'b dyn Fn(&str) -> Option<&'a str>;
+
+fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<NodeSettings>> {
+    let (Some(address), Some(dir)) = (get("address"), get("dir")) else {
+        return match ["address", "dir", "bind", "bootstrap"]
+            .into_iter()
+            .find(|key| get(key).is_some())
+        {
+            Some(key) => Err(Error::invalid(format!(
+                "{key} is a setting of a node, which needs both address and dir"
+            ))),
+            None => Ok(None),
+        };
+    };
+    let bootstrap = match get("bootstrap").unwrap_or("unanimous") {
+        "unanimous" => Bootstrap::Unanimous,
+        "auto" => Bootstrap::Auto,
+        "never" => Bootstrap::Never,
+        "force" => Bootstrap::Force,
+        other => {
+            return Err(Error::invalid(format!(
+                "bootstrap is unanimous, auto, never or force, not {other:?}"
+            )));
+        }
+    };
+    Ok(Some(NodeSettings {
+        // The host's other processes dial it, so the kernel cannot choose the port.
+        address: Address::parse_peer(address, "address")?.to_string(),
+        dir: beside(dir).components().collect(),
+        bind: get("bind")
+            .map(|bind| Address::parse_listen(bind, "bind"))
+            .transpose()?,
+        bootstrap,
+    }))
+}
+
+fn certificates(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<tls::Settings>> {
+    let file = |key| get(key).map(|name| beside(name).to_string_lossy().into_owned());
+    match (file("tls_cert"), file("tls_key"), file("tls_ca")) {
+        (Some(certificate), Some(key), pool) => Ok(Some(tls::Settings {
+            certificate,
+            key,
+            pool,
+            clients: None,
+        })),
+        (None, None, None) => Ok(None),
+        _ => Err(Error::invalid("TLS needs both tls_cert and tls_key")),
+    }
+}
+
+/// Takes the text behind `MARKER`.
+fn parse_marker(text: &[u8]) -> Result<Vec<(&str, &str)>> {
+    let text = str::from_utf8(text).map_err(|_| Error::invalid("it is damaged: it is not UTF-8"))?;
+    let mut lines = text.lines().map(str::trim);
+    if lines.next() != Some("1") {
+        return Err(Error::invalid("it is damaged, or has the format of a later release"));
+    }
+    let mut lines: Vec<&str> = lines
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .collect();
+    // A marker that has lost its list of members would found a cluster of its own.
+    if lines.pop() != Some("end") {
+        return Err(Error::invalid("it is cut off: its last line has to be \"end\""));
+    }
+    let pairs = lines.into_iter().map(|line| match line.split_once('=') {
+        Some((key, value)) => Ok((key.trim(), value.trim())),
+        None => Err(Error::invalid(format!(
+            "it is damaged: the line {line:?} is not KEY = VALUE"
+        ))),
+    });
+    pairs.collect()
+}

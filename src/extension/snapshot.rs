@@ -1,0 +1,174 @@
+//! One connection's view of a database while it has a lock of SQLite: a fixed state, and perhaps the cluster's write lock.
+
+use std::time::Duration;
+
+use super::cache::State;
+use super::database::{Database, Session};
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::memory;
+use crate::pages::{Field, MOST_FETCHED, PAGE_SIZE, Page};
+use crate::wire::Update;
+
+/// SQLite's code for a writer whose snapshot is not the newest state.
+pub(super) const BUSY_SNAPSHOT: i32 = 5 | 2 << 8;
+/// How long a commit waits for the write lock that it has lost with a leader.
+const RELOCK_WAIT: Duration = Duration::from_secs(5);
+
+pub(super) struct Snapshot {
+    session: Session,
+    pub(super) state: State,
+    /// Pages of the database; 0 until page 1 was read.
+    size: u32,
+    /// The page behind the last fetch, and that fetch's length. A scan doubles it each time.
+    read_ahead: (u32, u32),
+    /// The last fetch and its first page, if the cache has moved on and does not take it.
+    fetched: (u32, Vec<Page>),
+}
+
+impl Snapshot {
+    /// Takes a state as the read mode demands; with `lock_wait` the newest one and the write lock.
+    pub(super) fn take(database: &Database, lock_wait: Option<Duration>) -> Result<Self> {
+        let deadline = database.deadline();
+        let mut session = database.take_session(deadline)?;
+        let known = database.cache.lock().state();
+        let mut state = known;
+        let mut learn = |source, update: &Update<'_>| state = database.cache.lock().learn(&known, source, update);
+        let taken = match lock_wait {
+            Some(wait) => session.lock(known.position, wait, &mut learn, deadline),
+            None => session.version(known.position, &mut learn, deadline),
+        };
+        if let Err(error) = taken {
+            database.keep_session(session);
+            return Err(error);
+        }
+        Ok(Self {
+            session,
+            state,
+            size: 0,
+            read_ahead: (0, 1),
+            fetched: (0, Vec::new()),
+        })
+    }
+
+    pub(super) fn release(mut self, database: &Database) {
+        self.unlock(database);
+        database.keep_session(self.session);
+    }
+
+    pub(super) fn has_lock(&self) -> bool {
+        self.session.has_lock()
+    }
+
+    /// Takes the write lock, if the database is still in this state.
+    pub(super) fn lock(&mut self, database: &Database, wait: Duration) -> Result<()> {
+        let (known, mut newest) = (self.state, None);
+        let mut learn = |source, update: &Update<'_>| {
+            let state = database.cache.lock().learn(&known, source, update);
+            newest = update.changed.is_some_and(<[_]>::is_empty).then_some(state);
+        };
+        self.session
+            .lock(known.position, wait, &mut learn, database.deadline())?;
+        let Some(state) = newest else {
+            self.unlock(database);
+            return Err(Error::sql(
+                BUSY_SNAPSHOT,
+                "another writer has changed the database since this transaction began to read",
+            ));
+        };
+        self.state = state;
+        Ok(())
+    }
+
+    pub(super) fn unlock(&mut self, database: &Database) {
+        if self.has_lock() {
+            self.session.unlock(database.deadline());
+        }
+    }
+
+    /// Copies bytes of a page from `offset` on.
+    pub(super) fn read(&mut self, database: &Database, number: u32, offset: usize, into: &mut [u8]) -> Result<()> {
+        let mut copy = |page: &Page| into.copy_from_slice(&page[offset..offset + into.len()]);
+        if database.cache.lock().get(number, &self.state).map(&mut copy).is_some() {
+            return Ok(());
+        }
+        let (first, pages) = &self.fetched;
+        if number
+            .checked_sub(*first)
+            .and_then(|at| pages.get(at as usize))
+            .map(&mut copy)
+            .is_some()
+        {
+            return Ok(());
+        }
+        let (next, last_count) = self.read_ahead;
+        // A scan of a table meets the inner pages of its tree out of order, and skips them later.
+        let is_scan = (next..next.saturating_add(4)).contains(&number);
+        let count = if is_scan { (2 * last_count).min(MOST_FETCHED) } else { 1 };
+        let count = count.min(self.size.saturating_sub(number) + 1);
+        self.read_ahead = (number.saturating_add(count), count);
+        let (state, fetched) = (&self.state, &mut self.fetched);
+        let mut take = |pages: &[Page]| {
+            copy(&pages[0]);
+            fetched.1.clear();
+            if !database.cache.lock().put(number, pages, state)
+                && memory::reserve(&mut fetched.1, pages.len(), "pages").is_ok()
+            {
+                fetched.0 = number;
+                fetched.1.extend_from_slice(pages);
+            }
+        };
+        self.session
+            .fetch(state.position, number, count, &mut take, database.deadline())
+    }
+
+    pub(super) fn size(&mut self, database: &Database) -> Result<u32> {
+        if self.size == 0 {
+            let mut word = [0; 4];
+            self.read(database, 1, Field::Size as usize, &mut word)?;
+            // Page 1 of a deleted database says 0.
+            self.size = u32::from_be_bytes(word).max(1);
+        }
+        Ok(self.size)
+    }
+
+    /// Commits pages, whose numbers rise, and moves on to the new state. Returns false if the commit is certain but its place in
+    /// the log is not, in which case the snapshot stays before it.
+    pub(super) fn commit(&mut self, database: &Database, pages: &[(u32, &Page)], size: u32) -> Result<bool> {
+        // A large commit gets a second for each 4 MiB on top of the limit for calls.
+        let allowance = Duration::from_millis((pages.len() * PAGE_SIZE / (4 << 10)) as u64);
+        let mut repeats = 0..limits::REPEATS;
+        loop {
+            // While the database is unchanged, any leader can take the same pages.
+            if !self.has_lock() {
+                self.lock(database, RELOCK_WAIT).map_err(|error| {
+                    Error::new(
+                        Kind::TransactionLost,
+                        format!("the write lock was lost with the leader, and nothing was committed: {error}"),
+                    )
+                })?;
+            }
+            let (base, mut next) = (self.state, None);
+            let mut learn =
+                |_, update: &Update<'_>| next = Some(database.cache.lock().learn_own(&base, update, pages, size));
+            match self.session.commit(pages, &mut learn, database.deadline() + allowance) {
+                Err(error)
+                    if matches!(error.kind(), Kind::TransactionLost | Kind::Retry) && repeats.next().is_some() =>
+                {
+                    continue;
+                }
+                committed => committed?,
+            }
+            if let Some(state) = next {
+                (self.state, self.size) = (state, size);
+                self.fetched.1.clear();
+            }
+            return Ok(next.is_some());
+        }
+    }
+
+    /// Returns the address of a member that runs go-dqlite or an earlier release.
+    pub(super) fn older_member(&self, database: &Database) -> Option<String> {
+        self.session.older_member(database.deadline()).ok().flatten()
+    }
+}

@@ -1,0 +1,69 @@
+//! Writes a node's answers to VERSION and FETCH (docs/protocol.md, 5.8).
+
+use super::undo::{Current, Record};
+use super::{PAGE_SIZE, Position};
+
+/// Pages in the answer to one FETCH.
+pub(crate) const MOST_FETCHED: u32 = 64;
+/// A client with more changes than this to learn of drops its cache instead.
+const MOST_LISTED: usize = 4096;
+/// The pages of a small change come with their list, which saves the client a request for each.
+const MOST_SENT: usize = 8;
+/// In place of the number of changed pages: the node does not know which they are.
+pub(crate) const UNKNOWN: u64 = u64::MAX;
+
+struct Output<'a> {
+    room: &'a mut [u8],
+    size: usize,
+}
+
+impl Output<'_> {
+    fn bytes(&mut self, bytes: &[u8]) {
+        self.room[self.size..][..bytes.len()].copy_from_slice(bytes);
+        self.size += bytes.len();
+    }
+
+    fn words(&mut self, words: impl IntoIterator<Item = u64>) {
+        for word in words {
+            self.bytes(&word.to_le_bytes());
+        }
+    }
+
+    fn pages(&mut self, record: &Record, numbers: &[u32], index: u64, current: Current) {
+        for (number, present) in numbers.iter().zip(current(numbers)) {
+            self.bytes(record.page_at(*number, index).or(present).unwrap_or(&[0; PAGE_SIZE]));
+        }
+    }
+}
+
+/// Describes the state `now` and its changes after the entry `since`, which is 0 if it is not known. Returns the answer's size.
+pub(crate) fn describe(record: &Record, since: u64, now: Position, current: Current, room: &mut [u8]) -> usize {
+    let mut out = Output { room, size: 0 };
+    let changed = record.changed(since, MOST_LISTED).filter(|_| since != 0);
+    let count = changed.as_ref().map_or(UNKNOWN, |numbers| numbers.len() as u64);
+    let numbers = changed.unwrap_or_default();
+    let sent = if numbers.len() <= MOST_SENT { numbers.len() } else { 0 };
+    out.words([
+        now.lineage,
+        now.index,
+        now.term,
+        record.last_change(now.index),
+        count,
+        sent as u64,
+    ]);
+    out.words(numbers.iter().copied().map(u64::from));
+    if sent > 0 {
+        out.pages(record, &numbers, now.index, current);
+    }
+    out.size
+}
+
+/// Writes `count` pages from `first` on as they were after the entry `index`. Returns the answer's size.
+pub(crate) fn fetch(record: &Record, index: u64, first: u32, count: u32, current: Current, room: &mut [u8]) -> usize {
+    let mut out = Output { room, size: 0 };
+    let numbers: Vec<u32> = (0..count).map(|offset| first + offset).collect();
+    out.words([count.into()]);
+    out.words(numbers.iter().copied().map(u64::from));
+    out.pages(record, &numbers, index, current);
+    out.size
+}

@@ -1,0 +1,221 @@
+//! Keeps the earlier content of changed pages, so that a reader's snapshot is only an index of the log and holds no lock.
+
+use std::collections::{HashMap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
+
+use super::{Field, PAGE_SIZE, Page};
+
+/// Pages that one node keeps for all its databases together: 64 MiB.
+const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
+
+/// Returns the present content of pages, whose numbers rise. A page that does not exist is None.
+pub(crate) type Current<'a, 'b> = &'b dyn Fn(&[u32]) -> Vec<Option<&'a Page>>;
+
+/// The changes of one database after the entry `oldest`.
+pub(crate) struct Record {
+    /// Names this record. Indexes of one lineage belong to one log.
+    pub(crate) lineage: u64,
+    pub(crate) oldest: u64,
+    /// The entry and the page of each change, in the order of the log.
+    changes: VecDeque<(u64, u32)>,
+    /// For each page: the entries that have changed it, and its content before each.
+    before: HashMap<u32, VecDeque<(u64, Box<Page>)>>,
+}
+
+impl Record {
+    /// The last entry that may have changed the database, up to `applied`.
+    pub(crate) fn last_change(&self, applied: u64) -> u64 {
+        let last = self.changes.iter().rev().find(|(index, _)| *index <= applied);
+        last.map_or(self.oldest, |(index, _)| *index)
+    }
+
+    /// The rising numbers of the pages that have changed after `since`; None if there were more than `most` changes.
+    pub(crate) fn changed(&self, since: u64, most: usize) -> Option<Vec<u32>> {
+        let first = self.changes.partition_point(|(index, _)| *index <= since);
+        if self.changes.len() - first > most {
+            return None;
+        }
+        let mut numbers: Vec<u32> = self.changes.range(first..).map(|(_, number)| *number).collect();
+        numbers.sort_unstable();
+        numbers.dedup();
+        Some(numbers)
+    }
+
+    /// The content of a page after the entry `index`; None: it is the present one.
+    pub(crate) fn page_at(&self, number: u32, index: u64) -> Option<&Page> {
+        let contents = self.before.get(&number)?;
+        let (_, page) = contents.get(contents.partition_point(|(changed, _)| *changed <= index))?;
+        Some(page)
+    }
+
+    fn drop_oldest(&mut self) -> Option<Box<Page>> {
+        let (index, number) = self.changes.pop_front()?;
+        self.oldest = index;
+        let contents = self.before.get_mut(&number)?;
+        let (_, page) = contents.pop_front()?;
+        if contents.is_empty() {
+            self.before.remove(&number);
+        }
+        Some(page)
+    }
+}
+
+/// The records of one node, by the names of the databases.
+#[derive(Default)]
+pub(crate) struct Undo(HashMap<Box<[u8]>, Record>);
+
+impl Undo {
+    /// Returns a database's record, which begins after the entry `applied` if there is none yet.
+    pub(crate) fn open(&mut self, database: &[u8], applied: u64) -> Option<&Record> {
+        if !self.0.contains_key(database) {
+            let record = Record {
+                lineage: RandomState::new().hash_one(database).max(1),
+                oldest: applied,
+                changes: VecDeque::new(),
+                before: HashMap::new(),
+            };
+            self.0.insert(database.into(), record);
+        }
+        self.get(database)
+    }
+
+    pub(crate) fn get(&self, database: &[u8]) -> Option<&Record> {
+        self.0.get(database)
+    }
+
+    /// Ends the record of one database, or of all.
+    pub(crate) fn forget(&mut self, database: Option<&[u8]>) {
+        match database {
+            Some(database) => drop(self.0.remove(database)),
+            None => self.0.clear(),
+        }
+    }
+
+    /// Call it before the entry `index` writes these pages. `first` is the new page 1, if that is among them.
+    pub(crate) fn keep(
+        &mut self,
+        database: &[u8],
+        index: u64,
+        written: &[u64],
+        first: Option<&Page>,
+        current: Current,
+    ) {
+        let Some(record) = self.0.get(database) else { return };
+        // An entry with several transactions comes once with all pages, and then without any. An attempt may be repeated.
+        if record.changes.back().is_some_and(|(last, _)| *last == index) || record.oldest == index {
+            return;
+        }
+        if written.is_empty() {
+            return self.forget(Some(database));
+        }
+        let mut numbers: Vec<u32> = written.iter().map(|number| *number as u32).collect();
+        if let Some(first) = first {
+            // A new page has no earlier content, and a page that is cut off may come back with another one.
+            let old_size = current(&[1])[0].map_or(0, |page| Field::Size.get(page)).max(1);
+            numbers.retain(|number| *number <= old_size);
+            let size = Field::Size.get(first);
+            numbers.extend((size..old_size).map(|number| number + 1).take(MOST_KEPT + 1));
+        }
+        numbers.sort_unstable();
+        numbers.dedup();
+        if numbers.len() > MOST_KEPT || self.add(database, index, &numbers, &current(&numbers)).is_none() {
+            self.restart(database, index);
+        }
+    }
+
+    /// Returns None if memory is short.
+    fn add(&mut self, database: &[u8], index: u64, numbers: &[u32], pages: &[Option<&Page>]) -> Option<()> {
+        let kept: usize = self.0.values().map(|record| record.changes.len()).sum();
+        let mut unused = Vec::new();
+        for _ in MOST_KEPT..kept + numbers.len() {
+            let largest = self.0.values_mut().max_by_key(|record| record.changes.len())?;
+            unused.push(largest.drop_oldest()?);
+        }
+        let record = self.0.get_mut(database)?;
+        record.changes.try_reserve(numbers.len()).ok()?;
+        record.before.try_reserve(numbers.len()).ok()?;
+        for (number, page) in numbers.iter().zip(pages) {
+            let mut copy = unused.pop().or_else(super::new_page)?;
+            *copy = *page.unwrap_or(&[0; PAGE_SIZE]);
+            record.changes.push_back((index, *number));
+            record.before.entry(*number).or_default().push_back((index, copy));
+        }
+        Some(())
+    }
+
+    /// Gives up all states before the entry `index`.
+    fn restart(&mut self, database: &[u8], index: u64) {
+        if let Some(record) = self.0.get_mut(database) {
+            (record.oldest, record.changes, record.before) = (index, VecDeque::new(), HashMap::new());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Applies an entry that gives the database `size` pages, and fills those of `written` with the entry's index.
+    fn apply(undo: &mut Undo, pages: &mut Vec<Page>, index: u64, size: usize, mut written: Vec<u64>) {
+        written.extend(pages.len() as u64 + 1..=size as u64);
+        let mut first = [index as u8; PAGE_SIZE];
+        Field::Size.set(&mut first, size as u32);
+        let first = (size != pages.len()).then_some(first);
+        written.extend(first.map(|_| 1));
+        let current = |numbers: &[u32]| numbers.iter().map(|number| pages.get(*number as usize - 1)).collect();
+        undo.keep(b"a", index, &written, first.as_ref(), &current);
+        undo.keep(b"a", index, &[], None, &current);
+        pages.resize(size, [0; PAGE_SIZE]);
+        for number in written {
+            pages[number as usize - 1] = first.filter(|_| number == 1).unwrap_or([index as u8; PAGE_SIZE]);
+        }
+    }
+
+    #[test]
+    fn every_earlier_state_can_be_read() {
+        let (mut undo, mut seed, mut states) = (Undo::default(), 1_u64, vec![Vec::new()]);
+        let mut below = |limit: usize| {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (seed >> 33) as usize % limit
+        };
+        undo.open(b"a", 0);
+        for index in 1..200 {
+            let mut pages = states[index - 1].clone();
+            let size = if index == 1 || below(3) == 0 {
+                2 + below(20)
+            } else {
+                pages.len()
+            };
+            let written = (0..3).map(|_| 2 + below(size - 1) as u64).collect();
+            apply(&mut undo, &mut pages, index as u64, size, written);
+            states.push(pages);
+        }
+        let (record, last) = (undo.get(b"a").unwrap(), &states[199]);
+        for (index, state) in states.iter().enumerate() {
+            let changed = record.changed(index as u64, usize::MAX).unwrap();
+            for (at, page) in state.iter().enumerate() {
+                let found = record.page_at(at as u32 + 1, index as u64);
+                assert_eq!(found.or(last.get(at)), Some(page));
+                assert_eq!(found.is_some(), changed.contains(&(at as u32 + 1)));
+            }
+        }
+    }
+
+    #[test]
+    fn the_oldest_states_are_given_up_at_the_limit() {
+        let (mut undo, mut pages) = (Undo::default(), Vec::new());
+        apply(&mut undo, &mut pages, 1, MOST_KEPT + 2, Vec::new());
+        undo.open(b"a", 1);
+        for (index, last, oldest) in [
+            (2, MOST_KEPT / 2, 1),
+            (3, MOST_KEPT / 2, 1),
+            (4, 9, 2),
+            (5, MOST_KEPT + 2, 5),
+        ] {
+            apply(&mut undo, &mut pages, index, MOST_KEPT + 2, (2..=last as u64).collect());
+            let record = undo.get(b"a").unwrap();
+            assert!(record.changes.len() <= MOST_KEPT);
+            assert_eq!((record.oldest, record.last_change(index)), (oldest, index));
+        }
+    }
+}

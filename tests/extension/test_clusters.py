@@ -1,0 +1,169 @@
+"""The extension on members, in workers that share a node, and in processes without one, while nodes fail."""
+
+import os
+import sqlite3
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+import support
+from hosts import Host, connect, marker, one
+from processes import libdqlitepy
+from test_receipts import Proxy
+
+TABLE = "CREATE TABLE t(id INTEGER PRIMARY KEY, a)"
+
+
+@pytest.fixture
+def outside(three, tmp_path):
+    return marker(tmp_path / "app.db", cluster=",".join(three.addresses))
+
+
+@pytest.fixture
+def hosts(tmp_path):
+    """Three programs, each with a node, by address."""
+    addresses = [support.free_address() for _ in range(3)]
+    with ExitStack() as stack:
+        markers = [marker(tmp_path / f"{at}.db", database="app", address=address, dir=f"data{at}", cluster=",".join(addresses)) for at, address in enumerate(addresses)]
+        hosts = {address: stack.enter_context(Host(path)) for address, path in zip(addresses, markers)}
+        hosts[addresses[2]].sql(TABLE)
+        with libdqlitepy.Client(addresses) as client:
+            support.wait_until(lambda: [member.role for member in client.cluster()] == [0] * 3, 30)
+        yield hosts
+
+
+def leader_of(hosts):
+    with libdqlitepy.Client(list(hosts)) as client:
+        return client.leader()
+
+
+def test_every_member_reads_what_another_has_just_written(hosts):
+    members = list(hosts.values())
+    for value in range(60):
+        members[value % 3].sql(f"INSERT INTO t(a) VALUES ({value})")
+        assert [member.sql("SELECT max(a) FROM t") for member in members] == [[(value,)]] * 3
+
+
+@pytest.mark.parametrize("begin", ["BEGIN IMMEDIATE", "BEGIN"])
+def test_writers_on_followers_do_not_starve(hosts, begin):
+    for address, host in hosts.items():
+        host.sql("SELECT * FROM t")
+    for address, host in hosts.items():
+        host.send(f"""
+while one(db, "SELECT count(*) FROM (SELECT 1 FROM t GROUP BY a HAVING count(*) >= 30)") < 3 and one(db, "SELECT count(*) FROM t") < 3000:
+    try:
+        db.execute({begin!r})
+        db.execute("INSERT INTO t VALUES (?, {address!r})", [one(db, "SELECT count(*) FROM t")])
+        db.commit()
+    except sqlite3.OperationalError as error:
+        assert ({begin!r}, error.sqlite_errorname) == ("BEGIN", "SQLITE_BUSY_SNAPSHOT"), error
+        db.rollback()
+""")
+    for host in hosts.values():
+        host.receive()
+    assert [count >= 30 for (count,) in host.sql("SELECT count(*) FROM t GROUP BY a")] == [True] * 3
+
+
+def test_a_follower_keeps_its_cursor_and_its_transaction_when_the_leader_dies(hosts):
+    leader = hosts.pop(leader_of(hosts))
+    writer, reader = hosts.values()
+    writer.sql("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300) INSERT INTO t(a) SELECT zeroblob(3000) FROM n")
+    reader.send("cursor = db.execute('SELECT length(a) FROM t')")
+    reader.receive()
+    writer.sql("BEGIN IMMEDIATE")
+    writer.sql("UPDATE t SET a = 'x'")
+    leader.kill()
+    writer.sql("COMMIT")
+    reader.send("result = cursor.fetchall()")
+    assert reader.receive() == [(3000,)] * 300
+    assert reader.sql("SELECT DISTINCT a FROM t") == [("x",)]
+
+
+def test_a_transaction_fails_if_another_writer_came_first_after_a_leader_change(three, outside):
+    db, other = connect(outside), connect(outside)
+    db.executescript(f"{TABLE}; BEGIN IMMEDIATE; INSERT INTO t VALUES (1, 'first')")
+    three.kill(three.leader())
+    other.execute("INSERT INTO t VALUES (1, 'second')")
+    with pytest.raises(sqlite3.OperationalError) as failure:
+        db.commit()
+    assert failure.value.sqlite_errorname == "SQLITE_IOERR_WRITE" and "nothing was committed" in one(db, "PRAGMA dqlitepy_error")
+    assert not db.in_transaction and db.execute("SELECT a FROM t").fetchall() == [("second",)]
+
+
+def test_without_a_majority_statements_fail_with_the_cause_and_work_again_later(three, tmp_path):
+    db = connect(marker(tmp_path / "app.db", cluster=",".join(three.addresses), timeout_ms=1500))
+    db.execute(TABLE)
+    gone = [three.leader(), (three.leader() + 1) % 3]
+    for member in gone:
+        three.kill(member)
+    for sql in ("SELECT * FROM t", "INSERT INTO t(a) VALUES (1)"):
+        with pytest.raises(sqlite3.OperationalError, match="disk I/O error"):
+            db.execute(sql)
+        assert "leader" in one(db, "PRAGMA dqlitepy_error")
+    three.start(*gone)
+    three.leader()
+    assert one(db, "SELECT count(*) FROM t") == 0
+
+
+@pytest.mark.parametrize("lost", ["request", "answer"])
+def test_a_commit_whose_connection_breaks_is_applied_once(tmp_path, lost):
+    address, bound = support.free_address(), support.free_address()
+    proxy = Proxy(address, bound)
+    with closing(proxy.listener), Host(marker(tmp_path / "app.db", address=address, bind=bound, dir="data")) as member:
+        member.sql(TABLE)
+        db = connect(marker(tmp_path / "client.db", database="app.db", cluster=address))
+        db.execute("INSERT INTO t(a) VALUES (1), (2), (3)")
+        cursor = db.execute("SELECT id FROM t WHERE id <= 3")
+        proxy.lose(lost, "only once")
+        db.execute("INSERT INTO t(a) VALUES ('only once')")
+        assert proxy.fault is None
+        assert one(db, "SELECT count(*) FROM t") == 4 and cursor.fetchall() == [(1,), (2,), (3,)]
+        db.execute("INSERT INTO t(a) VALUES (5)")
+        assert member.sql("SELECT a FROM t") == [(1,), (2,), (3,), ("only once",), (5,)]
+
+
+def runs_node(host):
+    return any(os.path.realpath(fd).endswith("dqlite-lock") for fd in Path(f"/proc/{host.process.pid}/fd").iterdir())
+
+
+def test_another_worker_takes_the_node_over(tmp_path):
+    path = marker(tmp_path / "app.db", address=support.free_address(), dir="data")
+    with ExitStack() as stack:
+        workers = [stack.enter_context(Host(path)) for _ in range(4)]
+        workers[0].sql(TABLE)
+        for rows in (4, 7, 9, 10):
+            for worker in workers:
+                worker.sql("INSERT INTO t(a) VALUES (1)")
+            assert workers[0].sql("SELECT count(*) FROM t") == [(rows,)]
+            (owner,) = filter(runs_node, workers)
+            owner.kill()
+            workers.remove(owner)
+
+
+def test_a_new_cluster_at_the_same_address_is_not_read_from_the_cache(tmp_path):
+    address = support.free_address()
+    db = connect(marker(tmp_path / "client.db", database="app.db", cluster=address))
+    for value in ("old", "new"):
+        with Host(marker(tmp_path / "app.db", address=address, dir=value)) as member:
+            member.sql(TABLE)
+            member.sql(f"INSERT INTO t(a) VALUES ('{value}')")
+            assert one(db, "SELECT a FROM t") == value
+
+
+def test_a_forked_child_opens_new_connections_and_cannot_use_inherited_ones(tmp_path):
+    with Host(marker(tmp_path / "app.db", address=support.free_address(), dir="data")) as parent:
+        parent.sql(TABLE)
+        parent.send("""
+if (child := os.fork()) == 0:
+    try:
+        db.execute("INSERT INTO t(a) VALUES ('inherited')")
+    except sqlite3.OperationalError:
+        connect(path).execute("INSERT INTO t(a) VALUES (?)", [one(db, "PRAGMA dqlitepy_error")])
+        db.close()
+    finally:
+        os._exit(0)
+os.waitpid(child, 0)
+""")
+        parent.receive()
+        ((cause,),) = parent.sql("SELECT a FROM t")
+        assert "before fork()" in cause
