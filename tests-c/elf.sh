@@ -15,11 +15,11 @@ here=$(dirname "$(realpath "$0")")
 shown=$(nm -D --defined-only "$LIB" | awk '{ print $3 }' | sed 's/@.*//' | sort)
 required=$(sed -n 's/^PROTOTYPE(\([a-z_]*\),.*/\1/p' "$here/prototypes.h" | sort)
 
-report exports_only_dqlitepy "$(grep -v '^dqlitepy_[a-z0-9_]*$' <<< "$shown" | tr '\n' ' ')"
+report exports_only_dqlitepy "$(grep -v -e '^dqlitepy_[a-z0-9_]*$' -e '^sqlite3_dqlitepy_init$' <<< "$shown" | tr '\n' ' ')"
 report exports_the_25 "$(comm -23 <(echo "$required") <(echo "$shown") | tr '\n' ' ')"
 [ "$(wc -l <<< "$required")" = 25 ] || report prototypes "prototypes.h does not list 25 functions"
 
-declared=$(tr -d '\n' < "$HEADER" | grep -o 'dqlitepy_[a-z0-9_]*(' | tr -d '(' | sort -u)
+declared=$(tr -d '\n' < "$HEADER" | grep -oE '(sqlite3_)?dqlitepy_[a-z0-9_]*\(' | tr -d '(' | sort -u)
 report header_declares_what_is_exported "$(diff <(echo "$shown") <(echo "$declared") | grep '^[<>]' | tr '\n' ' ')"
 
 needed=$(readelf -d "$LIB" | sed -n 's/.*(NEEDED).*\[\(.*\)\]/\1/p')

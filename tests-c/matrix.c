@@ -798,6 +798,9 @@ static void every_function(void)
 		/* A prototype stands at the start of a line; comments and members do not. */
 		if (line[0] < 'a' || line[0] > 'z' || strncmp(line, "typedef", 7) == 0 || !end)
 			continue;
+		/* Only a SQLite can call this one; see tests/extension. */
+		if (strstr(line, "sqlite3_dqlitepy_init("))
+			continue;
 		for (char *at = name; at && at < end; at = strstr(at + 1, "dqlitepy_"))
 			name = at;
 		*end = 0;

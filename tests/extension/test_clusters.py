@@ -24,7 +24,10 @@ def hosts(tmp_path):
     """Three programs, each with a node, by address."""
     addresses = [support.free_address() for _ in range(3)]
     with ExitStack() as stack:
-        markers = [marker(tmp_path / f"{at}.db", database="app", address=address, dir=f"data{at}", cluster=",".join(addresses)) for at, address in enumerate(addresses)]
+        markers = [
+            marker(tmp_path / f"{at}.db", database="app", address=address, dir=f"data{at}", cluster=",".join(addresses))
+            for at, address in enumerate(addresses)
+        ]
         hosts = {address: stack.enter_context(Host(path)) for address, path in zip(addresses, markers)}
         hosts[addresses[2]].sql(TABLE)
         with libdqlitepy.Client(addresses) as client:
@@ -67,7 +70,9 @@ while one(db, "SELECT count(*) FROM (SELECT 1 FROM t GROUP BY a HAVING count(*) 
 def test_a_follower_keeps_its_cursor_and_its_transaction_when_the_leader_dies(hosts):
     leader = hosts.pop(leader_of(hosts))
     writer, reader = hosts.values()
-    writer.sql("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300) INSERT INTO t(a) SELECT zeroblob(3000) FROM n")
+    writer.sql(
+        "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300) INSERT INTO t(a) SELECT zeroblob(3000) FROM n"
+    )
     reader.send("cursor = db.execute('SELECT length(a) FROM t')")
     reader.receive()
     writer.sql("BEGIN IMMEDIATE")

@@ -20,12 +20,17 @@ def db(path):
 
 @pytest.fixture
 def session(db, node):
-    with closing(libdqlitepy.connect(addresses=[node["address"]], database=one(db, "PRAGMA dqlitepy_database"), autocommit=True)) as session:
+    with closing(
+        libdqlitepy.connect(addresses=[node["address"]], database=one(db, "PRAGMA dqlitepy_database"), autocommit=True)
+    ) as session:
         yield session
 
 
 def fill(db, rows):
-    db.execute("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?) INSERT INTO t(a) SELECT zeroblob(3000) FROM n", [rows])
+    db.execute(
+        "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?) INSERT INTO t(a) SELECT zeroblob(3000) FROM n",
+        [rows],
+    )
 
 
 def random_script(chance):
@@ -62,7 +67,9 @@ def test_connections_and_sessions_share_a_database(path, db, session, setting):
 def test_functions_and_collations_of_the_program_work_in_a_schema(db, session):
     db.create_function("twice", 1, lambda value: 2 * value, deterministic=True)
     db.create_collation("backwards", lambda a, b: (a < b) - (a > b))
-    db.executescript("""CREATE TABLE own(a COLLATE backwards UNIQUE, b AS (twice(a)) STORED); INSERT INTO own VALUES ('a'), ('b')""")
+    db.executescript(
+        """CREATE TABLE own(a COLLATE backwards UNIQUE, b AS (twice(a)) STORED); INSERT INTO own VALUES ('a'), ('b')"""
+    )
     assert db.execute("SELECT b FROM own ORDER BY a").fetchall() == [("bb",), ("aa",)]
     session.execute("INSERT INTO t(a) VALUES (1)")
     assert one(db, "SELECT count(*) FROM t") == 1
@@ -117,7 +124,11 @@ def test_a_write_to_a_temporary_table_leaves_the_write_lock_to_others(path, db, 
 
 
 def test_the_pragmas_of_frameworks_are_accepted(path, db):
-    for pragma, answer in [("journal_mode = WAL", "wal"), ("locking_mode = EXCLUSIVE", "normal"), ("journal_mode = TRUNCATE", "truncate")]:
+    for pragma, answer in [
+        ("journal_mode = WAL", "wal"),
+        ("locking_mode = EXCLUSIVE", "normal"),
+        ("journal_mode = TRUNCATE", "truncate"),
+    ]:
         assert one(db, f"PRAGMA {pragma}") == answer
     db.executescript("PRAGMA synchronous = NORMAL; PRAGMA mmap_size = 1000000; PRAGMA wal_checkpoint(TRUNCATE); PRAGMA optimize")
     fill(db, 3)
@@ -191,7 +202,10 @@ def test_a_wrong_marker_fails_with_its_cause(tmp_path, text, cause):
 
 def test_wrong_uris_and_conflicting_settings_fail(path, db, node, tmp_path):
     other = marker(tmp_path / "other.db", **{**node, "address": "127.0.0.1:1"})
-    for name, cause in [(f"file:{tmp_path}/x?vfs=dqlitepy&adress=a:1", '"adress" is no setting'), (f"file:{other}", "already uses")]:
+    for name, cause in [
+        (f"file:{tmp_path}/x?vfs=dqlitepy&adress=a:1", '"adress" is no setting'),
+        (f"file:{other}", "already uses"),
+    ]:
         wrong = connect(name, uri=True)
         with pytest.raises(sqlite3.OperationalError, match="unable to open"):
             wrong.execute("SELECT * FROM t")

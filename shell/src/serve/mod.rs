@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use sd_notify::NotifyState;
 
 use crate::backup::NodeBackup;
-use crate::library::{Failure, Node, Probe, Result, generate_id, inspect};
+use crate::library::{Failure, Node, Probe, Result, generate_id};
 pub(crate) use log::say;
 pub(crate) use options::Serve;
 pub(crate) use service::Service;
@@ -62,8 +62,7 @@ fn address(options: &Serve) -> Result<String> {
     if let Some(address) = &options.address {
         return Ok(address.clone());
     }
-    let known = inspect(&options.directory).ok();
-    let known = known.and_then(|found| found["node"]["address"].as_str().map(str::to_owned));
+    let known = crate::library::addresses(&format!("{}/info.yaml", options.directory)).ok();
     known.ok_or_else(|| {
         Failure::new(format!(
             "{} belongs to no node yet. What to do: say --address HOST:PORT, where other members and clients reach this node",
