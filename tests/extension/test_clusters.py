@@ -28,7 +28,7 @@ def hosts(tmp_path):
             marker(tmp_path / f"{at}.db", database="app", address=address, dir=f"data{at}", cluster=",".join(addresses))
             for at, address in enumerate(addresses)
         ]
-        hosts = {address: stack.enter_context(Host(path)) for address, path in zip(addresses, markers)}
+        hosts = {address: stack.enter_context(Host(path)) for address, path in zip(addresses, markers, strict=True)}
         hosts[addresses[2]].sql(TABLE)
         with libdqlitepy.Client(addresses) as client:
             support.wait_until(lambda: [member.role for member in client.cluster()] == [0] * 3, 30)
@@ -49,11 +49,12 @@ def test_every_member_reads_what_another_has_just_written(hosts):
 
 @pytest.mark.parametrize("begin", ["BEGIN IMMEDIATE", "BEGIN"])
 def test_writers_on_followers_do_not_starve(hosts, begin):
-    for address, host in hosts.items():
+    for host in hosts.values():
         host.sql("SELECT * FROM t")
     for address, host in hosts.items():
         host.send(f"""
-while one(db, "SELECT count(*) FROM (SELECT 1 FROM t GROUP BY a HAVING count(*) >= 30)") < 3 and one(db, "SELECT count(*) FROM t") < 3000:
+served = "SELECT count(*) FROM (SELECT 1 FROM t GROUP BY a HAVING count(*) >= 30)"
+while one(db, served) < 3 and one(db, "SELECT count(*) FROM t") < 3000:
     try:
         db.execute({begin!r})
         db.execute("INSERT INTO t VALUES (?, {address!r})", [one(db, "SELECT count(*) FROM t")])

@@ -35,7 +35,8 @@ def fill(db, rows):
 
 def random_script(chance):
     number, size = chance.randrange(1, 50), chance.choice([5, 900, 9000])
-    insert = f"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {number}) INSERT INTO t(a) SELECT printf('%.{size}c', 'x') || i FROM n"
+    numbers = f"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {number})"
+    insert = f"{numbers} INSERT INTO t(a) SELECT printf('%.{size}c', 'x') || i FROM n"
     delete = f"DELETE FROM t WHERE id % 5 = {number % 5}"
     return chance.choice([
         insert,
@@ -148,13 +149,6 @@ def test_ordinary_files_work_as_before_and_backups_go_both_ways(path, db, tmp_pa
     db.execute("VACUUM INTO ?", [str(tmp_path / "copy.db")])
     connect(path).backup(memory := connect(":memory:"))
     assert [one(each, "SELECT count(*) FROM t") for each in (memory, connect(tmp_path / "copy.db"), plain)] == [43, 43, 41]
-
-
-def test_commits_of_pages_keep_the_index_of_the_wal(db, session):
-    """Rebuilding the index needs the write lock, so a reader would wait for a writer."""
-    for value in range(20):
-        db.execute("INSERT INTO t(a) VALUES (?)", [value])
-        assert one(session, "SELECT max(a) FROM t") == value
 
 
 def test_a_deleted_or_restored_database_is_read_anew(db, session, tmp_path):

@@ -11,6 +11,7 @@ from wire import EMPTY, RESULT, Failure, Wire, word
 
 PAGE = 4096
 SNAPSHOT, PAGES, STAGE, COMMIT_PAGES = range(204, 208)
+VERSION, FETCH = 210, 211
 
 
 class Run(ctypes.Structure):
@@ -96,6 +97,22 @@ def test_writes_during_a_snapshot_are_not_in_it(three, db, request):
         copy.update(lambda: writer.execute("UPDATE t SET a = randomblob(3000)"))
     assert copy.data == before.data
     assert not copy.update()[1] and copy.is_current()
+
+
+def test_fetch_returns_the_pages_of_an_earlier_version(three, db, request):
+    before = Copy(db)
+    before.update()
+    with Wire(three.addresses[three.leader()]) as wire:
+        wire.open(request.node.name)
+        version = wire.call(VERSION, word(0) * 3, VERSION)[:24]
+        db.executescript("DELETE FROM t; VACUUM")
+        assert wire.call(FETCH, version + word(1) + word(64), PAGES)[8 + 64 * 8 :] == before.data[: 64 * PAGE]
+        for first, count in [(0, 1), (1, 0), (1, 65), (2**32 - 1, 2), (2**64 - 1, 1)]:
+            with pytest.raises(Failure, match="1 to 64 pages"):
+                wire.call(FETCH, version + word(first) + word(count), PAGES)
+        for unknown in [word(0) * 3, version[:8] + word(2**60) + version[16:], word(1) + version[8:16] + word(999)]:
+            with pytest.raises(Failure, match="no longer has"):
+                wire.call(FETCH, unknown + word(1) * 2, PAGES)
 
 
 def stage(wire, first, data):
