@@ -22,6 +22,9 @@ const PIN: &str = "cluster_id=";
 /// How long the listed nodes may take to vote.
 const VOTE: Duration = Duration::from_secs(1);
 
+/// How long the answers of a vote that refused a leader count for nodes that miss the next vote.
+const REMEMBER: Duration = Duration::from_secs(10);
+
 /// Splits a client's list into its addresses and the pinned id.
 pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>)> {
     let (mut entries, mut pinned) = (Vec::new(), None);
@@ -45,6 +48,8 @@ pub(super) struct ClusterChoice {
     pinned: Option<ClusterId>,
     /// The cluster of the last leader that was accepted.
     known: Mutex<Option<ClusterId>>,
+    /// The answers of votes that refused a leader. A search repeats the vote, and one late answer must not overturn it.
+    refusals: Mutex<Vec<(Instant, Report)>>,
 }
 
 impl ClusterChoice {
@@ -53,6 +58,7 @@ impl ClusterChoice {
             listed: listed.iter().map(ToString::to_string).collect(),
             pinned,
             known: Mutex::default(),
+            refusals: Mutex::default(),
         }
     }
 
@@ -105,8 +111,16 @@ impl ClusterChoice {
             return Ok(());
         }
         let decided = |reports: &[Report]| is_majority(votes(reports, leader.id));
-        let reports = survey(ways, &self.listed, vote_ends(deadline), decided)?.reports;
-        count_votes(leader, known, self.listed.len(), &reports)
+        let fresh = survey(ways, &self.listed, vote_ends(deadline), decided)?.reports;
+        let mut refusals = self.refusals.lock();
+        refusals.retain(|(at, old)| at.elapsed() < REMEMBER && fresh.iter().all(|new| new.address != old.address));
+        let mut reports = fresh.clone();
+        reports.extend(refusals.iter().map(|(_, old)| old.clone()));
+        let verdict = count_votes(leader, known, self.listed.len(), &reports);
+        if verdict.is_err() {
+            refusals.extend(fresh.into_iter().map(|report| (Instant::now(), report)));
+        }
+        verdict
     }
 }
 

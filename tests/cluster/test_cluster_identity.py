@@ -99,7 +99,7 @@ def test_a_stale_name_does_not_lead_a_client_into_another_cluster(site):
     assert {site.sql(listed, "SELECT a FROM t") for _ in range(10)} == {"ours"}
 
     tie = f"stale:9001,{followers[0].address}"
-    done = site.client.run("--timeout", "1", tie, "app.db", "SELECT a FROM t")
+    done = site.client.run("--timeout", "3", tie, "app.db", "SELECT a FROM t")
     assert done.returncode == 3 and "the listed nodes disagree" in done.stderr, done
 
     our_id, their_id = common_id(site, ours), common_id(site, [other])
@@ -146,7 +146,6 @@ def test_a_volume_of_an_earlier_cluster_with_the_same_names_is_kept_out(site):
     assert done.returncode == 1 and "a:9001 belongs to another cluster" in done.stderr, done
 
 
-@quick
 def test_a_cluster_of_an_earlier_version_gets_one_id_and_keeps_it(site):
     hosts = with_a_row(site, "kept", "a", "b", "c")
     for host in hosts:

@@ -172,7 +172,7 @@ def test_a_rolling_update_loses_no_write(site, stateful_set):
     assert acknowledged > 0
 
 
-@pytest.mark.parametrize("with_update", [pytest.param(False, marks=pytest.mark.quick), True])
+@pytest.mark.parametrize("with_update", [False, True])
 def test_scaling_from_three_to_five_and_back(site, stateful_set, with_update):
     pods = stateful_set.pods
     stateful_set.create(*pods[3:])
