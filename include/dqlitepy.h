@@ -2635,6 +2635,26 @@ int dqlitepy_session_open_tls(const char *addresses_csv,
                               const char *pool,
                               dqlitepy_handle *session_out);
 
+/* ======== The SQLite extension ======== */
+
+/**
+ * Loads this library as an extension of the calling program's own SQLite, version 3.37 or later. SQLite calls it; see
+ * docs/extension.md.
+ *
+ * It registers the VFS "dqlitepy" as the default. Connections that are opened later use a replicated database if their file is a
+ * marker or their URI has vfs=dqlitepy; all other files work as before. Further calls do nothing.
+ *
+ * @param connection the sqlite3 connection that loads the extension; it may be closed afterwards
+ * @param message_out NULL, or receives the reason for a failure, which the caller frees with sqlite3_free
+ * @param api the host's sqlite3_api_routines
+ * @note Does not block.
+ * @return SQLITE_OK (0) or SQLITE_ERROR (1)
+ * @since 0.2.0
+ */
+int sqlite3_dqlitepy_init(void *connection,
+                          char **message_out,
+                          const void *api);
+
 /* dqlitepy:cdef:end */
 
 #ifdef __cplusplus

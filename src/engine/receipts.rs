@@ -72,8 +72,8 @@ extern "C" fn glue_receipts_free(table: Option<Box<Table>>) {
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_receipts_encode(receipts: *const RawReceipt, count: usize, out: *mut u8) -> usize {
-    // SAFETY: the glue passes `count` receipts, at least one.
     let receipts = || {
+        // SAFETY: the glue passes `count` receipts, at least one.
         unsafe { slice::from_raw_parts(receipts, count) }
             .iter()
             .map(RawReceipt::get)

@@ -184,6 +184,12 @@ fn parse_marker(text: &[u8]) -> Result<Vec<(&str, &str)>> {
         return Err(Error::invalid("it is cut off: its last line has to be \"end\""));
     }
     let pairs = lines.into_iter().map(|line| match line.split_once('=') {
+        Some((key, value)) if value.contains(" #") || value.trim().starts_with(['"', '\'']) => {
+            Err(Error::invalid(format!(
+                "{} has quotes or a comment, which would become a part of its value",
+                key.trim()
+            )))
+        }
         Some((key, value)) => Ok((key.trim(), value.trim())),
         None => Err(Error::invalid(format!(
             "it is damaged: the line {line:?} is not KEY = VALUE"

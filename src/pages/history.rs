@@ -90,7 +90,7 @@ mod tests {
         histories.note(b"a", 13, &[9, 4]);
         assert_eq!(list(&mut histories, lineage, 10), (lineage, vec![1, 3, 4]));
         assert_eq!(list(&mut histories, lineage, 11).1, [4]);
-        assert_eq!(list(&mut histories, lineage, 13).1, []);
+        assert_eq!(list(&mut histories, lineage, 13).1, [0_u32; 0]);
         histories.forget(Some(b"a"));
         let (next, pages) = list(&mut histories, lineage, 13);
         assert_ne!(next, lineage);

@@ -163,8 +163,8 @@ def test_a_deleted_or_restored_database_is_read_anew(db, session, tmp_path):
 
 def test_a_uri_names_the_same_database(db, node, tmp_path):
     fill(db, 2)
-    for settings in (f"address={node['address']}&dir={node['dir']}", f"cluster={node['address']}&read_mode=leader&mode=ro"):
-        other = connect(f"file:{tmp_path}/{tmp_path.name}?vfs=dqlitepy&{settings}", uri=True)
+    for settings in (f"vfs=dqlitepy&address={node['address']}&dir={node['dir']}", f"cluster={node['address']}&read_mode=leader&mode=ro"):
+        other = connect(f"file:{tmp_path}/{tmp_path.name}?{settings}", uri=True)
         assert one(other, "SELECT count(*) FROM t") == 2
     with pytest.raises(sqlite3.OperationalError, match="readonly"):
         fill(other, 1)
@@ -177,6 +177,7 @@ def test_a_uri_names_the_same_database(db, node, tmp_path):
         ("1\ncluster = a:1\n", "cut off"),
         ("1\ncluster a:1\nend\n", "damaged"),
         ("2\ncluster = a:1\nend\n", "later release"),
+        ("1\naddress = a:1\ndir = data # here\nend\n", "quotes or a comment"),
         ("1\nend\n", "set address and dir"),
         ("1\ndir = data\nend\n", "both address and dir"),
         ("1\ncluster = a:1\ncluster = b:1\nend\n", "exactly one value"),

@@ -105,9 +105,9 @@ def test_sql(document, tmp_path):
 
 
 def test_every_backup_has_a_restore():
-    pairs = [("dump(", "load_file("), ("dqlitepy_session_dump", "dqlitepy_session_load_file")]
+    pairs = [("dump(", ("load_file(", "restore(")), ("dqlitepy_session_dump", ("dqlitepy_session_load_file", "_session_restore"))]
     for document in DOCUMENTS:
         for language in ("python", "c"):
             text = "\n".join(samples(document, language))
             for backup, restore in pairs:
-                assert (backup in text) == (restore in text), f"{document.name}: {backup} without {restore}"
+                assert (backup in text) == any(name in text for name in restore), f"{document.name}: {backup} without {restore}"

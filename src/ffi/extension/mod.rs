@@ -40,7 +40,7 @@ struct Vfs {
 /// docs/extension.md.
 ///
 /// It registers the VFS "dqlitepy" as the default. Connections that are opened later use a replicated database if their file is a
-/// marker or their URI has vfs=dqlitepy; all other files work as before. Further calls do nothing.
+/// marker or their URI has vfs=dqlitepy, address or cluster; all other files work as before. Further calls do nothing.
 ///
 /// @param connection the sqlite3 connection that loads the extension; it may be closed afterwards
 /// @param message_out NULL, or receives the reason for a failure, which the caller frees with sqlite3_free
@@ -128,7 +128,9 @@ unsafe fn settings_of(api: Api, name: *const c_char) -> Option<Result<Settings>>
     // SAFETY: the caller's promise; the keys and values of such a name are strings.
     unsafe {
         let path = Path::new(OsStr::from_bytes(text(name)?.to_bytes()));
-        if text(api.uri_parameter(name, c"vfs".as_ptr())) != Some(NAME) {
+        let value = |key: &CStr| text(api.uri_parameter(name, key.as_ptr()));
+        // A URI that forgets the VFS must not silently open a local file.
+        if value(c"vfs") != Some(NAME) && value(c"address").or(value(c"cluster")).is_none() {
             return Settings::of_marker(path);
         }
         let owned = |text: &CStr| text.to_string_lossy().into_owned();
