@@ -19,6 +19,7 @@ use crate::Result;
 ///   it opens after it has closed the library's (vendor/glue/node/descriptors.c, wakeups.c).
 /// * `uv_write`: a caller's thread notes and completes its writes (vendor/glue/connections/caller_writes.c).
 /// * `fsync`: some file systems cannot sync a directory (vendor/glue/storage/directory_sync.c).
+/// * `rand`, `srand`: the C library's generator is the host's, and has a lock (vendor/glue/node/random_numbers.c).
 const WRAPPED: &[&str] = &[
     "abort",
     "__assert_fail",
@@ -53,6 +54,8 @@ const WRAPPED: &[&str] = &[
     "uv_async_send",
     "uv_write",
     "fsync",
+    "rand",
+    "srand",
 ];
 
 /// The number grows when programs for an older library would no longer run with a new one.

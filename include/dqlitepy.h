@@ -16,8 +16,9 @@
  *   Functions that return int return DQLITEPY_OK (0) or a code. dqlitepy_last_error then says what failed, on what, why, and
  *   what to do. Outputs are written on success; on failure they are 0 or NULL.
  *   Strings are NUL-terminated UTF-8. The caller frees what a function returns through char ** with dqlitepy_free.
- *   Any function may be called from any thread. After fork() everything that uses a handle returns DQLITEPY_MISUSE in the
- *   child: start it with exec, or use the library in one of the two processes only.
+ *   Any function may be called from any thread. After fork() the parent's handles return DQLITEPY_MISUSE in the child, which
+ *   can make its own: sessions and clients by address, queues and nodes. It keeps the default timeouts and the settings of
+ *   dqlitepy_set_tls, whose files it reads again. A child that is forked inside a callback must not return from it.
  *   Short statements run on the calling thread, if 4 MiB of its stack are left, with its signals blocked meanwhile.
  *   The library writes nothing to stdout or stderr, and changes no signal handler or mask of the host.
  */
@@ -58,7 +59,7 @@ extern "C" {
 #define DQLITEPY_NOTFOUND 3
 
 /**
- * The call is not allowed now: the node does not run or runs already, no database is open, or this is a forked child.
+ * The call is not allowed now: the node does not run or runs already, no database is open, or the handle is from before a fork.
  */
 #define DQLITEPY_MISUSE 4
 
@@ -556,7 +557,7 @@ const char *dqlitepy_engine_version(void);
  * @param what DQLITEPY_FOR_CALLS, DQLITEPY_FOR_CLIENTS, DQLITEPY_FOR_START or DQLITEPY_FOR_STOP
  * @param msecs milliseconds; 0 restores the default
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID (what) or DQLITEPY_MISUSE (a forked child)
+ * @return DQLITEPY_OK or DQLITEPY_INVALID (what)
  * @since 0.2.0
  */
 int dqlitepy_set_default_timeout(int what, unsigned int msecs);
@@ -2263,6 +2264,28 @@ int dqlitepy_queue_session_open_addresses(dqlitepy_handle queue,
                                           const char *db_name);
 
 /**
+ * Submits dqlitepy_session_open_tls. The result's handle is the session.
+ *
+ * @param queue the queue
+ * @param token returns with the result
+ * @param addresses_csv as for dqlitepy_session_open_addresses
+ * @param db_name as for dqlitepy_session_open
+ * @param certificate as for dqlitepy_set_tls, but not NULL
+ * @param key as for dqlitepy_set_tls
+ * @param pool as for dqlitepy_set_tls
+ * @note Reads the files, and does not block otherwise.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.2.0
+ */
+int dqlitepy_queue_session_open_tls(dqlitepy_handle queue,
+                                    uint64_t token,
+                                    const char *addresses_csv,
+                                    const char *db_name,
+                                    const char *certificate,
+                                    const char *key,
+                                    const char *pool);
+
+/**
  * Submits dqlitepy_session_close, behind the requests that were submitted on the session before.
  *
  * @param queue the queue
@@ -2490,15 +2513,16 @@ int dqlitepy_directory_addresses(const char *path, char **csv_out);
  * The calls come from one thread of the library, one at a time, and may use any function of this library. A slow
  * callback misses messages, is told how many, and delays nothing else. When this function returns, the former callback
  * was called for the last time and has received everything that was logged until then (for a second at most). Called
- * from inside a callback, it returns at once, and the running call is the last one.
+ * from inside a callback, it returns at once, and the running call is the last one. A forked child begins without a callback.
  *
  * @param callback the function; NULL removes the current one
  * @param data passed to each call; must stay valid until the callback is replaced or removed
  * @note Blocks until a running call of the former callback has returned.
- * @return DQLITEPY_OK, DQLITEPY_MISUSE (a forked child) or DQLITEPY_INTERNAL (no thread)
+ * @return DQLITEPY_OK or DQLITEPY_INTERNAL (no thread)
  * @since 0.2.0
  */
-int dqlitepy_set_log_callback(dqlitepy_log_callback callback, void *data);
+int dqlitepy_set_log_callback(dqlitepy_log_callback callback,
+                              void *data);
 
 /**
  * Returns the metrics of the process: everything that nodes, clients and sessions have done since the library was
@@ -2511,7 +2535,7 @@ int dqlitepy_set_log_callback(dqlitepy_log_callback callback, void *data);
  * @param format DQLITEPY_METRICS_JSON or DQLITEPY_METRICS_PROMETHEUS
  * @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks until the nodes have answered, two seconds each at most.
- * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_MISUSE (a forked child)
+ * @return DQLITEPY_OK or DQLITEPY_INVALID
  * @since 0.2.0
  */
 int dqlitepy_metrics(int format, char **text_out);
@@ -2524,7 +2548,7 @@ int dqlitepy_metrics(int format, char **text_out);
  * @param format DQLITEPY_METRICS_JSON or DQLITEPY_METRICS_PROMETHEUS
  * @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks until the node has answered, two seconds at most.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a forked child)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a handle from before a fork)
  * @since 0.2.0
  */
 int dqlitepy_node_metrics(dqlitepy_handle handle, int format, char **text_out);
@@ -2536,7 +2560,7 @@ int dqlitepy_node_metrics(dqlitepy_handle handle, int format, char **text_out);
  * @param format DQLITEPY_METRICS_JSON or DQLITEPY_METRICS_PROMETHEUS
  * @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a forked child)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a handle from before a fork)
  * @since 0.2.0
  */
 int dqlitepy_client_metrics(dqlitepy_handle handle, int format, char **text_out);
@@ -2554,7 +2578,7 @@ int dqlitepy_client_metrics(dqlitepy_handle handle, int format, char **text_out)
  * @param key its private key without a passphrase; a file must not be accessible to other users
  * @param pool the trusted certificates; NULL: those in `certificate`
  * @note Blocks while the files are read.
- * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_MISUSE (in a forked child)
+ * @return DQLITEPY_OK or DQLITEPY_INVALID
  * @since 0.2.0
  */
 int dqlitepy_set_tls(const char *certificate,

@@ -16,6 +16,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::error::{Error, Result};
 use crate::limits;
+use crate::net::fork::PerProcess;
 
 /// How much a message matters. `ffi::log` gives each its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,17 +30,10 @@ pub(crate) enum Level {
 /// Who is told.
 pub(crate) type Sink = Box<dyn Fn(Level, &str) + Send + Sync>;
 
-/// Whether anybody is told.
+/// Whether anybody may be told. A forked child inherits the flag, but no sink.
 static WANTED: AtomicBool = AtomicBool::new(false);
 
-static STATE: Mutex<State> = Mutex::new(State {
-    sink: None,
-    queue: VecDeque::new(),
-    dropped: 0,
-    calling: false,
-    ending: 0,
-    has_thread: false,
-});
+static STATE: PerProcess<Mutex<State>> = PerProcess::new();
 
 thread_local! {
     /// This is the thread of the messages. Asked for by threads that are ending, too, which have no `thread::current` any more.
@@ -47,8 +41,9 @@ thread_local! {
 }
 
 /// Signalled at every change that somebody may wait for: a message, a call that ended, another sink.
-static CHANGED: Condvar = Condvar::new();
+static CHANGED: PerProcess<Condvar> = PerProcess::new();
 
+#[derive(Default)]
 struct State {
     sink: Option<Arc<Sink>>,
     queue: VecDeque<(Level, String)>,
@@ -89,7 +84,7 @@ fn write(level: Level, message: fmt::Arguments<'_>) {
 /// Takes the place of the sink before, which is told what was logged until now and never called again after this
 /// returns; only inside a sink this returns at once, and what is queued is forgotten. `spawn` starts a thread by its name.
 pub(crate) fn set(sink: Option<Sink>, spawn: fn(&str, fn()) -> io::Result<()>) -> Result<()> {
-    let mut state = STATE.lock();
+    let mut state = STATE.get().lock();
     if HANDS_OVER.get() {
         state.queue.clear();
     } else {
@@ -97,7 +92,7 @@ pub(crate) fn set(sink: Option<Sink>, spawn: fn(&str, fn()) -> io::Result<()>) -
     }
     WANTED.store(sink.is_some(), Ordering::Relaxed);
     state.sink = sink.map(Arc::new);
-    CHANGED.notify_all();
+    CHANGED.get().notify_all();
     if state.sink.is_some() && !state.has_thread {
         match spawn("dqlite-log", hand_over) {
             Ok(()) => state.has_thread = true,
@@ -118,13 +113,13 @@ fn wait_for_last_call(state: &mut MutexGuard<'_, State>) {
     let deadline = Instant::now() + limits::LOG_DRAIN;
     state.ending += 1;
     while state.sink.is_some() && !state.queue.is_empty() {
-        if CHANGED.wait_until(state, deadline).timed_out() {
+        if CHANGED.get().wait_until(state, deadline).timed_out() {
             break;
         }
     }
     state.queue.clear();
     while state.calling {
-        CHANGED.wait(state);
+        CHANGED.get().wait(state);
     }
     state.dropped = 0;
     state.ending -= 1;
@@ -138,13 +133,13 @@ fn queue(level: Level, mut message: String) {
         message.truncate(end.unwrap_or(0));
         message.push_str("...");
     }
-    let mut state = STATE.lock();
+    let mut state = STATE.get().lock();
     if state.sink.is_none() || state.ending > 0 {
         return;
     }
     if state.queue.len() < limits::LOG_QUEUE {
         state.queue.push_back((level, message));
-        CHANGED.notify_all();
+        CHANGED.get().notify_all();
     } else {
         state.dropped += 1;
     }
@@ -153,7 +148,7 @@ fn queue(level: Level, mut message: String) {
 /// The thread of the messages.
 fn hand_over() {
     HANDS_OVER.set(true);
-    let mut state = STATE.lock();
+    let mut state = STATE.get().lock();
     loop {
         let Some(sink) = state.sink.clone() else {
             state.has_thread = false;
@@ -166,7 +161,7 @@ fn hand_over() {
         }
         let Some((level, message)) = state.queue.pop_front() else {
             drop(sink);
-            CHANGED.wait(&mut state);
+            CHANGED.get().wait(&mut state);
             continue;
         };
         state.calling = true;
@@ -176,7 +171,7 @@ fn hand_over() {
             let _ = catch_unwind(AssertUnwindSafe(|| drop(sink)));
         });
         state.calling = false;
-        CHANGED.notify_all();
+        CHANGED.get().notify_all();
     }
 }
 

@@ -565,7 +565,7 @@ static void after_a_fork(void)
 		uint64_t count;
 		dqlitepy_handle fresh;
 		int fd, fine = dqlitepy_queue_session_exec(queue, 1, session, "SELECT 1", -1, NULL, 0) == DQLITEPY_MISUSE;
-		fine &= dqlitepy_queue_open(0, &fresh) == DQLITEPY_MISUSE && dqlitepy_queue_fd(queue, &fd) == DQLITEPY_MISUSE;
+		fine &= dqlitepy_queue_open(0, &fresh) == DQLITEPY_OK && dqlitepy_queue_fd(queue, &fd) == DQLITEPY_MISUSE;
 		fine &= dqlitepy_queue_poll(queue, &done, 1, &count) == DQLITEPY_MISUSE;
 		fine &= dqlitepy_queue_cancel(queue, 1) == DQLITEPY_MISUSE && dqlitepy_queue_close(queue) == DQLITEPY_MISUSE;
 		fine &= dqlitepy_queue_session_close(queue, 1, session) == DQLITEPY_MISUSE;

@@ -122,6 +122,7 @@ static const struct callee {
 	CALLEE(queue_close, "iq"),
 	CALLEE(queue_session_open, "iqUnD"),
 	CALLEE(queue_session_open_addresses, "iqUlD"),
+	CALLEE(queue_session_open_tls, "iqUlDfff"),
 	CALLEE(queue_session_close, "iqUe"),
 	CALLEE(queue_session_exec, "iqUeszvC"),
 	CALLEE(queue_session_query, "iqUeszvC"),
@@ -679,7 +680,7 @@ static void *be_busy(void *number)
 	return NULL;
 }
 
-/* Each function, as it would work but for the fork. */
+/* Each function that takes a handle, as it would work but for the fork. */
 static void refused_in_a_child(const struct callee *callee)
 {
 	uint64_t arguments[MOST_ARGUMENTS] = { 0 };
@@ -711,7 +712,8 @@ static void be_a_child(int number, int lives_on, const int *hosts, const int *en
 	for (int i = 0; i < 6; i++)
 		CHECK(fcntl(hosts[i], F_GETFD) >= 0);
 	for (size_t i = 0; i < CALLEES; i++)
-		refused_in_a_child(&callees[i]);
+		if (strpbrk(callees[i].signature + 1, "ncemrq") != NULL)
+			refused_in_a_child(&callees[i]);
 	for (int i = 0; i < living; i++)
 		close(ends[i]);
 	if (lives_on) { /* until the parent closes the other end */

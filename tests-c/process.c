@@ -60,8 +60,8 @@ static void use_handles_of_the_parent(void)
 	CHECK_RC(dqlitepy_client_add(parent_client, 2, other_address), DQLITEPY_MISUSE);
 	CHECK_RC(dqlitepy_client_remove(parent_client, 2), DQLITEPY_MISUSE);
 	CHECK_RC(dqlitepy_client_close(parent_client), DQLITEPY_MISUSE);
-	CHECK_RC(dqlitepy_node_create(1, other_address, other_dir, &out), DQLITEPY_MISUSE); /* an engine ran in the parent */
-	CHECK_INT(out, 0);
+	CHECK_OK(dqlitepy_node_create(1, other_address, other_dir, &out));
+	CHECK(out != parent_node);
 	dqlitepy_node_destroy(parent_node); /* without effect on the parent's node */
 	CHECK_WITHIN(start, 1.0);
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable
 from ctypes import byref, c_int, c_uint64
 from typing import NamedTuple
@@ -33,7 +34,7 @@ class Queue:
         self._handle, self._descriptor = handle.value, descriptor.value
         self._close = finalizer(self, lib.dqlitepy_queue_close, self._handle)
         self._waiting: dict[int, asyncio.Future[Result]] = {}
-        self._token = 0
+        self._token, self._process = 0, os.getpid()
         self._loop: asyncio.AbstractEventLoop | None = None
 
     async def request(
@@ -47,6 +48,7 @@ class Queue:
             raise errors.ProgrammingError("the connection is closed")
         loop = asyncio.get_running_loop()
         if self._loop not in (None, loop):
+            check(lib.dqlitepy_queue_fd(self._handle, byref(c_int())))  # in a forked child, this names the real cause
             raise errors.ProgrammingError(OTHER_LOOP)
         self._token += 1
         token = self._token
@@ -103,6 +105,8 @@ class Queue:
 
     def close(self) -> None:
         """Ends what is under way."""
+        if self._process != os.getpid():
+            self._loop = None  # a forked child shares that loop's descriptors with its parent
         self._handle, loop = 0, self._loop
         self._leave_loop()
         self._close()

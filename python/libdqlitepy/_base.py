@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections import deque
@@ -68,10 +69,11 @@ def session_target(node: AnyNode | None, addresses: str | Iterable[str] | None) 
     """Where a session is opened: the handle of a node of this package, else 0, and the addresses that are known.
 
     A node of dqlitepy is reached by its address: dqlitepy may have loaded another copy of the library, in which its handle
-    means something else.
+    means something else. So is a node that stayed in the parent of a forked process.
     """
     if node is not None and addresses is None and hasattr(node, "address"):
-        return node.handle if isinstance(node, Node) else 0, addresses_csv(node.address)
+        handle = node.handle if isinstance(node, Node) and not node._is_inherited else 0
+        return handle, addresses_csv(node.address)
     if node is None and addresses is not None:
         return 0, addresses_csv(addresses)
     raise errors.InterfaceError(
@@ -152,11 +154,15 @@ class Options:
             raise errors.InterfaceError("cluster_id goes with addresses; for a node, give it to Node(...)")
         self.members = members + pin(cluster_id)
         name = text(database, "the database's name")
-        self.opening: tuple[Callable[..., int], int | bytes, bytes] = (
-            (lib.dqlitepy_queue_session_open, handle, name)
-            if handle
-            else (lib.dqlitepy_queue_session_open_addresses, self.members, name)
-        )
+        self.tls = node._own_tls() if isinstance(node, Node) and not handle else None
+        self.opening: tuple[Any, ...]
+        """A function of the queue, and its arguments."""
+        if handle:
+            self.opening = (lib.dqlitepy_queue_session_open, handle, name)
+        elif self.tls:
+            self.opening = (lib.dqlitepy_queue_session_open_tls, self.members, name, *self.tls.encode()[:3])
+        else:
+            self.opening = (lib.dqlitepy_queue_session_open_addresses, self.members, name)
         self.timeout_ms = None if timeout is None else milliseconds(timeout, "timeout")
         # Only the PRAGMA limits the leader's wait too.
         self.pragma = None if busy_timeout is None else f"PRAGMA busy_timeout = {milliseconds(busy_timeout, 'busy_timeout')}"
@@ -176,7 +182,7 @@ class BaseConnection:
     ProgrammingError, NotSupportedError = errors.ProgrammingError, errors.NotSupportedError
 
     def __init__(self, session: int, options: Options) -> None:
-        self._session = session
+        self._session, self._process = session, os.getpid()
         self._close_session = finalizer(self, lib.dqlitepy_session_close, session)
         self._node = options.node  # which would stop if nobody held it
         self._autocommit, self._level, self._detect_types = options.autocommit, options.level, options.detect_types
@@ -196,6 +202,11 @@ class BaseConnection:
         if not self._session:
             raise errors.ProgrammingError("the connection is closed")
         return self._session
+
+    @property
+    def _is_inherited(self) -> bool:
+        """Whether the connection belongs to a process from which this one was forked. The library refuses it then."""
+        return self._process != os.getpid()
 
     @property
     def in_transaction(self) -> bool:

@@ -127,6 +127,7 @@ _SIGNATURES: dict[str, list[Any]] = {
     "queue_close": [Handle],
     "queue_session_open": [*_TICKET, Handle, c_char_p],
     "queue_session_open_addresses": [*_TICKET, c_char_p, c_char_p],
+    "queue_session_open_tls": [*_TICKET, c_char_p, c_char_p, c_char_p, c_char_p, c_char_p],
     "queue_session_close": [*_TICKET, Handle],
     "queue_session_exec": [*_TICKET, Handle, *_SQL, POINTER(Value), c_uint64],
     "queue_session_await_change": [*_TICKET, Handle, c_uint64],

@@ -166,7 +166,7 @@ class Connection(BaseConnection):
     def _turn(self) -> asyncio.Lock:
         """Returns the lock at which tasks wait for each other. A lock belongs to one event loop."""
         if (loop := asyncio.get_running_loop()) is not self._loop:
-            if self._lock.locked():
+            if self._lock.locked() and not self._is_inherited:
                 raise ProgrammingError(OTHER_LOOP)
             self._loop, self._lock = loop, asyncio.Lock()
         return self._lock

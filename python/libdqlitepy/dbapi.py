@@ -156,11 +156,13 @@ def connect(
         isolation_level=isolation_level,
         check_same_thread=check_same_thread,
     )
-    if options.timeout_ms:
+    if options.timeout_ms and not options.tls:
         # Opening has the library's own limit. So a leader is looked for first.
         with Client(options.members.decode(), timeout_ms=options.timeout_ms) as client:
             client.leader()
     with Request(*options.opening) as opening:
+        if options.timeout_ms and options.tls and not opening.wait(options.timeout_ms / 1000):
+            raise NoLeaderError(f"no leader was found within {options.timeout_ms} ms")
         connection = Connection(opening.result().handle, options)
     if options.pragma:
         connection._run(options.pragma)
@@ -168,6 +170,17 @@ def connect(
 
 
 T = TypeVar("T")
+
+_connections: weakref.WeakSet[Connection] = weakref.WeakSet()
+
+
+def _renew_locks() -> None:
+    """Lets a forked child get the library's error, instead of waiting for a lock that a thread of its parent holds."""
+    for connection in _connections:
+        connection._lock = threading.RLock()
+
+
+os.register_at_fork(after_in_child=_renew_locks)
 
 
 class Connection(BaseConnection):
@@ -179,6 +192,7 @@ class Connection(BaseConnection):
         self._lock = threading.RLock()
         self._reading: tuple[weakref.ref[Cursor], Handle] | None = None  # rows that keep the session from doing anything else
         self._waits: set[Request] = set()
+        _connections.add(self)
 
     @property
     def leader(self) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import ctypes
 import logging
+import os
 from ctypes import byref, c_char_p, c_int, c_void_p
 from typing import Any
 
@@ -27,6 +28,14 @@ def log_to(logger: logging.Logger | None) -> None:
     check(lib.dqlitepy_set_log_callback(callback, None))
     _callback = callback
 
+
+def _keep_logging() -> None:
+    """Sets the callback again in a forked child, where the library begins without one."""
+    if _callback:
+        lib.dqlitepy_set_log_callback(_callback, None)
+
+
+os.register_at_fork(after_in_child=_keep_logging)
 
 # No message may come while the interpreter ends.
 atexit.register(lib.dqlitepy_set_log_callback, _Callback(), None)

@@ -81,7 +81,7 @@ class Node:
             check(lib.dqlitepy_node_create_with_cluster(self.id, encoded, directory, members, byref(handle)))
         else:
             check(lib.dqlitepy_node_create(self.id, encoded, directory, byref(handle)))
-        self._handle = handle.value
+        self._handle, self._process, self._tls = handle.value, os.getpid(), tls
         self._destroy = finalizer(self, lib.dqlitepy_node_destroy, self._handle)
         for setter, value in (
             (lib.dqlitepy_node_set_bind_address, bind_address and text(bind_address, "the address")),
@@ -117,6 +117,16 @@ class Node:
         if not self._handle:
             raise errors.ProgrammingError("the node is closed")
         return self._handle
+
+    @property
+    def _is_inherited(self) -> bool:
+        """Whether the node belongs to a process from which this one was forked."""
+        return self._process != os.getpid()
+
+    def _own_tls(self) -> Tls | None:
+        """Returns the certificate that the node prefers to that of the process (docs/security.md)."""
+        files = self.data_dir / "cluster.crt", self.data_dir / "cluster.key"
+        return self._tls or (Tls(*files) if any(map(os.path.lexists, files)) else None)
 
     def start(self) -> None:
         """Starts the node and waits until it serves."""

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy import exc, types
+from sqlalchemy import event, exc, types
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect, SQLiteExecutionContext
 from sqlalchemy.engine import AdaptedConnection
 from sqlalchemy.pool import AsyncAdaptedQueuePool, Pool, QueuePool
@@ -27,7 +27,7 @@ from libdqlitepy._base import explain_unsupported
 from libdqlitepy._statement import Kind
 
 if TYPE_CHECKING:
-    from sqlalchemy.engine import URL
+    from sqlalchemy.engine import URL, Engine
 
     from libdqlitepy._base import AnyNode
 
@@ -81,6 +81,10 @@ class Dialect(SQLiteDialect):
     def get_pool_class(cls, url: URL) -> type[Pool]:
         return QueuePool
 
+    @classmethod
+    def engine_created(cls, engine: Engine) -> None:
+        event.listen(engine, "checkout", _replace_inherited)
+
     def create_connect_args(self, url: URL) -> tuple[list[Any], dict[str, Any]]:
         options: dict[str, Any] = {"database": url.database or "db.sqlite"}
         if url.username or url.password:
@@ -107,7 +111,8 @@ class Dialect(SQLiteDialect):
     def is_disconnect(self, e: Any, connection: Any, cursor: Any) -> bool:
         # A session finds the new leader by itself. It is replaced if its node was stopped, or if it has lost the settings that
         # listeners of the event "connect" have made.
-        return isinstance(e, errors.Error) and e.code in (errors.SHUTDOWN, errors.STOPPED, errors.SETTINGS_LOST)
+        codes = (errors.SHUTDOWN, errors.STOPPED, errors.SETTINGS_LOST)
+        return isinstance(e, errors.Error) and (e.code in codes or _is_inherited(connection))
 
     def _get_server_version_info(self, connection: Any) -> Any:
         return dbapi.sqlite_version_info
@@ -169,6 +174,16 @@ class Dialect(SQLiteDialect):
             begins = Kind(statement).begins
             if begins:
                 connection.begin("IMMEDIATE", foreign_keys=False)
+
+
+def _is_inherited(connection: Any) -> bool:
+    return getattr(connection, "_is_inherited", False)
+
+
+def _replace_inherited(connection: Any, _record: Any, _proxy: Any) -> None:
+    """Makes the pool of a forked child open a connection of its own."""
+    if _is_inherited(connection):
+        raise exc.DisconnectionError("the connection belongs to the process from which this one was forked")
 
 
 def _is_serializable(connection: Any) -> bool:
@@ -283,6 +298,7 @@ class _Connection(AdaptedConnection):
     isolation_level = _driver_attribute("isolation_level")
     row_factory = _driver_attribute("row_factory")
     text_factory = _driver_attribute("text_factory")
+    _is_inherited = _driver_attribute("_is_inherited")
 
     @property
     def in_transaction(self) -> bool:

@@ -334,25 +334,6 @@ print(db.connect(node).execute("SELECT count(*) FROM t").fetchone())
     assert run(LIVES + end, address, tmp_path) == (0, "(2,)\n", "")
 
 
-def test_a_forked_child_is_told(address, tmp_path):
-    end = """
-child = os.fork()
-for call in (lambda: connection.execute("SELECT 1"), lambda: db.connect(node), lambda: connection.commit()):
-    if child == 0:
-        try:
-            call()
-        except db.ProgrammingError as error:
-            assert "fork" in str(error), error
-        else:
-            os._exit(1)
-if child:
-    assert os.waitpid(child, 0)[1] == 0
-    print(connection.execute("SELECT * FROM t").fetchall())
-"""
-    ignored = {"PYTHONWARNINGS": "ignore::DeprecationWarning"}  # Python's own, about forks beside threads
-    assert run(LIVES + end, address, tmp_path, **ignored) == (0, "[(1,)]\n", "")
-
-
 def test_a_cluster_that_is_not_there_is_given_up_in_time(address):
     began = time.monotonic()
     with pytest.raises(db.NoLeaderError, match="refused"):

@@ -4,7 +4,6 @@
 //! A list of members may be old, and at one of its addresses another cluster may have been founded since. So a node that is
 //! known from such a list only has to belong to the cluster that it was listed for: see `Search::cluster`.
 
-use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Weak};
@@ -16,6 +15,7 @@ use crate::client::members::{Member, members};
 use crate::client::wake::{Wake, WakeSlot};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
+use crate::net::fork;
 use crate::net::sys;
 use crate::wire::Role;
 
@@ -401,6 +401,6 @@ fn is_same(one: &Member, other: &Member) -> bool {
 /// Of many that lost their leader not all shall ask in the same moment.
 fn pause(elapsed: Duration) -> Duration {
     let longest = (elapsed / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
-    let share = u32::try_from(RandomState::new().hash_one(()) % 512).unwrap_or(0);
+    let share = u32::try_from(fork::random() % 512).unwrap_or(0);
     longest / 2 + longest * share / 1024
 }

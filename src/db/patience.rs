@@ -1,8 +1,8 @@
 //! Waiting for another session's transaction to end.
 
-use std::collections::hash_map::RandomState;
-use std::hash::BuildHasher;
 use std::time::{Duration, Instant};
+
+use crate::net::fork;
 
 /// The pause before the second attempt; it doubles up to the cap.
 const FIRST: Duration = Duration::from_millis(1);
@@ -26,7 +26,7 @@ impl Patience {
     /// How long to wait before the next attempt; None when it is not worth one. Between half and all of a pause that
     /// doubles, so that those who wait do not come back all at once.
     pub(super) fn next(&mut self) -> Option<Duration> {
-        let random = RandomState::new().hash_one(()) as u32;
+        let random = fork::random() as u32;
         let half = self.pause / 2;
         let pause = half + half.mul_f64(f64::from(random) / f64::from(u32::MAX));
         self.pause = (self.pause * 2).min(LONGEST);

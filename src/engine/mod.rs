@@ -4,6 +4,7 @@
 
 pub(crate) mod cipher;
 mod consensus;
+mod fork;
 pub(crate) mod lz4;
 mod pages;
 mod receipts;
@@ -314,7 +315,7 @@ impl Engine {
             check: Some(visit::check),
             left: Some(visit::left),
         };
-        sqlite::make_ready();
+        sqlite::make_ready()?;
         regexp::provide();
         let failures = reserve::failures();
         let mut node = ptr::null_mut();

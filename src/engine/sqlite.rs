@@ -9,7 +9,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::ptr::{self, NonNull};
 use std::slice;
-use std::sync::Once;
 
 // Links SQLite, whose declarations `ffi` has.
 use libsqlite3_sys as ffi;
@@ -18,6 +17,7 @@ use sqlite_amalgamation as _;
 use crate::engine::{c_string, temporary_files};
 use crate::error::{Error, Kind, Result};
 use crate::memory;
+use crate::net::fork;
 
 /// How long to wait while another process writes to the file.
 const BUSY_MS: c_int = 5_000;
@@ -58,14 +58,15 @@ pub(crate) enum Cell<'a> {
 
 /// Makes SQLite ready, once. Left alone it does so at its first use and looks by a plain read whether it is done, so of
 /// threads that start at the same time one could see that it is before what it has made.
-pub(super) fn make_ready() {
-    static READY: Once = Once::new();
+pub(super) fn make_ready() -> Result<()> {
+    fork::check_sqlite()?;
     // SAFETY: it may be called at any time; if it fails, the next use of SQLite says so. Every use of SQLite
     // waits for this function first, as `install` requires.
-    READY.call_once(|| unsafe {
+    super::fork::initialize_once(|| unsafe {
         ffi::sqlite3_initialize();
         temporary_files::install();
     });
+    Ok(())
 }
 
 impl SqliteFile {
@@ -78,7 +79,7 @@ impl SqliteFile {
             Access::Own => ffi::SQLITE_OPEN_READWRITE,
         };
         let name = c_string(path.as_os_str().as_bytes(), "path")?;
-        make_ready();
+        make_ready()?;
         let mut raw = ptr::null_mut();
         // SAFETY: the name is a string, `raw` a place for the connection, and the name of the file system is static; "unix"
         // keeps apart from whatever default the engine may set.

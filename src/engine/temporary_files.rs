@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, c_char, c_int};
-use std::hash::{BuildHasher, RandomState};
 use std::os::unix::ffi::OsStringExt;
 use std::panic::catch_unwind;
 use std::path::{self, Path, PathBuf};
@@ -14,17 +13,17 @@ use std::sync::OnceLock;
 use libsqlite3_sys as ffi;
 use parking_lot::Mutex;
 
+use crate::net::fork::{self, PerProcess};
+
 type Open =
     unsafe extern "C" fn(*mut ffi::sqlite3_vfs, *const c_char, *mut ffi::sqlite3_file, c_int, *mut c_int) -> c_int;
 
 /// SQLite's own function.
 static OPEN: OnceLock<Open> = OnceLock::new();
 
-static DIRECTORIES: Mutex<Directories> = Mutex::new(Directories {
-    usable: Vec::new(),
-    names: BTreeMap::new(),
-});
+static DIRECTORIES: PerProcess<Mutex<Directories>> = PerProcess::new();
 
+#[derive(Default)]
 struct Directories {
     /// Those of the running nodes. SQLite does not say for which database it opens a temporary file, so the first one that
     /// works serves all nodes of the process.
@@ -40,14 +39,14 @@ pub(super) struct Fallback(PathBuf);
 impl Fallback {
     pub(super) fn new(dir: &Path) -> Self {
         let dir = path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-        DIRECTORIES.lock().usable.push(dir.clone());
+        DIRECTORIES.get().lock().usable.push(dir.clone());
         Self(dir)
     }
 }
 
 impl Drop for Fallback {
     fn drop(&mut self) {
-        let usable = &mut DIRECTORIES.lock().usable;
+        let usable = &mut DIRECTORIES.get().lock().usable;
         if let Some(index) = usable.iter().position(|dir| *dir == self.0) {
             usable.remove(index);
         }
@@ -94,7 +93,7 @@ unsafe extern "C" fn open(
 
 fn open_in_fallback(open_as: impl Fn(*const c_char) -> c_int) -> bool {
     // The lock keeps two threads from creating the same name at once.
-    let Directories { usable, names } = &mut *DIRECTORIES.lock();
+    let Directories { usable, names } = &mut *DIRECTORIES.get().lock();
     usable.iter().any(|dir| {
         let name = names.entry(dir.clone()).or_insert_with(|| file_name(dir));
         open_as(name.as_ptr()) == ffi::SQLITE_OK
@@ -103,7 +102,7 @@ fn open_in_fallback(open_as: impl Fn(*const c_char) -> c_int) -> bool {
 
 /// If the process is killed while the file has this name, the next start removes it, as everything that begins with `tmp-`.
 fn file_name(dir: &Path) -> CString {
-    let number = RandomState::new().hash_one(dir);
+    let number = fork::random();
     let path = dir.join(format!("tmp-sqlite-{number:016x}"));
     CString::new(path.into_os_string().into_vec()).unwrap_or_default()
 }

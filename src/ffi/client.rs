@@ -8,7 +8,6 @@ use crate::ffi::guard::{guard, guard_always, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_node_id, object};
 use crate::handle;
 use crate::net::Address;
-use crate::net::fork;
 use crate::render;
 use crate::tls;
 
@@ -40,8 +39,6 @@ pub unsafe extern "C" fn dqlitepy_client_create(
     guard(with(unsafe { args::out(handle_out, "handle_out") }, |out| {
         // SAFETY: the caller's promise.
         let csv = unsafe { args::text(addresses_csv, "addresses_csv") }?;
-        fork::check()?;
-        fork::arm();
         *out = handle::insert(Client::with(Connector::of_list(csv)?).secured(tls::of_process()?))?;
         Ok(())
     }))
@@ -87,10 +84,7 @@ pub extern "C" fn dqlitepy_client_interrupt(handle: dqlitepy_handle) -> c_int {
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_close(handle: dqlitepy_handle) -> c_int {
-    guard_always(|| {
-        fork::check()?;
-        handle::remove::<Client>(handle).map(drop)
-    })
+    guard_always(|| handle::remove::<Client>(handle).map(drop))
 }
 
 /// Adds a node to the cluster, as a voter if it answers.

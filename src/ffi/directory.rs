@@ -5,7 +5,6 @@ use std::path::Path;
 
 use crate::ffi::guard::{guard, with};
 use crate::ffi::{alloc, args};
-use crate::net::fork;
 use crate::node::{self, Entry};
 use crate::render::Tree;
 
@@ -32,7 +31,6 @@ use crate::render::Tree;
 pub unsafe extern "C" fn dqlitepy_directory_inspect(path: *const c_char, json_out: *mut *mut c_char) -> c_int {
     // SAFETY: the caller's promise.
     guard(with(unsafe { args::out_text(json_out, "json_out") }, |out| {
-        fork::check()?;
         // SAFETY: the caller's promise.
         let path = Path::new(unsafe { args::text(path, "path") }?);
         *out = alloc::handed_over(describe(&node::inspect(path)?).into_json())?;
@@ -55,7 +53,6 @@ pub unsafe extern "C" fn dqlitepy_directory_inspect(path: *const c_char, json_ou
 pub unsafe extern "C" fn dqlitepy_directory_addresses(path: *const c_char, csv_out: *mut *mut c_char) -> c_int {
     // SAFETY: the caller's promise.
     guard(with(unsafe { args::out_text(csv_out, "csv_out") }, |out| {
-        fork::check()?;
         // SAFETY: the caller's promise.
         let path = Path::new(unsafe { args::text(path, "path") }?);
         *out = alloc::handed_over(node::addresses(path)?.join(",").into_bytes())?;

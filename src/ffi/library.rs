@@ -7,7 +7,6 @@ use crate::error::Error;
 use crate::ffi::guard::{guard, guard_value, last_codes, last_error};
 use crate::ffi::{alloc, args, dqlitepy_node_id};
 use crate::limits;
-use crate::net::fork;
 
 const VERSION: &CStr = match CStr::from_bytes_with_nul(concat!(env!("CARGO_PKG_VERSION"), "\0").as_bytes()) {
     Ok(version) => version,
@@ -68,12 +67,11 @@ pub const DQLITEPY_FOR_STOP: c_int = 4;
 /// @param what DQLITEPY_FOR_CALLS, DQLITEPY_FOR_CLIENTS, DQLITEPY_FOR_START or DQLITEPY_FOR_STOP
 /// @param msecs milliseconds; 0 restores the default
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID (what) or DQLITEPY_MISUSE (a forked child)
+/// @return DQLITEPY_OK or DQLITEPY_INVALID (what)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_set_default_timeout(what: c_int, msecs: c_uint) -> c_int {
     guard(|| {
-        fork::check()?;
         let bound = match what {
             DQLITEPY_FOR_CALLS => &limits::NODE_CALL,
             DQLITEPY_FOR_CLIENTS => &limits::CLIENT_CALL,

@@ -4,7 +4,7 @@ use std::ffi::{CString, c_char, c_int, c_void};
 
 use crate::ffi::guard::{check_memory, guard_always};
 use crate::log::{self, Level};
-use crate::net::{self, fork};
+use crate::net;
 
 /// Log level: details for finding a fault. Since 0.2.0.
 pub const DQLITEPY_LOG_DEBUG: c_int = 1;
@@ -37,12 +37,12 @@ unsafe impl Sync for Data {}
 /// The calls come from one thread of the library, one at a time, and may use any function of this library. A slow
 /// callback misses messages, is told how many, and delays nothing else. When this function returns, the former callback
 /// was called for the last time and has received everything that was logged until then (for a second at most). Called
-/// from inside a callback, it returns at once, and the running call is the last one.
+/// from inside a callback, it returns at once, and the running call is the last one. A forked child begins without a callback.
 ///
 /// @param callback the function; NULL removes the current one
 /// @param data passed to each call; must stay valid until the callback is replaced or removed
 /// @note Blocks until a running call of the former callback has returned.
-/// @return DQLITEPY_OK, DQLITEPY_MISUSE (a forked child) or DQLITEPY_INTERNAL (no thread)
+/// @return DQLITEPY_OK or DQLITEPY_INTERNAL (no thread)
 /// @since 0.2.0
 ///
 /// # Safety
@@ -54,8 +54,6 @@ pub unsafe extern "C" fn dqlitepy_set_log_callback(callback: dqlitepy_log_callba
         if callback.is_some() {
             check_memory()?;
         }
-        fork::check()?;
-        fork::arm();
         let data = Data(data);
         let sink = callback.map(|callback| -> log::Sink {
             Box::new(move |level, message| {

@@ -10,7 +10,6 @@ use crate::ffi::guard::{guard, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object, ret};
 use crate::handle::{self, Object};
 use crate::metrics::{self, Families};
-use crate::net::fork;
 use crate::node::{self, Node};
 use crate::queue::Queue;
 use crate::render;
@@ -26,7 +25,6 @@ fn write(format: c_int, out: &mut *mut c_char, collect: impl FnOnce(&mut Familie
             )));
         }
     };
-    fork::check()?;
     let mut families = Families::default();
     collect(&mut families)?;
     *out = alloc::handed_over(render(&families))?;
@@ -53,7 +51,7 @@ fn count<T: Object>(families: &mut Families) {
 /// @param format DQLITEPY_METRICS_JSON or DQLITEPY_METRICS_PROMETHEUS
 /// @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks until the nodes have answered, two seconds each at most.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_MISUSE (a forked child)
+/// @return DQLITEPY_OK or DQLITEPY_INVALID
 /// @since 0.2.0
 ///
 /// # Safety
@@ -88,7 +86,7 @@ pub unsafe extern "C" fn dqlitepy_metrics(format: c_int, text_out: *mut *mut c_c
 /// @param format DQLITEPY_METRICS_JSON or DQLITEPY_METRICS_PROMETHEUS
 /// @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks until the node has answered, two seconds at most.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a forked child)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a handle from before a fork)
 /// @since 0.2.0
 ///
 /// # Safety
@@ -114,7 +112,7 @@ pub unsafe extern "C" fn dqlitepy_node_metrics(
 /// @param format DQLITEPY_METRICS_JSON or DQLITEPY_METRICS_PROMETHEUS
 /// @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a forked child)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a handle from before a fork)
 /// @since 0.2.0
 ///
 /// # Safety

@@ -44,7 +44,6 @@ use std::sync::Arc;
 use crate::db::{ResultRows, without_rows};
 use crate::error::Result;
 use crate::handle::{self, Object};
-use crate::net::fork;
 
 /// The raft id of a node; never 0.
 pub type dqlitepy_node_id = c_ulonglong;
@@ -97,10 +96,8 @@ pub struct dqlitepy_completion {
     pub tail: u64,
 }
 
-/// What a handle stands for. In a forked child nothing: another thread of the parent may have held any lock, so this is
-/// checked before the first one, and after the outputs were cleared.
+/// What a handle stands for.
 fn object<T: Object>(handle: dqlitepy_handle) -> Result<Arc<T>> {
-    fork::check()?;
     handle::get(handle)
 }
 

@@ -7,7 +7,6 @@ use crate::error::Result;
 use crate::ffi::guard::{guard, guard_always, warn, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_node_id, object};
 use crate::handle;
-use crate::net::fork;
 use crate::net::{Address, parse_csv};
 use crate::node::Node;
 
@@ -83,8 +82,6 @@ unsafe fn create(
 ) -> Result<()> {
     // SAFETY: the caller's promise.
     let (address, dir) = unsafe { (args::text(address, "address")?, args::text(data_dir, "data_dir")?) };
-    fork::check()?;
-    fork::arm();
     *out = handle::insert(Node::new(id, address, dir, cluster)?)?;
     Ok(())
 }
@@ -202,7 +199,6 @@ pub extern "C" fn dqlitepy_node_stop(handle: dqlitepy_handle) -> c_int {
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_destroy(handle: dqlitepy_handle) {
     guard_always(|| {
-        fork::check()?;
         handle::remove::<Node>(handle)?.destroy();
         Ok(())
     });

@@ -11,7 +11,6 @@ use crate::ffi::guard::{guard, guard_always, message_of, with};
 use crate::ffi::{alloc, args, dqlitepy_completion, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle};
 use crate::handle;
 use crate::memory;
-use crate::net::fork;
 use crate::node::Node;
 use crate::queue::{Completion, Outcome, Queue, Work};
 use crate::tls;
@@ -47,8 +46,6 @@ fn submit(queue: dqlitepy_handle, token: u64, work: impl FnOnce() -> Result<Work
 pub unsafe extern "C" fn dqlitepy_queue_open(capacity: u64, queue_out: *mut dqlitepy_handle) -> c_int {
     // SAFETY: the caller's promise.
     guard(with(unsafe { args::out(queue_out, "queue_out") }, |out| {
-        fork::check()?;
-        fork::arm();
         *out = handle::insert(Queue::new(capacity)?)?;
         Ok(())
     }))
@@ -147,7 +144,6 @@ pub extern "C" fn dqlitepy_queue_cancel(queue: dqlitepy_handle, token: u64) -> c
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_close(queue: dqlitepy_handle) -> c_int {
     guard_always(|| {
-        fork::check()?;
         handle::remove::<Queue>(queue)?.close();
         Ok(())
     })
@@ -207,6 +203,47 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_addresses(
         let name = unsafe { args::text(db_name, "db_name") }?;
         submit(queue, token, || {
             let connector = Connector::of_list(csv)?.secured(tls::of_process()?);
+            Ok(Work::OpenAt(Arc::new(connector), name.to_owned()))
+        })
+    })
+}
+
+/// Submits dqlitepy_session_open_tls. The result's handle is the session.
+///
+/// @param queue the queue
+/// @param token returns with the result
+/// @param addresses_csv as for dqlitepy_session_open_addresses
+/// @param db_name as for dqlitepy_session_open
+/// @param certificate as for dqlitepy_set_tls, but not NULL
+/// @param key as for dqlitepy_set_tls
+/// @param pool as for dqlitepy_set_tls
+/// @note Reads the files, and does not block otherwise.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.2.0
+///
+/// # Safety
+/// The strings are NULL or NUL-terminated.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_queue_session_open_tls(
+    queue: dqlitepy_handle,
+    token: u64,
+    addresses_csv: *const c_char,
+    db_name: *const c_char,
+    certificate: *const c_char,
+    key: *const c_char,
+    pool: *const c_char,
+) -> c_int {
+    guard(|| {
+        // SAFETY: the caller's promise.
+        let (csv, name, settings) = unsafe {
+            (
+                args::text(addresses_csv, "addresses_csv")?,
+                args::text(db_name, "db_name")?,
+                super::tls::settings(certificate, key, pool, std::ptr::null())?,
+            )
+        };
+        submit(queue, token, || {
+            let connector = Connector::of_list(csv)?.secured(Some(tls::Tls::new(&settings)?));
             Ok(Work::OpenAt(Arc::new(connector), name.to_owned()))
         })
     })

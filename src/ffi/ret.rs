@@ -13,7 +13,7 @@ pub const DQLITEPY_NOMEM: c_int = 1;
 pub const DQLITEPY_INVALID: c_int = 2;
 /// The handle, node or object does not exist.
 pub const DQLITEPY_NOTFOUND: c_int = 3;
-/// The call is not allowed now: the node does not run or runs already, no database is open, or this is a forked child.
+/// The call is not allowed now: the node does not run or runs already, no database is open, or the handle is from before a fork.
 pub const DQLITEPY_MISUSE: c_int = 4;
 /// No leader was found before the deadline. The message lists each node that was asked, with its reason.
 pub const DQLITEPY_NOLEADER: c_int = 5;

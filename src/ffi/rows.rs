@@ -7,7 +7,6 @@ use crate::error::{Error, Result};
 use crate::ffi::guard::{guard_always, guard_code, with};
 use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret};
 use crate::handle;
-use crate::net::fork;
 
 /// Makes a call on rows and remembers its failure with their session.
 fn rows<T>(handle: dqlitepy_handle, call: impl FnOnce(&ResultRows) -> Result<T>) -> Result<T> {
@@ -320,7 +319,6 @@ pub unsafe extern "C" fn dqlitepy_rows_fetch(
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_rows_close(rows: dqlitepy_handle) -> c_int {
     guard_always(|| {
-        fork::check()?;
         let rows = handle::remove::<ResultRows>(rows)?;
         rows.close().inspect_err(|error| rows.session().note(error))
     })

@@ -11,7 +11,6 @@ use crate::ffi::guard::{guard, guard_always, guard_code, guard_value, message_of
 use crate::ffi::{alloc, args, dqlitepy_handle, object, ret, rows_handle};
 use crate::handle;
 use crate::limits::{self, Timeout};
-use crate::net::fork;
 use crate::node::Node;
 use crate::tls;
 
@@ -81,8 +80,6 @@ pub unsafe extern "C" fn dqlitepy_session_open_addresses(
                 args::text(db_name, "db_name")?,
             )
         };
-        fork::check()?;
-        fork::arm();
         let connector = Arc::new(Connector::of_list(csv)?.secured(tls::of_process()?));
         let wake = Arc::new(WakeSlot::default());
         *out = handle::insert(SharedSession::open(
@@ -107,7 +104,6 @@ pub unsafe extern "C" fn dqlitepy_session_open_addresses(
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
     guard_always(|| {
-        fork::check()?;
         handle::remove::<SharedSession>(session)?.close();
         Ok(())
     })

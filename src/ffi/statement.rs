@@ -7,7 +7,6 @@ use crate::error::Result;
 use crate::ffi::guard::{guard, guard_always, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_value, object, rows_handle};
 use crate::handle;
-use crate::net::fork;
 
 /// Makes a call on a statement and remembers its failure with its session.
 fn statement<T>(handle: dqlitepy_handle, call: impl FnOnce(&PreparedStatement) -> Result<T>) -> Result<T> {
@@ -292,10 +291,7 @@ pub extern "C" fn dqlitepy_statement_reset(statement: dqlitepy_handle) -> c_int 
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_finalize(statement: dqlitepy_handle) -> c_int {
-    guard_always(|| {
-        fork::check()?;
-        handle::remove::<PreparedStatement>(statement).map(drop)
-    })
+    guard_always(|| handle::remove::<PreparedStatement>(statement).map(drop))
 }
 
 /// Executes the statement with its bound values. Rows are dropped.

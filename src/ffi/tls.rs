@@ -12,12 +12,11 @@ use crate::ffi::options::configure;
 use crate::ffi::{args, dqlitepy_handle};
 use crate::handle;
 use crate::limits::{self, Timeout};
-use crate::net::fork;
 use crate::tls::{self, Settings, Tls};
 
 /// # Safety
 /// The strings are NULL or NUL-terminated.
-unsafe fn settings(
+pub(super) unsafe fn settings(
     certificate: *const c_char,
     key: *const c_char,
     pool: *const c_char,
@@ -44,7 +43,7 @@ unsafe fn settings(
 /// @param key its private key without a passphrase; a file must not be accessible to other users
 /// @param pool the trusted certificates; NULL: those in `certificate`
 /// @note Blocks while the files are read.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_MISUSE (in a forked child)
+/// @return DQLITEPY_OK or DQLITEPY_INVALID
 /// @since 0.2.0
 ///
 /// # Safety
@@ -56,15 +55,12 @@ pub unsafe extern "C" fn dqlitepy_set_tls(
     pool: *const c_char,
 ) -> c_int {
     guard(|| {
-        fork::check()?;
         if certificate.is_null() {
-            tls::set_for_process(None);
-            return Ok(());
+            return tls::set_for_process(None);
         }
         // SAFETY: the caller's promise.
         let settings = unsafe { settings(certificate, key, pool, ptr::null()) }?;
-        tls::set_for_process(Some(Tls::new(&settings)?));
-        Ok(())
+        tls::set_for_process(Some(settings))
     })
 }
 
@@ -148,8 +144,6 @@ pub unsafe extern "C" fn dqlitepy_client_create_tls(
                 settings(certificate, key, pool, ptr::null())?,
             )
         };
-        fork::check()?;
-        fork::arm();
         *out = handle::insert(Client::with(Connector::of_list(csv)?).secured(Some(Tls::new(&settings)?)))?;
         Ok(())
     }))
@@ -188,8 +182,6 @@ pub unsafe extern "C" fn dqlitepy_session_open_tls(
                 settings(certificate, key, pool, ptr::null())?,
             )
         };
-        fork::check()?;
-        fork::arm();
         let connector = Connector::of_list(csv)?.secured(Some(Tls::new(&settings)?));
         let (wake, timeout) = (Arc::new(WakeSlot::default()), Timeout::new(&limits::NODE_CALL));
         *out = handle::insert(SharedSession::open(name, Arc::new(connector), wake, timeout)?)?;

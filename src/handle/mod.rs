@@ -14,12 +14,11 @@ mod sync {
 
 use std::sync::Arc;
 
-use once_cell::sync::Lazy;
-
 use crate::client::Client;
 use crate::db::{PreparedStatement, ResultRows, SharedSession};
 use crate::error::{Error, Kind, Result};
 use crate::memory;
+use crate::net::fork::PerProcess;
 use crate::node::Node;
 use crate::queue::Queue;
 use table::{KIND_SHIFT, Table};
@@ -69,12 +68,20 @@ objects! {
     6 Queue "queue";
 }
 
-static TABLE: Lazy<Table<Slot>> = Lazy::new(Table::new);
+static TABLE: PerProcess<Table<Slot>> = PerProcess::new();
+
+impl Default for Table<Slot> {
+    /// A forked child continues its parent's serial numbers, so it recognizes the parent's handles.
+    fn default() -> Self {
+        TABLE.newest().map_or_else(Self::new, Self::successor)
+    }
+}
 
 /// Gives the object a handle.
 pub(crate) fn insert<T: Object>(object: T) -> Result<u64> {
-    memory::check(TABLE.growth(), "handles")?;
+    memory::check(TABLE.get().growth(), "handles")?;
     TABLE
+        .get()
         .insert(T::KIND, Arc::new(object).wrap())
         .ok_or_else(|| Error::internal("no handle is left: too many objects were created in this process"))
 }
@@ -83,6 +90,7 @@ pub(crate) fn insert<T: Object>(object: T) -> Result<u64> {
 pub(crate) fn get<T: Object>(handle: u64) -> Result<Arc<T>> {
     check_kind::<T>(handle)?;
     TABLE
+        .get()
         .get(handle)
         .and_then(T::unwrap)
         .ok_or_else(|| unknown::<T>(handle))
@@ -90,13 +98,14 @@ pub(crate) fn get<T: Object>(handle: u64) -> Result<Arc<T>> {
 
 /// Everything of one kind that has a handle.
 pub(crate) fn all<T: Object>() -> Vec<Arc<T>> {
-    TABLE.all().into_iter().filter_map(T::unwrap).collect()
+    TABLE.get().all().into_iter().filter_map(T::unwrap).collect()
 }
 
 /// Takes the handle out of use and returns what it stood for.
 pub(crate) fn remove<T: Object>(handle: u64) -> Result<Arc<T>> {
     check_kind::<T>(handle)?;
     TABLE
+        .get()
         .remove(handle)
         .and_then(T::unwrap)
         .ok_or_else(|| unknown::<T>(handle))
@@ -115,6 +124,12 @@ fn check_kind<T: Object>(handle: u64) -> Result<()> {
 }
 
 fn unknown<T: Object>(handle: u64) -> Error {
+    if handle >> KIND_SHIFT == T::KIND && TABLE.get().is_from_predecessor(handle) {
+        return Error::misuse(format!(
+            "this {} belongs to the process from which this one was forked: open a new connection here, by address",
+            T::NAME
+        ));
+    }
     Error::new(
         Kind::NotFound,
         format!(

@@ -19,13 +19,28 @@ struct Entry<T> {
 pub(crate) struct Table<T> {
     entries: Mutex<Slab<Entry<T>>>,
     serial: AtomicU64,
+    first_serial: u64,
 }
 
 impl<T: Clone> Table<T> {
     pub(crate) fn new() -> Self {
+        Self::starting_at(1)
+    }
+
+    /// Returns an empty table that repeats none of the handles given out so far. Takes no lock.
+    pub(crate) fn successor(&self) -> Self {
+        Self::starting_at(self.serial.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn is_from_predecessor(&self, handle: u64) -> bool {
+        (1..self.first_serial).contains(&(handle >> PLACE_BITS & ((1 << SERIAL_BITS) - 1)))
+    }
+
+    fn starting_at(first_serial: u64) -> Self {
         Self {
             entries: Mutex::new(Slab::new()),
-            serial: AtomicU64::new(1),
+            serial: AtomicU64::new(first_serial),
+            first_serial,
         }
     }
 

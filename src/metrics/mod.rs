@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::error::{Error, Kind};
+use crate::net::fork::PerProcess;
 
 pub(crate) use family::{Families, Family, Number, Sample, Type};
 
@@ -127,7 +128,7 @@ pub(crate) struct Metrics {
 }
 
 /// The counters of all scopes, and the sum of those that are gone.
-static SCOPES: Mutex<(Vec<Arc<Metrics>>, Option<Snapshot>)> = Mutex::new((Vec::new(), None));
+static SCOPES: PerProcess<Mutex<(Vec<Arc<Metrics>>, Option<Snapshot>)>> = PerProcess::new();
 
 /// The counters at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -143,7 +144,7 @@ impl Metrics {
     /// Counters of a new scope, which the process's sum includes for ever.
     pub(crate) fn new() -> Arc<Self> {
         let metrics = Arc::new(Self::default());
-        let mut scopes = SCOPES.lock();
+        let mut scopes = SCOPES.get().lock();
         let (all, gone) = &mut *scopes;
         all.retain_mut(|scope| match Arc::get_mut(scope) {
             // Nobody else has it, so nothing more is counted in it.
@@ -204,7 +205,7 @@ impl Metrics {
 
 /// Everything that was ever counted in this process.
 pub(crate) fn process() -> Snapshot {
-    let scopes = SCOPES.lock();
+    let scopes = SCOPES.get().lock();
     let mut sum = scopes.1.clone().unwrap_or_default();
     for metrics in &scopes.0 {
         sum.add(&metrics.snapshot());

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{Metrics, Snapshot};
+use crate::net::fork::PerProcess;
 
 /// Nodes without a handle whose counters are kept; a process that makes nodes for ever would keep as many for ever.
 const KEPT: usize = 1000;
 
-static NODES: Mutex<Vec<Counted>> = Mutex::new(Vec::new());
+static NODES: PerProcess<Mutex<Vec<Counted>>> = PerProcess::new();
 
 struct Counted {
     id: u64,
@@ -40,7 +41,7 @@ impl Counted {
 
 /// From now on `handle` counts for this node.
 pub(crate) fn count_for(id: u64, address: &str, handle: &Arc<Metrics>) {
-    let mut nodes = NODES.lock();
+    let mut nodes = NODES.get().lock();
     nodes.iter_mut().for_each(Counted::settle);
     if nodes.len() >= KEPT
         && let Some(oldest) = nodes.iter().position(|node| node.handles.is_empty())
@@ -61,7 +62,7 @@ pub(crate) fn count_for(id: u64, address: &str, handle: &Arc<Metrics>) {
 
 /// All that was counted for this node.
 pub(crate) fn sum(id: u64, address: &str) -> Snapshot {
-    let nodes = NODES.lock();
+    let nodes = NODES.get().lock();
     let Some(node) = nodes.iter().find(|node| node.is(id, address)) else {
         return Snapshot::default();
     };
@@ -102,6 +103,6 @@ mod tests {
         for port in 0..2 * KEPT {
             count_for(1, &format!("many:{port}"), &Metrics::new());
         }
-        assert!(NODES.lock().len() <= KEPT);
+        assert!(NODES.get().lock().len() <= KEPT);
     }
 }

@@ -8,6 +8,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Instant;
 
 use crate::error::{Error, Kind, Result};
+use crate::net::fork::PerProcess;
 use crate::net::sys;
 
 const FORMS: &str = "write host:port, for example 127.0.0.1:9001, [::1]:9001 or db1.example.com:9001";
@@ -15,7 +16,7 @@ const FORMS: &str = "write host:port, for example 127.0.0.1:9001, [::1]:9001 or 
 /// A resolver that never answers keeps its thread; more than this many are a sign that asking again
 /// is no use.
 const MAX_RESOLVERS: usize = 32;
-static RESOLVERS: AtomicUsize = AtomicUsize::new(0);
+static RESOLVERS: PerProcess<AtomicUsize> = PerProcess::new();
 
 /// A checked address. Prints as it was written, because nodes know each other by that text.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -138,8 +139,8 @@ fn look_up(
     deadline: Instant,
     resolver: impl FnOnce() -> io::Result<Vec<SocketAddr>> + Send + 'static,
 ) -> Result<Vec<SocketAddr>> {
-    if RESOLVERS.fetch_add(1, Ordering::Relaxed) >= MAX_RESOLVERS {
-        RESOLVERS.fetch_sub(1, Ordering::Relaxed);
+    if RESOLVERS.get().fetch_add(1, Ordering::Relaxed) >= MAX_RESOLVERS {
+        RESOLVERS.get().fetch_sub(1, Ordering::Relaxed);
         return Err(Error::new(
             Kind::Timeout,
             format!("resolving {name:?}: {MAX_RESOLVERS} earlier look-ups still wait for an answer"),
@@ -148,11 +149,11 @@ fn look_up(
     let (answer, waiting) = mpsc::sync_channel(1);
     let started = sys::spawn("dqlite-resolve", move || {
         let found = resolver();
-        RESOLVERS.fetch_sub(1, Ordering::Relaxed);
+        RESOLVERS.get().fetch_sub(1, Ordering::Relaxed);
         let _ = answer.send(found);
     });
     if let Err(error) = started {
-        RESOLVERS.fetch_sub(1, Ordering::Relaxed);
+        RESOLVERS.get().fetch_sub(1, Ordering::Relaxed);
         return Err(Error::internal(format!("no thread to resolve {name:?}: {error}")));
     }
     let (kind, reason) = match waiting.recv_timeout(deadline.saturating_duration_since(Instant::now())) {

@@ -1,15 +1,19 @@
-//! A forked child has our memory, but none of our threads: nothing of ours can work there. What runs in the child takes no lock,
-//! because any thread of the parent may have held it. Our descriptors are closed there (vendor/glue/node/descriptors.c).
+//! Lets a forked child start afresh: it has the parent's memory, but none of its threads, and any lock may be held for ever.
+//!
+//! So each static with a lock or a list of objects is a `PerProcess`, and the parent's objects are never touched. Their descriptors
+//! are closed in the child (vendor/glue/node/descriptors.c). docs/architecture.md lists the other parts.
 
+use std::hash::{BuildHasher, RandomState};
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, Ordering};
+use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
 
-/// Whether there is anything that a child could not use.
-static USED: AtomicBool = AtomicBool::new(false);
-
-static CHILD: AtomicBool = AtomicBool::new(false);
+/// A thread of the parent was inside SQLite's global state at the fork.
+static SQLITE_IS_LOST: AtomicBool = AtomicBool::new(false);
 
 /// Changes only in a child's fork handler, where the process has one thread.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
@@ -25,43 +29,45 @@ extern "C" fn watch_forks() {
     unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
 }
 
-/// From the first object on, a fork makes a child in which this library refuses to work.
-pub(crate) fn arm() {
-    USED.store(true, Ordering::Relaxed);
-}
-
-/// Fails in a child whose parent used the library.
-pub(crate) fn check() -> Result<()> {
-    if CHILD.load(Ordering::Relaxed) {
-        return Err(Error::misuse(
-            "this process was forked from one that uses dqlitepy, whose nodes, connections and threads stayed there: \
-             use the library in one of the two only, or start the child with exec (multiprocessing: spawn)",
-        ));
-    }
-    Ok(())
-}
-
 /// Counts the forks between the process that loaded the library and this one.
 #[inline]
 pub(crate) fn generation() -> u64 {
     GENERATION.load(Ordering::Relaxed)
 }
 
-/// Returns whether this process can start a node.
-#[allow(dead_code)]
+/// Returns a random number that is no secret. `RandomState` alone gives the same numbers in all children of a process.
+pub(crate) fn random() -> u64 {
+    RandomState::new().hash_one((std::process::id(), Instant::now()))
+}
+
+/// Notes that this process and its children cannot use the library's SQLite.
+pub(crate) fn lose_sqlite() {
+    SQLITE_IS_LOST.store(true, Ordering::Relaxed);
+}
+
+/// Returns whether this process can start a node. Only a child cannot whose fork did not get SQLite's mutexes (`engine::fork`).
 pub(crate) fn may_start_node() -> bool {
-    check().is_ok()
+    !SQLITE_IS_LOST.load(Ordering::Relaxed)
+}
+
+/// Fails where `may_start_node` is false.
+pub(crate) fn check_sqlite() -> Result<()> {
+    if may_start_node() {
+        return Ok(());
+    }
+    Err(Error::misuse(
+        "this process was forked while a thread of its parent was stuck in SQLite, probably waiting for a disk: it can open \
+         sessions, but it cannot run a node or open SQLite files. Start a new process",
+    ))
 }
 
 /// A static whose value each process makes for itself on first use. A forked child never locks or drops its parent's value.
-#[allow(dead_code)]
 pub(crate) struct PerProcess<T: Default> {
     current: AtomicPtr<(u64, T)>,
     /// Makes this `Sync` only if `T` is.
     shared: PhantomData<T>,
 }
 
-#[allow(dead_code)]
 impl<T: Default> PerProcess<T> {
     pub(crate) const fn new() -> Self {
         Self {
@@ -79,6 +85,12 @@ impl<T: Default> PerProcess<T> {
             Some((made_in, value)) if *made_in == generation() => value,
             _ => self.replace(seen),
         }
+    }
+
+    /// Returns the newest value, which is an ancestor's while `T::default` runs. Only its atomics may be used.
+    pub(crate) fn newest(&'static self) -> Option<&'static T> {
+        // SAFETY: as in `get`.
+        unsafe { self.current.load(Ordering::Acquire).as_ref() }.map(|(_, value)| value)
     }
 
     #[cold]
@@ -100,9 +112,42 @@ impl<T: Default> PerProcess<T> {
     }
 }
 
+/// A static setting that a forked child keeps, also if another thread was changing it. `T` must contain no lock.
+pub(crate) struct Inherited<T> {
+    /// Null or a box. One store replaces it, so a child sees the old value or the new one.
+    value: AtomicPtr<T>,
+    lock: PerProcess<Mutex<()>>,
+    shared: PhantomData<T>,
+}
+
+impl<T: Clone + Send> Inherited<T> {
+    pub(crate) const fn new() -> Self {
+        Self {
+            value: AtomicPtr::new(std::ptr::null_mut()),
+            lock: PerProcess::new(),
+            shared: PhantomData,
+        }
+    }
+
+    pub(crate) fn get(&'static self) -> Option<T> {
+        let _locked = self.lock.get().lock();
+        // SAFETY: `set` frees the box only with the lock held.
+        unsafe { self.value.load(Ordering::Acquire).as_ref() }.cloned()
+    }
+
+    pub(crate) fn set(&'static self, value: Option<T>) {
+        let new = value.map_or(std::ptr::null_mut(), |value| Box::into_raw(Box::new(value)));
+        let _locked = self.lock.get().lock();
+        let old = self.value.swap(new, Ordering::AcqRel);
+        if !old.is_null() {
+            // SAFETY: it came from `Box::into_raw`, and no reader is left.
+            drop(unsafe { Box::from_raw(old) });
+        }
+    }
+}
+
 extern "C" fn in_child() {
     GENERATION.fetch_add(1, Ordering::Relaxed);
-    CHILD.store(USED.load(Ordering::Relaxed), Ordering::Relaxed);
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::log;
 use crate::metrics::Metrics;
+use crate::net::fork::PerProcess;
 use crate::net::{self, Address, Listener, Stream};
 use crate::node::Config;
 use crate::node::cluster_identity;
@@ -43,7 +44,7 @@ use crate::tls::Tls;
 const ASK_ENGINE: Duration = Duration::from_millis(500);
 
 /// The nodes that run in this process. A handle to a directory that runs already attaches to what runs there.
-static RUNNING: Mutex<Vec<Weak<Instance>>> = Mutex::new(Vec::new());
+static RUNNING: PerProcess<Mutex<Vec<Weak<Instance>>>> = PerProcess::new();
 
 pub(crate) struct Instance {
     me: Entry,
@@ -93,7 +94,7 @@ impl Instance {
 
     /// Those that were stopped and that a handle still stands for are among them.
     fn known() -> Vec<Arc<Self>> {
-        let mut running = RUNNING.lock();
+        let mut running = RUNNING.get().lock();
         running.retain(|instance| instance.strong_count() > 0);
         running.iter().filter_map(Weak::upgrade).collect()
     }
@@ -177,7 +178,7 @@ impl Instance {
                     return Err(rival.verdict);
                 }
                 instance.watch.reads().set_connector(instance.connector(Metrics::new()));
-                RUNNING.lock().push(Arc::downgrade(&instance));
+                RUNNING.get().lock().push(Arc::downgrade(&instance));
                 secure::note(config, &instance.me);
                 log::info(format_args!(
                     "node {} at {} started in {}",

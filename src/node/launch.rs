@@ -13,6 +13,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::log;
 use crate::net;
+use crate::net::fork::PerProcess;
 use crate::node::instance::Instance;
 use crate::node::{Config, Goal};
 
@@ -199,8 +200,8 @@ impl Wake for Bell {
 
 /// The directories in which a start or a stop is under way. Of two starts in the same one the second attaches to what the first
 /// made; a node whose disk does not answer keeps no other from starting.
-static BUSY: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
-static ENDED: Condvar = Condvar::new();
+static BUSY: PerProcess<Mutex<Vec<PathBuf>>> = PerProcess::new();
+static ENDED: PerProcess<Condvar> = PerProcess::new();
 
 /// As long as it is there, a start in the same directory waits.
 pub(crate) struct Turn(PathBuf);
@@ -209,37 +210,37 @@ impl Turn {
     /// None if it is not wanted any more.
     fn wait(dir: &Path, unwanted: impl Fn() -> bool) -> Option<Self> {
         let dir = real(dir);
-        let mut busy = BUSY.lock();
+        let mut busy = BUSY.get().lock();
         while !unwanted() {
             if !busy.contains(&dir) {
                 busy.push(dir.clone());
                 return Some(Self(dir));
             }
-            ENDED.wait(&mut busy);
+            ENDED.get().wait(&mut busy);
         }
         None
     }
 
     /// For a stop, which waits for nobody, and asks no disk for the real name: `dir` is that.
     pub(crate) fn take(dir: &Path) -> Self {
-        BUSY.lock().push(dir.to_owned());
+        BUSY.get().lock().push(dir.to_owned());
         Self(dir.to_owned())
     }
 
     /// Who waits looks whether it still does.
     fn wake_all() {
-        drop(BUSY.lock());
-        ENDED.notify_all();
+        drop(BUSY.get().lock());
+        ENDED.get().notify_all();
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let mut busy = BUSY.lock();
+        let mut busy = BUSY.get().lock();
         if let Some(at) = busy.iter().position(|dir| *dir == self.0) {
             busy.swap_remove(at);
         }
-        ENDED.notify_all();
+        ENDED.get().notify_all();
     }
 }
 

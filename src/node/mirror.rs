@@ -1,12 +1,12 @@
 //! A node that listens elsewhere than at its address: whether what is sent to the address comes to it. If another process
 //! answers there, the members would speak to that one, whatever it is, and count this one as theirs.
 
-use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::client::{Conn, members};
 use crate::error::{Error, Result};
+use crate::net::fork;
 use crate::net::{Address, Stream};
 use crate::node::instance::Instance;
 use crate::tls::Tls;
@@ -25,7 +25,7 @@ pub(crate) struct Mirror {
 impl Mirror {
     pub(crate) fn new() -> Self {
         Self {
-            word: RandomState::new().hash_one(()),
+            word: fork::random(),
             seen: AtomicBool::new(false),
         }
     }

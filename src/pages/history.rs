@@ -1,7 +1,8 @@
 //! Remembers which entry of the log last changed each page, for the databases whose pages a client has asked for.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
+
+use crate::net::fork;
 
 /// A state of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,7 +55,7 @@ impl Histories {
     /// each page of the database. Returns the lineage and how many pages were listed.
     pub(crate) fn list(&mut self, database: &[u8], since: Version, numbers: &mut [u32]) -> (u64, usize) {
         let history = self.0.entry(database.into()).or_insert_with(|| History {
-            lineage: RandomState::new().hash_one(database).max(1),
+            lineage: fork::random().max(1),
             changed_at: Vec::new(),
         });
         let knows = since.lineage == history.lineage;

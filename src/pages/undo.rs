@@ -1,9 +1,9 @@
 //! Keeps the earlier content of changed pages, so that a reader's snapshot is only an index of the log and holds no lock.
 
 use std::collections::{HashMap, VecDeque};
-use std::hash::{BuildHasher, RandomState};
 
 use super::{Field, PAGE_SIZE, Page};
+use crate::net::fork;
 
 /// Pages that one node keeps for all its databases together: 64 MiB.
 const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
@@ -69,7 +69,7 @@ impl Undo {
     pub(crate) fn open(&mut self, database: &[u8], applied: u64) -> Option<&Record> {
         if !self.0.contains_key(database) {
             let record = Record {
-                lineage: RandomState::new().hash_one(database).max(1),
+                lineage: fork::random().max(1),
                 oldest: applied,
                 changes: VecDeque::new(),
                 before: HashMap::new(),

@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use once_cell::sync::Lazy;
 use parking_lot::{Condvar, Mutex};
 
 use crate::client::Changed;
@@ -25,13 +24,22 @@ use crate::db::{SharedSession, Subscription};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::memory;
+use crate::net::fork::PerProcess;
 use crate::net::sys::EventFd;
 use crate::queue::pool::{Pool, Task};
 use crate::queue::work::Reins;
 
 pub(crate) use crate::queue::work::{Outcome, Work};
 
-static POOL: Lazy<Arc<Pool<Request>>> = Lazy::new(|| Pool::new(limits::QUEUE_IDLE));
+static POOL: PerProcess<Workers> = PerProcess::new();
+
+struct Workers(Arc<Pool<Request>>);
+
+impl Default for Workers {
+    fn default() -> Self {
+        Self(Pool::new(limits::QUEUE_IDLE))
+    }
+}
 
 /// Of the requests of all queues.
 static IDS: AtomicU64 = AtomicU64::new(1);
@@ -219,7 +227,9 @@ impl State {
                 reins.pull();
             }
         }
-        POOL.remove(|request| self.pending.get(&request.id).is_some_and(|it| meant(&it)))
+        POOL.get()
+            .0
+            .remove(|request| self.pending.get(&request.id).is_some_and(|it| meant(&it)))
     }
 
     /// Takes out the requests that are meant and wait for a change. The caller ends their subscriptions without the lock.
@@ -284,7 +294,7 @@ impl Place {
         }
         state.pending.insert(id, pending);
         drop(state);
-        let Err((error, request)) = POOL.push(request) else {
+        let Err((error, request)) = POOL.get().0.push(request) else {
             return Ok(());
         };
         if request.work.closes() {

@@ -8,39 +8,49 @@ use parking_lot::Mutex;
 
 use super::{Settings, Tls};
 use crate::error::{Error, Result};
+use crate::net::fork::{Inherited, PerProcess};
 
-static PROCESS: Mutex<Process> = Mutex::new(Process {
-    set: None,
-    environment: None,
-});
+/// What a function set. A forked child must not fall back to plain connections.
+static CHOSEN: Inherited<Settings> = Inherited::new();
 
-struct Process {
-    set: Option<Arc<Tls>>,
+/// A forked child loads the certificates again, because a `Tls` has locks.
+static LOADED: PerProcess<Mutex<Loaded>> = PerProcess::new();
+
+#[derive(Default)]
+struct Loaded {
+    chosen: Option<Arc<Tls>>,
     /// The environment's values, and the settings made of them.
     environment: Option<(Settings, Arc<Tls>)>,
 }
 
-/// From now on these are the settings of the process; None: those of the environment.
-pub(crate) fn set_for_process(tls: Option<Arc<Tls>>) {
-    PROCESS.lock().set = tls;
+/// From now on these are the settings of the process; None: those of the environment. A failure changes nothing.
+pub(crate) fn set_for_process(settings: Option<Settings>) -> Result<()> {
+    let tls = settings.as_ref().map(Tls::new).transpose()?;
+    let mut loaded = LOADED.get().lock();
+    CHOSEN.set(settings);
+    loaded.chosen = tls;
+    Ok(())
 }
 
 /// None: the process uses no TLS. Fails if it is to use it and cannot.
 pub(crate) fn of_process() -> Result<Option<Arc<Tls>>> {
-    let mut process = PROCESS.lock();
-    if let Some(set) = &process.set {
-        return Ok(Some(Arc::clone(set)));
+    let mut loaded = LOADED.get().lock();
+    if loaded.chosen.is_none() {
+        loaded.chosen = CHOSEN.get().as_ref().map(Tls::new).transpose()?;
+    }
+    if let Some(chosen) = &loaded.chosen {
+        return Ok(Some(Arc::clone(chosen)));
     }
     let Some(settings) = read_environment(|name| env::var(name).ok().filter(|value| !value.is_empty()))? else {
         return Ok(None);
     };
-    if let Some((known, tls)) = &process.environment
+    if let Some((known, tls)) = &loaded.environment
         && *known == settings
     {
         return Ok(Some(Arc::clone(tls)));
     }
     let tls = Tls::new(&settings).map_err(|error| error.at("DQLITEPY_TLS_CERT"))?;
-    process.environment = Some((settings, Arc::clone(&tls)));
+    loaded.environment = Some((settings, Arc::clone(&tls)));
     Ok(Some(tls))
 }
 

@@ -111,7 +111,7 @@ def child_of_a_fork(node, answers):
 
 
 def test_multiprocessing_fork(node):
-    """The child is told at once that it must not; the parent goes on."""
+    """The child is told at once that the node is its parent's; the parent goes on."""
     node.exec("CREATE TABLE t (a)")
     context = multiprocessing.get_context("fork")
     answers = context.SimpleQueue()

@@ -14,7 +14,6 @@ use std::time::Duration;
 use crate::error::{Error, Result};
 use crate::extension::Settings;
 use crate::ffi::guard::{caught, guard_value};
-use crate::net::fork;
 use database::Database;
 use host::{Api, RawFile, RawVfs, code, text};
 use journal::Journal;
@@ -179,7 +178,6 @@ unsafe extern "C" fn open(
                         "nolock and immutable do not work with a replicated database",
                     ));
                 }
-                fork::arm();
                 let names = [api.filename_journal(name).addr(), api.filename_wal(name).addr()];
                 file.cast::<Database>()
                     .write(Database::new(settings, flags & READONLY != 0, api, names));

@@ -1,0 +1,158 @@
+//! Keeps the library's SQLite usable in a forked child.
+//!
+//! SQLite's global state cannot be made anew, so a fork waits until no thread is changing it. The glue's files forget their own
+//! state in the child, and libuv does the same.
+
+use std::ffi::{c_char, c_int};
+use std::ptr;
+use std::sync::Once;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use libsqlite3_sys as ffi;
+
+use crate::net::fork;
+
+/// SQLite's static mutexes: from SQLITE_MUTEX_STATIC_MAIN to SQLITE_MUTEX_STATIC_VFS3.
+const MUTEXES: std::ops::Range<c_int> = 2..14;
+
+/// The mutexes are held for microseconds, unless a disk does not answer. The host's fork must not wait for that.
+const LONGEST_WAIT: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_micros(100);
+
+static INITIALIZED: Once = Once::new();
+
+/// The thread that is initializing SQLite or forking, or 0.
+static OWNER: AtomicUsize = AtomicUsize::new(0);
+
+/// The owner holds all of `MUTEXES`.
+static HOLDS_MUTEXES: AtomicBool = AtomicBool::new(false);
+
+#[used]
+// SAFETY: the loader calls the function once and needs no result.
+#[unsafe(link_section = ".init_array")]
+static AT_LOAD: extern "C" fn() = watch_forks;
+
+extern "C" fn watch_forks() {
+    // SAFETY: the library is never unloaded (-z nodelete), so the pointers stay valid.
+    unsafe { libc::pthread_atfork(Some(before_fork), Some(in_parent), Some(in_child)) };
+}
+
+/// Runs `initialize` once, and never during a fork: the child would wait for its end for ever.
+pub(super) fn initialize_once(initialize: impl FnOnce()) {
+    while !INITIALIZED.is_completed() {
+        if try_to_own() {
+            INITIALIZED.call_once(initialize);
+            OWNER.store(0, Ordering::Release);
+            return;
+        }
+        sleep(PAUSE);
+    }
+}
+
+fn this_thread() -> usize {
+    // SAFETY: it takes nothing and cannot fail. The forking thread has the same number in the child.
+    unsafe { libc::pthread_self() as usize }
+}
+
+fn try_to_own() -> bool {
+    OWNER
+        .compare_exchange(0, this_thread(), Ordering::Acquire, Ordering::Relaxed)
+        .is_ok()
+}
+
+/// Takes all mutexes or none, so the order in which SQLite nests them does not matter.
+fn try_to_lock() -> bool {
+    // SAFETY: SQLite is initialized, and the numbers are those of static mutexes.
+    let is_busy = |id: &c_int| unsafe { ffi::sqlite3_mutex_try(ffi::sqlite3_mutex_alloc(*id)) } != ffi::SQLITE_OK;
+    let busy = MUTEXES.into_iter().find(is_busy);
+    busy.inspect(|busy| unlock(MUTEXES.start..*busy)).is_none()
+}
+
+fn unlock(ids: std::ops::Range<c_int>) {
+    for id in ids {
+        // SAFETY: this thread took the mutex in `try_to_lock`.
+        unsafe { ffi::sqlite3_mutex_leave(ffi::sqlite3_mutex_alloc(id)) };
+    }
+}
+
+extern "C" fn before_fork() {
+    let deadline = Instant::now() + LONGEST_WAIT;
+    while Instant::now() < deadline {
+        if try_to_own() {
+            let is_used = INITIALIZED.is_completed();
+            if !is_used || try_to_lock() {
+                HOLDS_MUTEXES.store(is_used, Ordering::Relaxed);
+                return;
+            }
+            OWNER.store(0, Ordering::Release);
+        }
+        if !fork::may_start_node() {
+            return;
+        }
+        sleep(PAUSE);
+    }
+}
+
+/// Undoes `before_fork`. Returns false if that gave up.
+fn release() -> bool {
+    if OWNER.load(Ordering::Relaxed) != this_thread() {
+        return false;
+    }
+    if HOLDS_MUTEXES.load(Ordering::Relaxed) {
+        unlock(MUTEXES);
+    }
+    OWNER.store(0, Ordering::Release);
+    true
+}
+
+extern "C" fn in_parent() {
+    release();
+}
+
+extern "C" fn in_child() {
+    if !release() {
+        fork::lose_sqlite();
+    } else if INITIALIZED.is_completed() {
+        // SAFETY: without a buffer it only discards the generator's state, so that random() differs from the parent's.
+        unsafe { ffi::sqlite3_randomness(0, ptr::null_mut()) };
+        forget_files();
+    }
+}
+
+/// SQLite keeps locks and descriptors for each open file, by device and inode. The child has neither, and a new file may get
+/// the inode of a closed one. So SQLite sees other device numbers in each generation, and never finds its parent's entries.
+fn forget_files() {
+    type Call = unsafe extern "C" fn();
+    type Stat = unsafe extern "C" fn(*const c_char, *mut libc::stat64) -> c_int;
+    type Fstat = unsafe extern "C" fn(c_int, *mut libc::stat64) -> c_int;
+    // SAFETY: the process has one thread. SQLite casts each function back to the type of the system call with that name.
+    unsafe {
+        let vfs = ffi::sqlite3_vfs_find(c"unix".as_ptr());
+        if let Some(replace) = vfs.as_ref().and_then(|vfs| vfs.xSetSystemCall) {
+            replace(vfs, c"stat".as_ptr(), Some(std::mem::transmute::<Stat, Call>(stat)));
+            replace(vfs, c"fstat".as_ptr(), Some(std::mem::transmute::<Fstat, Call>(fstat)));
+        }
+    }
+}
+
+unsafe extern "C" fn stat(path: *const c_char, out: *mut libc::stat64) -> c_int {
+    // SAFETY: the arguments are SQLite's for this call.
+    unsafe { mark_device(libc::stat64(path, out), out) }
+}
+
+unsafe extern "C" fn fstat(fd: c_int, out: *mut libc::stat64) -> c_int {
+    // SAFETY: the arguments are SQLite's for this call.
+    unsafe { mark_device(libc::fstat64(fd, out), out) }
+}
+
+/// # Safety
+/// `out` is the output of a call that returned `code`.
+unsafe fn mark_device(code: c_int, out: *mut libc::stat64) -> c_int {
+    if code == 0 {
+        // SAFETY: the call has filled it. Linux uses only the lower 32 bits.
+        unsafe { (*out).st_dev ^= fork::generation() << 32 };
+    }
+    code
+}
