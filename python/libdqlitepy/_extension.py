@@ -16,8 +16,8 @@ def register_vfs() -> None:
     Call it before sqlite3.connect. It raises sqlite3.NotSupportedError if this Python's SQLite cannot load extensions.
     """
     # Imported here, because the driver also works in a Python that was built without the module.
-    import _sqlite3
-    import sqlite3
+    import _sqlite3  # noqa: PLC0415
+    import sqlite3  # noqa: PLC0415
 
     if sqlite3.sqlite_version_info < (3, 37):
         raise sqlite3.NotSupportedError(f"dqlitepy needs SQLite 3.37 or later, and this Python has {sqlite3.sqlite_version}")
@@ -26,10 +26,10 @@ def register_vfs() -> None:
             loader.enable_load_extension(True)
             loader.execute("SELECT load_extension(?, ?)", (_library.lib._name, ENTRY_POINT))
         return
-    # Many builds of Python lack load_extension, although their SQLite has it. The module's handle also finds SQLite's functions.
+    # Many builds of Python lack load_extension, although their SQLite has it. The module's handle finds SQLite's functions.
     host = ctypes.CDLL(getattr(_sqlite3, "__file__", None))
     if not hasattr(host, "sqlite3_auto_extension"):
-        raise sqlite3.NotSupportedError("this Python's sqlite3 has no load_extension, and hides its SQLite: use another build of Python")
+        raise sqlite3.NotSupportedError("this Python's sqlite3 has no load_extension, and hides its SQLite: use another build")
     entry_point = _library.lib[ENTRY_POINT]
     host.sqlite3_auto_extension(entry_point)
     try:

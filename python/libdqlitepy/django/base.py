@@ -1,0 +1,101 @@
+"""Opens the replicated database that an entry of DATABASES names, and adds the cause to its errors."""
+
+# Django has no type annotations.
+# mypy: disable-error-code="import-untyped, import-not-found, misc"
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import cached_property
+from types import TracebackType
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db.backends.sqlite3 import base
+from django.db.utils import DatabaseErrorWrapper
+
+from libdqlitepy import register_vfs
+from libdqlitepy.django.client import DatabaseClient
+from libdqlitepy.django.creation import DatabaseCreation
+from libdqlitepy.django.options import extension_options
+
+# SQLite's texts for the codes that the extension returns.
+_VAGUE_ERRORS = ("disk I/O error", "unable to open database file", "database or disk is full")
+
+register_vfs()
+
+
+class ReplicatedConnection(sqlite3.Connection):
+    """A connection that refuses a local database before any statement can change it."""
+
+    def __init__(self, database: str, *arguments: Any, **options: Any) -> None:
+        super().__init__(database, *arguments, **options)
+        name = self.execute("PRAGMA dqlitepy_database").fetchone()
+        if name and name[0]:
+            return
+        cause = _cause(self)
+        self.close()
+        if cause:
+            raise sqlite3.OperationalError(f"unable to open database file: {cause}")
+        raise ImproperlyConfigured(f"{database} is a local file and no marker: replicate it with `dqlitepy convert`")
+
+
+def _cause(connection: sqlite3.Connection) -> str:
+    with suppress(sqlite3.Error):
+        for (text,) in connection.execute("PRAGMA dqlitepy_error").fetchall():
+            return str(text)
+    return ""
+
+
+class _ErrorsWithCause(DatabaseErrorWrapper):
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        connection = self.wrapper.connection
+        is_vague = isinstance(error, sqlite3.OperationalError) and str(error) in _VAGUE_ERRORS
+        if error and is_vague and connection and (cause := _cause(connection)):
+            error.args = (f"{error}: {cause}",)
+        super().__exit__(kind, error, trace)
+
+
+def _uri(settings: Mapping[str, Any]) -> str:
+    if unused := [key for key in ("HOST", "PORT", "USER", "PASSWORD") if settings.get(key)]:
+        raise ImproperlyConfigured(f"libdqlitepy.django has no {unused[0]}: set address, dir or cluster in OPTIONS")
+    path = os.path.abspath(settings["NAME"])
+    options = extension_options(settings)
+    if options and os.path.exists(path):
+        raise ImproperlyConfigured(
+            f"the file {path} exists, and OPTIONS has {', '.join(options)}. A marker holds all settings itself, "
+            "and `dqlitepy convert` replicates a local database: use one of them, or another NAME"
+        )
+    if not options and not os.path.isfile(path):
+        raise ImproperlyConfigured(
+            f"there is no marker {path}: create it with `dqlitepy marker`, or set address and dir, or cluster, in OPTIONS"
+        )
+    # mode=rw never creates a local file.
+    query = {"vfs": "dqlitepy", **options} if options else {"mode": "rw"}
+    return f"file://{quote(os.fsencode(path))}?{urlencode(query, quote_via=quote)}"
+
+
+class DatabaseWrapper(base.DatabaseWrapper):
+    client_class = DatabaseClient
+    creation_class = DatabaseCreation
+
+    def get_connection_params(self) -> dict[str, Any]:
+        parameters = super().get_connection_params()
+        options = self.settings_dict["OPTIONS"]
+        if "transaction_mode" not in options:
+            # A deferred transaction that reads and then writes fails if another host has written in between.
+            self.transaction_mode = "IMMEDIATE"
+        factory = options.get("factory", ReplicatedConnection)
+        if not (isinstance(factory, type) and issubclass(factory, ReplicatedConnection)):
+            raise ImproperlyConfigured("factory has to be a subclass of libdqlitepy.django.base.ReplicatedConnection")
+        for key in extension_options(self.settings_dict):
+            del parameters[key]
+        return {**parameters, "database": _uri(self.settings_dict), "factory": factory}
+
+    @cached_property
+    def wrap_database_errors(self) -> _ErrorsWithCause:
+        return _ErrorsWithCause(self)
