@@ -1,4 +1,6 @@
 /* Starts and crashes nodes, and replaces the parts of the glue that need SQLite, sockets or threads. */
+#include <string.h>
+
 #include "simulation.h"
 
 #include "glue/raft/acknowledged_bytes.h"
@@ -77,8 +79,8 @@ static bool is_whole(void *data, const struct glue_piece *piece)
 
 static void left_out(void *data, uint64_t peer, const char *what)
 {
-	/* Only a TimeoutNow may be ignored then. */
-	if (raft_of(here)->snapshot.put.data == NULL) {
+	/* Healthy leaders send these two: a TimeoutNow amid a snapshot, and the whole log after a connection has ended. */
+	if (strstr(what, "snapshot is being installed") == NULL && strstr(what, "which a snapshot holds") == NULL) {
 		violation("node %" PRIu64 " sent %s", peer, what);
 	}
 }
