@@ -63,8 +63,12 @@ impl Session {
         }
         let began = Instant::now();
         let begun = self.run(&begin, deadline, |session| session.begin_ahead(&begin, all, deadline))?;
-        for answer in begun.answers.iter().flatten() {
+        for (statement, answer) in all.iter().zip(&begun.answers) {
+            let Some(answer) = answer else { continue };
             self.metrics().call(Call::Write, began.elapsed(), answer.as_ref().err());
+            if let Ok(changes) = answer {
+                self.state.note_grouped(statement, *changes);
+            }
         }
         let ended = |answer: &Option<Result<Changes>>| match answer {
             Some(Ok(_)) => false,

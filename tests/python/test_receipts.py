@@ -22,7 +22,7 @@ from processes import Members, libdqlitepy
 
 aio = importlib.import_module("libdqlitepy.aio")
 names = (f"receipts{number}.db" for number in itertools.count())
-PULSE = 203
+PULSE, OUTCOME = 203, 209
 KILLS = int(os.environ.get("RECEIPT_KILLS", "6"))
 
 
@@ -39,6 +39,8 @@ class Proxy:
 
     def __init__(self, address, target):
         self.target, self.fault, self.held = target, None, []
+        # Answers to requests with this marker are always lost. The next connection that asks always hears "not yet".
+        self.always, self.is_deposed = None, False
         self.listener = socket.create_server(support.host_and_port(address))
         threading.Thread(target=self.accept, daemon=True).start()
 
@@ -55,6 +57,7 @@ class Proxy:
         with contextlib.suppress(OSError, wire.Closed, struct.error), client:
             server, prepared, marked = wire.Wire(self.target, version=client.recv(8, socket.MSG_WAITALL)), {}, None
             server.socket.settimeout(None)
+            is_deposed = False
             try:
                 while True:
                     header = client.recv(8, socket.MSG_WAITALL)
@@ -64,9 +67,15 @@ class Proxy:
                         server.send(header + body)
                         threading.Thread(target=forward, args=[server.socket, client], daemon=True).start()
                         return forward(client, server.socket)
+                    if kind == OUTCOME and (is_deposed or self.is_deposed):
+                        is_deposed, self.is_deposed = True, False
+                        client.sendall(wire.message(OUTCOME, bytes(16)))
+                        continue
                     text = prepared.get(body[4:8], b"") if kind in (wire.EXEC, wire.QUERY) else body
                     if self.fault and kind != wire.PREPARE and self.fault[1] in text:
                         (marked, _, meanwhile), self.fault = self.fault, None
+                    elif self.always and kind != wire.PREPARE and self.always in body:
+                        marked, meanwhile = "answer", lambda: None
                     if marked == "request":
                         self.held.append((server, header + body))
                         return meanwhile()
@@ -103,6 +112,7 @@ def leader(tmp_path_factory):
 @pytest.fixture
 def proxy(leader):
     yield leader.proxy
+    leader.proxy.always = None
     assert leader.proxy.fault is None, "the fault did not happen"
     while leader.proxy.held:
         leader.proxy.held.pop()[0].close()
@@ -205,6 +215,81 @@ def test_run_transaction_repeats_only_a_lost_transaction(leader, db, proxy):
         db.run_transaction(interrupted)
     assert (value(db), db.in_transaction) == (1, False)
     asyncio.run(with_asyncio())
+
+
+@lost
+def test_calls_through_a_queue_return_their_own_results(leader, proxy, what):
+    async def run():
+        async with aio.connect(addresses=[leader.address], database=next(names), autocommit=True) as db:
+            await db.executescript("CREATE TABLE t(a)")
+            proxy.lose(what, "INSERT")
+            cursor = await db.execute("INSERT INTO t VALUES (?), (2)", [1])
+            assert (cursor.lastrowid, cursor.rowcount) == (2, 2)
+            proxy.lose(what, "UPDATE")
+            assert await (await db.execute("UPDATE t SET a = a + 10 RETURNING a")).fetchall() == [(11,), (12,)]
+            proxy.lose(what, "COMMIT")
+            assert (await db.executemany("UPDATE t SET a = a + ?", [[100], [1000]])).rowcount == 4
+            assert await (await db.execute("SELECT a FROM t")).fetchall() == [(1111,), (1112,)]
+
+    asyncio.run(run())
+
+
+def test_each_writer_of_a_shared_entry_gets_its_own_result(leader, proxy):
+    """Every third answer is lost, and more than a hundred writes have no entry of their own."""
+    database, numbers = next(names), itertools.count(1)
+    connections = [
+        libdqlitepy.connect(addresses=[leader.address], database=database, autocommit=True, check_same_thread=False)
+        for _ in range(12)
+    ]
+
+    def write(db):
+        for _ in range(15):
+            number = next(numbers)
+            tag = "kept" if number % 3 else "lost"
+            cursor = db.execute(f"INSERT INTO t VALUES ({number}, '{tag}')")
+            assert (cursor.lastrowid, cursor.rowcount) == (number, 1)
+
+    connections[0].execute("CREATE TABLE t(id INTEGER PRIMARY KEY, tag)")
+    proxy.always, first, before = b"'lost'", leader.metrics()["last_index"], metric("resolved")
+    with ThreadPoolExecutor(len(connections)) as pool:
+
+        def have_shared():
+            list(pool.map(write, connections))
+            return value(connections[0], "SELECT count(*) FROM t") > leader.metrics()["last_index"] - first + 100
+
+        support.wait_until(have_shared, 120)
+    written = next(numbers) - 1
+    assert (value(connections[0], "SELECT count(*) FROM t"), metric("resolved")) == (written, before + written // 3)
+    for db in connections:
+        db.close()
+
+
+@lost
+def test_both_sides_count_every_kind_of_request(db, proxy, what, tmp_path):
+    """A difference of one would find the receipt of the write before, or none."""
+    for number, before in enumerate(
+        [
+            lambda: db.executemany("INSERT INTO t VALUES (random() + ?)", [[1]] * 3),
+            lambda: db.executemany("INSERT INTO t VALUES (random() + ?)", [[1]] * 3000),
+            lambda: db.executescript("BEGIN;" + "INSERT INTO t VALUES (random());" * 50 + "COMMIT"),
+            lambda: db.execute("SELECT zeroblob(1000) FROM t").fetchall(),
+            lambda: [db.execute(f"SELECT ?, {other}", [1]).fetchall() for other in range(300)],
+            lambda: pytest.raises(libdqlitepy.Error, db.execute, "SELECT nothing"),
+            lambda: db.dump(tmp_path / "copy.db"),
+        ]
+    ):
+        before()
+        db.execute("UPDATE counter SET n = n + 1")
+        proxy.lose(what, "UPDATE")
+        db.execute("UPDATE counter SET n = n + 1")
+        assert value(db) == 2 * (number + 1)
+
+
+def test_a_node_that_cannot_tell_is_not_asked_for_ever(db, proxy):
+    proxy.is_deposed = True
+    proxy.lose("answer", "UPDATE")
+    db.execute("UPDATE counter SET n = n + 1")
+    assert (value(db), proxy.is_deposed) == (1, False)
 
 
 def test_a_request_that_arrives_after_the_question_never_runs(db, proxy):

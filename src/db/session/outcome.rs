@@ -18,6 +18,8 @@ use crate::wire::{Request, Response, Writer};
 const RENEW: Duration = Duration::from_secs(5);
 /// The pause between two questions.
 const PAUSE: Duration = Duration::from_millis(5);
+/// After so many questions in vain the leader is looked for again. A deposed one that is cut off answers "not yet" for ever.
+const QUESTIONS: u32 = 20;
 
 /// The id under which the leader writes receipts for this connection.
 pub(super) struct Token {
@@ -138,8 +140,12 @@ impl Session {
 
     /// Returns None if the request was not applied and never will be.
     fn ask_cluster(&mut self, question: &mut Question, deadline: Instant) -> Result<Option<Applied>> {
-        let mut silent = Vec::new();
+        let (mut silent, mut asked) = (Vec::new(), 0_u32);
         loop {
+            asked = (asked + 1) % QUESTIONS;
+            if asked == 0 {
+                self.disconnect();
+            }
             let answer = match self.connect(deadline) {
                 Ok(()) => self.ask_once(question, &mut silent, deadline),
                 Err(error) if error.kind() == Kind::Retry => Answer::NotYet,

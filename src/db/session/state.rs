@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{Attempt, Session};
+use super::{Attempt, Changes, Session};
 use crate::db::failed::{Failed, may_change};
 use crate::db::sql::{Kind as Sql, Lifetime, Statement, statements};
 use crate::error::{Error, Kind, Result};
@@ -69,6 +69,12 @@ impl ConnectionState {
                 self.pragmas.push((name, statement.text.to_owned()));
             }
         }
+    }
+
+    /// The same for a statement of a group.
+    pub(in crate::db) fn note_grouped(&mut self, statement: &Statement<'_>, changes: Changes) {
+        self.reported_rowid = Some(changes.last_insert_id).filter(|rowid| *rowid != 0);
+        self.note(statement, true);
     }
 
     /// Notes that a new connection replaces the earlier one.
