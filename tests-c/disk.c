@@ -237,7 +237,9 @@ static void a_full_leader_hands_over(void)
 	make_disk();
 	start_beside_a_small_disk();
 	fill();
-	insert_until_refused(nodes[1], 1, DQLITEPY_UNKNOWN);
+	/* The write that the disk refuses is finished by the next leader. */
+	while (leads(&(int){ 1 }))
+		CHECK_OK(insert(nodes[1]));
 	WAIT_UNTIL(2, is_writable, &nodes[1]);
 	/* Few, for it has to have room for them later. */
 	for (int i = 0; i < 4; i++)

@@ -465,7 +465,7 @@ static void settings_are_lost(void)
 		CHECK_RC(dqlitepy_session_exec(session, "SELECT 1", -1, NULL, NULL), DQLITEPY_SETTINGS_LOST);
 	}
 	CHECK_ERROR_HAS("temporary tables");
-	CHECK_INT(number(session, "PRAGMA recursive_triggers"), 0);
+	CHECK_INT(number(session, "PRAGMA recursive_triggers"), 1);
 	CHECK_OK(dqlitepy_session_close(session));
 	dqlitepy_node_destroy(node);
 }

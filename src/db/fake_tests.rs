@@ -360,7 +360,8 @@ fn what_nobody_asked_for_is_no_answer() {
 /// of them for that of the COMMIT.
 #[test]
 fn what_nobody_asked_for_is_no_answer_to_a_batch() {
-    let begun = AtomicU32::new(0);
+    let attempts = Arc::new(AtomicU32::new(0));
+    let begun = Arc::clone(&attempts);
     let address = leader(move |_, request| {
         let second = begun.load(Ordering::Relaxed) == 2;
         Some(match (request, sql(request)) {
@@ -384,7 +385,8 @@ fn what_nobody_asked_for_is_no_answer_to_a_batch() {
         insert.exec_batch().map_err(|error| error.kind())
     };
     assert_eq!(batch(), Ok(1));
-    assert_eq!(batch(), Err(Kind::Retry));
+    assert_eq!(batch(), Ok(1));
+    assert_eq!(attempts.load(Ordering::Relaxed), 3, "the second batch ran again");
 }
 
 /// Such a leader would run only the first statement of a bulk request.
@@ -423,8 +425,12 @@ fn what_is_left_of_a_batch_that_breaks_does_not_run_alone() {
     let address = leader(move |connection, request| match (request, sql(request)) {
         (Request::Prepare { .. }, _) => Some(statement(0, 1)),
         (Request::Query { .. }, _) => {
-            seen.lock().push(connection);
+            seen.lock().push(format!("{connection} INSERT"));
             Some(rows(1, &[5], COMPLETE))
+        }
+        (_, sql @ ("BEGIN IMMEDIATE" | "COMMIT")) => {
+            seen.lock().push(format!("{connection} {sql}"));
+            Some(result(0))
         }
         (_, NUMBERS) if connection == 0 => None,
         (_, NUMBERS) => Some(rows(2, &[1, 1], COMPLETE)),
@@ -436,8 +442,11 @@ fn what_is_left_of_a_batch_that_breaks_does_not_run_alone() {
     for _ in 0..3 {
         insert.add_batch().unwrap();
     }
-    assert_eq!(insert.exec_batch().map_err(|error| error.kind()), Err(Kind::Retry));
-    assert_eq!(*inserted.lock(), [0]);
+    assert_eq!(insert.exec_batch().map_err(|error| error.kind()), Ok(3));
+    assert_eq!(
+        inserted.lock().join(", "),
+        "0 BEGIN IMMEDIATE, 0 INSERT, 1 BEGIN IMMEDIATE, 1 INSERT, 1 INSERT, 1 INSERT, 1 COMMIT"
+    );
 }
 
 /// The change of one that waits is too large, and so is their transaction.

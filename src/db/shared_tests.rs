@@ -255,17 +255,18 @@ fn settings_that_went_with_the_connection_are_told_once() {
         .unwrap();
     lose();
     assert_eq!(one(&session, "PRAGMA user_version"), 3);
-    for sql in ["PRAGMA recursive_triggers = 1", "CREATE TEMP TABLE x(a)"] {
-        session.exec(sql).unwrap();
-        lose();
-        let error = session.exec("INSERT INTO t VALUES (1)").unwrap_err();
-        assert_eq!(error.kind(), Kind::SettingsLost, "{error}");
-        session.exec("INSERT INTO t VALUES (2)").unwrap();
-    }
-    assert_eq!(one(&session, "PRAGMA recursive_triggers"), 0);
-    assert_eq!(one(&session, "SELECT sum(a) FROM t"), 4);
+    session.exec("PRAGMA recursive_triggers = 1").unwrap();
+    lose();
+    assert_eq!(one(&session, "PRAGMA recursive_triggers"), 1);
+    session.exec("CREATE TEMP TABLE x(a)").unwrap();
+    lose();
+    let error = session.exec("INSERT INTO t VALUES (1)").unwrap_err();
+    assert_eq!(error.kind(), Kind::SettingsLost, "{error}");
+    session.exec("INSERT INTO t VALUES (2)").unwrap();
+    assert_eq!(one(&session, "PRAGMA recursive_triggers"), 1);
+    assert_eq!(one(&session, "SELECT sum(a) FROM t"), 2);
     // A transaction is lost first.
-    session.exec("PRAGMA recursive_triggers = 1; BEGIN").unwrap();
+    session.exec("CREATE TEMP TABLE x(a); BEGIN").unwrap();
     assert_eq!(
         interrupted(&session, ENDLESS.len(), || session.query(ENDLESS)).kind(),
         Kind::TransactionLost

@@ -144,7 +144,7 @@ fn what_is_in_flight_is_told_the_truth() {
     let going = || !stop.load(Ordering::Relaxed);
     std::thread::scope(|scope| {
         let batches = scope.spawn(|| {
-            let (mut kept, mut unknown) = (0, 0);
+            let mut kept = 0;
             while going() {
                 for value in 0..1000 {
                     insert.bind(1, Value::Integer(value)).unwrap();
@@ -153,14 +153,13 @@ fn what_is_in_flight_is_told_the_truth() {
                 under_way[0].fetch_add(1, Ordering::Relaxed);
                 match insert.exec_batch() {
                     Ok(rows) => kept += rows,
-                    Err(error) if error.kind() == Kind::Unknown => unknown += 1000,
                     Err(error) => assert!(matches!(error.kind(), Kind::Retry | Kind::NoLeader), "{error}"),
                 }
             }
-            (kept, unknown)
+            kept
         });
         let commits = scope.spawn(|| {
-            let (mut kept, mut unknown) = (0, 0);
+            let mut kept = 0;
             while going() {
                 let done = writer
                     .begin(Mode::Immediate)
@@ -168,15 +167,14 @@ fn what_is_in_flight_is_told_the_truth() {
                     .and_then(|_| writer.commit());
                 match done {
                     Ok(()) => kept += 2,
-                    Err(error) if error.kind() == Kind::Unknown => unknown += 2,
-                    Err(_) => {}
+                    Err(error) => assert_ne!(error.kind(), Kind::Unknown, "{error}"),
                 }
                 under_way[1].fetch_add(1, Ordering::Relaxed);
                 if writer.in_transaction().unwrap() {
                     writer.rollback().unwrap();
                 }
             }
-            (kept, unknown)
+            kept
         });
         // Of each, for one of them may be held up by the other.
         let wait_for_more = || {
@@ -189,20 +187,13 @@ fn what_is_in_flight_is_told_the_truth() {
         cluster.lose(&leader);
         wait_for_more();
         stop.store(true, Ordering::Relaxed);
-        let ((kept, unknown), (committed, open)) = (batches.join().unwrap(), commits.join().unwrap());
+        let (kept, committed) = (batches.join().unwrap(), commits.join().unwrap());
         let (in_batch, in_t) = (
             one(&writer, "SELECT count(*) FROM batch"),
             one(&writer, "SELECT count(*) FROM t"),
         );
         assert!(kept > 0 && committed > 0);
-        assert!(
-            (kept..=kept + unknown).contains(&in_batch) && in_batch % 1000 == 0,
-            "{kept} {unknown} {in_batch}"
-        );
-        assert!(
-            (committed..=committed + open).contains(&in_t) && in_t % 2 == 0,
-            "{committed} {open} {in_t}"
-        );
+        assert_eq!((in_batch, in_t), (kept, committed));
     });
 }
 
