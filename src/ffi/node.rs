@@ -270,7 +270,7 @@ pub extern "C" fn dqlitepy_node_set_read_mode(handle: dqlitepy_handle, mode: c_i
 ///
 /// Outside a transaction each statement is committed on its own: after an error the statements before it stay. Calls of
 /// several threads on one handle wait for each other, and writes that wait are committed together, each with its own
-/// result.
+/// result. If the leader changes during such a statement, the call waits for the next leader and applies it exactly once.
 ///
 /// @param handle a running node with an open database
 /// @param sql NUL-terminated UTF-8

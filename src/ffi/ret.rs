@@ -27,11 +27,13 @@ pub const DQLITEPY_STOPPED: c_int = 7;
 pub const DQLITEPY_INTERNAL: c_int = 8;
 /// The deadline passed. Nothing was changed, and a retry is safe. Since 0.2.0.
 pub const DQLITEPY_TIMEOUT: c_int = 100;
-/// The outcome is unknown: look at the data before you repeat the statement. The message says what ended the call. This
+/// The outcome is unknown: look at the data before you repeat the statement. A write that loses its leader asks the next
+/// one, and returns this code only if nobody can tell it in time (docs/errors.md). The message says what ended the call. This
 /// code also means that a part was done: the statements of a text before one that did not run, or a change whose rows
 /// cannot be returned. After a COMMIT with this code, every call returns it until ROLLBACK. Since 0.2.0.
 pub const DQLITEPY_UNKNOWN: c_int = 101;
-/// The connection was lost. Nothing was changed, and a retry is safe. Since 0.2.0.
+/// The connection was lost amid the rows of a statement, or each time that the library repeated it. Nothing was changed,
+/// and a retry is safe. Since 0.2.0.
 pub const DQLITEPY_RETRY: c_int = 102;
 /// The transaction is gone and nothing of it was kept. Every call fails until ROLLBACK. Since 0.2.0.
 pub const DQLITEPY_TRANSACTION_LOST: c_int = 103;
@@ -40,7 +42,8 @@ pub const DQLITEPY_INTERRUPTED: c_int = 104;
 /// The queue holds as many requests as its capacity allows. Nothing was submitted: poll the queue, then submit again.
 /// Since 0.2.0.
 pub const DQLITEPY_FULL: c_int = 105;
-/// The connection was lost, and with it the session's temporary tables, attached databases and settings (PRAGMA). Nothing
+/// The connection was lost, and with it something that the session cannot make again: temporary tables, attached
+/// databases, PRAGMAs that are not plain settings, or a value of changes() that the statement needs (docs/errors.md). Nothing
 /// was changed. The code is returned once: restore what the session needs, because the next call runs without it. Since
 /// 0.2.0.
 pub const DQLITEPY_SETTINGS_LOST: c_int = 106;

@@ -113,7 +113,8 @@ pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
 ///
 /// Outside a transaction each statement is committed on its own: after an error the statements before it stay. A
 /// statement outside a transaction that finds the database locked by another session is retried
-/// (dqlitepy_session_set_busy_timeout).
+/// (dqlitepy_session_set_busy_timeout). If the leader changes during it, the call waits for the next leader and applies
+/// the statement exactly once.
 ///
 /// @param session the session
 /// @param sql UTF-8 without a NUL inside
