@@ -38,6 +38,7 @@ def test_a_seed_repeats_its_run():
         ("promise_after_reset", "stale read"),
         ("promise_in_transfer", "stale read"),
         ("promise_after_start", "stale read"),
+        ("applied_term", "wrong outcome"),
     ],
 )
 def test_it_finds_the_fault_that_a_fix_prevents(fix, violation):

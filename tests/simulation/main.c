@@ -79,6 +79,7 @@ static void simulate(uint64_t seed)
 	draw_settings();
 	create_cluster();
 	start_clients();
+	start_writers();
 	start_faults();
 	while (now < 2 * SECONDS + 20 * MS * settings.election_timeout) {
 		run_next_event();
@@ -92,6 +93,7 @@ static void simulate(uint64_t seed)
 		run_next_event();
 	}
 	report->reached[RECOVERED] += checks_progress;
+	check_outcomes();
 	report->simulated += now;
 }
 

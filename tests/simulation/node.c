@@ -94,6 +94,7 @@ static void boot(void *data, uint64_t number)
 	glue->engine = engine;
 	engine->connect_func_arg = glue;
 	glue->rules = glue_rules_new();
+	glue->receipts = glue_receipts_new();
 	glue->options = (struct glue_options){
 		.changed = ignore_change,
 		.progress = ignore_progress,
@@ -174,6 +175,11 @@ void glue_convert_to_unavailable(struct raft *raft)
 	violation("raft stopped on node %" PRIu64 ": %s", raft->id, raft->errmsg);
 }
 
+int glue_barrier(struct raft *raft, struct raft_barrier *barrier, raft_barrier_cb ended)
+{
+	return raft_barrier(raft, barrier, ended);
+}
+
 void glue_not_installed(void)
 {
 	violation("a snapshot was not installed");
@@ -192,11 +198,13 @@ int glue_restore(struct raft_fsm *fsm, struct raft_buffer *snapshot)
 void glue_applied(struct raft *raft, const struct raft_buffer *command)
 {
 	check_database(here);
+	note_receipts(raft, command);
 }
 
 void glue_restored(struct raft *raft)
 {
 	check_database(here);
+	glue_receipts_note(here->process->glue.receipts, raft->last_applied, (struct glue_bytes){ NULL, 0 });
 }
 
 void glue_snapshot_ended(struct raft *raft, int status)

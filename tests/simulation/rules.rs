@@ -4,3 +4,7 @@
 mod c_functions;
 #[path = "../../src/consensus/mod.rs"]
 mod consensus;
+#[path = "../../src/engine/receipts.rs"]
+mod c_functions_of_receipts;
+#[path = "../../src/receipts/mod.rs"]
+mod receipts;

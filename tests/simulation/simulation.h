@@ -158,6 +158,13 @@ void start_clients(void);
 void change_members_at(struct node *node);
 void transfer_at(struct node *node);
 
+/* ---- writers.c ---- */
+
+void start_writers(void);
+/* The node has applied this command; NULL: an entry that is none. */
+void note_receipts(struct raft *raft, const struct raft_buffer *bytes);
+void check_outcomes(void);
+
 /* ---- faults.c ---- */
 
 void start_faults(void);
@@ -198,6 +205,11 @@ bool has_recovered(micros since);
 	X(SNAPSHOT_INSTALLED, "snapshot installed") \
 	X(WRITE_DONE, "write acknowledged") \
 	X(WRITE_FAILED, "write failed") \
+	X(TOLD_APPLIED, "writer told \"applied\"") \
+	X(TOLD_NOT_APPLIED, "writer told \"not applied\"") \
+	X(TOLD_NOT_YET, "writer told \"not yet\"") \
+	X(TOLD_FORGOTTEN, "writer told \"forgotten\"") \
+	X(LATE_REQUEST, "request arrives after the writer has given it up") \
 	X(READ_BY_LEASE, "read answered under the lease") \
 	X(READ_BY_MAJORITY, "read answered after asking the majority") \
 	X(READ_REFUSED, "read refused") \
