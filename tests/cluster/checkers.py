@@ -110,6 +110,38 @@ def check_bank(operations, accounts, balance, ledger, balances):
     return wrong
 
 
+def check_counters(operations, values):
+    """Each increment happens exactly once. `values`: {counter: n}. Only the last increment of a counter may be unknown."""
+    wrong, done, unknown = [], Counter(), Counter()
+    for operation in operations:
+        counter = operation.details["counter"]
+        unknown[counter] += operation.outcome == MAYBE
+        if operation.outcome == DONE:
+            done[counter] += 1
+            expected = {"statement": 1, "returning": [{"n": done[counter]}], "transaction": None}[operation.details["way"]]
+            if operation.value != expected:
+                wrong.append(f"wrong result: not {expected}: {operation}")
+    for counter in unknown.keys() | values.keys():
+        value = values.get(counter, 0)
+        if not done[counter] <= value <= done[counter] + unknown[counter]:
+            what = "lost" if value < done[counter] else "doubled"
+            wrong.append(f"{what}: {counter} is {value} after {done[counter]} increments and {unknown[counter]} unknown ones")
+    return wrong
+
+
+UNEXPLAINED = "other"
+# Words of a message, and which case of docs/errors.md they show.
+CAUSES = {"interrupted": "interrupted", "stopped": "node stopped", "deadline": "deadline", "still has the receipts": "forgotten"}
+
+
+def why_unknown(operation, deadline):
+    """`deadline`: the seconds that a call has."""
+    if operation.code is None:
+        return "process killed"
+    late = "deadline" if operation.ended - operation.began > 0.9 * deadline else UNEXPLAINED
+    return next((cause for words, cause in CAUSES.items() if words in operation.error), late)
+
+
 def check_local_totals(operations, transfers, total):
     """Looks of local readers at the bank: {total, transfers} of one state, which is no older than the read's `age` in seconds.
 

@@ -1,13 +1,15 @@
 """A storm: random faults under writers on all nodes, and afterwards the proof that nothing was lost, doubled or torn.
 
     tests/cluster/storm.py [--seed N] [--seconds 60] [--nodes 3] [--load KIND=WRITERSxRATE,...] [--faults kill,pause,...]
-                           [--runs 1] [--keep DIR] [--tls]
+                           [--runs 1] [--keep DIR] [--tls] [--snapshots ENTRIES] [--earlier LIBRARY | --go-dqlite]
 
 The seed decides which faults come, when, upon whom and how long; what the machine makes of them is its own business. With
 `--nodes 3,5` clusters of both sizes live through it side by side; `--runs 5` is five storms one after another, with the
 seeds N to N + 4. `--load rows=6x0,bank=1x50` has six writers of rows on each node that never rest, one that makes 50
 transfers a second, and of registers, whose checker bears no more than some tens of operations a second, the usual one.
 With an even number of nodes all of them vote; otherwise three do.
+`--snapshots 64` takes one every 64 entries and keeps as many, so that members that return get one. With `--earlier` the last node runs
+that libdqlitepy.so, and with `--go-dqlite` it is a dqlite-demo.
 `--tls` encrypts all connections; its certificates come from the program of `make shell`. TMPDIR says where records and
 databases are. Exit code 0 if every check holds, 1 if one does not, 77 if clusters cannot be tested here. Prints the seed,
 what was done, what came of it and the verdict. With a fault the records and logs stay in the directory that is named.
@@ -30,6 +32,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 import checkers  # noqa: E402
 import harness  # noqa: E402
+from go_member import GoMember  # noqa: E402
 from harness import OK, wait_until  # noqa: E402
 
 ACCOUNTS, BALANCE = 8, 100
@@ -39,10 +42,10 @@ BACK = 60.0  # within this everything must be well after the last fault
 SKIPPED = 77
 # Of each node: how many writers of each kind, and the operations of each in a second; 0: as many as it can.
 LOAD = {"rows": (1, 10.0), "bank": (1, 10.0), "register": (1, 10.0), "slow": (1, 0.2), "large": (1, 0.2),
-        "local": (1, 5.0), "copy": (1, 20.0), "bounded": (1, 50.0)}
+        "local": (1, 5.0), "copy": (1, 20.0), "bounded": (1, 50.0), "counter": (2, 20.0)}
 # Whose writers insert into the table of rows.
 ROWS = ("rows", "slow", "large")
-WRITES = ("insert", "slow", "large", "transaction", "transfer", "write", "cas")
+WRITES = ("insert", "slow", "large", "transaction", "transfer", "write", "cas", "increment")
 
 # Name: (how often, seconds it lasts). "leader" in a name: it befalls whoever leads just then.
 FAULTS = {
@@ -76,7 +79,7 @@ NAMED = ("kill leader", "pause leader", "stop leader", "unplug leader", "partiti
 # Of each kind of operation so many have to be done in a second of the storm, on the average. With less it would prove nothing.
 # Two storms at once on a slow disk share some ten commits a second, so it is a small part of what the writers are there for.
 FLOOR = {"insert": 0.5, "transaction": 0.1, "transfer": 0.4, "total": 0.25, "read": 0.3, "write": 0.2, "cas": 0.07,
-         "slow": 0.01, "large": 0.01, "local total": 2.0}
+         "slow": 0.01, "large": 0.01, "local total": 2.0, "increment": 1.0}
 
 
 @dataclass
@@ -120,6 +123,7 @@ class Outcome:
     counts: Counter = field(default_factory=Counter)
     faults: Counter = field(default_factory=Counter)
     wrong: list = field(default_factory=list)
+    unknown: Counter = field(default_factory=Counter)  # increments, by cause
     longest: float = 0.0
     seconds: float = 0.0  # that the writers wrote
 
@@ -127,6 +131,19 @@ class Outcome:
     def writes(self):
         """Acknowledged ones; a transaction is one."""
         return sum(self.counts[f"{op} {checkers.DONE}"] for op in WRITES)
+
+
+@dataclass
+class Members:
+    """How the nodes differ from the usual ones."""
+
+    snapshots: int | None = None
+    earlier: Path | None = None
+    go_dqlite: bool = False
+
+
+def is_ours(node):
+    return not isinstance(node, GoMember)
 
 
 class Storm:
@@ -138,17 +155,20 @@ class Storm:
         self.epoch = time.monotonic()
         self.wait = threading.Event().wait
 
-    def prepare(self):
+    def prepare(self, go_dqlite=False):
         self.cluster.start()
+        if go_dqlite:
+            self.cluster.nodes.append(GoMember(self.cluster).start())
+            wait_until(lambda: self.cluster.members().get(self.cluster.nodes[-1].id), BACK, "go-dqlite joins")
         first = self.cluster[1].open_db()
         first.exec(
             "CREATE TABLE rows(k TEXT, v TEXT); CREATE TABLE accounts(id INTEGER PRIMARY KEY, balance INTEGER); "
             "CREATE TABLE ledger(k TEXT, source INTEGER, target INTEGER, amount INTEGER); "
-            "CREATE TABLE registers(id INTEGER PRIMARY KEY, v TEXT); "
+            "CREATE TABLE registers(id INTEGER PRIMARY KEY, v TEXT); CREATE TABLE counters(k TEXT PRIMARY KEY, n INTEGER); "
             + "".join(f"INSERT INTO accounts VALUES({number}, {BALANCE}); " for number in range(ACCOUNTS))
         )
         self.epoch = time.monotonic()
-        for node in self.cluster.nodes:
+        for node in filter(is_ours, self.cluster.nodes):
             self.start_writers(node)
 
     def start_writers(self, node):
@@ -175,7 +195,7 @@ class Storm:
         if name == "reset":
             return rng.sample(nodes, rng.randint(1, len(nodes)))
         if name == "interrupt":
-            return nodes
+            return list(filter(is_ours, nodes))
         if name in ("kill minority", "partition"):
             return rng.sample(nodes, rng.randint(1, len(nodes) // 2))
         leader = self.cluster.find_leader() if name.endswith("leader") else None
@@ -192,9 +212,13 @@ class Storm:
         self.restart(victims)
 
     def restart(self, nodes):
-        for reply in [node.begin() for node in nodes]:
-            reply.ok(BACK)
+        replies = [node.begin() for node in nodes if is_ours(node)]
         for node in nodes:
+            if not is_ours(node):
+                node.start()
+        for reply in replies:
+            reply.ok(BACK)
+        for node in filter(is_ours, nodes):
             self.start_writers(node)
 
     def do_pause(self, fault, victims, rng):
@@ -229,9 +253,9 @@ class Storm:
         self.net.admit(victims[0].number, others)
 
     def do_stop(self, fault, victims, rng):
-        for node in victims:
+        for node in filter(is_ours, victims):
             node.worker.ok("stop")
-        if fault.name == "stop and start":
+        if fault.name == "stop and start" and all(map(is_ours, victims)):
             self.wait(fault.lasts)
             for node in victims:
                 node.worker.ok("start")
@@ -255,7 +279,7 @@ class Storm:
         self.net.heal()
 
     def cluster_number(self, number):
-        return self.cluster.nodes[number - 1] if number <= len(self.cluster.nodes) else None
+        return next((node for node in self.cluster.nodes if node.number == number), None)
 
     def do_split(self, fault, victims, rng):
         """The leader with a minority on one side, or with half of an even number."""
@@ -302,7 +326,7 @@ class Storm:
                 replies[node] = node.worker.call("exec", sql="UPDATE accounts SET balance = balance")
             return replies[node].code == OK
 
-        for node in nodes:
+        for node in filter(is_ours, nodes):
             wait_until(lambda node=node: writes(node), BACK, lambda node=node: f"{node} is not well again: {replies[node]}")
 
     # Afterwards.
@@ -311,11 +335,13 @@ class Storm:
         """Everything heals; each node writes once more by itself, and then the writers stop."""
         self.net.heal()
         for node in self.cluster.nodes:
+            if not node.alive and not is_ours(node):
+                node.start()
             assert node.alive, f"{node} is gone: {node.worker.said()}"
         healed = time.monotonic()
         self.expect_writes(self.cluster.nodes)
         self.say(f"all well again after {time.monotonic() - healed:.2f} s")
-        stops = [node.worker.send("stop_writers") for node in self.cluster.nodes]
+        stops = [node.worker.send("stop_writers") for node in self.cluster.nodes if is_ours(node)]
         for stop in stops:
             stop.ok(BACK)
         self.ended = time.monotonic()
@@ -327,7 +353,7 @@ class Storm:
         # What each node's database holds shows only while that node leads.
         for node in self.cluster.nodes:
             self.make_leader(node)
-            snapshots.append((node.number, self.read(node)))
+            snapshots.append((node.number, self.read(node if is_ours(node) else self.cluster[1])))
             outcome.wrong += [f"node {node.number}: {fault}" for fault in self.judge(snapshots[-1][1], records)]
         outcome.counts["databases looked at"] = len(snapshots)
         if any(snapshot != snapshots[0][1] for _, snapshot in snapshots):
@@ -341,10 +367,21 @@ class Storm:
         outcome.wrong += checkers.check_registers(records["register"] + records["local"])
         for kind in ("copy", "bounded"):
             outcome.wrong += checkers.check_local_totals(records[kind], records["bank"], ACCOUNTS * BALANCE)
+        self.count_unknown(records["counter"], outcome)
         outcome.wrong += self.too_slow(operations)
         outcome.longest = self.longest_silence(operations)
         outcome.wrong += too_little(outcome, self.load)
         return outcome
+
+    def count_unknown(self, increments, outcome):
+        """Only a leader or a writer of another release leaves an outcome unknown without saying why."""
+        is_mixed = any(not is_ours(node) or node.library != harness.LIBRARY for node in self.cluster.nodes)
+        for operation in increments:
+            if operation.outcome == checkers.MAYBE:
+                cause = checkers.why_unknown(operation, CALL)
+                outcome.unknown[cause] += 1
+                if cause == checkers.UNEXPLAINED and not is_mixed:
+                    outcome.wrong.append(f"unknown without need: {operation}: {operation.error}")
 
     def make_leader(self, node):
         replies = []
@@ -365,6 +402,7 @@ class Storm:
             "torn values": node.query(f"SELECT k FROM rows WHERE length(v) <> length(k) * {COPIES} OR replace(v, k, '') <> ''"),
             "ledger": sorted(node.query("SELECT k, source, target, amount FROM ledger"), key=lambda row: row["k"]),
             "accounts": {row["id"]: row["balance"] for row in node.query("SELECT id, balance FROM accounts")},
+            "counters": {row["k"]: row["n"] for row in node.query("SELECT k, n FROM counters")},
             "integrity": node.query("PRAGMA integrity_check"),
         }
 
@@ -372,6 +410,7 @@ class Storm:
         wrong = checkers.check_rows([one for kind in ROWS for one in records[kind]], held["rows"])
         wrong += [f"torn: the value of {row['k']}" for row in held["torn values"]]
         wrong += checkers.check_bank(records["bank"], ACCOUNTS, BALANCE, held["ledger"], held["accounts"])
+        wrong += checkers.check_counters(records["counter"], held["counters"])
         if held["integrity"] != [{"integrity_check": "ok"}]:
             wrong.append(f"integrity_check: {held['integrity']}")
         return wrong
@@ -388,7 +427,7 @@ class Storm:
                 for node, since, to in self.paused
                 if node.label == label
             )
-            calls = 6 if operation.op in ("transaction", "transfer") else 1
+            calls = 6 if operation.details.get("way", operation.op) in ("transaction", "transfer") else 1
             if operation.ended - operation.began - paused > calls * CALL + harness.SLACK:
                 wrong.append(f"too slow: {operation.ended - operation.began:.1f} s for {operation}: {operation.error}")
         return wrong
@@ -402,7 +441,7 @@ class Storm:
 def too_little(outcome, load):
     """A storm that nothing survived, or in which nothing happened, proves nothing."""
     kinds = {"insert": "rows", "transaction": "rows", "transfer": "bank", "total": "bank", "slow": "slow", "large": "large",
-             "local total": "bounded"}
+             "local total": "bounded", "increment": "counter"}
     wrong = [] if sum(outcome.faults.values()) >= min(3, outcome.seconds / 10) else [f"too few faults: {dict(outcome.faults)}"]
     for op, rate in FLOOR.items():
         kind = kinds.get(op, "register")
@@ -414,11 +453,16 @@ def too_little(outcome, load):
     return wrong
 
 
-def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print):
+def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members=Members()):
     """One run; the outcome."""
-    with harness.Cluster(work, nodes, options={"voters": nodes} if nodes % 2 == 0 else None) as cluster:
+    with harness.Cluster(work, nodes - members.go_dqlite, options={"voters": nodes} if nodes % 2 == 0 else None) as cluster:
         run = Storm(cluster, seed, load, say)
-        run.prepare()
+        if members.earlier:
+            cluster.nodes[-1].library = members.earlier
+        if members.snapshots:
+            for node in cluster.nodes:
+                node.options["snapshot_params"] = [members.snapshots, members.snapshots, 0]
+        run.prepare(members.go_dqlite)
         run.blow(plan(seed, seconds, faults))
         run.calm()
         return run.check()
@@ -435,6 +479,7 @@ def report(outcome, say=print):
         f"writes: {outcome.writes} acknowledged in {outcome.seconds:.0f} s, {outcome.writes / outcome.seconds:.0f} a second; "
         f"longest time without one: {outcome.longest:.2f} s"
     )
+    say(f"increments: {counts['increment done']} acknowledged, {outcome.unknown.total()} unknown: {dict(outcome.unknown)}")
     for fault in outcome.wrong[:20]:
         say(f"WRONG: {fault[:1500]}")
     if len(outcome.wrong) > 20:
@@ -451,7 +496,13 @@ def main():
     parser.add_argument("--faults", help="only these, e.g. kill,pause or 'kill leader,cut'")
     parser.add_argument("--keep", help="a directory for records and logs that stays")
     parser.add_argument("--tls", action="store_true", help="encrypt all connections")
+    parser.add_argument("--snapshots", type=int, metavar="ENTRIES", help="take a snapshot after so many entries")
+    other = parser.add_mutually_exclusive_group()
+    other.add_argument("--earlier", type=lambda path: Path(path).resolve(), metavar="LIBRARY", help="the last node runs this one")
+    other.add_argument("--go-dqlite", action="store_true", help="the last node is a dqlite-demo")
     options = parser.parse_args()
+    if options.go_dqlite and options.tls:
+        parser.error("--go-dqlite does not go with --tls")
     reason = harness.why_not_even_unshared()
     if reason:
         print(f"storm: skipped: {reason}")
@@ -482,6 +533,8 @@ def side_by_side(options, sizes):
     load = ",".join(f"{kind}={writers}x{rate}" for kind, (writers, rate) in options.load.items())
     common = [sys.executable, __file__, f"--seed={options.seed}", f"--seconds={options.seconds}", f"--load={load}"]
     common += [f"--runs={options.runs}"] + ([f"--faults={options.faults}"] if options.faults else [])
+    common += [f"--{name}={value}" for name in ("snapshots", "earlier") if (value := getattr(options, name))]
+    common += ["--go-dqlite"] if options.go_dqlite else []
     runs = []
     for size in sizes:
         keep = [f"--keep={options.keep}/{size}-nodes"] if options.keep else []
@@ -509,7 +562,8 @@ def run(options, nodes, seed):
     faults = options.faults.split(",") if options.faults else None
     try:
         say = lambda text: print(text, flush=True)  # noqa: E731
-        outcome = storm(seed, options.seconds, nodes, work, options.load, faults, say)
+        members = Members(options.snapshots, options.earlier, options.go_dqlite)
+        outcome = storm(seed, options.seconds, nodes, work, options.load, faults, say, members)
     except Exception as fault:
         print(f"storm: FAILED: seed {seed}: {fault!r}; see {work}")
         return None

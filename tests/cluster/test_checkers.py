@@ -317,3 +317,16 @@ def test_local_totals():
     ]:
         wrong = checkers.check_local_totals(reads, transfers, 100)
         assert len(wrong) == 1 and fault in wrong[0], wrong
+
+
+def test_counters():
+    def increment(outcome, value=1, way="statement"):
+        return Operation("w", 0, "increment", 0.0, outcome=outcome, value=value, details={"counter": "c", "way": way})
+
+    def faults(operations, value):
+        return [fault.split(":")[0] for fault in checkers.check_counters(operations, {"c": value})]
+
+    certain = [increment(DONE), increment(NOT), increment(DONE, [{"n": 2}], "returning")]
+    assert [faults(certain, value) for value in (1, 2, 3)] == [["lost"], [], ["doubled"]]
+    assert [faults([*certain, increment(MAYBE)], value) for value in (2, 3, 4)] == [[], [], ["doubled"]]
+    assert faults([increment(DONE, [{"n": 2}], "returning")], 1) == ["wrong result"]

@@ -91,7 +91,7 @@ def check(storm, node, known=frozenset(), others=()):
     held = storm.read(node)
     for db in others:
         held["rows"] += [row["k"] for row in node.open_db(db).query("SELECT k FROM rows")]
-    records = {kind: storm.cluster.all_records(kind) for kind in (*ROWS, "bank")}
+    records = {kind: storm.cluster.all_records(kind) for kind in (*ROWS, "bank", "counter")}
     wrong = storm.judge(held, records)
     wrong += [f"lost after it was read: {key}" for key in sorted(known - set(held["rows"]))]
     assert not wrong, wrong[:5]

@@ -474,6 +474,28 @@ class Register(Writer):
             self.do("cas", lambda: self.exec(sql)[1], register=register, old=old, new=value)
 
 
+class Increments(Writer):
+    """Increments a counter of its own: by a statement, with RETURNING, or in a transaction. After an unknown outcome it takes a new
+    counter, so that the value of each one is known exactly."""
+
+    counters = 0
+
+    def operate(self):
+        counter = f"{self.writer}.{self.counters}"
+        sql = f"INSERT INTO counters VALUES('{counter}', 1) ON CONFLICT DO UPDATE SET n = n + 1"
+        ways = {
+            "statement": lambda: self.exec(sql)[1],
+            "returning": lambda: query_sql(self.handle, sql + " RETURNING n"),
+            "transaction": lambda: self.transaction([sql]),
+        }
+        way = self.random.choice(list(ways))
+        try:
+            self.do("increment", ways[way], counter=counter, way=way)
+        except Failed as failed:
+            self.counters += failed.code == UNKNOWN
+            raise
+
+
 class LocalRegister(Register):
     """Reads registers on the node's own copy, linearizable."""
 
@@ -505,6 +527,7 @@ KINDS = {
     "rows": Rows,
     "bank": Bank,
     "register": Register,
+    "counter": Increments,
     "slow": Slow,
     "large": Large,
     "local": LocalRegister,

@@ -1,0 +1,55 @@
+"""Lets go-dqlite's dqlite-demo be a member of a cluster of the harness. It has no writers of its own."""
+
+import re
+import signal
+import subprocess
+import sys
+
+import harness
+
+
+class Demo(harness.Worker):
+    """Its process, which takes signals and no commands."""
+
+    def __init__(self, command, environment, log):
+        self.stopped = False
+        with open(log, "ab") as output:
+            self.process = subprocess.Popen(
+                command, env=environment, stdout=output, stderr=output, preexec_fn=harness.die_with_parent
+            )
+
+    def quit(self):
+        """It hands over first, for which it may wait for ever."""
+        self.process.send_signal(signal.SIGTERM)
+        try:
+            self.process.wait(10)
+        except subprocess.TimeoutExpired:
+            self.kill()
+
+    def died(self):
+        return None
+
+    def said(self):
+        return ""
+
+
+class GoMember(harness.Node):
+    def __init__(self, cluster):
+        super().__init__(cluster, cluster.net.grow())
+        # Only now, because it needs the package dqlitepy, and other storms do not.
+        sys.path.append(str(harness.ROOT / "tests/python"))
+        import godqlite
+
+        self.programs = godqlite.GoDqlite()
+        self.info = self.dir / self.address / "info.yaml"
+
+    def start(self, seconds=60.0):
+        """Joins at its first start. A start without a leader may end the process, so the storm repeats it when the faults are over."""
+        command = [*self.cluster.net.enter(self.number), *self.programs.command("dqlite-demo")]
+        command += ["-a", f"{self.cluster.net.host(self.number)}:8000", "-d", self.address, "-D", str(self.dir)]
+        command += [] if self.info.exists() else ["-j", self.cluster.list]
+        self.worker = Demo(command, self.programs.environment, self.cluster.work / f"{self.label}.log")
+        self.cluster.workers.append(self.worker)
+        found = harness.wait_until(lambda: self.info.exists() and re.search(r"ID: (\d+)\n", self.info.read_text()), seconds, "its id")
+        self.id = int(found[1])
+        return self
