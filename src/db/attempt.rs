@@ -208,7 +208,7 @@ impl Session {
                 id,
                 parameters: params,
             },
-            Response::Failure { code, message } => return Err(refused(statement, code, message)),
+            Response::Failure { code, message } => return Err(refused(&statement.as_read(), code, message)),
             other => return Err(senseless(&statement.as_read(), "PREPARE", &other)),
         };
         self.cache.insert(text, prepared);

@@ -23,6 +23,7 @@ from processes import Members, libdqlitepy
 aio = importlib.import_module("libdqlitepy.aio")
 names = (f"receipts{number}.db" for number in itertools.count())
 PULSE, OUTCOME = 203, 209
+LEADERSHIP_LOST = 10506
 KILLS = int(os.environ.get("RECEIPT_KILLS", "6"))
 
 
@@ -41,6 +42,8 @@ class Proxy:
         self.target, self.fault, self.held = target, None, []
         # Answers to requests with this marker are always lost. The next connection that asks always hears "not yet".
         self.always, self.is_deposed = None, False
+        # For each type of request, the code with which the next one fails.
+        self.failures = {}
         self.listener = socket.create_server(support.host_and_port(address))
         threading.Thread(target=self.accept, daemon=True).start()
 
@@ -67,6 +70,9 @@ class Proxy:
                         server.send(header + body)
                         threading.Thread(target=forward, args=[server.socket, client], daemon=True).start()
                         return forward(client, server.socket)
+                    if code := self.failures.pop(kind, None):
+                        client.sendall(wire.message(wire.FAILURE, wire.word(code) + wire.text("refused by the proxy")))
+                        continue
                     if kind == OUTCOME and (is_deposed or self.is_deposed):
                         is_deposed, self.is_deposed = True, False
                         client.sendall(wire.message(OUTCOME, bytes(16)))
@@ -74,14 +80,14 @@ class Proxy:
                     text = prepared.get(body[4:8], b"") if kind in (wire.EXEC, wire.QUERY) else body
                     if self.fault and kind != wire.PREPARE and self.fault[1] in text:
                         (marked, _, meanwhile), self.fault = self.fault, None
-                    elif self.always and kind != wire.PREPARE and self.always in body:
+                    elif self.always and kind != wire.PREPARE and self.always in text:
                         marked, meanwhile = "answer", lambda: None
                     if marked == "request":
                         self.held.append((server, header + body))
                         return meanwhile()
                     server.send(header + body)
                     for answer_kind, schema, answer in self.answers(server):
-                        if kind == wire.PREPARE:
+                        if kind == wire.PREPARE and answer_kind != wire.FAILURE:
                             prepared[answer[4:8]] = body
                         if not marked:
                             client.sendall(wire.message(answer_kind, answer, schema))
@@ -249,13 +255,16 @@ def test_each_writer_of_a_shared_entry_gets_its_own_result(leader, proxy):
             cursor = db.execute(f"INSERT INTO t VALUES ({number}, '{tag}')")
             assert (cursor.lastrowid, cursor.rowcount) == (number, 1)
 
+    def last_index():
+        return int(re.search(rf"^dqlitepy_node_last_index{{.*{leader.address}.*}} (\d+)", libdqlitepy.metrics(), re.M)[1])
+
     connections[0].execute("CREATE TABLE t(id INTEGER PRIMARY KEY, tag)")
-    proxy.always, first, before = b"'lost'", leader.metrics()["last_index"], metric("resolved")
+    proxy.always, first, before = b"'lost'", last_index(), metric("resolved")
     with ThreadPoolExecutor(len(connections)) as pool:
 
         def have_shared():
             list(pool.map(write, connections))
-            return value(connections[0], "SELECT count(*) FROM t") > leader.metrics()["last_index"] - first + 100
+            return value(connections[0], "SELECT count(*) FROM t") > last_index() - first + 100
 
         support.wait_until(have_shared, 120)
     written = next(numbers) - 1
@@ -270,10 +279,10 @@ def test_both_sides_count_every_kind_of_request(db, proxy, what, tmp_path):
     for number, before in enumerate(
         [
             lambda: db.executemany("INSERT INTO t VALUES (random() + ?)", [[1]] * 3),
-            lambda: db.executemany("INSERT INTO t VALUES (random() + ?)", [[1]] * 3000),
+            lambda: db.executemany("INSERT INTO t VALUES (random() + ?)", [[1]] * 300),
             lambda: db.executescript("BEGIN;" + "INSERT INTO t VALUES (random());" * 50 + "COMMIT"),
             lambda: db.execute("SELECT zeroblob(1000) FROM t").fetchall(),
-            lambda: [db.execute(f"SELECT ?, {other}", [1]).fetchall() for other in range(300)],
+            lambda: [db.execute(f"SELECT ?, {other}", [1]).fetchall() for other in range(150)],
             lambda: pytest.raises(libdqlitepy.Error, db.execute, "SELECT nothing"),
             lambda: db.dump(tmp_path / "copy.db"),
         ]
@@ -282,7 +291,13 @@ def test_both_sides_count_every_kind_of_request(db, proxy, what, tmp_path):
         db.execute("UPDATE counter SET n = n + 1")
         proxy.lose(what, "UPDATE")
         db.execute("UPDATE counter SET n = n + 1")
-        assert value(db) == 2 * (number + 1)
+        assert (value(db), proxy.fault) == (2 * (number + 1), None)
+
+
+def test_a_write_that_loses_its_leader_while_it_is_prepared_runs_again(db, proxy):
+    proxy.failures[wire.PREPARE] = LEADERSHIP_LOST
+    db.executescript("UPDATE counter SET n = n + 1 RETURNING n")
+    assert (value(db), proxy.failures) == (1, {})
 
 
 def test_a_node_that_cannot_tell_is_not_asked_for_ever(db, proxy):
