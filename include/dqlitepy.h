@@ -91,14 +91,16 @@ extern "C" {
 #define DQLITEPY_TIMEOUT 100
 
 /**
- * The outcome is unknown: look at the data before you repeat the statement. The message says what ended the call. This
+ * The outcome is unknown: look at the data before you repeat the statement. A write that loses its leader asks the next
+ * one, and returns this code only if nobody can tell it in time (docs/errors.md). The message says what ended the call. This
  * code also means that a part was done: the statements of a text before one that did not run, or a change whose rows
  * cannot be returned. After a COMMIT with this code, every call returns it until ROLLBACK. Since 0.2.0.
  */
 #define DQLITEPY_UNKNOWN 101
 
 /**
- * The connection was lost. Nothing was changed, and a retry is safe. Since 0.2.0.
+ * The connection was lost amid the rows of a statement, or each time that the library repeated it. Nothing was changed,
+ * and a retry is safe. Since 0.2.0.
  */
 #define DQLITEPY_RETRY 102
 
@@ -119,7 +121,8 @@ extern "C" {
 #define DQLITEPY_FULL 105
 
 /**
- * The connection was lost, and with it the session's temporary tables, attached databases and settings (PRAGMA). Nothing
+ * The connection was lost, and with it something that the session cannot make again: temporary tables, attached
+ * databases, PRAGMAs that are not plain settings, or a value of changes() that the statement needs (docs/errors.md). Nothing
  * was changed. The code is returned once: restore what the session needs, because the next call runs without it. Since
  * 0.2.0.
  */
@@ -773,7 +776,7 @@ int dqlitepy_node_set_read_mode(dqlitepy_handle handle,
  *
  * Outside a transaction each statement is committed on its own: after an error the statements before it stay. Calls of
  * several threads on one handle wait for each other, and writes that wait are committed together, each with its own
- * result.
+ * result. If the leader changes during such a statement, the call waits for the next leader and applies it exactly once.
  *
  * @param handle a running node with an open database
  * @param sql NUL-terminated UTF-8
@@ -1327,7 +1330,8 @@ int dqlitepy_session_close(dqlitepy_handle session);
  *
  * Outside a transaction each statement is committed on its own: after an error the statements before it stay. A
  * statement outside a transaction that finds the database locked by another session is retried
- * (dqlitepy_session_set_busy_timeout).
+ * (dqlitepy_session_set_busy_timeout). If the leader changes during it, the call waits for the next leader and applies
+ * the statement exactly once.
  *
  * @param session the session
  * @param sql UTF-8 without a NUL inside
