@@ -213,10 +213,9 @@ static void begin_call(void *data, uint64_t number)
 	in_world(some_time(), ask, call, 0);
 }
 
-/* Only in some runs, because the checks of leases need clusters that come to rest. */
 void start_writers(void)
 {
-	for (unsigned left = chance(300) ? WRITERS : 0; left > 0; left--) {
+	for (unsigned i = 0; i < WRITERS; i++) {
 		in_world(some_time(), begin_call, NULL, 0);
 	}
 }
