@@ -61,9 +61,9 @@ impl Rules {
         if has_entries {
             let follows = (from, term) == (self.cluster.standing.leader, self.cluster.standing.term);
             let patience = if follows { self.silence.agreed_patience() } else { 0 };
-            self.promise.to_earlier_release(&self.cluster, term, patience, now);
+            self.promise.note_earlier_release(&self.cluster, term, patience, now);
         } else if is_lease_request(previous_index) {
-            self.promise.to_lease_request(term, now);
+            self.promise.note_lease_request(term, now);
             self.silence.expect_beats_of(from);
         }
     }
@@ -72,7 +72,7 @@ impl Rules {
         let answer = self.silence.answer(&self.cluster, from, beat, now);
         if answer.term != 0 {
             self.promise
-                .to_earlier_release(&self.cluster, answer.term, answer.patience, now);
+                .note_earlier_release(&self.cluster, answer.term, answer.patience, now);
         }
         answer
     }

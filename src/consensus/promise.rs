@@ -27,7 +27,7 @@ impl Promise {
         self.earlier_until = now + earlier_promise(election_timeout, 0);
     }
 
-    pub(super) fn to_lease_request(&mut self, term: u64, now: u64) {
+    pub(super) fn note_lease_request(&mut self, term: u64, now: u64) {
         self.until = now + PROMISE_MS;
         self.requested_in = term;
         // This leader needs no long promise, and it was elected after the leases of all leaders before it had ended.
@@ -35,7 +35,7 @@ impl Promise {
     }
 
     /// The member is about to acknowledge an entry or a beat. `patience` is that of the leader's last beat; 0: none.
-    pub(super) fn to_earlier_release(&mut self, cluster: &Cluster, term: u64, patience: u64, now: u64) {
+    pub(super) fn note_earlier_release(&mut self, cluster: &Cluster, term: u64, patience: u64, now: u64) {
         if term != self.requested_in {
             let length = earlier_promise(cluster.standing.election_timeout, patience);
             self.earlier_until = self.earlier_until.max(now + length);

@@ -49,7 +49,7 @@ use crate::render::JsonArray;
 pub(crate) use crate::db::bound::BoundStatement;
 pub(crate) use crate::db::failed::without_rows;
 pub(crate) use crate::db::like_indexes::LikeIndexes;
-pub(crate) use crate::db::paged::{PagedSession, Source};
+pub(crate) use crate::db::paged::{PagedSession, Source, Wait};
 pub(crate) use crate::db::prepared::PreparedStatement;
 pub(crate) use crate::db::reads::{ReadMode, Reads};
 pub(crate) use crate::db::session::Changes;

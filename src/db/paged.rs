@@ -28,6 +28,14 @@ pub(crate) enum Source {
     OwnCopy,
 }
 
+/// One step of a wait for the write lock.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Wait {
+    /// The time of the earlier steps, which decides the place in the leader's queue.
+    pub(crate) so_far: Duration,
+    pub(crate) more: Duration,
+}
+
 /// Takes a node's description of the newest state.
 pub(crate) type Learn<'a> = &'a mut dyn FnMut(Source, &Update<'_>);
 
@@ -71,20 +79,22 @@ impl PagedSession {
             .run(read, deadline, |session| ask(session, &request, read, learn, deadline))
     }
 
-    /// The same for the newest state, with the write lock. Fails with SQLITE_BUSY if another writer keeps it for `wait`.
-    pub(crate) fn lock(&mut self, known: Position, wait: Duration, learn: Learn<'_>, deadline: Instant) -> Result<()> {
+    /// The same for the newest state, with the write lock. Fails with SQLITE_BUSY if another writer keeps it for too long.
+    pub(crate) fn lock(&mut self, known: Position, wait: Wait, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let Position { lineage, index, term } = known;
-        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+        let [wait_ms, waited_ms] =
+            [wait.more, wait.so_far].map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         let (request, begin) = (
             Request::Lock {
                 lineage,
                 index,
                 term,
                 wait_ms,
+                waited_ms,
             },
             &self.begin,
         );
-        let deadline = deadline + wait;
+        let deadline = deadline + wait.more;
         self.session.take_back(deadline);
         self.session.run(begin, deadline, |session| {
             ask(session, &request, begin, learn, deadline)

@@ -8,6 +8,7 @@ use super::cache::State;
 use super::database::Database;
 use super::settings::Settings;
 use super::snapshot::{BUSY_SNAPSHOT, Snapshot};
+use crate::db::Wait;
 use crate::error::{Error, Result};
 use crate::memory;
 use crate::pages::{self, Field, HEADER_SIZE, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, Page};
@@ -290,11 +291,16 @@ impl Drop for File {
 
 /// Waits in the leader's queue in place of each sleep of the host's busy handler, so that the host's timeout holds and writers
 /// get the lock in the order in which they came.
-fn patiently<T>(host: &dyn Host, mut attempt: impl FnMut(Duration) -> Result<T>) -> Result<T> {
-    let mut wait = Duration::ZERO;
+fn patiently<T>(host: &dyn Host, mut attempt: impl FnMut(Wait) -> Result<T>) -> Result<T> {
+    let mut wait = Wait::default();
     loop {
         match attempt(wait) {
-            Err(error) if error.sqlite_code() == BUSY => wait = host.next_wait().ok_or(error)?,
+            Err(error) if error.sqlite_code() == BUSY => {
+                wait = Wait {
+                    so_far: wait.so_far + wait.more,
+                    more: host.next_wait().ok_or(error)?,
+                }
+            }
             result => return result,
         }
     }

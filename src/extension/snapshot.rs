@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::cache::State;
 use super::database::{Database, Session};
+use crate::db::Wait;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::memory;
@@ -13,7 +14,10 @@ use crate::wire::Update;
 /// SQLite's code for a writer whose snapshot is not the newest state.
 pub(super) const BUSY_SNAPSHOT: i32 = 5 | 2 << 8;
 /// How long a commit waits for the write lock that it has lost with a leader.
-const RELOCK_WAIT: Duration = Duration::from_secs(5);
+const RELOCK_WAIT: Wait = Wait {
+    so_far: Duration::ZERO,
+    more: Duration::from_secs(5),
+};
 
 pub(super) struct Snapshot {
     session: Session,
@@ -28,7 +32,7 @@ pub(super) struct Snapshot {
 
 impl Snapshot {
     /// Takes a state as the read mode demands; with `lock_wait` the newest one and the write lock.
-    pub(super) fn take(database: &Database, lock_wait: Option<Duration>) -> Result<Self> {
+    pub(super) fn take(database: &Database, lock_wait: Option<Wait>) -> Result<Self> {
         let deadline = database.deadline();
         let mut session = database.take_session(deadline)?;
         let known = database.cache.lock().state();
@@ -61,7 +65,7 @@ impl Snapshot {
     }
 
     /// Takes the write lock, if the database is still in this state.
-    pub(super) fn lock(&mut self, database: &Database, wait: Duration) -> Result<()> {
+    pub(super) fn lock(&mut self, database: &Database, wait: Wait) -> Result<()> {
         let (known, mut newest) = (self.state, None);
         let mut learn = |source, update: &Update<'_>| {
             let state = database.cache.lock().learn(&known, source, update);

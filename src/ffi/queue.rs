@@ -599,7 +599,7 @@ fn fill(c: &mut dqlitepy_completion, outcome: Outcome) -> Result<()> {
             c.last_insert_id = changes.last_insert_id;
             c.rows_affected = changes.rows_affected;
         }
-        Outcome::Session(session) => c.handle = handle::insert(session)?,
+        Outcome::Session(session) => c.handle = handle::insert(*session)?,
         Outcome::Prepared(statement, tail) => {
             c.handle = statement.map_or(Ok(0), handle::insert)?;
             c.tail = tail as u64;

@@ -128,7 +128,9 @@ pub(crate) struct Metrics {
 }
 
 /// The counters of all scopes, and the sum of those that are gone.
-static SCOPES: PerProcess<Mutex<(Vec<Arc<Metrics>>, Option<Snapshot>)>> = PerProcess::new();
+type Scopes = (Vec<Arc<Metrics>>, Option<Snapshot>);
+
+static SCOPES: PerProcess<Mutex<Scopes>> = PerProcess::new();
 
 /// The counters at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

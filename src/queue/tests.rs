@@ -35,7 +35,7 @@ impl Fixture {
     fn session(&self, queue: &Queue) -> Arc<SharedSession> {
         submit(queue, 0, Work::OpenOnNode(Arc::clone(&self.node), "test.db".to_owned()));
         match next(queue).outcome.unwrap() {
-            Outcome::Session(session) => Arc::new(session),
+            Outcome::Session(session) => Arc::from(session),
             _ => panic!("no session"),
         }
     }

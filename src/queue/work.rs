@@ -25,10 +25,11 @@ pub(crate) enum Work {
 }
 
 /// What a request gave.
+#[expect(clippy::large_enum_variant, reason = "rows are the usual outcome, and a box would cost each query an allocation")]
 pub(crate) enum Outcome {
     Done,
     Changed(Changes),
-    Session(SharedSession),
+    Session(Box<SharedSession>),
     /// The statement, if the text held one, and where the next one begins.
     Prepared(Option<PreparedStatement>, usize),
     Rows(ResultRows),
@@ -85,9 +86,11 @@ impl Work {
             })
         };
         match self {
-            Self::OpenOnNode(node, name) => node.open_session(&name, opening()).map(Outcome::Session),
+            Self::OpenOnNode(node, name) => node.open_session(&name, opening()).map(Box::new).map(Outcome::Session),
             Self::OpenAt(connector, name) => {
-                SharedSession::open(&name, connector, opening(), Timeout::new(&limits::NODE_CALL)).map(Outcome::Session)
+                SharedSession::open(&name, connector, opening(), Timeout::new(&limits::NODE_CALL))
+                    .map(Box::new)
+                    .map(Outcome::Session)
             }
             Self::Script(session, sql) => session.exec(&sql).map(Outcome::Changed),
             Self::Select(session, sql) => session.query(&sql).map(loaded),

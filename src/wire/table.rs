@@ -205,6 +205,6 @@ requests! {
     211 FETCH, schemas 0..=0 else 1005, served by any, sent by client
         => Fetch { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, first: u64 as Word, count: u64 as Word };
     212 LOCK, schemas 0..=0 else 1005, served by leader, sent by client
-        => Lock { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, wait_ms: u64 as Word };
+        => Lock { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, wait_ms: u64 as Word, waited_ms: u64 as Word };
     never 2 HEARTBEAT;
 }

@@ -118,6 +118,34 @@ def test_the_busy_timeout_is_the_programs(path, db):
     connect(path, timeout=60).execute("INSERT INTO t(a) VALUES (1)")
 
 
+def test_a_writer_keeps_its_place_among_sessions_that_hold_the_lock_for_long(path, db, node):
+    name, is_done, all_wait = one(db, "PRAGMA dqlitepy_database"), threading.Event(), threading.Barrier(5)
+
+    def hold_lock_in_turns():
+        with closing(libdqlitepy.connect(addresses=[node["address"]], database=name, autocommit=True)) as session:
+            for turn in range(1000):
+                session.execute("BEGIN IMMEDIATE")
+                # Longer than the longest sleep of SQLite's busy handler, together with the other three.
+                was_done = is_done.wait(0.1)
+                session.execute("COMMIT")
+                if turn == 0:
+                    all_wait.wait(60)
+                if was_done:
+                    return
+
+    holders = [threading.Thread(target=hold_lock_in_turns) for _ in range(4)]
+    for holder in holders:
+        holder.start()
+    try:
+        all_wait.wait(60)
+        for _ in range(3):
+            fill(connect(path, timeout=10), 1)
+    finally:
+        is_done.set()
+        for holder in holders:
+            holder.join()
+
+
 def test_a_write_to_a_temporary_table_leaves_the_write_lock_to_others(path, db, session):
     session.execute("INSERT INTO t(a) VALUES (1)")
     db.executescript("CREATE TEMP TABLE own(a); BEGIN; INSERT INTO own SELECT a FROM t")
