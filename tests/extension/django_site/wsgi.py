@@ -1,8 +1,8 @@
-"""Reads the database while it loads, as many sites do. With --preload, gunicorn's master then runs the node."""
+"""Connects while it loads, so that each host has a node. With --preload, gunicorn's master then runs the node."""
 
 from django.core.wsgi import get_wsgi_application
 from django.db import connection
 
 application = get_wsgi_application()
-connection.introspection.table_names()
+connection.ensure_connection()
 connection.close()
