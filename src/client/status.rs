@@ -69,6 +69,10 @@ pub(crate) fn committed_index(leader: &mut Conn, member: u64, applied: u64, dead
         Response::Index { index: 0 } => Err(Error::new(Kind::Stale, "the leader does not send its log to this node")),
         Response::Index { index } => Ok(Some(index)),
         Response::Failure { code, .. } if code == UNKNOWN_REQUEST => Ok(None),
+        Response::Failure { .. } => Err(Error::new(
+            Kind::NoLeader,
+            "the leader has lost its majority or its leadership",
+        )),
         other => Err(Error::new(Kind::NoLeader, unexpected("INDEX", &other).message())),
     }
 }

@@ -93,3 +93,22 @@ pub(crate) fn check_pinned(config: &Config, plan: Plan) -> Result<()> {
         config.dir.display()
     )))
 }
+
+/// The file of a node that has found its cluster replaced: the cluster's id, and the reason. Without it, old members that restart
+/// while the recovered cluster is down would serve again, and accept writes that are lost when it returns.
+pub(super) const REPLACED: &str = "replaced";
+
+pub(super) const REPLACED_ADVICE: &str = "to join the recovered cluster, start the node with an empty data directory, and keep this \
+    one for writes that the recovered cluster lacks. If the recovery was a mistake, stop the recovered cluster and delete the file \
+    \"replaced\" in the data directory";
+
+pub(super) fn note_replacement(dir: &Path, id: ClusterId, reason: &str) -> Result<()> {
+    files::replace(dir, REPLACED, &format!("{id}\n{reason}\n"))
+}
+
+/// Returns why the directory's cluster counts as replaced. A recovery of this directory gives it a new id, which ends that.
+pub(super) fn replacement(dir: &Path) -> Option<String> {
+    let text = files::read(&dir.join(REPLACED)).ok()??;
+    let (id, reason) = text.split_once('\n')?;
+    (ClusterId::parse(id).ok()? == ClusterIdentity::load(dir).id()?).then(|| reason.trim_end().to_owned())
+}

@@ -13,7 +13,7 @@ use crate::engine::Status;
 use crate::error::{Error, Result};
 use crate::log;
 use crate::metrics::Metrics;
-use crate::node::cluster_identity::ClusterIdentity;
+use crate::node::cluster_identity::{self, ClusterIdentity};
 use crate::node::files::{self, Entry};
 use crate::node::instance::Instance;
 use crate::node::{Config, Goal};
@@ -37,6 +37,12 @@ pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec
     };
     if config.goal == Goal::Recover {
         return Ok(Vec::new());
+    }
+    if let Some(reason) = cluster_identity::replacement(&config.dir) {
+        return Err(Error::misuse(format!(
+            "{reason}; {}",
+            cluster_identity::REPLACED_ADVICE
+        )));
     }
     let members = files::load_cluster(&config.dir).into_iter().map(|it| it.address);
     let others: Vec<String> = members.filter(|address| *address != me.address).collect();
@@ -223,12 +229,20 @@ fn check_not_replaced(id: ClusterId, reports: &[Report], dir: &Path) -> Result<(
     let Some((report, successor)) = successors(id, reports).find(|(report, _)| is_member(report)) else {
         return Ok(());
     };
-    Err(Error::misuse(format!(
+    let reason = format!(
         "this node's cluster {id} was replaced by a recovery: its member's address {} now belongs to the recovered cluster \
-         {successor}. This node does not serve, because its data is outdated. To join the recovered cluster, start it with an \
-         empty data directory; writes that the recovered cluster lacks may be in {}",
+         {successor}. This node does not serve, because its data in {} is outdated",
         report.address,
         dir.display()
+    );
+    if let Err(error) = cluster_identity::note_replacement(dir, id, &reason) {
+        log::warn(format_args!(
+            "the node's next start will not know of the recovery: {error}"
+        ));
+    }
+    Err(Error::misuse(format!(
+        "{reason}; {}",
+        cluster_identity::REPLACED_ADVICE
     )))
 }
 

@@ -25,7 +25,10 @@ pub(crate) enum Work {
 }
 
 /// What a request gave.
-#[expect(clippy::large_enum_variant, reason = "rows are the usual outcome, and a box would cost each query an allocation")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "rows are the usual outcome, and a box would cost each query an allocation"
+)]
 pub(crate) enum Outcome {
     Done,
     Changed(Changes),

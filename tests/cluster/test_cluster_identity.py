@@ -54,6 +54,14 @@ def test_lost_hosts_stop_when_they_find_the_recovered_cluster(site):
     assert lost[0].wait_for_exit() == 1
     assert "was replaced by a recovery" in lost[0].log() and " serves " not in lost[0].log()
 
+    # They remember it while the recovered cluster is down.
+    survivor.kill()
+    for host in lost:
+        host.serve(hosts)
+        assert host.wait_for_exit() == 1 and "was replaced by a recovery" in host.log()
+    assert lost[1].run("doctor", lost[1].dir).returncode == 1
+    survivor.serve(hosts)
+
     assert mixed.returncode == 1 and "belong to different clusters" in mixed.stderr
 
     lost[0].wipe()

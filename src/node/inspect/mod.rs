@@ -12,6 +12,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use crate::error::{Error, Result};
+use crate::node::cluster_identity;
 use crate::node::files::{self, Entry};
 use log::Log;
 use problems::Findings;
@@ -177,6 +178,12 @@ fn read(dir: &Path) -> Result<Option<Directory>> {
         snapshots: &snapshots,
     };
     (directory.problems, directory.commands) = problems::find(dir, &directory, findings);
+    directory
+        .problems
+        .extend(cluster_identity::replacement(dir).map(|reason| Problem {
+            advice: cluster_identity::REPLACED_ADVICE.to_owned(),
+            ..Problem::damage(cluster_identity::REPLACED, &reason)
+        }));
     // A running node may have renamed or removed a segment while the names were listed, which looks like a gap.
     if directory.running && directory.problems.iter().any(|problem| problem.severe) && list(dir)? != names {
         return Ok(None);

@@ -57,7 +57,9 @@ impl Request {
             Some(_) => return Err(wrong("--quote takes none or '\"'")),
         };
         let encoding = arguments.value("encoding")?.map(|label| {
-            let known = Encoding::for_label_no_replacement(label.as_bytes());
+            // The standard's labels lack spellings such as Python's "latin-1".
+            let find = |label: &str| Encoding::for_label_no_replacement(label.as_bytes());
+            let known = find(&label).or_else(|| find(&label.replace(['-', '_'], "")));
             known.ok_or_else(|| {
                 Failure::new(format!(
                     "unknown encoding {label}. What to do: convert the file with iconv -t UTF-8"
