@@ -18,6 +18,11 @@ class Demo(harness.Worker):
                 command, env=environment, stdout=output, stderr=output, preexec_fn=harness.die_with_parent
             )
 
+    def pause(self):
+        """Does not wait for its threads: they come and go, and the process may have ended by itself."""
+        self.process.send_signal(signal.SIGSTOP)
+        self.stopped = True
+
     def quit(self):
         """It hands over first, for which it may wait for ever."""
         self.process.send_signal(signal.SIGTERM)
