@@ -10,6 +10,8 @@ transfers a second, and of registers, whose checker bears no more than some tens
 With an even number of nodes all of them vote; otherwise three do.
 `--snapshots 64` takes one every 64 entries and keeps as many, so that members that return get one. With `--earlier` the last node runs
 that libdqlitepy.so, and with `--go-dqlite` it is a dqlite-demo.
+The kinds that begin with "sqlite_" use the extension through Python's sqlite3, unless a member is older. The extension then starts the
+nodes; it is only a client if they need options that a marker lacks: with an even number, or with `--snapshots`.
 `--tls` encrypts all connections; its certificates come from the program of `make shell`. TMPDIR says where records and
 databases are. Exit code 0 if every check holds, 1 if one does not, 77 if clusters cannot be tested here. Prints the seed,
 what was done, what came of it and the verdict. With a fault the records and logs stay in the directory that is named.
@@ -42,7 +44,12 @@ BACK = 60.0  # within this everything must be well after the last fault
 SKIPPED = 77
 # Of each node: how many writers of each kind, and the operations of each in a second; 0: as many as it can.
 LOAD = {"rows": (1, 10.0), "bank": (1, 10.0), "register": (1, 10.0), "slow": (1, 0.2), "large": (1, 0.2),
-        "local": (1, 5.0), "copy": (1, 20.0), "bounded": (1, 50.0), "counter": (2, 20.0)}
+        "local": (1, 5.0), "copy": (1, 20.0), "bounded": (1, 50.0), "counter": (2, 20.0),
+        "sqlite_rows": (1, 3.0), "sqlite_bank": (1, 3.0), "sqlite_register": (1, 3.0), "sqlite_large": (1, 0.1),
+        "sqlite_copy": (1, 10.0), "sqlite_bounded": (1, 20.0)}
+SQLITE = "sqlite_"
+# Besides an unknown outcome the extension may only report SQLITE_BUSY, SQLITE_INTERRUPT and SQLITE_IOERR.
+SQLITE_ERRORS = (5, 9, 10)
 # Whose writers insert into the table of rows.
 ROWS = ("rows", "slow", "large")
 WRITES = ("insert", "slow", "large", "transaction", "transfer", "write", "cas", "increment")
@@ -130,7 +137,7 @@ class Outcome:
     @property
     def writes(self):
         """Acknowledged ones; a transaction is one."""
-        return sum(self.counts[f"{op} {checkers.DONE}"] for op in WRITES)
+        return sum(self.counts[f"{way}{op} {checkers.DONE}"] for op in WRITES for way in ("", SQLITE))
 
 
 @dataclass
@@ -154,9 +161,13 @@ class Storm:
         self.paused = []  # (node, from, to)
         self.epoch = time.monotonic()
         self.wait = threading.Event().wait
+        self.has_extension = any(kind.startswith(SQLITE) and writers for kind, (writers, _) in load.items())
 
     def prepare(self, go_dqlite=False):
-        self.cluster.start()
+        for node in self.cluster.nodes if self.has_extension else ():
+            node.id = self.cluster.observer.ok("generate_id", address=node.address)
+        for reply in [self.begin(node) for node in self.cluster.nodes]:
+            reply.ok(BACK)
         if go_dqlite:
             self.cluster.nodes.append(GoMember(self.cluster).start())
             wait_until(lambda: self.cluster.members().get(self.cluster.nodes[-1].id), BACK, "go-dqlite joins")
@@ -170,6 +181,9 @@ class Storm:
         self.epoch = time.monotonic()
         for node in filter(is_ours, self.cluster.nodes):
             self.start_writers(node)
+
+    def begin(self, node):
+        return node.spawn().send("sqlite_start") if self.has_extension and not node.options else node.begin()
 
     def start_writers(self, node):
         for kind, (writers, rate) in self.load.items():
@@ -212,7 +226,7 @@ class Storm:
         self.restart(victims)
 
     def restart(self, nodes):
-        replies = [node.begin() for node in nodes if is_ours(node)]
+        replies = [self.begin(node) for node in nodes if is_ours(node)]
         for node in nodes:
             if not is_ours(node):
                 node.start()
@@ -349,7 +363,13 @@ class Storm:
     def check(self):
         outcome = Outcome(faults=self.faults, seconds=self.ended - self.epoch)
         records = {kind: self.cluster.all_records(kind) for kind in LOAD}
+        outcome.wrong += check_extension(records, self.load)
+        for kind in [kind for kind in records if kind.startswith(SQLITE)]:
+            records[kind.removeprefix(SQLITE)] += records.pop(kind)
         snapshots = []
+        for node in self.cluster.nodes if self.has_extension else ():
+            snapshots.append((node.number, self.read(node, lambda sql, node=node: node.worker.ok("sqlite_query", sql=sql))))
+            outcome.wrong += [f"sqlite3 on node {node.number}: {fault}" for fault in self.judge(snapshots[-1][1], records)]
         # What each node's database holds shows only while that node leads.
         for node in self.cluster.nodes:
             self.make_leader(node)
@@ -361,7 +381,7 @@ class Storm:
         operations = [operation for of_a_kind in records.values() for operation in of_a_kind]
         for operation in operations:
             outcome.counts[operation.outcome] += 1
-            outcome.counts[f"{operation.op} {operation.outcome}"] += 1
+            outcome.counts[f"{SQLITE * (SQLITE in operation.writer)}{operation.op} {operation.outcome}"] += 1
             if operation.code:
                 outcome.counts[f"code {operation.code}"] += 1
         outcome.wrong += checkers.check_registers(records["register"] + records["local"])
@@ -395,15 +415,15 @@ class Storm:
 
         wait_until(leads, BACK, lambda: f"{node} does not take the lead: {replies[0]}, {replies[-1]}")
 
-    def read(self, node):
-        node.open_db()
+    def read(self, node, query=None):
+        query = query or node.open_db().query
         return {
-            "rows": sorted(row["k"] for row in node.query("SELECT k FROM rows")),
-            "torn values": node.query(f"SELECT k FROM rows WHERE length(v) <> length(k) * {COPIES} OR replace(v, k, '') <> ''"),
-            "ledger": sorted(node.query("SELECT k, source, target, amount FROM ledger"), key=lambda row: row["k"]),
-            "accounts": {row["id"]: row["balance"] for row in node.query("SELECT id, balance FROM accounts")},
-            "counters": {row["k"]: row["n"] for row in node.query("SELECT k, n FROM counters")},
-            "integrity": node.query("PRAGMA integrity_check"),
+            "rows": sorted(row["k"] for row in query("SELECT k FROM rows")),
+            "torn values": query(f"SELECT k FROM rows WHERE length(v) <> length(k) * {COPIES} OR replace(v, k, '') <> ''"),
+            "ledger": sorted(query("SELECT k, source, target, amount FROM ledger"), key=lambda row: row["k"]),
+            "accounts": {row["id"]: row["balance"] for row in query("SELECT id, balance FROM accounts")},
+            "counters": {row["k"]: row["n"] for row in query("SELECT k, n FROM counters")},
+            "integrity": query("PRAGMA integrity_check"),
         }
 
     def judge(self, held, records):
@@ -428,6 +448,8 @@ class Storm:
                 if node.label == label
             )
             calls = 6 if operation.details.get("way", operation.op) in ("transaction", "transfer") else 1
+            if SQLITE in operation.writer:
+                calls += 3  # a statement waits separately for the schema, its snapshot, the lock and its commit
             if operation.ended - operation.began - paused > calls * CALL + harness.SLACK:
                 wrong.append(f"too slow: {operation.ended - operation.began:.1f} s for {operation}: {operation.error}")
         return wrong
@@ -436,6 +458,17 @@ class Storm:
         """The longest time without an acknowledged write."""
         ends = sorted(one.ended for one in operations if one.outcome == checkers.DONE and one.op in WRITES)
         return max((later - earlier for earlier, later in zip(ends, ends[1:])), default=0.0)
+
+
+def check_extension(records, load):
+    """Each kind of the extension's writers has to succeed at times, and no fault excuses an error such as SQLITE_CORRUPT."""
+    wrong = []
+    for kind in [kind for kind, (writers, _) in load.items() if kind.startswith(SQLITE) and writers]:
+        if not any(one.outcome == checkers.DONE for one in records[kind]):
+            wrong.append(f"too little: nothing of {kind} was done")
+        failed = [one for one in records[kind] if one.code not in (None, OK, checkers.UNKNOWN)]
+        wrong += [f"unexpected error: {one}: {one.error}" for one in failed if (one.code - 1000) & 0xFF not in SQLITE_ERRORS]
+    return wrong
 
 
 def too_little(outcome, load):
@@ -455,6 +488,8 @@ def too_little(outcome, load):
 
 def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members=Members()):
     """One run; the outcome."""
+    if members.earlier or members.go_dqlite:  # the extension needs a leader of this release
+        load = {kind: writers for kind, writers in load.items() if not kind.startswith(SQLITE)}
     with harness.Cluster(work, nodes - members.go_dqlite, options={"voters": nodes} if nodes % 2 == 0 else None) as cluster:
         run = Storm(cluster, seed, load, say)
         if members.earlier:

@@ -3,7 +3,8 @@
 A command is {"id": n, "op": name, "with": {...}}; each runs in a thread of its own, so that one may wait while others go on, and its
 answer is {"id": n, "code": the library's code, "error": its message, "value": ..., "seconds": ...}. Writers are loops of
 statements inside this process: before a statement is sent, and again when its result is known, a line is appended to the
-writer's file with one write(2), so that a SIGKILL loses no acknowledgement. Only functions of include/dqlitepy.h are used.
+writer's file with one write(2), so that a SIGKILL loses no acknowledgement. Only functions of include/dqlitepy.h are used,
+and the SQLite extension by the commands and writers whose names begin with "sqlite".
 """
 
 import ctypes
@@ -16,6 +17,7 @@ import sys
 import threading
 import time
 from ctypes import POINTER, byref, c_char_p, c_int, c_int64, c_uint, c_ulonglong, c_void_p
+from pathlib import Path
 
 OK, INTERNAL, SHUTDOWN, STOPPED, UNKNOWN = 0, 8, 6, 7, 101
 
@@ -56,6 +58,7 @@ client_transfer = declare("client_transfer", HANDLE, c_ulonglong)
 client_leader = declare("client_leader", HANDLE, POINTER(c_void_p))
 client_cluster = declare("client_cluster", HANDLE, POINTER(c_void_p))
 node_metrics = declare("node_metrics", HANDLE, c_int, POINTER(c_void_p))
+generate_node_id = declare("generate_node_id", c_char_p, result=c_ulonglong)
 last_error = declare("last_error", result=c_void_p)
 free = declare("free", c_void_p, result=None)
 
@@ -87,9 +90,9 @@ def take_text(pointer):
 class Failed(Exception):
     """A call of the library that did not return 0."""
 
-    def __init__(self, code):
+    def __init__(self, code, message=None):
         self.code = code
-        self.message = take_text(last_error())
+        self.message = message or take_text(last_error())
         super().__init__(f"{code}: {self.message}")
 
 
@@ -139,6 +142,8 @@ class Process:
         self.life = threading.Lock()
         self.running = threading.Event()
         self.config = None
+        self.sqlite = None
+        self.marker = None  # the settings by which the extension reaches the cluster
 
     # Each command's name is the name of its method.
 
@@ -146,11 +151,27 @@ class Process:
         self.nodes[name] = make_node(id, address, dir, cluster, options)
         if name == "node":
             self.config = {"id": id, "address": address, "dir": dir, "cluster": cluster}
+            self.marker = {"cluster": cluster}
 
     def start(self, name="node"):
         check(node_start(self.nodes[name]))
         if name == "node":
             self.running.set()
+
+    def generate_id(self, address):
+        return generate_node_id(address.encode())
+
+    def sqlite_start(self):
+        """Lets the extension start the node, because only then does it read the local copy. The node's handle attaches to it."""
+        self.marker.update(address=self.config["address"], dir=self.config["dir"], bootstrap="auto")
+        self.sqlite_query("PRAGMA schema_version")
+        self.start()
+
+    def sqlite_query(self, sql):
+        import sqlite_host
+
+        self.sqlite = self.sqlite or sqlite_host.Connection(Path(self.config["dir"] + ".marker"), self.marker)
+        return self.sqlite.insist(sql)
 
     def recover(self, name="node"):
         check(node_recover(self.nodes[name]))
@@ -231,9 +252,7 @@ class Process:
     def interrupt(self):
         """Whatever the writers are at."""
         for writer in self.writers.values():
-            handle = writer.handle
-            if handle is not None:
-                node_interrupt(handle)  # which may be gone by now
+            writer.interrupt()
 
     def connects(self, address):
         """Whether somebody listens there."""
@@ -361,6 +380,14 @@ class Writer(threading.Thread):
     def exec(self, sql):
         return exec_sql(self.handle, sql)
 
+    def query(self, sql):
+        return query_sql(self.handle, sql)
+
+    def interrupt(self):
+        handle = self.handle
+        if handle is not None:
+            node_interrupt(handle)  # which may be gone by now
+
     def transaction(self, statements):
         """All or nothing. Up to COMMIT a failure means that nothing of it is kept."""
         self.phase = "begin"
@@ -441,7 +468,7 @@ class Bank(Writer):
 
     def operate(self):
         if self.random.randrange(3) == 0:
-            self.do("total", lambda: query_sql(self.handle, self.TOTAL))
+            self.do("total", lambda: self.query(self.TOTAL))
             return
         key = f"{self.writer}.{self.number}"
         source, target = self.random.sample(range(self.settings["accounts"]), 2)
@@ -463,7 +490,7 @@ class Register(Writer):
         value = f"{self.writer}.{self.number}"
         if choice < 5:
             sql = f"SELECT v FROM registers WHERE id = {register}"
-            read = self.do("read", lambda: [row["v"] for row in query_sql(self.handle, sql)], register=register)
+            read = self.do("read", lambda: [row["v"] for row in self.query(sql)], register=register)
             self.seen = read[0] if read else None
         elif choice < 8 or getattr(self, "seen", None) is None:
             sql = f"INSERT INTO registers(id, v) VALUES({register}, '{value}') ON CONFLICT(id) DO UPDATE SET v = excluded.v"
@@ -504,7 +531,7 @@ class LocalRegister(Register):
     def operate(self):
         register = int((time.monotonic() - self.settings["epoch"]) / self.settings.get("period", 4.0))
         sql = f"SELECT v FROM registers WHERE id = {register}"
-        self.do("read", lambda: [row["v"] for row in query_sql(self.handle, sql)], register=register)
+        self.do("read", lambda: [row["v"] for row in self.query(sql)], register=register)
 
 
 class LocalBank(Bank):
@@ -514,13 +541,51 @@ class LocalBank(Bank):
 
     def operate(self):
         age = self.READS[1] / 1000
-        self.do("local total", lambda: query_sql(self.handle, self.TOTAL), age=age, handle=self.handles)
+        self.do("local total", lambda: self.query(self.TOTAL), age=age, handle=self.handles)
 
 
 class BoundedBank(LocalBank):
     """The same with data that may have some age."""
 
     READS = (BOUNDED | LOCAL_ONLY, 200)
+
+
+class ThroughSqlite(Writer):
+    """Runs another writer's statements through Python's sqlite3. It keeps one connection through all faults."""
+
+    def __init__(self, process, name, file, settings):
+        import sqlite_host
+
+        super().__init__(process, name, file, settings)
+        mode, age = self.READS or (LINEARIZABLE, 0)
+        read_mode = f"bounded:{age}" if mode & BOUNDED else "linearizable"
+        self.handle = sqlite_host.Connection(Path(file).with_suffix(".marker"), process.marker, read_mode)
+        self.failure = sqlite_host.Error
+
+    def call(self, method, sql):
+        try:
+            return method(sql)
+        except self.failure as error:
+            raise Failed(error.code, str(error)) from error
+
+    def exec(self, sql):
+        return self.call(self.handle.exec, sql)
+
+    def query(self, sql):
+        return self.call(self.handle.query, sql)
+
+    def interrupt(self):
+        self.handle.db.interrupt()
+
+    def roll_back(self):
+        for _ in range(100):  # ROLLBACK may be interrupted too
+            if not self.handle.db.in_transaction:
+                return
+            super().roll_back()
+        raise AssertionError("ROLLBACK does not end the transaction")
+
+    def detach(self):
+        self.handle.db.close()
 
 
 KINDS = {
@@ -534,6 +599,7 @@ KINDS = {
     "copy": LocalBank,
     "bounded": BoundedBank,
 }
+KINDS |= {f"sqlite_{kind}": type(kind, (ThroughSqlite, writer), {}) for kind, writer in KINDS.items()}
 
 
 def keep_log(path):
