@@ -1,0 +1,204 @@
+"""What the SQLite extension costs through Python's sqlite3, against a plain file in WAL mode with synchronous=FULL.
+
+The first row compares a session's BEGIN READ ONLY on a follower with that on the leader's node. Both sides of a row take turns,
+and the ratios are medians of the rounds. CPU time includes all nodes of the row. TMPDIR chooses the disk, and
+DQLITEPY_LIBRARY the library.
+"""
+
+import argparse
+import os
+import socket
+import sqlite3
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+
+TOP = Path(__file__).resolve().parent.parent
+os.environ.setdefault("DQLITEPY_LIBRARY", str(TOP / "target/release/libdqlitepy.so"))
+sys.path.insert(0, str(TOP / "python"))
+import libdqlitepy  # noqa: E402
+
+ROWS = 100_000
+TEXT = "a value of the usual length"
+# Does some work, and returns the number of operations.
+Work = Callable[[], int]
+Compare = Callable[[str, Work, Work, Sequence[int]], None]
+
+
+def free_addresses(count: int) -> list[str]:
+    with ExitStack() as stack:
+        held = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [f"127.0.0.1:{each.getsockname()[1]}" for each in held]
+
+
+def marker(path: Path, address: str, **more: str) -> Path:
+    settings = {"database": "bench.db", "address": address, "dir": f"{path.stem}-data", **more}
+    text = "".join(["dqlitepy marker 1\n", *(f"{key} = {value}\n" for key, value in settings.items()), "end\n"])
+    path.write_text(text + "\n" * (len(text.encode()) % 512 == 0))
+    return path
+
+
+def open_filled(path: Path) -> sqlite3.Connection:
+    db = sqlite3.connect(path, isolation_level=None, timeout=60)
+    db.executescript(
+        "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;"
+        "CREATE TABLE items(id INTEGER PRIMARY KEY, name TEXT); CREATE TABLE added(id INTEGER PRIMARY KEY, name TEXT)"
+    )
+    insert_many(db, "items")
+    return db
+
+
+def select_by_key(db: sqlite3.Connection) -> int:
+    keys = range(1, ROWS, 20)
+    for key in keys:
+        db.execute("SELECT name FROM items WHERE id = ?", (key,)).fetchall()
+    return len(keys)
+
+
+def fetch_all(db: sqlite3.Connection) -> int:
+    assert len(db.execute("SELECT id, name FROM items").fetchall()) == ROWS
+    return 1
+
+
+def insert_singly(db: sqlite3.Connection, count: int = 200) -> int:
+    for _ in range(count):
+        db.execute("INSERT INTO added(name) VALUES (?)", (TEXT,))
+    return count
+
+
+def insert_many(db: sqlite3.Connection, table: str = "added") -> int:
+    db.execute("BEGIN IMMEDIATE")
+    db.executemany(f"INSERT INTO {table}(name) VALUES (?)", [(TEXT,)] * ROWS)
+    db.execute("COMMIT")
+    return 1
+
+
+def read_only(session: libdqlitepy.Connection, count: int = 500) -> int:
+    for _ in range(count):
+        session.execute("BEGIN READ ONLY")
+        session.execute("SELECT count(*) FROM items").fetchall()
+        session.execute("COMMIT")
+    return count
+
+
+@contextmanager
+def other_processes(*markers: Path) -> Iterator[list[int]]:
+    """Runs each marker's node in a process of its own, and yields their ids once they answer."""
+    with ExitStack() as stack:
+        commands = [[sys.executable, __file__, "--hold", str(path)] for path in markers]
+        pipe = subprocess.PIPE
+        processes = [stack.enter_context(subprocess.Popen(command, stdin=pipe, stdout=pipe)) for command in commands]
+        for process in processes:
+            assert process.stdout
+            assert process.stdout.readline(), "a node did not start"
+        yield [process.pid for process in processes]
+
+
+def hold(path: Path) -> None:
+    sqlite3.connect(path).execute("PRAGMA schema_version")
+    print("running", flush=True)
+    sys.stdin.read()
+
+
+def measure(work: Work, others: Sequence[int]) -> tuple[float, float]:
+    """Returns the wall and CPU seconds of one operation."""
+
+    def cpu() -> float:
+        # Linux derives the id of another process's CPU clock from its pid.
+        return time.process_time() + sum(time.clock_gettime(~pid << 3 | 2) for pid in others)
+
+    wall_before, cpu_before = time.perf_counter(), cpu()
+    count = work()
+    return (time.perf_counter() - wall_before) / count, (cpu() - cpu_before) / count
+
+
+def compare(rounds: int, name: str, work: Work, baseline: Work, others: Sequence[int]) -> None:
+    work()  # fills the caches
+    baseline()
+    pairs = [(measure(work, others), measure(baseline, ())) for _ in range(rounds)]
+    wall, cpu = (statistics.median(ours[at] / theirs[at] for ours, theirs in pairs) for at in (0, 1))
+    ours_us, theirs_us = (statistics.median(pair[side][0] for pair in pairs) * 1e6 for side in (0, 1))
+    print(f"| {name} | {ours_us:,.1f} | {theirs_us:,.1f} | {wall:.2f} | {cpu:.2f} |", flush=True)
+
+
+def wait_for_voters(addresses: list[str]) -> str:
+    """Returns the leader's address."""
+    with libdqlitepy.Client(addresses) as client:
+        for _ in range(600):
+            if [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * len(addresses):
+                return str(client.leader())
+            time.sleep(0.1)
+    raise TimeoutError("not all members vote")
+
+
+def files(folder: Path, row: Compare) -> None:
+    alone, shared, *three = free_addresses(5)
+    plain = open_filled(folder / "plain.db")
+    db = open_filled(marker(folder / "alone.db", alone))
+    for name, work in [
+        ("SELECT by key, one node", select_by_key),
+        ("fetching 100,000 rows", fetch_all),
+        ("one INSERT, one node", insert_singly),
+        ("100,000 INSERTs in one transaction", insert_many),
+    ]:
+        row(name, partial(work, db), partial(work, plain), ())
+
+    path = marker(folder / "shared.db", shared)
+    with other_processes(path) as others:
+        row("SELECT by key, another worker", partial(select_by_key, open_filled(path)), partial(select_by_key, plain), others)
+
+    settings = {"cluster": ",".join(three), "bootstrap": "auto", "read_mode": "bounded:500"}
+    *first, last = [marker(folder / f"member{at}.db", address, **settings) for at, address in enumerate(three)]
+    with other_processes(*first) as others:
+        db = open_filled(last)
+        assert wait_for_voters(three) != three[-1], "this process has become the leader"
+        # A bounded read may miss the rows that were just written; a write begins at the newest state.
+        db.executescript("BEGIN IMMEDIATE; COMMIT")
+        row("SELECT by key, bounded on a follower", partial(select_by_key, db), partial(select_by_key, plain), others)
+
+
+def sessions(folder: Path, row: Compare) -> None:
+    three = free_addresses(3)
+    with ExitStack() as stack:
+        nodes = {
+            address: stack.enter_context(libdqlitepy.Node(address, folder / f"node{at}", cluster=three))
+            for at, address in enumerate(three)
+        }
+        leader = nodes.pop(wait_for_voters(three))
+        on_leader, on_follower = (
+            libdqlitepy.connect(node, "bench.db", autocommit=True, read_mode="linearizable")
+            for node in (leader, nodes.popitem()[1])
+        )
+        on_leader.execute("CREATE TABLE items(id INTEGER PRIMARY KEY)")
+        row(
+            "BEGIN READ ONLY, SELECT, COMMIT: follower against leader",
+            partial(read_only, on_follower),
+            partial(read_only, on_leader),
+            (),
+        )
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=9)
+    parser.add_argument("--hold", type=Path, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    libdqlitepy.register_vfs()
+    if options.hold:
+        hold(options.hold)
+        return
+    print("| | µs | baseline, µs | wall ratio | CPU ratio |\n| --- | --- | --- | --- | --- |")
+    with tempfile.TemporaryDirectory(prefix="dqlitepy-bench-", ignore_cleanup_errors=True) as folder:
+        # The extension's nodes stay until the process ends, so they come last.
+        sessions(Path(folder), partial(compare, options.rounds))
+        files(Path(folder), partial(compare, options.rounds))
+
+
+if __name__ == "__main__":
+    main()
