@@ -5,6 +5,7 @@ use std::path::Path;
 
 use crate::certs::{CERTIFICATE, KEY};
 use crate::library::{self, Client, Failure, Result, Session};
+use crate::marker::Marker;
 use crate::options::Connect;
 use crate::shell::Connection;
 
@@ -14,30 +15,31 @@ const PATIENCE_MS: u32 = 10_000;
 const PROBE_MS: u32 = 2000;
 
 /// Prepares connections to a cluster. The result are the addresses that the argument stands for: itself, or what a data
-/// directory or a cluster.yaml names.
+/// directory, a cluster.yaml or a marker names.
 pub(crate) fn prepare(cluster: &str, options: &Connect) -> Result<String> {
-    if let (Some(certificate), Some(key)) = (&options.cert, &options.key) {
-        library::set_tls(certificate, key, options.ca.as_deref())?;
+    if let Some(marker) = Marker::read(cluster) {
+        return marker?.prepare(options);
     }
-    if Path::new(cluster).exists() {
-        let addresses = library::addresses(cluster)?;
-        if options.cert.is_none() && env::var_os("DQLITEPY_TLS_CERT").is_none_or(|value| value.is_empty()) {
-            use_certificate_beside(Path::new(cluster), &addresses)?;
-        }
-        return Ok(addresses);
-    }
-    if cluster.contains('/') {
+    let path = Path::new(cluster);
+    let (addresses, dir) = if path.exists() {
+        let dir = if path.is_dir() { Some(path) } else { path.parent() };
+        (library::addresses(cluster)?, dir)
+    } else if cluster.contains('/') {
         return Err(Failure::new(format!("there is no file or directory {cluster}")));
-    }
-    Ok(cluster.to_owned())
+    } else {
+        (cluster.to_owned(), None)
+    };
+    choose_certificate(options, dir, &addresses)?;
+    Ok(addresses)
 }
 
-/// Uses the node's certificate if `path` is a data directory that has one, or a file in such a directory.
-fn use_certificate_beside(path: &Path, addresses: &str) -> Result<()> {
-    let dir = if path.is_dir() {
-        path
-    } else {
-        path.parent().unwrap_or(path)
+/// Uses the certificate of the options, or else of the environment, or else of the data directory `dir` if it has one.
+pub(crate) fn choose_certificate(options: &Connect, dir: Option<&Path>, addresses: &str) -> Result<()> {
+    if let (Some(certificate), Some(key)) = (&options.cert, &options.key) {
+        return library::set_tls(certificate, key, options.ca.as_deref());
+    }
+    let Some(dir) = dir.filter(|_| env::var_os("DQLITEPY_TLS_CERT").is_none_or(|value| value.is_empty())) else {
+        return Ok(());
     };
     let (certificate, key) = (dir.join(CERTIFICATE), dir.join(KEY));
     if !certificate.exists() {

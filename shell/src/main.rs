@@ -9,7 +9,7 @@
 //! | `shell`, `prompt`, `script`, `applied`, `dot` | SQL and dot commands |
 //! | `options`, `invocation` | the command line |
 //! | `connect` | reaching a cluster |
-//! | `backup`, `cluster`, `doctor`, `recover`, `serve` | the subcommands |
+//! | `backup`, `cluster`, `doctor`, `marker`, `recover`, `serve` | the subcommands |
 
 mod applied;
 mod backup;
@@ -21,6 +21,7 @@ mod dot;
 mod invocation;
 mod library;
 mod manual;
+mod marker;
 mod options;
 mod output;
 mod prompt;
@@ -90,6 +91,8 @@ fn run(options: Options) -> Result<i32> {
         Some(Command::Recover(options)) => recover::recover(&options),
         Some(Command::Serve(options)) => serve::serve(&options),
         Some(Command::Certs(options)) => certs::certs(&options),
+        Some(Command::Marker(options)) => marker::create(&options),
+        Some(Command::Convert(options)) => marker::convert(&options),
         Some(Command::Manual) => manual::write(),
     }
 }

@@ -5,6 +5,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use crate::certs::Certs;
 use crate::cluster::Status;
 use crate::library::Role;
+use crate::marker::MarkerOptions;
 use crate::recover::Recover;
 use crate::serve::Serve;
 
@@ -49,7 +50,7 @@ impl Connect {
 
 #[derive(Args, Debug)]
 pub(crate) struct Sql {
-    /// Addresses of members ("10.0.0.1:9001,10.0.0.2:9001"), a node's data directory, or a cluster.yaml
+    /// Addresses of members ("10.0.0.1:9001,10.0.0.2:9001"), a node's data directory, a cluster.yaml, or a marker
     #[arg(required = true)]
     pub(crate) cluster: Option<String>,
     /// The database to open
@@ -133,6 +134,10 @@ pub(crate) enum Command {
     Serve(Serve),
     /// Create certificates for TLS: an authority, and a certificate for each member
     Certs(Certs),
+    /// Create a marker, through which a program with the SQLite extension opens a replicated database
+    Marker(MarkerOptions),
+    /// Turn a SQLite file into a replicated database: put a marker in its place, and keep the original
+    Convert(MarkerOptions),
     /// Write this program's manual page
     #[command(hide = true)]
     Manual,
@@ -140,7 +145,7 @@ pub(crate) enum Command {
 
 #[derive(Args, Debug)]
 pub(crate) struct Cluster {
-    /// Addresses of members, a node's data directory, or a cluster.yaml
+    /// Addresses of members, a node's data directory, a cluster.yaml, or a marker
     #[arg(value_name = "CLUSTER")]
     pub(crate) addresses: String,
     /// Write JSON

@@ -1,0 +1,174 @@
+"""The commands marker and convert. Other processes open the results through the extension."""
+
+from __future__ import annotations
+
+import ast
+import os
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from conftest import Cluster, free_addresses, run
+
+ROOT = Path(__file__).resolve().parents[2]
+PROGRAM = """
+import os, sqlite3, sys
+if sys.argv[1] == "extension":
+    import libdqlitepy
+    libdqlitepy.register_vfs()
+db = sqlite3.connect(sys.argv[2], isolation_level=None)
+print([db.execute(sql).fetchall() for sql in sys.argv[3:]][-1], flush=True)
+sys.stdin.read()
+os._exit(0)  # leaves a WAL behind
+"""
+TABLE = ("CREATE TABLE t(a)", "INSERT INTO t VALUES (7)")
+
+
+def start(way: str, path: Path, *statements: str) -> subprocess.Popen[str]:
+    """Starts a program in another directory. It keeps the database open until its stdin ends."""
+    library = str(ROOT / "target/release/libdqlitepy.so")
+    environment = {"DQLITEPY_LIBRARY": library, **os.environ, "PYTHONPATH": str(ROOT / "python")}
+    command = [sys.executable, "-c", PROGRAM, way, str(path), *statements]
+    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment, cwd="/")
+
+
+def rows(way: str, path: Path, *statements: str) -> object:
+    with start(way, path, *statements) as program:
+        return ast.literal_eval(program.communicate(timeout=120)[0])
+
+
+def succeed(*arguments: object) -> str:
+    done = run(*arguments, timeout=120)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def refuse(reason: str, *arguments: object) -> None:
+    done = run(*arguments)
+    assert done.returncode != 0
+    assert reason in done.stderr
+
+
+@pytest.fixture
+def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.chdir(tmp_path)
+    return tmp_path / "app.db"
+
+
+@pytest.mark.parametrize(("directory", "written"), [("site/data", "data"), ("data", "{}/data"), ("site", ".")])
+def test_relative_paths_keep_their_meaning(path: Path, directory: str, written: str) -> None:
+    (path.parent / "site").mkdir()
+    succeed("marker", "site/app.db", "--address", "127.0.0.1:9001", "--dir", directory)
+    assert f"\ndir = {written.format(path.parent)}\n" in Path("site/app.db").read_text()
+    assert sorted(map(str, Path().rglob("*"))) == ["site", "site/app.db"]
+
+
+def test_the_extension_and_the_shell_open_a_marker(path: Path) -> None:
+    (address,) = free_addresses(1)
+    node = ["--address", address, "--dir", "data", "--cluster", address, "--bind", address, "--bootstrap", "auto"]
+    succeed("marker", "app.db", *node, "--database", "a = b#", "--read-mode", "bounded:500", "--timeout-ms", "60000")
+    with start("extension", path, *TABLE, "PRAGMA dqlitepy_database") as program:
+        assert program.stdout
+        assert program.stdout.readline() == "[('a = b#',)]\n"
+        assert succeed("app.db", "a = b#", "SELECT a FROM t") == "7\n"
+        assert address in succeed("status", "app.db")
+    path.write_text(path.read_text().removesuffix("end\n"))
+    refuse("damaged", "status", "app.db")
+
+
+def test_a_marker_never_has_the_size_of_a_database(path: Path) -> None:
+    options = ["--address", "127.0.0.1:9001", "--database", "app.db", "--dir"]
+    succeed("marker", "short.db", *options, "d/d")
+    missing = 512 - Path("short.db").stat().st_size
+    succeed("marker", path, *options, "d" * 200 + "d/d" + "d" * (missing - 200))
+    assert path.stat().st_size == 513
+
+
+@pytest.mark.parametrize(
+    ("reason", "options"),
+    [
+        ("line breaks", ["--cluster", "127.0.0.1:1", "--database", "a\nbootstrap = force"]),
+        ("spaces", ["--address", "127.0.0.1:1", "--dir", "data "]),
+        ("cannot hold", ["--address", "127.0.0.1:1", "--dir", "data #1"]),
+        ("cannot hold", ["--cluster", "127.0.0.1:1", "--database", "#a"]),
+        ("cannot hold", ["--cluster", "127.0.0.1:1", "--database", "'a'"]),
+        ("no name for a database", ["--cluster", "127.0.0.1:1", "--database", "a-wal"]),
+        ("no name for a database", ["--cluster", "127.0.0.1:1", "--database", "a/b"]),
+        ("port", ["--cluster", "127.0.0.1"]),
+        ("port", ["--address", "127.0.0.1:0", "--dir", "data"]),
+        ("--dir", ["--address", "127.0.0.1:1"]),
+        ("--tls-key", ["--cluster", "127.0.0.1:1", "--tls-cert", "c"]),
+        ("bounded:MS", ["--cluster", "127.0.0.1:1", "--read-mode", "fast"]),
+        ("--cluster", []),
+    ],
+)
+def test_wrong_settings_create_nothing(path: Path, reason: str, options: list[str]) -> None:
+    refuse(reason, "marker", path, *options)
+    assert not list(path.parent.iterdir())
+
+
+@pytest.mark.parametrize("name", ["app.db", "app.db-wal"])
+def test_marker_overwrites_nothing(path: Path, name: str) -> None:
+    Path(name).write_text("mine")
+    refuse("exists", "marker", path, "--cluster", "127.0.0.1:1")
+    assert [file.read_text() for file in path.parent.iterdir()] == ["mine"]
+
+
+@pytest.mark.parametrize("mode", ["delete", "wal"])
+def test_convert_starts_the_node_and_can_be_undone(path: Path, mode: str) -> None:
+    path = path.with_name("it's.db")
+    rows("plain", path, f"PRAGMA journal_mode = {mode}", *TABLE)
+    assert Path(f"{path}-wal").exists() == (mode == "wal")
+    path.chmod(0o640)
+    said = succeed("convert", path, "--address", *free_addresses(1), "--dir", "data")
+    kept = [f"{path.name}.original", *[f"{path.name}.original-wal"] * (mode == "wal")]
+    assert sorted(file.name for file in Path().iterdir()) == ["data", path.name, *kept]
+    assert path.stat().st_mode & 0o777 == 0o640
+    assert rows("extension", path, "INSERT INTO t VALUES (8)", "SELECT a FROM t") == [(7,), (8,)]
+    refuse("marker already", "convert", path, "--cluster", "127.0.0.1:1")
+    subprocess.run(["sh", "-ec", said[said.index("  mv ") :]], check=True)
+    assert rows("plain", path, "SELECT a FROM t") == [(7,)]
+
+
+def test_convert_uses_a_node_that_runs(path: Path, alone: Cluster) -> None:
+    rows("plain", path, *TABLE)
+    succeed("convert", path, "--address", alone.csv, "--dir", alone.directory(0))
+    assert succeed(alone.csv, "app.db", "SELECT a FROM t") == "7\n"
+
+
+def test_convert_uses_the_certificates(path: Path) -> None:
+    rows("plain", path, *TABLE)
+    succeed("certs", "tls", "127.0.0.1")
+    (certificate,) = Path("tls").glob("*/cluster.crt")
+    tls = ["--tls-cert", certificate, "--tls-key", certificate.with_suffix(".key")]
+    succeed("convert", path, "--address", *free_addresses(1), "--dir", "data", *tls)
+    assert rows("extension", path, "SELECT a FROM t") == [(7,)]
+
+
+@pytest.mark.parametrize("content", ["CREATE TABLE u(a)", "CREATE VIEW v AS SELECT 1", "PRAGMA user_version = 3"])
+def test_convert_replaces_no_content(path: Path, alone: Cluster, content: str) -> None:
+    name = content.split()[1]
+    succeed("--create", alone.csv, name, content)
+    rows("plain", path, *TABLE)
+    before = path.read_bytes()
+    refuse("has content", "convert", path, "--cluster", alone.csv, "--database", name)
+    assert [file.read_bytes() for file in Path().iterdir()] == [before]
+    assert succeed(alone.csv, name, "SELECT count(*) FROM sqlite_master WHERE name = 't'") == "0\n"
+
+
+def test_a_failed_convert_leaves_the_file(path: Path) -> None:
+    arguments = ["convert", path, "--cluster", *free_addresses(1), "--timeout-ms", "300"]
+    path.write_text("text")
+    refuse("no SQLite database", *arguments)
+    path.unlink()
+    rows("plain", path, *TABLE)
+    before = path.read_bytes()
+    with closing(sqlite3.connect(path)):
+        refuse(f"process {os.getpid()} has", *arguments)
+    assert run(*arguments).returncode == 3
+    assert [file.read_bytes() for file in Path().iterdir()] == [before]
+    Path("app.db.original").write_text("mine")
+    refuse("app.db.original exists", *arguments)
