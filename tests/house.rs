@@ -137,8 +137,12 @@ fn every_export_stands_behind_the_guard() {
         "dqlitepy_wrong",
     ];
     let mut exports = 0;
-    // Only the glue calls the functions of that file. tests-c/elf.sh checks that they are not exported.
-    for (name, text) in sources().into_iter().filter(|(name, _)| name != "engine/consensus.rs") {
+    // Only the glue calls the functions of these files. tests-c/elf.sh checks that they are not exported.
+    let for_glue = ["engine/consensus.rs", "engine/receipts.rs"];
+    for (name, text) in sources()
+        .into_iter()
+        .filter(|(name, _)| !for_glue.contains(&name.as_str()))
+    {
         for item in text.split("#[unsafe(no_mangle)]").skip(1) {
             exports += 1;
             let function: String = item
