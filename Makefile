@@ -4,7 +4,7 @@ CARGO := scripts/cargo
 # Recipes of one run share target/ and ports, so they follow one another; cargo and cc use all processors by themselves.
 .NOTPARALLEL:
 .PHONY: all lib static header demo test asan cluster-test simulate storm power-loss peer-test setup fmt clean distclean help
-.PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-tls hot-functions
+.PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls hot-functions
 .PHONY: cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
 .PHONY: shell wheel dist python-test install uninstall deb arm64 check-install upgrade lint
 
@@ -114,6 +114,9 @@ bench-reads: lib ## reads on every member against reads through the leader
 	rm -rf build/bench/reads-nodes
 	mkdir build/bench/reads-nodes
 	build/bench/reads build/bench/reads-nodes
+
+bench-extension: lib ## the SQLite extension against a plain file
+	build/venv/bin/python benches/extension.py
 
 bench-tls: shell ## what TLS costs against plain TCP, also when the leader is lost
 	build/venv/bin/python benches/tls.py

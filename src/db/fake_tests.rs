@@ -69,6 +69,7 @@ fn serve(mut stream: TcpStream, address: &str, sessions: &Mutex<usize>, script: 
                 *sessions += 1;
                 Some(message(4, |out| number(0, out)))
             }
+            request if sql(&request) == "PRAGMA dqlitepy_no_columns" => Some(rows(1, &[], COMPLETE)),
             request => script(number_of_session, &request, word[6]),
         };
         let Some(answer) = answer else { return };

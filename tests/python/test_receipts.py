@@ -494,3 +494,26 @@ def test_a_member_answers_while_go_dqlite_leads(tmp_path, what):
         proxy.lose(what, "UPDATE", lambda: client.transfer(theirs))
         assert db.execute("UPDATE counter SET n = n + 1").rowcount == 1
         assert (value(db), value(db, "PRAGMA foreign_keys"), db.leader) == (1, 0, demo.address)
+
+
+def test_returning_is_refused_where_the_leader_would_lose_it(tmp_path):
+    try:
+        demo = godqlite.Demo(godqlite.GoDqlite(), tmp_path, support.free_address())
+    except godqlite.Missing as reason:
+        pytest.skip(str(reason))
+    with contextlib.ExitStack() as stack:
+        stack.callback(demo.end)
+        db, other = (
+            stack.enter_context(closing(libdqlitepy.connect(addresses=[demo.address], database="app.db", autocommit=True)))
+            for _ in range(2)
+        )
+        db.executescript("CREATE TABLE counter(n); INSERT INTO counter VALUES (0)")
+        increment = "UPDATE counter SET n = n + 1 RETURNING n"
+        try:
+            db.execute(increment).fetchall()
+        except libdqlitepy.ProgrammingError as error:
+            assert "between BEGIN and COMMIT" in str(error)
+            db.execute("BEGIN")
+            assert db.execute(increment).fetchall() == [(1,)]
+            db.execute("COMMIT")
+        assert value(other) == 1

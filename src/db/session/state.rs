@@ -3,10 +3,13 @@
 use std::time::Instant;
 
 use super::{Attempt, Changes, Session};
-use crate::db::failed::{Failed, may_change};
+use crate::db::failed::{Failed, may_change, not_run, refused};
 use crate::db::sql::{Kind as Sql, Lifetime, Statement, statements};
 use crate::error::{Error, Kind, Result};
-use crate::wire::Params;
+use crate::wire::{Params, Request, Response};
+
+/// SQLite ignores a PRAGMA that it does not know.
+const WITHOUT_COLUMNS: &str = "PRAGMA dqlitepy_no_columns";
 
 #[derive(Default)]
 pub(in crate::db) struct ConnectionState {
@@ -131,10 +134,36 @@ impl Session {
         self.state.reported_rowid = None;
         self.state.check_counters(statement).map_err(Failed::Refused)?;
         self.send_busy_limit(statement, deadline)?;
+        self.check_returning(statement, deadline)?;
         if may_change(statement) {
             self.renew_token(deadline)
         } else {
             Ok(())
+        }
+    }
+
+    /// Old versions of dqlite acknowledge a write that is sent as a query, and never replicate it unless a COMMIT follows. They
+    /// are recognized by their refusal of a query without columns.
+    fn check_returning(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
+        let commits_in_query =
+            statement.rows && matches!(statement.kind, Sql::Insert | Sql::Change) && !self.is_inside();
+        if !commits_in_query || self.has_current_leader() {
+            return Ok(());
+        }
+        let (db, sql, params) = (0, WITHOUT_COLUMNS.as_bytes(), Params::NONE);
+        match self
+            .conn()?
+            .call(&Request::QuerySql { db, sql, params }, deadline)
+            .map_err(|broken| not_run(&broken))?
+        {
+            Response::Failure { code, message } => match refused(&statement.as_read(), code, message) {
+                failed if failed.wants_exec() => Err(Failed::Refused(Error::misuse(
+                    "the leader runs an old version of dqlite, which loses a write with RETURNING outside a transaction; \
+                     nothing was changed. Put it between BEGIN and COMMIT",
+                ))),
+                failed => Err(failed),
+            },
+            _ => Ok(()),
         }
     }
 
