@@ -49,12 +49,14 @@ class GoMember(harness.Node):
         self.info = self.dir / self.address / "info.yaml"
 
     def start(self, seconds=60.0):
-        """Joins at its first start. A start without a leader may end the process, so the storm repeats it when the faults are over."""
+        """Joins at its first start. A start without a leader may end the process, so the storm repeats it after the faults."""
         command = [*self.cluster.net.enter(self.number), *self.programs.command("dqlite-demo")]
         command += ["-a", f"{self.cluster.net.host(self.number)}:8000", "-d", self.address, "-D", str(self.dir)]
         command += [] if self.info.exists() else ["-j", self.cluster.list]
         self.worker = Demo(command, self.programs.environment, self.cluster.work / f"{self.label}.log")
         self.cluster.workers.append(self.worker)
-        found = harness.wait_until(lambda: self.info.exists() and re.search(r"ID: (\d+)\n", self.info.read_text()), seconds, "its id")
+        found = harness.wait_until(
+            lambda: self.info.exists() and re.search(r"ID: (\d+)\n", self.info.read_text()), seconds, "its id"
+        )
         self.id = int(found[1])
         return self

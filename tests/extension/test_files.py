@@ -191,7 +191,10 @@ def test_a_deleted_or_restored_database_is_read_anew(db, session, tmp_path):
 
 def test_a_uri_names_the_same_database(db, node, tmp_path):
     fill(db, 2)
-    for settings in (f"vfs=dqlitepy&address={node['address']}&dir={node['dir']}", f"cluster={node['address']}&read_mode=leader&mode=ro"):
+    for settings in (
+        f"vfs=dqlitepy&address={node['address']}&dir={node['dir']}",
+        f"cluster={node['address']}&read_mode=leader&mode=ro",
+    ):
         other = connect(f"file:{tmp_path}/{tmp_path.name}?{settings}", uri=True)
         assert one(other, "SELECT count(*) FROM t") == 2
     with pytest.raises(sqlite3.OperationalError, match="readonly"):

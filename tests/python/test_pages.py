@@ -7,6 +7,7 @@ from contextlib import closing
 
 import pytest
 from processes import Members, libdqlitepy
+
 from wire import EMPTY, RESULT, Failure, Wire, word
 
 PAGE = 4096

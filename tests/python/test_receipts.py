@@ -17,8 +17,9 @@ import dqlitepy
 import godqlite
 import pytest
 import support
-import wire
 from processes import Members, libdqlitepy
+
+import wire
 
 aio = importlib.import_module("libdqlitepy.aio")
 names = (f"receipts{number}.db" for number in itertools.count())
@@ -457,7 +458,9 @@ def test_threads_of_dqlitepy_see_no_error_on_a_follower(tmp_path):
             library = dqlitepy._ffi.get_library()
 
             def through_node(_, increment, __):
-                code = library.dqlitepy_node_exec(node._handle, increment.encode(), dqlitepy._ffi.ffi.NULL, dqlitepy._ffi.ffi.NULL)
+                code = library.dqlitepy_node_exec(
+                    node._handle, increment.encode(), dqlitepy._ffi.ffi.NULL, dqlitepy._ffi.ffi.NULL
+                )
                 assert code == 0, support.last_error()
 
             with Writers(members, [through_node] * 4) as writers:
