@@ -13,6 +13,7 @@ use crate::db::sql::{Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::metrics::Count;
+use crate::wire::Params;
 
 const VARIABLE: &str = "DQLITEPY_READ_MODE";
 
@@ -180,7 +181,8 @@ impl Session {
     }
 }
 
-/// Begins a transaction and fixes what it reads, which BEGIN alone leaves to the first read.
+/// Begins a transaction and fixes what it reads, which BEGIN alone leaves to the first read. They are sent one by one, because only
+/// single statements run on the caller's thread.
 const BEGIN_SNAPSHOT: &str = "BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1";
 
 /// SQLite's code for a write where only reads are allowed.
@@ -189,11 +191,9 @@ const READ_ONLY: i32 = 8;
 impl Session {
     /// Begins a transaction that only reads: on this node's own copy, if the handle reads there and the copy is new enough.
     pub(super) fn begin_read_only(&mut self, deadline: Instant) -> Result<Changes> {
-        let Some(begin) = statements("BEGIN").next() else {
+        let mut both = statements(BEGIN_SNAPSHOT);
+        let (Some(begin), Some(read)) = (both.next(), both.next()) else {
             return Err(Error::internal("BEGIN is no statement"));
-        };
-        let Some(snapshot) = begin.with_text(BEGIN_SNAPSHOT) else {
-            return Err(Error::internal("BEGIN cannot be copied"));
         };
         let reads = Arc::clone(self.reads());
         let (mode, local_only) = reads.get();
@@ -203,8 +203,10 @@ impl Session {
             let begun = match copy.index.leads() {
                 true => None,
                 false => Some(copy.reach(mode, &reads, deadline).and_then(|()| {
-                    copy.session
-                        .attempts(&snapshot, deadline, |session| session.exec_sql(&snapshot, deadline))
+                    let own = &mut copy.session;
+                    own.attempts(&begin, deadline, |own| own.exec_sql(&begin, deadline))?;
+                    own.attempts(&read, deadline, |own| own.exec_prepared(&read, Params::NONE, deadline))
+                        .inspect_err(|_| own.take_back(deadline))
                 })),
             };
             self.keep_copy(copy);

@@ -71,14 +71,6 @@ impl Statement<'_> {
         self.kind == Kind::Read || self.controls_transaction()
     }
 
-    /// The same kind of statement with another text.
-    pub(super) fn with_text<'a>(&self, text: &'a str) -> Option<Statement<'a>> {
-        Some(Statement {
-            text,
-            ..self.detached()?
-        })
-    }
-
     pub(super) fn drops_table(&self) -> bool {
         if !matches!(self.kind, Kind::Other) {
             return false;
