@@ -24,9 +24,10 @@ if entries := int(snapshot_entries):
     import ctypes
     assert libdqlitepy._library.lib.dqlitepy_node_set_snapshot_params(ctypes.c_ulonglong(node.handle), entries, entries, 0) == 0
 node.start()
-print("started", flush=True)
+# In one write, because the log's thread writes to the same file.
+print("started\\n", end="", flush=True)
 for line in sys.stdin:
-    print(libdqlitepy.metrics(), flush=True)
+    print(libdqlitepy.metrics() + "\\n", end="", flush=True)
 """
 
 

@@ -345,7 +345,7 @@ def test_a_recovery_beside_a_vote_that_is_cut_off(copy, address):
     started(address, copy, call="recover").close()
     (entry,) = [path for path in copy.glob("0*-*") if path not in log and len(set(path.name.split("-"))) == 1]
     term = words(entry, 4)[3]
-    assert term > words(votes[1], 3)[2]
+    assert term > int.from_bytes(content[16:24], "little")
     assert last_term(copy) >= term
 
 
