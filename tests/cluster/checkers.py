@@ -181,6 +181,10 @@ class Event:
     def certain(self):
         return self.ended != inf
 
+    @property
+    def changes_nothing(self):
+        return self.kind == "read" or (self.kind == "cas" and self.certain and not self.result)
+
     def apply(self, state):
         """(allowed, state afterwards)"""
         if self.kind == "read":
@@ -233,6 +237,9 @@ def linearizable(events, initial=None, limit=200_000):
     times = [(event.began, 0, number) for number, event in enumerate(events)]
     # At one and the same instant a begin comes before an end: such operations overlap.
     times += [(event.ended, 1, number) for number, event in enumerate(events) if event.certain]
+    # Writes of values that nobody looks for are interchangeable, so only the one that ends first is tried.
+    sought = {event.result if event.kind == "read" else event.old for event in events if event.kind != "write"}
+    unseen = {number for number, event in enumerate(events) if event.kind == "write" and event.new not in sought}
     open_events = set()
     possible = {(initial, frozenset(), frozenset())}
     for _, ends, number in sorted(times):
@@ -240,15 +247,20 @@ def linearizable(events, initial=None, limit=200_000):
             open_events.add(number)
             continue
         event = events[number]
+        # Placing an operation that changes nothing rules out no order, so each is placed as soon as it fits.
+        looks = {other for other in open_events if events[other].changes_nothing}
         after, seen, work = set(), set(possible), list(possible)
         while work:
             state, placed, used = work.pop()
+            placed |= {other for other in looks - placed if events[other].apply(state)[0]}
             if number in placed:
                 after.add((state, placed - {number}, used))
                 continue
             if len(seen) > limit:
                 raise TooHard(f"over {limit} possibilities at {event}")
-            for candidate in open_events - placed - used:
+            candidates = open_events - placed - used
+            later = sorted(candidates & unseen, key=lambda other: (events[other].ended, other))[1:]
+            for candidate in candidates.difference(later):
                 allowed, then = events[candidate].apply(state)
                 if not allowed:
                     continue
