@@ -7,9 +7,10 @@ import os
 import sqlite3
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
+import conftest
 import pytest
 from conftest import Cluster, free_addresses, run
 
@@ -131,6 +132,18 @@ def test_convert_starts_the_node_and_can_be_undone(path: Path, mode: str) -> Non
     refuse("marker already", "convert", path, "--cluster", "127.0.0.1:1")
     subprocess.run(["sh", "-ec", said[said.index("  mv ") :]], check=True)
     assert rows("plain", path, "SELECT a FROM t") == [(7,)]
+
+
+def test_convert_leaves_the_data_on_the_other_hosts_of_a_new_cluster(path: Path) -> None:
+    rows("plain", path, *TABLE)
+    first, *others = addresses = free_addresses(3)
+    options = ["--cluster", ",".join(addresses), "--bootstrap", "unanimous"]
+    with ExitStack() as stack:
+        for at, address in enumerate(others):
+            command = [conftest.PROGRAM, "serve", f"data{at}", "--address", address, *options]
+            stack.callback(stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL)).kill)
+        succeed("convert", path, "--address", first, "--dir", "data", *options)
+        assert succeed(",".join(others), "app.db", "SELECT a FROM t") == "7\n"
 
 
 def test_convert_uses_a_node_that_runs(path: Path, alone: Cluster) -> None:

@@ -4,13 +4,14 @@ use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
 use std::path::Path;
-use std::time::SystemTime;
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
 
 use tempfile::NamedTempFile;
 
 use super::options::utf8;
 use super::{Marker, MarkerOptions, failed, say, users, with_suffix};
-use crate::library::{self, Failure, Node, Result, Session};
+use crate::library::{self, Client, Failure, Node, Result, Role, Session};
 use crate::options::Connect;
 use crate::terminal::{self, Bar, Running, Unit};
 
@@ -31,7 +32,8 @@ pub(crate) fn convert(options: &MarkerOptions) -> Result<i32> {
 
     let wait_ms = options.timeout_ms.unwrap_or(WAIT_MS);
     let node = start_node(&marker, wait_ms)?;
-    let restored = restore(&marker, wait_ms);
+    let joined = node.as_ref().map_or(Ok(()), |_| await_members(&marker, wait_ms));
+    let restored = joined.and_then(|()| restore(&marker, wait_ms));
     if let Some((node, _lock)) = node {
         // What was committed is on disk, also if the stop fails.
         let _ = node.stop();
@@ -116,6 +118,34 @@ fn start_node(marker: &Marker, wait_ms: u32) -> Result<Option<(Node, File)>> {
     node.set_start_timeout(wait_ms)?;
     node.start()?;
     Ok(Some((node, lock)))
+}
+
+/// The node stops after the copy. Without it, members that have not joined yet would have neither the data nor a majority.
+fn await_members(marker: &Marker, wait_ms: u32) -> Result<()> {
+    const USUAL_VOTERS: usize = 3;
+    let listed = marker.get("cluster").unwrap_or_default().split(',');
+    let wanted = listed
+        .filter(|address| !address.trim().is_empty())
+        .count()
+        .min(USUAL_VOTERS);
+    if wanted < USUAL_VOTERS {
+        return Ok(());
+    }
+    let client = Client::new(&marker.prepare(&Connect::default())?, wait_ms)?;
+    let deadline = Instant::now() + Duration::from_millis(wait_ms.into());
+    loop {
+        let members = client.members()?;
+        let voters = members.iter().filter(|member| member.role == Some(Role::Voter)).count();
+        if voters >= wanted {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            return Err(Failure::new(format!(
+                "only {voters} of {wanted} members vote, and nothing was copied. What to do: start the other hosts, and convert again"
+            )));
+        }
+        thread::sleep(Duration::from_millis(50));
+    }
 }
 
 fn restore(marker: &Marker, wait_ms: u32) -> Result<()> {
