@@ -72,7 +72,8 @@ impl Keeper {
         route.clone().unwrap_or_else(|| {
             Err(Error::new(
                 Kind::NoLeader,
-                "the node is still starting: it reads its data, or waits for the other members",
+                "the node is still starting: it reads its data, or waits for the hosts in the setting cluster. A new cluster \
+                 needs all of them, and an existing one a majority",
             ))
         })
     }
