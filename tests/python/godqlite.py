@@ -1,6 +1,7 @@
 """go-dqlite's programs: `dqlite` (the shell) and `dqlite-demo` (a key-value store over HTTP), as the distribution ships
 them. From PATH if they are installed, else unpacked, not installed, into build/go-dqlite."""
 
+import fcntl
 import os
 import re
 import shutil
@@ -65,10 +66,14 @@ class GoDqlite:
         self.root = None
         if not works(None):
             self.root = CACHE / "root"
-            if not (self.root.is_dir() and works(self.root)):
-                unpack()
-                if not works(self.root):
-                    raise Missing("the unpacked programs do not run; libraries are missing for them")
+            CACHE.parent.mkdir(exist_ok=True)
+            # Two suites that run at the same time use the programs.
+            with open(f"{CACHE}.lock", "w") as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                if not (self.root.is_dir() and works(self.root)):
+                    unpack()
+                    if not works(self.root):
+                        raise Missing("the unpacked programs do not run; libraries are missing for them")
         self.environment = environment(self.root)
 
     def command(self, name):
