@@ -18,7 +18,8 @@ def simulate(*arguments, without=None):
 
 
 def test_a_minute_of_faults():
-    output = simulate("--seconds", 60)
+    # The limit on runs keeps a fast machine from trying seeds that a slow one never reaches.
+    output = simulate("--seconds", 60, "--runs", 12_000)
     assert "passed: " in output, output[-6000:]
     counts = {name: int(count) for count, name in re.findall(r"^ *(\d+)  (.+)$", output, re.MULTILINE)}
     assert len(counts) > 20
@@ -29,6 +30,15 @@ def test_a_seed_repeats_its_run():
     first, again, other = (simulate("--seed", seed, "--trace") for seed in (7, 7, 8))
     assert first.count("\n") > 100
     assert first == again != other
+
+
+@pytest.mark.parametrize(
+    ("seed", "fix", "violation"), [(142918, "compacted_writes", "no progress"), (11297, "repeated_writes", "which it lacks")]
+)
+def test_a_seed_that_found_a_fault(seed, fix, violation):
+    """A search takes minutes to find these faults. Changes to raft or the simulator may need new seeds."""
+    assert "passed: " in simulate("--seed", seed, "--runs", 1)
+    assert violation in simulate("--seed", seed, "--runs", 1, without=fix)
 
 
 @pytest.mark.parametrize(
