@@ -5,6 +5,7 @@ import sqlite3
 from contextlib import ExitStack, closing
 from pathlib import Path
 
+import godqlite
 import pytest
 import support
 from hosts import Host, connect, marker, one
@@ -126,6 +127,21 @@ def test_a_commit_whose_connection_breaks_is_applied_once(tmp_path, lost):
         assert one(db, "SELECT count(*) FROM t") == 4 and cursor.fetchall() == [(1,), (2,), (3,)]
         db.execute("INSERT INTO t(a) VALUES (5)")
         assert member.sql("SELECT a FROM t") == [(1,), (2,), (3,), ("only once",), (5,)]
+
+
+def test_a_leader_of_go_dqlite_is_refused_with_the_cause(tmp_path):
+    try:
+        demo = godqlite.Demo(godqlite.GoDqlite(), tmp_path, support.free_address())
+    except godqlite.Missing as reason:
+        pytest.skip(str(reason))
+    with ExitStack() as stack:
+        stack.callback(demo.end)
+        db = connect(marker(tmp_path / "app.db", cluster=demo.address))
+        with pytest.raises(sqlite3.OperationalError, match="disk I/O error"):
+            db.execute(TABLE)
+        assert "go-dqlite or an earlier release" in one(db, "PRAGMA dqlitepy_error")
+        session = stack.enter_context(closing(libdqlitepy.connect(addresses=[demo.address], database="app.db", autocommit=True)))
+        assert one(session, "SELECT count(*) FROM sqlite_master") == 0
 
 
 def runs_node(host):
