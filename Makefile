@@ -53,7 +53,7 @@ test: setup ## everything that must hold: Rust, C, Python
 	scripts/test
 
 python-test: lib ## the Python package, with SQLAlchemy's own test suite
-	python/test --all
+	bindings/python/test --all
 
 asan: setup ## build with the address sanitizer and that of undefined behaviour, and run the C and Rust tests on it
 	scripts/asan

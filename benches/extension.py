@@ -21,7 +21,7 @@ from pathlib import Path
 
 TOP = Path(__file__).resolve().parent.parent
 os.environ.setdefault("DQLITEPY_LIBRARY", str(TOP / "target/release/libdqlitepy.so"))
-sys.path.insert(0, str(TOP / "python"))
+sys.path.insert(0, str(TOP / "bindings/python"))
 import libdqlitepy  # noqa: E402
 
 ROWS = 100_000

@@ -14,7 +14,7 @@ use crate::Result;
 /// * `uv__threadpool_cleanup`: the process's end does not wait for a running statement (the same file).
 /// * `epoll_pwait`: a caller may run the loop while its thread sleeps (vendor/glue/node/loop_lock.c).
 /// * `malloc` and its relatives, `__cxa_thread_atexit_impl`: small allocations have a reserve
-///   (vendor/glue/node/memory_reserve.c, docs/adr/0011).
+///   (vendor/glue/node/memory_reserve.c, docs/internals/adr/0011).
 /// * everything that opens or closes a descriptor, and `uv_async_send`: descriptors 0 to 2 stay the host's, and so do others that
 ///   it opens after it has closed the library's (vendor/glue/node/descriptors.c, wakeups.c).
 /// * `uv_write`: a caller's thread notes and completes its writes (vendor/glue/connections/caller_writes.c).

@@ -92,7 +92,7 @@ extern "C" {
 
 /**
  * The outcome is unknown: look at the data before you repeat the statement. A write that loses its leader asks the next
- * one, and returns this code only if nobody can tell it in time (docs/errors.md). The message says what ended the call. This
+ * one, and returns this code only if nobody can tell it in time (docs/reference/errors.md). The message says what ended the call. This
  * code also means that a part was done: the statements of a text before one that did not run, or a change whose rows
  * cannot be returned. After a COMMIT with this code, every call returns it until ROLLBACK. Since 0.2.0.
  */
@@ -122,7 +122,7 @@ extern "C" {
 
 /**
  * The connection was lost, and with it something that the session cannot make again: temporary tables, attached
- * databases, PRAGMAs that are not plain settings, or a value of changes() that the statement needs (docs/errors.md). Nothing
+ * databases, PRAGMAs that are not plain settings, or a value of changes() that the statement needs (docs/reference/errors.md). Nothing
  * was changed. The code is returned once: restore what the session needs, because the next call runs without it. Since
  * 0.2.0.
  */
@@ -1524,7 +1524,7 @@ int dqlitepy_session_set_busy_timeout(dqlitepy_handle session, unsigned int msec
  * depend on the connection (temporary tables, last_insert_rowid(), PRAGMA) still go to the leader, and so does a read
  * whose mode the copy cannot fulfil, because the node has just started, is cut off, lags behind or is a spare; with
  * DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE. Sessions without a node in this process always read from
- * the leader. docs/reads.md helps to choose a mode.
+ * the leader. docs/using/reads.md helps to choose a mode.
  *
  * @param session the session
  * @param mode DQLITEPY_READ_LEADER (default), DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, plus
@@ -2534,7 +2534,7 @@ int dqlitepy_set_log_callback(dqlitepy_log_callback callback,
  *
  * JSON is an object with a member for each metric: `{"type": ..., "help": ..., "samples": [{"labels": {...}, "value":
  * ...}]}`; a histogram has count, sum and buckets instead of value. The other format is Prometheus' text format 0.0.4
- * and can be served unchanged. docs/metrics.md lists the metrics.
+ * and can be served unchanged. docs/operating/metrics.md lists the metrics.
  *
  * @param format DQLITEPY_METRICS_JSON or DQLITEPY_METRICS_PROMETHEUS
  * @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
@@ -2614,7 +2614,7 @@ int dqlitepy_node_set_tls(dqlitepy_handle handle,
 
 /**
  * Sets whether a node with TLS also accepts connections without it (default: 0), and connects without it to members that do not
- * use TLS. This is for the time in which a cluster moves to TLS: docs/security.md lists the steps.
+ * use TLS. This is for the time in which a cluster moves to TLS: docs/operating/security.md lists the steps.
  *
  * @param handle a node that does not run
  * @param accepted 0 or another value
@@ -2667,7 +2667,7 @@ int dqlitepy_session_open_tls(const char *addresses_csv,
 
 /**
  * Loads this library as an extension of the calling program's own SQLite, version 3.37 or later. SQLite calls it; see
- * docs/extension.md.
+ * docs/using/extension.md.
  *
  * It registers the VFS "dqlitepy" as the default. Connections that are opened later use a replicated database if their file is a
  * marker or their URI has vfs=dqlitepy, address or cluster; all other files work as before. Further calls do nothing.

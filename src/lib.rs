@@ -1,4 +1,4 @@
-//! dqlite behind a C ABI. docs/architecture.md describes the modules; calls go in one direction, from `ffi`:
+//! dqlite behind a C ABI. docs/internals/architecture.md describes the modules; calls go in one direction, from `ffi`:
 //! ffi -> handle -> queue -> node -> db -> client -> wire -> net, with the door beside and the engine at the bottom.
 
 mod client;

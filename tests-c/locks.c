@@ -103,7 +103,7 @@ static void begin_transaction(int fd)
 	expect(fd, RESULT);
 }
 
-/* The socket beside the port (docs/adr/0010), by connect or bind. */
+/* The socket beside the port (docs/internals/adr/0010), by connect or bind. */
 static int neighbour(int (*call)(int, const struct sockaddr *, socklen_t))
 {
 	struct sockaddr_un name = { .sun_family = AF_UNIX };

@@ -1,4 +1,4 @@
-//! The rules of the house (docs/architecture.md), held by a machine: what may use what, where `unsafe` lives, and that
+//! The rules of the house (docs/internals/architecture.md), held by a machine: what may use what, where `unsafe` lives, and that
 //! every exported function stands behind its guard.
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-# A cluster of three members. docs/kubernetes.md explains the settings.
+# A cluster of three members. docs/operating/kubernetes.md explains the settings.
 apiVersion: v1
 kind: Service
 metadata:

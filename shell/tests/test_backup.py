@@ -189,7 +189,7 @@ def test_standard_tools_open_a_full_copy(node: Cluster, folder: Folder, tools: l
     sql(node, TABLE)
     ok("backup", node.csv, folder.name, *(["--recipient", RECIPIENT] if "age" in tools else []))
     Path("key.txt").write_text(IDENTITY)
-    manual = (PROGRAM.parents[2] / "docs/backup-format.md").read_text()
+    manual = (PROGRAM.parents[2] / "docs/reference/backup-format.md").read_text()
     command = re.findall(rf"^    ({tools[0]} .*)", manual, re.M)[0]
     subprocess.run(command, shell=True, check=True, cwd=next(folder.root.glob("v1/*/*")), env={**os.environ, "HOME": os.getcwd()})
     with closing(sqlite3.connect(next(folder.root.glob("v1/*/*/app.db")))) as connection:
@@ -272,7 +272,7 @@ def test_s3_failures_differ_from_an_empty_store(node: Cluster, bucket: Bucket, m
 
 
 def test_the_recipe_in_the_manual_undoes_a_delete(node: Cluster, folder: Folder) -> None:
-    manual = (PROGRAM.parents[2] / "docs/backup.md").read_text()
+    manual = (PROGRAM.parents[2] / "docs/operating/backup.md").read_text()
     recipe = manual.split("## Undo a DELETE of ten minutes ago")[1].split("\n## ")[0]
     with Follower(node, folder):
         before = write_and_wait(

@@ -1,4 +1,4 @@
-"""The manual page and docs/shell.md name what the program has."""
+"""The manual page and docs/using/shell.md name what the program has."""
 
 from __future__ import annotations
 
@@ -25,5 +25,5 @@ def test_every_dot_command_is_described(alone: Cluster) -> None:
     listed = run("--create", alone.csv, "app.db", ".help").stdout
     commands = re.findall(r"^(\.\w+)", listed, re.M)
     assert len(commands) > 25
-    text = (ROOT / "docs/shell.md").read_text()
+    text = (ROOT / "docs/using/shell.md").read_text()
     assert [command for command in commands if command not in text] == []

@@ -31,7 +31,7 @@ TABLE = ("CREATE TABLE t(a)", "INSERT INTO t VALUES (7)")
 def start(way: str, path: Path, *statements: str) -> subprocess.Popen[str]:
     """Starts a program in another directory. It keeps the database open until its stdin ends."""
     library = str(ROOT / "target/release/libdqlitepy.so")
-    environment = {"DQLITEPY_LIBRARY": library, **os.environ, "PYTHONPATH": str(ROOT / "python")}
+    environment = {"DQLITEPY_LIBRARY": library, **os.environ, "PYTHONPATH": str(ROOT / "bindings/python")}
     command = [sys.executable, "-c", PROGRAM, way, str(path), *statements]
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment, cwd="/")
 

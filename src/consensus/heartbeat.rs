@@ -7,7 +7,7 @@ pub(super) const LEAST_TIMEOUT_MS: u64 = 3000;
 
 const LONGEST_DIAL_PAUSE_MS: u64 = 5000;
 
-/// A beat, or the answer to it (docs/protocol.md). `struct glue_beat` in vendor/glue/raft/rules.h has the same layout.
+/// A beat, or the answer to it (docs/reference/protocol.md). `struct glue_beat` in vendor/glue/raft/rules.h has the same layout.
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
 pub(crate) struct Beat {

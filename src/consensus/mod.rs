@@ -1,6 +1,6 @@
 //! Decides when a leader may answer reads, when a member may vote, and when a leader counts as silent, without I/O.
 //!
-//! Reads are safe because of `lease` and `promise` alone (docs/adr/0015). `heartbeat` and `silence` only decide how soon a
+//! Reads are safe because of `lease` and `promise` alone (docs/internals/adr/0015). `heartbeat` and `silence` only decide how soon a
 //! leader is replaced. Times are milliseconds of a clock that continues while the process is stopped or its host sleeps.
 
 mod cluster;

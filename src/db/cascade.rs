@@ -43,7 +43,7 @@ impl Session {
             log::warn(format_args!(
                 "{text:?} deleted or changed {others} rows of other tables, whose foreign keys refer to the dropped rows. To \
                  keep them, run PRAGMA foreign_keys = OFF before the transaction and PRAGMA foreign_keys = ON after it \
-                 (docs/sql.md)"
+                 (docs/using/sql.md)"
             ));
         }
     }

@@ -38,7 +38,7 @@ const NO_COLUMNS: &str = "not an error";
 
 /// What SQLite's authorizer is told to refuse.
 const NOT_REPLICATED: &str =
-    "this PRAGMA, ATTACH or VACUUM INTO does not go with a replicated database: leave it out (docs/sql.md)";
+    "this PRAGMA, ATTACH or VACUUM INTO does not go with a replicated database: leave it out (docs/using/sql.md)";
 
 /// How an attempt to run a statement ended, if it did not succeed.
 pub(super) enum Failed {

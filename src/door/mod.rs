@@ -3,7 +3,7 @@
 //! The engine can be killed by a handful of bytes, so the node's address belongs to the door, and no byte reaches the engine
 //! unseen. A door accepts connections and reads up to the end of the first request. If that is in order, the engine gets
 //! the socket and serves it from then on, without the door in between; before it looks at a request it asks `visit`,
-//! on its own thread (docs/adr/0008). A connection whose first request is CONNECT is a raft link: if the node expects that
+//! on its own thread (docs/internals/adr/0008). A connection whose first request is CONNECT is a raft link: if the node expects that
 //! peer, nothing is asked any more.
 //!
 //! | file | holds |

@@ -56,7 +56,7 @@ pub(crate) struct Options<'a> {
     /// None: the engine's own.
     pub(crate) snapshots: Option<Snapshots>,
     pub(crate) block_size: Option<u32>,
-    /// Statements of this process may run on the thread that calls (docs/adr/0009).
+    /// Statements of this process may run on the thread that calls (docs/internals/adr/0009).
     pub(crate) caller_threads: bool,
     pub(crate) failure_domain: u64,
     pub(crate) weight: u64,

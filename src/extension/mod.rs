@@ -1,4 +1,4 @@
-//! Shows a replicated database to the host's own SQLite as a file of pages (docs/extension.md). `ffi::extension` is the VFS on top.
+//! Shows a replicated database to the host's own SQLite as a file of pages (docs/using/extension.md). `ffi::extension` is the VFS on top.
 
 mod cache;
 mod database;

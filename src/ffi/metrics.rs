@@ -46,7 +46,7 @@ fn count<T: Object>(families: &mut Families) {
 ///
 /// JSON is an object with a member for each metric: `{"type": ..., "help": ..., "samples": [{"labels": {...}, "value":
 /// ...}]}`; a histogram has count, sum and buckets instead of value. The other format is Prometheus' text format 0.0.4
-/// and can be served unchanged. docs/metrics.md lists the metrics.
+/// and can be served unchanged. docs/operating/metrics.md lists the metrics.
 ///
 /// @param format DQLITEPY_METRICS_JSON or DQLITEPY_METRICS_PROMETHEUS
 /// @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure

@@ -28,7 +28,7 @@ pub const DQLITEPY_INTERNAL: c_int = 8;
 /// The deadline passed. Nothing was changed, and a retry is safe. Since 0.2.0.
 pub const DQLITEPY_TIMEOUT: c_int = 100;
 /// The outcome is unknown: look at the data before you repeat the statement. A write that loses its leader asks the next
-/// one, and returns this code only if nobody can tell it in time (docs/errors.md). The message says what ended the call. This
+/// one, and returns this code only if nobody can tell it in time (docs/reference/errors.md). The message says what ended the call. This
 /// code also means that a part was done: the statements of a text before one that did not run, or a change whose rows
 /// cannot be returned. After a COMMIT with this code, every call returns it until ROLLBACK. Since 0.2.0.
 pub const DQLITEPY_UNKNOWN: c_int = 101;
@@ -43,7 +43,7 @@ pub const DQLITEPY_INTERRUPTED: c_int = 104;
 /// Since 0.2.0.
 pub const DQLITEPY_FULL: c_int = 105;
 /// The connection was lost, and with it something that the session cannot make again: temporary tables, attached
-/// databases, PRAGMAs that are not plain settings, or a value of changes() that the statement needs (docs/errors.md). Nothing
+/// databases, PRAGMAs that are not plain settings, or a value of changes() that the statement needs (docs/reference/errors.md). Nothing
 /// was changed. The code is returned once: restore what the session needs, because the next call runs without it. Since
 /// 0.2.0.
 pub const DQLITEPY_SETTINGS_LOST: c_int = 106;

@@ -409,7 +409,7 @@ pub extern "C" fn dqlitepy_session_set_busy_timeout(session: dqlitepy_handle, ms
 /// depend on the connection (temporary tables, last_insert_rowid(), PRAGMA) still go to the leader, and so does a read
 /// whose mode the copy cannot fulfil, because the node has just started, is cut off, lags behind or is a spare; with
 /// DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE. Sessions without a node in this process always read from
-/// the leader. docs/reads.md helps to choose a mode.
+/// the leader. docs/using/reads.md helps to choose a mode.
 ///
 /// @param session the session
 /// @param mode DQLITEPY_READ_LEADER (default), DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, plus

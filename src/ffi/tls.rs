@@ -1,4 +1,4 @@
-//! Encrypted connections: who uses which certificate. docs/security.md says what that protects.
+//! Encrypted connections: who uses which certificate. docs/operating/security.md says what that protects.
 
 use std::ffi::{c_char, c_int};
 use std::ptr;
@@ -99,7 +99,7 @@ pub unsafe extern "C" fn dqlitepy_node_set_tls(
 }
 
 /// Sets whether a node with TLS also accepts connections without it (default: 0), and connects without it to members that do not
-/// use TLS. This is for the time in which a cluster moves to TLS: docs/security.md lists the steps.
+/// use TLS. This is for the time in which a cluster moves to TLS: docs/operating/security.md lists the steps.
 ///
 /// @param handle a node that does not run
 /// @param accepted 0 or another value

@@ -1,7 +1,7 @@
 //! Lets a forked child start afresh: it has the parent's memory, but none of its threads, and any lock may be held for ever.
 //!
 //! So each static with a lock or a list of objects is a `PerProcess`, and the parent's objects are never touched. Their descriptors
-//! are closed in the child (vendor/glue/node/descriptors.c). docs/architecture.md lists the other parts.
+//! are closed in the child (vendor/glue/node/descriptors.c). docs/internals/architecture.md lists the other parts.
 
 use std::hash::{BuildHasher, RandomState};
 use std::marker::PhantomData;

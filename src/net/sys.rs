@@ -25,7 +25,7 @@ const SYNCHRONOUS: [libc::c_int; 7] = [
 ];
 
 /// As much as the threads of most programs have: statements run on the thread that asks only where there is stack for them
-/// (docs/adr/0009). What nobody uses costs nothing but addresses.
+/// (docs/internals/adr/0009). What nobody uses costs nothing but addresses.
 const STACK: usize = 8 << 20;
 
 /// What a thread takes of the heap as it begins, and more.

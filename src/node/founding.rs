@@ -75,7 +75,7 @@ pub(crate) fn decide(config: &Config, address: &str) -> Result<Plan> {
         }
         Bootstrap::Auto => log::warn(format_args!(
             "the node at {address} founds a new cluster without an answer from {silent}. If a cluster exists there, what is \
-             written here will be lost. The bootstrap mode \"unanimous\" waits for all answers (docs/clusters.md)"
+             written here will be lost. The bootstrap mode \"unanimous\" waits for all answers (docs/operating/clusters.md)"
         )),
         Bootstrap::Force | Bootstrap::Never => {}
     }

@@ -1,4 +1,4 @@
-//! Asks the other members which cluster they belong to, and acts on their answers (docs/adr/0016).
+//! Asks the other members which cluster they belong to, and acts on their answers (docs/internals/adr/0016).
 //!
 //! The node stops if a recovery has replaced its cluster. It refuses raft connections from members of another cluster, learns
 //! or creates the cluster's identity, and logs a new leader, a lost member and its own removal.

@@ -204,7 +204,7 @@ pub(super) fn note(config: &Config, me: &Entry) {
     if config.tls.is_none() && !bound.is_local() {
         log::warn(format_args!(
             "node {} at {} does not use TLS: everyone who reaches {bound} can read and change every database and the members \
-             (docs/security.md)",
+             (docs/operating/security.md)",
             me.id, me.address
         ));
     }

@@ -1,4 +1,4 @@
-//! Writes a node's answers to VERSION and FETCH (docs/protocol.md, 5.8).
+//! Writes a node's answers to VERSION and FETCH (docs/reference/protocol.md, 5.8).
 
 use super::undo::{Current, Record};
 use super::{PAGE_SIZE, Position};

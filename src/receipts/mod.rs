@@ -1,4 +1,4 @@
-//! Decides, without I/O, whether a write whose answer was lost has been committed (docs/adr/0017).
+//! Decides, without I/O, whether a write whose answer was lost has been committed (docs/internals/adr/0017).
 //!
 //! The leader appends a receipt to the log entry of each transaction, and every member remembers the last receipt of each
 //! writer. The simulator compiles this module alone, so it uses nothing else of the library.

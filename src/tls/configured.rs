@@ -296,7 +296,7 @@ fn warn_of_overlap(loaded: &Loaded) {
     if let Some(rights) = loaded.pools.below_members() {
         log::warn(format_args!(
             "TLS: the members' pool trusts the root of the authority of the {0}, so the {0} have all rights on a node \
-             that lacks their pool; remove that root from the members' pool (docs/security.md)",
+             that lacks their pool; remove that root from the members' pool (docs/operating/security.md)",
             rights.owners()
         ));
     }

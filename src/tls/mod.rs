@@ -1,4 +1,4 @@
-//! Encryption with certificates on both sides (docs/security.md), without sockets: `net::Stream` drives it for those who
+//! Encryption with certificates on both sides (docs/operating/security.md), without sockets: `net::Stream` drives it for those who
 //! connect, the door for those who are accepted, and the engine's loop for both once a node serves them.
 //!
 //! | file | holds |

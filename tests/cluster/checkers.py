@@ -130,7 +130,7 @@ def check_counters(operations, values):
 
 
 UNEXPLAINED = "other"
-# Words of a message, and which case of docs/errors.md they show.
+# Words of a message, and which case of docs/reference/errors.md they show.
 CAUSES = {"interrupted": "interrupted", "stopped": "node stopped", "deadline": "deadline", "still has the receipts": "forgotten"}
 
 

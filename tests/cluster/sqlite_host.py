@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "python"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "bindings/python"))
 import libdqlitepy
 
 UNKNOWN, SQL = 101, 1000  # DQLITEPY_UNKNOWN, DQLITEPY_SQL

@@ -1,4 +1,4 @@
-"""TLS between hosts, where no Unix socket bypasses it: the steps of docs/security.md, and what each certificate allows."""
+"""TLS between hosts, where no Unix socket bypasses it: the steps of docs/operating/security.md, and what each certificate allows."""
 
 import json
 import re
@@ -12,7 +12,7 @@ from tls_hosts import Hosts, Peer, text, word
 
 pytestmark = pytest.mark.quick
 
-MANUAL = re.findall(r"```sh\n(.*?)```", (harness.ROOT / "docs/security.md").read_text(), re.DOTALL)
+MANUAL = re.findall(r"```sh\n(.*?)```", (harness.ROOT / "docs/operating/security.md").read_text(), re.DOTALL)
 CREATE, STEP_1, STEP_2, STEP_3 = ([line.strip() for line in block.strip().splitlines()] for block in MANUAL)
 ALL = "db1:9001,db2:9001,db3:9001"
 READ_ONLY, CANNOT_OPEN, NOT_AUTHORISED = 8, 14, 23

@@ -13,7 +13,7 @@ def database(name, **options):
 
 
 def environment(default, **others):
-    folders = [ROOT / "python", ROOT / "tests/extension/django_site", os.environ.get("PYTHONPATH")]
+    folders = [ROOT / "bindings/python", ROOT / "tests/extension/django_site", os.environ.get("PYTHONPATH")]
     return {
         **os.environ,
         "PYTHONPATH": os.pathsep.join(str(folder) for folder in folders if folder),

@@ -12,7 +12,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 os.environ.setdefault("DQLITEPY_LIBRARY", str(ROOT / "target/release/libdqlitepy.so"))
-sys.path[:0] = [str(ROOT / "python"), str(ROOT / "tests/python")]
+sys.path[:0] = [str(ROOT / "bindings/python"), str(ROOT / "tests/python")]
 import libdqlitepy  # noqa: E402
 
 libdqlitepy.register_vfs()

@@ -1,4 +1,4 @@
-"""Each recipe of docs/recipes.md runs as it is written there, and its row reaches the replicated database."""
+"""Each recipe of docs/using/recipes.md runs as it is written there, and its row reaches the replicated database."""
 
 import os
 import re
@@ -17,7 +17,7 @@ from processes import Members, libdqlitepy
 
 TOOLS = ROOT / "build/recipes"
 LIBRARY = Path(os.environ["DQLITEPY_LIBRARY"]).resolve()
-SECTIONS = re.split(r"^## (.*)\n", (ROOT / "docs/recipes.md").read_text(), flags=re.MULTILINE)[1:]
+SECTIONS = re.split(r"^## (.*)\n", (ROOT / "docs/using/recipes.md").read_text(), flags=re.MULTILINE)[1:]
 RECIPES = {
     title: code
     for title, text in zip(SECTIONS[::2], SECTIONS[1::2], strict=True)
@@ -122,7 +122,7 @@ BUILDERS = {
 def installed(tmp_path_factory):
     """The environment of a user who has the wheel's files, and has followed the document to find the library in them."""
     site = tmp_path_factory.mktemp("site")
-    shutil.copytree(ROOT / "python/libdqlitepy", site / "libdqlitepy")
+    shutil.copytree(ROOT / "bindings/python/libdqlitepy", site / "libdqlitepy")
     shutil.copy(LIBRARY, site / "libdqlitepy/libdqlitepy.so.0")
     variables = {"PYTHONPATH": f"{site}:{TOOLS}/python", "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     folder = run(["sh", "-c", FIND_LIBRARY + "printenv LD_LIBRARY_PATH"], site, **variables).strip()
@@ -157,7 +157,7 @@ def select(addresses, database, sql):
 
 def test_each_code_block_is_run():
     assert RECIPES.keys() == BUILDERS.keys()
-    assert (ROOT / "docs/recipes.md").read_text().count("```") == 2 * len([FIND_LIBRARY, *RECIPES])
+    assert (ROOT / "docs/using/recipes.md").read_text().count("```") == 2 * len([FIND_LIBRARY, *RECIPES])
 
 
 @pytest.mark.parametrize("title", BUILDERS)

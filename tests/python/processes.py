@@ -8,7 +8,7 @@ from pathlib import Path
 
 import support
 
-PACKAGE = str(Path(__file__).resolve().parents[2] / "python")
+PACKAGE = str(Path(__file__).resolve().parents[2] / "bindings/python")
 sys.path.insert(0, PACKAGE)
 import libdqlitepy  # noqa: E402
 

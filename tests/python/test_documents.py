@@ -18,7 +18,7 @@ from conftest import LIBRARY, ROOT
 sys.path.insert(0, str(ROOT / "examples/python"))
 import dqlitepy_ctypes as db
 
-DOCUMENTS = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+DOCUMENTS = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*/*.md"))]
 
 # A network without others, and a /usr/local/lib that has the library too. $1 is the folder with it.
 SANDBOX = """

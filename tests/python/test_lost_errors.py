@@ -1,4 +1,4 @@
-"""docs/errors.md warns that dqlitepy 0.1.0 loses errors, and names the package that does not."""
+"""docs/reference/errors.md warns that dqlitepy 0.1.0 loses errors, and names the package that does not."""
 
 import sys
 
@@ -8,7 +8,7 @@ import sqlalchemy as sa
 from conftest import ROOT
 from dqlitepy.sqlalchemy import register_dqlite_node
 
-sys.path.insert(0, str(ROOT / "python"))
+sys.path.insert(0, str(ROOT / "bindings/python"))
 import libdqlitepy
 
 TABLES = """

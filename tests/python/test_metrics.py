@@ -232,7 +232,7 @@ def test_json_says_the_same(started):
     }
     histogram = figures["dqlitepy_node_call_duration_seconds"]["samples"][0]
     assert histogram["count"] == histogram["buckets"]["+Inf"]
-    documented = (Path(__file__).resolve().parents[2] / "docs/metrics.md").read_text()
+    documented = (Path(__file__).resolve().parents[2] / "docs/operating/metrics.md").read_text()
     whole = json.loads(text(lib.dqlitepy_metrics, JSON))
     for name in [*names, *whole]:
         assert name.replace("dqlitepy_node_", "").replace("dqlitepy_", "") in documented, name

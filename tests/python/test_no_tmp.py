@@ -45,7 +45,7 @@ def folders_of_temporary_files(connection):
 def run(tmp_path):
     def run(program, address, **variables):
         environment = {name: value for name, value in os.environ.items() if name not in ("TMPDIR", "SQLITE_TMPDIR")}
-        environment |= {"PYTHONPATH": str(ROOT / "python"), **variables}
+        environment |= {"PYTHONPATH": str(ROOT / "bindings/python"), **variables}
         unshare = ["unshare", "-m", *([] if os.geteuid() == 0 else ["-r"])]
         command = [*unshare, "sh", "-c", SANDBOX, "sh", tmp_path, sys.executable, "-c", PRELUDE + program, tmp_path, address]
         result = subprocess.run(command, capture_output=True, text=True, timeout=240, env=environment)

@@ -7,7 +7,7 @@ import pytest
 import support
 from conftest import ROOT
 
-sys.path.insert(0, str(ROOT / "python"))
+sys.path.insert(0, str(ROOT / "bindings/python"))
 import libdqlitepy  # noqa: E402
 
 SLOW = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300000) SELECT max(i) AS x FROM n"

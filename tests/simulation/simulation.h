@@ -1,6 +1,6 @@
 /*
  * Declares the parts of the simulator, which runs the patched raft, its glue and src/consensus in one thread, on a simulated
- * network, disk and clock. A seed decides everything. docs/simulation.md describes its use.
+ * network, disk and clock. A seed decides everything. docs/internals/simulation.md describes its use.
  */
 #ifndef DQLITEPY_SIMULATION_H
 #define DQLITEPY_SIMULATION_H

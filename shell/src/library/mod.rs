@@ -59,7 +59,7 @@ impl Failure {
         self.code == CLOSED
     }
 
-    /// The program's exit code for this failure, as docs/shell.md lists them.
+    /// The program's exit code for this failure, as docs/using/shell.md lists them.
     pub(crate) fn exit_code(&self) -> i32 {
         match self.code {
             raw::DQLITEPY_NOLEADER | raw::DQLITEPY_TIMEOUT | raw::DQLITEPY_RETRY => 3,

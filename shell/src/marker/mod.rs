@@ -1,4 +1,4 @@
-//! Markers: the small files through which the SQLite extension finds a replicated database (docs/extension.md).
+//! Markers: the small files through which the SQLite extension finds a replicated database (docs/using/extension.md).
 
 mod convert;
 mod options;

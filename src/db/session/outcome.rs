@@ -1,4 +1,4 @@
-//! Finds out whether a write whose answer was lost has been committed (docs/adr/0017).
+//! Finds out whether a write whose answer was lost has been committed (docs/internals/adr/0017).
 
 use std::time::{Duration, Instant};
 

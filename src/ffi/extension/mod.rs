@@ -36,7 +36,7 @@ struct Vfs {
 }
 
 /// Loads this library as an extension of the calling program's own SQLite, version 3.37 or later. SQLite calls it; see
-/// docs/extension.md.
+/// docs/using/extension.md.
 ///
 /// It registers the VFS "dqlitepy" as the default. Connections that are opened later use a replicated database if their file is a
 /// marker or their URI has vfs=dqlitepy, address or cluster; all other files work as before. Further calls do nothing.

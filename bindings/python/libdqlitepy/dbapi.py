@@ -1,0 +1,424 @@
+"""The driver of PEP 249 (DB-API 2.0): connect(), connections and cursors."""
+
+from __future__ import annotations
+
+import datetime
+import math
+import os
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterable
+from ctypes import byref, c_uint64
+from typing import TypeVar
+
+from libdqlitepy._base import (
+    COUNT_ORPHANS,
+    FOREIGN_KEYS_OFF,
+    FOREIGN_KEYS_ON,
+    MODES,
+    TYPE_CODE,
+    AnyNode,
+    BaseConnection,
+    Options,
+    check_wait,
+    orphans_error,
+    parse_mode,
+)
+from libdqlitepy._cursor import Cursor, release_rows
+from libdqlitepy._library import Handle, Progress, check, lib, text, text_from
+from libdqlitepy._repeat import Repeats
+from libdqlitepy._row import Row
+from libdqlitepy._statement import Parameters, Statement, sql_bytes
+from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, register_adapter
+from libdqlitepy._waiting import Request, interruptible
+from libdqlitepy.errors import (
+    DatabaseError,
+    DataError,
+    Error,
+    IntegrityError,
+    InterfaceError,
+    InternalError,
+    NoLeaderError,
+    NotSupportedError,
+    OperationalError,
+    OutcomeUnknownError,
+    ProgrammingError,
+    RetryError,
+    TransactionLostError,
+    Warning,  # noqa: A004 (PEP 249 names it so)
+)
+from libdqlitepy.node import Client
+
+__all__ = [
+    "BINARY",
+    "DATETIME",
+    "NUMBER",
+    "PARSE_COLNAMES",
+    "PARSE_DECLTYPES",
+    "ROWID",
+    "STRING",
+    "Binary",
+    "Connection",
+    "Cursor",
+    "DataError",
+    "DatabaseError",
+    "Date",
+    "DateFromTicks",
+    "Error",
+    "IntegrityError",
+    "InterfaceError",
+    "InternalError",
+    "NoLeaderError",
+    "NotSupportedError",
+    "OperationalError",
+    "OutcomeUnknownError",
+    "ProgrammingError",
+    "RetryError",
+    "Row",
+    "Time",
+    "TimeFromTicks",
+    "Timestamp",
+    "TimestampFromTicks",
+    "TransactionLostError",
+    "Warning",
+    "apilevel",
+    "connect",
+    "paramstyle",
+    "register_adapter",
+    "sqlite_version",
+    "sqlite_version_info",
+    "threadsafety",
+]
+
+apilevel = "2.0"
+threadsafety = 2  # threads may share the module and connections
+paramstyle = "qmark"  # and named: a mapping for :name
+
+sqlite_version: str = lib.dqlitepy_engine_version().decode().rpartition("SQLite ")[2]
+sqlite_version_info = tuple(int(part) for part in sqlite_version.split("."))
+
+Date, Time, Timestamp, Binary = datetime.date, datetime.time, datetime.datetime, bytes
+
+
+def DateFromTicks(ticks: float) -> datetime.date:  # noqa: N802 (PEP 249 names it so)
+    return Date(*time.localtime(ticks)[:3])
+
+
+def TimeFromTicks(ticks: float) -> datetime.time:  # noqa: N802
+    return Time(*time.localtime(ticks)[3:6])
+
+
+def TimestampFromTicks(ticks: float) -> datetime.datetime:  # noqa: N802
+    return Timestamp(*time.localtime(ticks)[:6])
+
+
+# The type objects of PEP 249, which are compared with the type codes of a description. A column of SQLite can hold values of
+# any type, so its type code is equal to each of them.
+STRING = BINARY = NUMBER = DATETIME = ROWID = TYPE_CODE
+
+Report = Callable[[int, int], object]
+
+
+def connect(
+    node: AnyNode | None = None,
+    database: str = "db.sqlite",
+    *,
+    addresses: str | Iterable[str] | None = None,
+    cluster_id: str | None = None,
+    timeout: float | None = None,
+    busy_timeout: float | None = None,
+    autocommit: bool = False,
+    detect_types: int = 0,
+    read_mode: str | None = None,
+    isolation_level: str | None = "",
+    check_same_thread: bool = False,
+) -> Connection:
+    """Opens a database, and creates it if it does not exist: of a node in this process, or of the cluster at `addresses`.
+
+    `timeout` is how many seconds a call may take in all (default: 30, 0: the default), `busy_timeout` how long it waits for
+    the transactions of other connections (default: 10). With `autocommit` each statement is committed by itself; without it
+    the first one that changes something begins a transaction, which commit() or rollback() ends. `read_mode` is where reads
+    are answered: by the "leader" (default), or by `node` itself, "linearizable" or "bounded:500" (at most 500 ms old); see
+    docs/using/reads.md. `isolation_level` is as in the module sqlite3: None means `autocommit`. With `cluster_id` only that
+    cluster is used, wherever `addresses` lead; see docs/operating/clusters.md.
+    """
+    options = Options(
+        node,
+        database,
+        addresses=addresses,
+        cluster_id=cluster_id,
+        timeout=timeout,
+        busy_timeout=busy_timeout,
+        autocommit=autocommit,
+        detect_types=detect_types,
+        read_mode=read_mode,
+        isolation_level=isolation_level,
+        check_same_thread=check_same_thread,
+    )
+    if options.timeout_ms and not options.tls:
+        # Opening has the library's own limit. So a leader is looked for first.
+        with Client(options.members.decode(), timeout_ms=options.timeout_ms) as client:
+            client.leader()
+    with Request(*options.opening) as opening:
+        if options.timeout_ms and options.tls and not opening.wait(options.timeout_ms / 1000):
+            raise NoLeaderError(f"no leader was found within {options.timeout_ms} ms")
+        connection = Connection(opening.result().handle, options)
+    if options.pragma:
+        connection._run(options.pragma)
+    return connection
+
+
+T = TypeVar("T")
+
+_connections: weakref.WeakSet[Connection] = weakref.WeakSet()
+
+
+def _renew_locks() -> None:
+    """Lets a forked child get the library's error, instead of waiting for a lock that a thread of its parent holds."""
+    for connection in _connections:
+        connection._lock = threading.RLock()
+
+
+os.register_at_fork(after_in_child=_renew_locks)
+
+
+class Connection(BaseConnection):
+    """A session with a database. Threads that share it wait for each other."""
+
+    def __init__(self, session: int, options: Options) -> None:
+        super().__init__(session, options)
+        self._was_interrupted = False
+        self._lock = threading.RLock()
+        self._reading: tuple[weakref.ref[Cursor], Handle] | None = None  # rows that keep the session from doing anything else
+        self._waits: set[Request] = set()
+        _connections.add(self)
+
+    @property
+    def leader(self) -> str:
+        """The address of the node that runs the statements."""
+        with self._lock:
+            self._buffer_rows()
+            return text_from(lib.dqlitepy_session_leader, self._open())
+
+    def cursor(self) -> Cursor:
+        self._open()
+        return Cursor(self)
+
+    def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
+        return self.cursor().execute(sql, parameters)
+
+    def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
+        return self.cursor().executemany(sql, sets)
+
+    def executescript(self, script: str) -> Cursor:
+        """Runs all statements of a text. Each is committed by itself, unless a transaction is open or the text begins one."""
+        return self.cursor().executescript(script)
+
+    def _run(self, sql: str) -> None:
+        encoded = sql_bytes(sql)
+        check(lib.dqlitepy_session_exec(self._open(), encoded, len(encoded), None, None))
+
+    def begin(self, mode: str = "DEFERRED", *, foreign_keys: bool = True) -> None:
+        """Begins a transaction: DEFERRED, IMMEDIATE, EXCLUSIVE or READ ONLY.
+
+        Without `foreign_keys` tables can be rebuilt: dropping one leaves the rows that refer to it alone. What refers to
+        nothing is looked for at commit(), which refuses (IntegrityError) if there is more of it than at the begin.
+        """
+        number = MODES[parse_mode(mode)]
+        with self._lock:
+            self._make_ready()
+            if foreign_keys:
+                check(lib.dqlitepy_session_begin(self._open(), number))
+                return
+            if self.in_transaction:
+                raise ProgrammingError("foreign keys cannot be switched off inside a transaction")
+            self._orphans = 0
+            try:
+                self._run(FOREIGN_KEYS_OFF)
+                check(lib.dqlitepy_session_begin(self._open(), number))
+                self._orphans = self._count_orphans()
+            except BaseException:
+                self.rollback()
+                raise
+
+    def _count_orphans(self) -> int:
+        return int(self.execute(COUNT_ORPHANS)._all_rows()[0][0])
+
+    def commit(self) -> None:
+        """Commits the transaction, if one is open."""
+        with self._lock:
+            if not self.in_transaction:
+                return
+            self._buffer_rows()
+            if self._orphans is not None and (orphans := self._count_orphans()) > self._orphans:
+                raise orphans_error(orphans - self._orphans)
+            check(lib.dqlitepy_session_commit(self._open()))
+
+    _commit_for_autocommit = commit
+
+    def rollback(self) -> None:
+        """Rolls the transaction back, if one is open."""
+        with self._lock:
+            if self.in_transaction:
+                self._buffer_rows()
+                check(lib.dqlitepy_session_rollback(self._open()))
+
+    def run_transaction(self, function: Callable[[Connection], T], *, timeout: float = 30) -> T:
+        """Runs function(connection) in a transaction that begins IMMEDIATE, commits, and returns the function's result.
+
+        If the transaction is lost with its leader, the function runs again, for `timeout` seconds and ten times at most. So it
+        must not commit, and must have no other effects that may not happen twice. Any other exception rolls back and is raised.
+        """
+        with self._lock:
+            repeats = Repeats(timeout, in_transaction=self.in_transaction)
+            self._was_interrupted = False
+            while True:
+                try:
+                    with self:
+                        self.begin("IMMEDIATE")
+                        return function(self)
+                except TransactionLostError:
+                    if self._was_interrupted or not repeats.allows_another():
+                        raise
+
+    def database_version(self) -> int:
+        """Returns a number that grows with every change of the database, for wait_for_change."""
+        return self._database_version()
+
+    def wait_for_change(self, since: int = 0, timeout: float | None = None) -> int | None:
+        """Waits until the database has a version above `since`, and returns it; None if it has none after `timeout` seconds.
+
+        Other threads can use the connection meanwhile. A call may return although nothing has changed (docs/using/reads.md).
+        """
+        check_wait(since, timeout)
+        with Request(lib.dqlitepy_queue_session_await_change, self._open(), since) as request:
+            try:
+                self._waits.add(request)
+                self._open()  # close() may have missed this wait
+                if request.wait(math.inf if timeout is None else timeout):
+                    self._open()
+                    return int(request.result().tail)
+            finally:
+                self._waits.discard(request)
+        version = self._database_version()
+        return version if version > since else None
+
+    def interrupt(self) -> None:
+        """Ends the statement that another thread is running on this connection, and waits for changes."""
+        self._was_interrupted = True
+        check(lib.dqlitepy_session_interrupt(self._open()))
+        self._end_waits()
+
+    def _end_waits(self) -> None:
+        for request in self._waits.copy():
+            request.cancel()
+
+    def dump(self, path: str | os.PathLike[str], progress: Report | None = None) -> None:
+        """Writes a copy of the database as a SQLite file. progress(done, total) ends it by returning something true."""
+        self._copy(lib.dqlitepy_session_dump, progress, text(path, "the path"))
+
+    def restore(
+        self,
+        path: str | os.PathLike[str],
+        progress: Report | None = None,
+        *,
+        replace: bool = False,
+        safety_copy: str | os.PathLike[str] | None = None,
+        empty_first: bool = False,
+    ) -> None:
+        """Makes the database a copy of a SQLite file, atomically. See docs/operating/backup.md.
+
+        A database with tables needs `replace`, and is first copied to `safety_copy`, which must not exist. A file above 480 MiB
+        replaces it only with `empty_first`: other connections then see an empty database until the restore is done.
+        """
+        copy = None if safety_copy is None else text(safety_copy, "the safety copy")
+        flags = bool(replace) | bool(empty_first) << 1
+        self._copy(lib.dqlitepy_session_restore, progress, text(path, "the path"), flags, copy)
+
+    def load_file(self, path: str | os.PathLike[str], progress: Report | None = None) -> None:
+        """Adds the tables of a SQLite file to a database that has nothing of the same names."""
+        self._copy(lib.dqlitepy_session_load_file, progress, text(path, "the path"))
+
+    def load_script(self, script: str, progress: Report | None = None) -> None:
+        """Runs a script of any size, such as sqlite3's .dump writes it, in transactions of bounded size."""
+        sql = sql_bytes(script)
+        self._copy(lib.dqlitepy_session_load_script, progress, sql, len(sql))
+
+    def _copy(self, function: Callable[..., int], progress: Report | None, *arguments: object) -> None:
+        raised: list[BaseException] = []
+
+        def report(_data: int | None, done: int, total: int) -> bool:
+            try:
+                return bool(progress and progress(done, total))
+            except BaseException as error:  # C has no exceptions
+                raised.append(error)
+                return True
+
+        def call() -> None:
+            code = function(session, *arguments, Progress(report) if progress else Progress(), None)
+            if raised:
+                raise raised[0]
+            check(code)
+
+        with self._lock:
+            self._make_ready()
+            session = self._open()
+            if progress:
+                call()  # the function expects the caller's thread, and lets signal handlers run
+            else:
+                interruptible(call, lambda: lib.dqlitepy_session_interrupt(session))
+
+    def close(self) -> None:
+        """Closes the connection; an open transaction is rolled back. Calls of other threads on it end.
+
+        A second call is an error, as PEP 249 has it for anything that is done with a closed connection.
+        """
+        self._open()
+        self._session = 0
+        self._end_waits()
+        self._statements.clear()
+        self._close_session()
+
+    def __enter__(self) -> Connection:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Commits; rolls back after an exception, also one of the commit. The connection stays open, as in sqlite3."""
+        if kind is not None:
+            self.rollback()
+            return
+        try:
+            self.commit()
+        except BaseException:
+            if self._session:
+                self.rollback()
+            raise
+
+    def _make_ready(self) -> None:
+        """Prepares the session for the next statement."""
+        self._buffer_rows()
+        if self._lacks_foreign_keys():
+            self._run(FOREIGN_KEYS_ON)
+            self._orphans = None
+
+    def _buffer_rows(self) -> None:
+        """Reads the rest of a cursor's rows, so that the session can do something else."""
+        if self._reading:
+            reference, rows = self._reading
+            if cursor := reference():
+                cursor._buffer_all()
+            release_rows(rows)
+            self._reading = None
+
+    def _prepare(self, sql: str) -> Statement | None:
+        statement = self._statements.get(sql)
+        if not statement:
+            encoded, handle, tail = sql_bytes(sql), Handle(), c_uint64()
+            check(lib.dqlitepy_session_prepare(self._open(), encoded, len(encoded), byref(handle), byref(tail)))
+            statement = self._statements.add(sql, handle.value, tail.value, len(encoded))
+        return statement
+
+    def _begin_for(self, statement: Statement) -> None:
+        if mode := self._mode_for(statement):
+            check(lib.dqlitepy_session_begin(self._open(), MODES[mode]))

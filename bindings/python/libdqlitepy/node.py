@@ -1,0 +1,301 @@
+"""Nodes of a cluster in this process, and the members of any cluster. The names are those of the package dqlitepy."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from ctypes import byref
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from libdqlitepy import errors
+from libdqlitepy._library import Handle, check, finalizer, lib, text, text_from
+from libdqlitepy._statement import numbers_of
+from libdqlitepy._waiting import interruptible
+
+VOTER, STANDBY, SPARE = 0, 1, 2
+BOOTSTRAP_AUTO, BOOTSTRAP_NEVER, BOOTSTRAP_FORCE, BOOTSTRAP_UNANIMOUS = 0, 1, 2, 3
+
+
+class Tls(NamedTuple):
+    """Certificates, each the path of a PEM file or PEM text. See docs/operating/security.md."""
+
+    certificate: str | os.PathLike[str]
+    key: str | os.PathLike[str]
+    pool: str | os.PathLike[str] | None = None
+    """The trusted certificates; None: those in `certificate`."""
+    clients: str | os.PathLike[str] | None = None
+    """For nodes: trusted certificates of clients that may use databases and nothing else."""
+
+    def encode(self) -> list[bytes | None]:
+        return [part if part is None else text(part, "the certificate") for part in self]
+
+
+def set_tls(tls: Tls | None) -> None:
+    """Has connections, clients and nodes that are made later use TLS; None: the environment decides, as by default."""
+    certificate, key, pool, _ = tls.encode() if tls else (None,) * 4
+    check(lib.dqlitepy_set_tls(certificate, key, pool))
+
+
+_running: set[Node] = set()
+
+
+class Node:
+    """A node of a cluster. It runs from start(), which `with` calls, until stop() or close(), whether it is referred to or not.
+
+    `address` is the "host:port" at which others reach it, `cluster` the addresses of all first members, the same list for
+    each of them; without it the node is a cluster of its own, or is added to one by Client.add. The other options are those
+    of dqlitepy_node_set_... in include/dqlitepy.h; None leaves the library's default.
+    """
+
+    def __init__(
+        self,
+        address: str,
+        data_dir: str | os.PathLike[str],
+        *,
+        node_id: int | None = None,
+        cluster: Iterable[str] | None = None,
+        bind_address: str | None = None,
+        auto_recovery: bool | None = None,
+        busy_timeout_ms: int | None = None,
+        snapshot_compression: bool | None = None,
+        network_latency_ms: int | None = None,
+        voters: int | None = None,
+        standbys: int | None = None,
+        failure_domain: int | None = None,
+        weight: int | None = None,
+        bootstrap: int | None = None,
+        cluster_id: str | None = None,
+        tls: Tls | None = None,
+        tls_plain: bool | None = None,
+        timeout_ms: int | None = None,
+        start_timeout_ms: int | None = None,
+        stop_timeout_ms: int | None = None,
+    ) -> None:
+        self.address, self.data_dir, self.bind_address = address, Path(data_dir), bind_address
+        encoded, directory, handle = text(address, "the address"), text(self.data_dir, "the directory"), Handle()
+        self.id: int = lib.dqlitepy_generate_node_id(encoded) if node_id is None else node_id
+        if members := addresses_csv(cluster or ()):
+            check(lib.dqlitepy_node_create_with_cluster(self.id, encoded, directory, members, byref(handle)))
+        else:
+            check(lib.dqlitepy_node_create(self.id, encoded, directory, byref(handle)))
+        self._handle, self._process, self._tls = handle.value, os.getpid(), tls
+        self._destroy = finalizer(self, lib.dqlitepy_node_destroy, self._handle)
+        for setter, value in (
+            (lib.dqlitepy_node_set_bind_address, bind_address and text(bind_address, "the address")),
+            (lib.dqlitepy_node_set_auto_recovery, auto_recovery),
+            (lib.dqlitepy_node_set_busy_timeout, busy_timeout_ms),
+            (lib.dqlitepy_node_set_snapshot_compression, snapshot_compression),
+            (lib.dqlitepy_node_set_network_latency_ms, network_latency_ms),
+            (lib.dqlitepy_node_set_voters, voters),
+            (lib.dqlitepy_node_set_standbys, standbys),
+            (lib.dqlitepy_node_set_failure_domain, failure_domain),
+            (lib.dqlitepy_node_set_weight, weight),
+            (lib.dqlitepy_node_set_bootstrap, bootstrap),
+            (lib.dqlitepy_node_set_cluster_id, None if cluster_id is None else text(cluster_id, "the cluster's id")),
+            (lib.dqlitepy_node_set_tls_plain, tls_plain),
+            (lib.dqlitepy_node_set_timeout, timeout_ms),
+            (lib.dqlitepy_node_set_start_timeout, start_timeout_ms),
+            (lib.dqlitepy_node_set_stop_timeout, stop_timeout_ms),
+        ):
+            if value is not None:
+                if isinstance(value, int) and not 0 <= value < 2**32 and setter is not lib.dqlitepy_node_set_failure_domain:
+                    raise errors.ProgrammingError(f"{setter.__name__} takes 0 to {2**32 - 1}, not {value}")
+                check(setter(self._handle, value))
+        if tls:
+            check(lib.dqlitepy_node_set_tls(self._handle, *tls.encode()))
+
+    @property
+    def is_running(self) -> bool:
+        return self in _running
+
+    @property
+    def handle(self) -> int:
+        """The library's handle, for calls by ctypes."""
+        if not self._handle:
+            raise errors.ProgrammingError("the node is closed")
+        return self._handle
+
+    @property
+    def _is_inherited(self) -> bool:
+        """Whether the node belongs to a process from which this one was forked."""
+        return self._process != os.getpid()
+
+    def _own_tls(self) -> Tls | None:
+        """Returns the certificate that the node prefers to that of the process (docs/operating/security.md)."""
+        files = self.data_dir / "cluster.crt", self.data_dir / "cluster.key"
+        return self._tls or (Tls(*files) if any(map(os.path.lexists, files)) else None)
+
+    def start(self) -> None:
+        """Starts the node and waits until it serves."""
+        self._start(lib.dqlitepy_node_start)
+
+    def recover(self) -> None:
+        """Starts the node as the only member, with its data: for when a majority is lost for good. See docs/operating/clusters.md."""
+        self._start(lib.dqlitepy_node_recover)
+
+    def change_address(self) -> None:
+        """Starts a member of a cluster at another address than its directory names. See docs/operating/clusters.md."""
+        self._start(lib.dqlitepy_node_change_address)
+
+    def _start(self, function: Callable[[int], int]) -> None:
+        handle = self.handle
+        try:
+            interruptible(lambda: check(function(handle)), lambda: lib.dqlitepy_node_interrupt(handle))
+        except errors.Error:
+            raise
+        except BaseException:  # from a signal handler; the start would continue in the background
+            if not self.is_running:
+                lib.dqlitepy_node_stop(handle)
+            raise
+        _running.add(self)
+
+    def state(self) -> dict[str, Any]:
+        """What the node knows about itself: "state", "error", "founded" and "cluster_id", as dqlitepy_node_state has them."""
+        state: dict[str, Any] = json.loads(text_from(lib.dqlitepy_node_state, self.handle))
+        return state
+
+    def metrics(self) -> dict[str, Any]:
+        """The node's figures: role, term, log and others. See docs/operating/metrics.md."""
+        figures: dict[str, Any] = json.loads(text_from(lambda node, out: lib.dqlitepy_node_metrics(node, 0, out), self.handle))
+        return figures
+
+    def handover(self) -> None:
+        """Lets another member lead, and gives it the vote."""
+        check(lib.dqlitepy_node_handover(self.handle))
+
+    def stop(self) -> None:
+        """Stops the node, if it runs; it can be started again."""
+        if self.is_running:
+            check(lib.dqlitepy_node_stop(self.handle))
+            _running.discard(self)
+
+    def close(self) -> None:
+        """Stops the node for good."""
+        self._handle = 0
+        _running.discard(self)
+        self._destroy()
+
+    def __enter__(self) -> Node:
+        self.start()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        with suppress(errors.Error):  # nobody else may be there to lead
+            self.handover()
+        self.close()
+
+    def __repr__(self) -> str:
+        return f"<Node {self.id} at {self.address}, {'running' if self.is_running else 'not running'}>"
+
+    # One database at a time, as in dqlitepy. New programs take connect() instead.
+
+    def open_db(self, db_name: str = "db.sqlite") -> None:
+        """Opens the database that exec and query work on."""
+        check(lib.dqlitepy_node_open_db(self.handle, text(db_name, "the database's name")))
+
+    def exec(self, sql: str) -> tuple[int, int]:
+        """Runs statements: the id of the last insert and the number of changed rows."""
+        return numbers_of(lib.dqlitepy_node_exec, self.handle, text(sql, "the SQL"))
+
+    def query(self, sql: str) -> list[dict[str, Any]]:
+        """The rows of a statement, each a dict."""
+        statement = text(sql, "the SQL")
+        answer = text_from(lambda node, out: lib.dqlitepy_node_query(node, statement, out), self.handle)
+        rows: list[dict[str, Any]] = json.loads(answer)
+        return rows
+
+    def begin(self) -> None:
+        self.exec("BEGIN")
+
+    def commit(self) -> None:
+        self.exec("COMMIT")
+
+    def rollback(self) -> None:
+        self.exec("ROLLBACK")
+
+
+class NodeInfo(NamedTuple):
+    """A member of a cluster. `role` is VOTER, STANDBY or SPARE."""
+
+    id: int
+    address: str
+    role: int
+
+    @property
+    def role_name(self) -> str:
+        return {VOTER: "Voter", STANDBY: "StandBy", SPARE: "Spare"}.get(self.role, "Unknown")
+
+
+class Client:
+    """Looks after the members of a cluster, of which it knows some addresses."""
+
+    def __init__(self, cluster: Iterable[str], *, timeout_ms: int | None = None, cluster_id: str | None = None) -> None:
+        self.cluster_addresses = [cluster] if isinstance(cluster, str) else list(cluster)
+        handle = Handle()
+        check(lib.dqlitepy_client_create(addresses_csv(self.cluster_addresses) + pin(cluster_id), byref(handle)))
+        self._handle = handle.value
+        self._close = finalizer(self, lib.dqlitepy_client_close, self._handle)
+        if timeout_ms is not None:
+            check(lib.dqlitepy_client_set_timeout(self._handle, timeout_ms))
+
+    def _open(self) -> int:
+        if not self._handle:
+            raise errors.ProgrammingError("the client is closed")
+        return self._handle
+
+    def _call(self, function: Callable[..., int], *arguments: object) -> None:
+        client = self._open()
+        interruptible(lambda: check(function(client, *arguments)), lambda: lib.dqlitepy_client_interrupt(client))
+
+    def _text(self, function: Callable[..., int]) -> str:
+        client = self._open()
+        return interruptible(lambda: text_from(function, client), lambda: lib.dqlitepy_client_interrupt(client))
+
+    def leader(self) -> str:
+        """The address of the leader."""
+        return self._text(lib.dqlitepy_client_leader)
+
+    def cluster(self) -> list[NodeInfo]:
+        """The members."""
+        return [NodeInfo(**member) for member in json.loads(self._text(lib.dqlitepy_client_cluster))]
+
+    def add(self, node_id: int, address: str) -> None:
+        """Makes a running node a member, and a voter if it answers."""
+        self._call(lib.dqlitepy_client_add, node_id, text(address, "the address"))
+
+    def remove(self, node_id: int) -> None:
+        """Takes a member out of the cluster."""
+        self._call(lib.dqlitepy_client_remove, node_id)
+
+    def assign(self, node_id: int, role: int) -> None:
+        """Gives a member a role: VOTER, STANDBY or SPARE."""
+        self._call(lib.dqlitepy_client_assign, node_id, role)
+
+    def transfer(self, node_id: int = 0) -> None:
+        """Lets the voter `node_id` lead, or with 0 any other than the one that leads now."""
+        self._call(lib.dqlitepy_client_transfer, node_id)
+
+    def close(self) -> None:
+        self._handle = 0
+        self._close()
+
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.close()
+
+
+def pin(cluster_id: str | None) -> bytes:
+    """The end of a list of addresses that allows only the cluster with this id."""
+    if cluster_id is not None and not cluster_id.isalnum():
+        raise errors.ProgrammingError(f"{cluster_id!r} is not a cluster id: that has 32 hexadecimal digits")
+    return b"" if cluster_id is None else b",cluster_id=" + text(cluster_id, "the cluster's id")
+
+
+def addresses_csv(addresses: str | Iterable[str]) -> bytes:
+    """Addresses as the library takes them."""
+    return text(addresses if isinstance(addresses, str) else ",".join(addresses), "the addresses")

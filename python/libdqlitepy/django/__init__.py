@@ -1,1 +1,0 @@
-"""A database backend for Django: its SQLite backend on a replicated database (docs/django.md)."""
