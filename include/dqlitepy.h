@@ -91,21 +91,22 @@ extern "C" {
 #define DQLITEPY_TIMEOUT 100
 
 /**
- * The outcome is unknown: look at the data before you repeat the statement. A write that loses its leader asks the next
- * one, and returns this code only if nobody can tell it in time (docs/reference/errors.md). The message says what ended the call. This
- * code also means that a part was done: the statements of a text before one that did not run, or a change whose rows
- * cannot be returned. After a COMMIT with this code, every call returns it until ROLLBACK. Since 0.2.0.
+ * The outcome is unknown: check the data before you repeat the statement. A write that loses its leader asks the next
+ * one, and returns this code only if it gets no answer in time (docs/reference/errors.md). The message says what ended
+ * the call. The code also reports partial success: a statement of a text could not run after earlier ones were
+ * applied, or a change was applied but its rows cannot be returned. After a COMMIT with this code, every call returns
+ * it until ROLLBACK. Since 0.2.0.
  */
 #define DQLITEPY_UNKNOWN 101
 
 /**
- * The connection was lost amid the rows of a statement, or each time that the library repeated it. Nothing was changed,
+ * The connection was lost while rows were being read, or each time that the library repeated the statement. Nothing was changed,
  * and a retry is safe. Since 0.2.0.
  */
 #define DQLITEPY_RETRY 102
 
 /**
- * The transaction is gone and nothing of it was kept. Every call fails until ROLLBACK. Since 0.2.0.
+ * The transaction was rolled back, and nothing of it was kept. Every call fails until ROLLBACK. Since 0.2.0.
  */
 #define DQLITEPY_TRANSACTION_LOST 103
 
@@ -121,7 +122,7 @@ extern "C" {
 #define DQLITEPY_FULL 105
 
 /**
- * The connection was lost, and with it something that the session cannot make again: temporary tables, attached
+ * The connection was lost, and with it state that the session cannot restore: temporary tables, attached
  * databases, PRAGMAs that are not plain settings, or a value of changes() that the statement needs (docs/reference/errors.md). Nothing
  * was changed. The code is returned once: restore what the session needs, because the next call runs without it. Since
  * 0.2.0.
@@ -129,7 +130,7 @@ extern "C" {
 #define DQLITEPY_SETTINGS_LOST 106
 
 /**
- * The node's own copy of the database cannot answer a read in its mode, and DQLITEPY_READ_LOCAL_ONLY forbids to ask the
+ * The node's own copy of the database cannot answer a read in its mode, and DQLITEPY_READ_LOCAL_ONLY forbids asking the
  * leader. Nothing was changed, and a retry is safe. Since 0.2.0.
  */
 #define DQLITEPY_STALE 107
@@ -153,6 +154,9 @@ extern "C" {
 /**
  * SQLite refused the statement. The code is this constant plus SQLite's primary result code: 1001 is a syntax error or a
  * missing table, 1005 "database is locked", 1019 a constraint. Since 0.2.0.
+ *
+ * The failed statement was not applied, except that OR FAIL and RAISE(FAIL) keep the rows before the error, as in
+ * SQLite. Earlier statements of the same text stay applied.
  */
 #define DQLITEPY_SQL 1000
 
@@ -303,7 +307,7 @@ extern "C" {
 #define DQLITEPY_PROBE_READY 2
 
 /**
- * Always keeps the same number of log entries behind a snapshot. Since 0.2.0.
+ * Always keeps the same number of the log entries that a snapshot covers. Since 0.2.0.
  */
 #define DQLITEPY_TRAILING_STATIC 0
 
@@ -323,7 +327,7 @@ extern "C" {
 #define DQLITEPY_BOOTSTRAP_NEVER 1
 
 /**
- * The node creates a cluster wherever it stands in its list. Since 0.2.0.
+ * The node creates a cluster wherever it is in its list. Since 0.2.0.
  */
 #define DQLITEPY_BOOTSTRAP_FORCE 2
 
@@ -386,7 +390,7 @@ typedef struct {
   int64_t integer;
   double real;
   /**
-   * Bytes of a text, blob or ISO8601 time; a text has no NUL behind it.
+   * Bytes of a text, blob or ISO8601 time; a text is not NUL-terminated.
    */
   const void *data;
   uint64_t size;
@@ -396,7 +400,7 @@ typedef struct {
  * Reports the progress of a long operation.
  *
  * The callback runs on the thread that made the call, 50 times a second at most, and at the end with `done` equal
- * to `total`. It must not throw, and must not use the session that is at work except for dqlitepy_session_interrupt.
+ * to `total`. It must not throw, and must not use the operation's session except for dqlitepy_session_interrupt.
  *
  * @param data the pointer that was given with the callback
  * @param done how much is done, in a unit that the operation names
@@ -462,31 +466,31 @@ typedef int (*dqlitepy_pages_callback)(void *data, const dqlitepy_page_run *run)
  */
 typedef struct {
   /**
-   * What the caller gave with the request.
+   * The token that the caller gave with the request.
    */
   uint64_t token;
   /**
-   * DQLITEPY_OK or the code of the failure, as of the function that does the same and waits.
+   * DQLITEPY_OK or the code of the failure, as for the function that does the same and blocks.
    */
   int code;
   /**
-   * SQLite's extended result code of the failure; 0 if SQLite was not the one to refuse.
+   * SQLite's extended result code of the failure; 0 if the error is not SQLite's.
    */
   int sqlite_code;
   /**
-   * What failed, on what, why, and what to do; NULL without a failure. The caller's, goes back through dqlitepy_free.
+   * What failed, where, why, and what to do; NULL without a failure. The caller frees it with dqlitepy_free.
    */
   char *message;
   /**
-   * The session, statement or rows that were asked for, the caller's to close; else 0.
+   * The requested session, statement or rows, which the caller closes; otherwise 0.
    */
   dqlitepy_handle handle;
   /**
-   * As of dqlitepy_session_exec.
+   * As last_insert_id_out of dqlitepy_session_exec.
    */
   int64_t last_insert_id;
   /**
-   * As of dqlitepy_session_exec; of a batch the sum.
+   * As rows_affected_out of dqlitepy_session_exec; for a batch, the sum.
    */
   int64_t rows_affected;
   /**
@@ -506,7 +510,7 @@ typedef struct {
 typedef void (*dqlitepy_log_callback)(void *data, int level, const char *message);
 
 /**
- * A member of a cluster, with the same members as the JSON of dqlitepy_client_cluster.
+ * A member of a cluster, with the same fields as the JSON of dqlitepy_client_cluster.
  */
 typedef struct {
   dqlitepy_node_id id;
@@ -520,7 +524,7 @@ typedef struct {
 /* ======== Errors, memory, versions ======== */
 
 /**
- * Returns the message of the last failed call of this thread: what failed, on what, why, and what to do.
+ * Returns the message of the last failed call of this thread: what failed, where, why, and what to do.
  *
  * Reading does not clear it, and success does not change it, with one exception: a dqlitepy_node_start that set damaged
  * files aside leaves a warning with code 0.
@@ -612,7 +616,7 @@ char *dqlitepy_version_string(void);
  * @param address NUL-terminated UTF-8 "host:port" at which other nodes and clients reach the node. With port 0 the
  *   kernel chooses one, which the data directory remembers
  * @param data_dir NUL-terminated UTF-8 path; created with mode 0700 at start if it is missing
- * @param handle_out receives the node, which the caller gives back with dqlitepy_node_destroy; 0 on failure
+ * @param handle_out receives the node, which the caller releases with dqlitepy_node_destroy; 0 on failure
  * @note Does not block, unless the disk does not answer.
  * @return DQLITEPY_OK or DQLITEPY_INVALID
  * @since 0.1.0
@@ -623,10 +627,10 @@ int dqlitepy_node_create(dqlitepy_node_id id, const char *address, const char *d
  * Creates a node of a cluster whose members are listed. It does not run yet.
  *
  * @param id as for dqlitepy_node_create
- * @param address as for dqlitepy_node_create. The first members of a new cluster stand in the list with the same text
+ * @param address as for dqlitepy_node_create. A first member of a new cluster needs the same text in the list
  * @param data_dir as for dqlitepy_node_create
  * @param cluster_csv NUL-terminated UTF-8 list such as "10.0.0.1:9001,10.0.0.2:9001", the same for every member
- * @param handle_out receives the node, which the caller gives back with dqlitepy_node_destroy; 0 on failure
+ * @param handle_out receives the node, which the caller releases with dqlitepy_node_destroy; 0 on failure
  * @note Does not block, unless the disk does not answer.
  * @return DQLITEPY_OK or DQLITEPY_INVALID
  * @since 0.1.0
@@ -663,7 +667,7 @@ int dqlitepy_node_start(dqlitepy_handle handle);
  * empty directories and the cluster list. With their old data, they and the lost members would still belong to the
  * former cluster and must not be started. The address may differ from the former one.
  *
- * @param handle the node, which must not run; dqlitepy_node_start starts it from the next time on
+ * @param handle the node, which must not run; later starts use dqlitepy_node_start
  * @note Blocks as dqlitepy_node_start.
  * @return as dqlitepy_node_start; DQLITEPY_MISUSE also if the directory holds no data or the cluster has a leader
  * @since 0.2.0
@@ -683,7 +687,7 @@ int dqlitepy_node_recover(dqlitepy_handle handle);
  * @param handle the node, which must not run
  * @note Blocks as dqlitepy_node_start.
  * @return as dqlitepy_node_start; DQLITEPY_MISUSE also if a node answers at the old address, no other member is known,
- *   or the node is no member any more
+ *   or the node is no longer a member
  * @since 0.2.0
  */
 int dqlitepy_node_change_address(dqlitepy_handle handle);
@@ -713,7 +717,7 @@ int dqlitepy_node_handover(dqlitepy_handle handle);
 int dqlitepy_node_stop(dqlitepy_handle handle);
 
 /**
- * Gives a node's handle back. The node stops with its last handle.
+ * Releases a node's handle. The node stops with its last handle.
  *
  * Running calls on the handle end as with dqlitepy_node_stop.
  *
@@ -774,7 +778,7 @@ int dqlitepy_node_set_read_mode(dqlitepy_handle handle,
 /**
  * Executes any number of SQL statements. Rows are dropped.
  *
- * Outside a transaction each statement is committed on its own: after an error the statements before it stay. Calls of
+ * Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. Calls of
  * several threads on one handle wait for each other, and writes that wait are committed together, each with its own
  * result. If the leader changes during such a statement, the call waits for the next leader and applies it exactly once.
  *
@@ -837,7 +841,7 @@ int dqlitepy_node_state(dqlitepy_handle handle,
  * @param leader_out receives the leader's address, or "" for DQLITEPY_PROBE_LIVE, which the caller frees with
  *   dqlitepy_free; NULL on failure
  * @note Blocks for about 3 s at most.
- * @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader, or no member), DQLITEPY_STALE (it catches up),
+ * @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader or membership), DQLITEPY_STALE (it catches up),
  *   DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed), DQLITEPY_TIMEOUT,
  *   DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
  * @since 0.2.0
@@ -1130,10 +1134,11 @@ int dqlitepy_client_interrupt(dqlitepy_handle handle);
 int dqlitepy_client_close(dqlitepy_handle handle);
 
 /**
- * Adds a node to the cluster, as a voter if it answers.
+ * Adds a node to the cluster, as a voter if it answers. If the cluster then has more voters than it should
+ * (dqlitepy_node_set_voters, default: 3), the leader demotes one of them.
  *
- * An address that does not answer is added as a spare, which costs the cluster no vote and is also success;
- * dqlitepy_client_cluster shows the role. Adding a member again is success. An empty node that runs leaves its own
+ * An address that does not answer is added as a spare, so the majority is unchanged, and the call succeeds;
+ * dqlitepy_client_cluster shows the role. Adding a member again succeeds. An empty node that runs leaves its own
  * cluster and joins this one. A node that holds data, has an open database, or has other members in its cluster is
  * refused.
  *
@@ -1187,7 +1192,7 @@ int dqlitepy_client_leader(dqlitepy_handle handle, char **address_out);
 int dqlitepy_client_cluster(dqlitepy_handle handle, char **json_out);
 
 /**
- * Gives a member a role. The role that it already has is success.
+ * Gives a member a role. If it already has that role, the call succeeds.
  *
  * A leader that loses its vote hands leadership to another voter first. The leader of the cluster may change roles again
  * to reach its own targets (dqlitepy_node_set_voters).
@@ -1207,11 +1212,11 @@ int dqlitepy_client_assign(dqlitepy_handle handle,
                            int role);
 
 /**
- * Transfers leadership to another voter. The current leader as a target is success.
+ * Transfers leadership to another voter. If that voter is already the leader, the call succeeds.
  *
  * @param handle the client
  * @param id the voter's id; 0: any other voter
- * @note Blocks until another node leads, for the client's timeout at most. Statements that run on the old leader may
+ * @note Blocks until the leader has changed, for the client's timeout at most. Statements that run on the old leader may
  *   fail.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle, or no such member), DQLITEPY_INVALID, DQLITEPY_MISUSE (not a voter),
  *   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (no other voter answers) or DQLITEPY_INTERNAL
@@ -1260,7 +1265,7 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  *
  * The result is a JSON object such as `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index":
  * 30, "applied_index": 30, "version": "0.2.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of
- * the leader that the node knows, or 0. Nodes of go-dqlite, and of this library before 0.2.0, do not know the request:
+ * the leader that the node knows, or 0. Nodes of go-dqlite and of earlier builds do not know the request:
  * all members but the first two are null then.
  *
  * The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
@@ -1316,10 +1321,10 @@ int dqlitepy_session_open_addresses(const char *addresses_csv, const char *db_na
  * Closes a session. An open transaction is rolled back.
  *
  * Calls of other threads end with DQLITEPY_SHUTDOWN, or DQLITEPY_UNKNOWN if they may have changed something. The
- * session's statements and rows can only be finalized and closed afterwards, which they need.
+ * caller still has to finalize the session's statements and close its rows; other calls on them fail.
  *
  * @param session the session
- * @note Blocks until running calls have ended, which is soon.
+ * @note Blocks until the interrupted calls have returned.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a session)
  * @since 0.2.0
  */
@@ -1328,7 +1333,7 @@ int dqlitepy_session_close(dqlitepy_handle session);
 /**
  * Executes any number of SQL statements. Rows are dropped.
  *
- * Outside a transaction each statement is committed on its own: after an error the statements before it stay. A
+ * Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. A
  * statement outside a transaction that finds the database locked by another session is retried
  * (dqlitepy_session_set_busy_timeout). If the leader changes during it, the call waits for the next leader and applies
  * the statement exactly once.
@@ -1354,7 +1359,7 @@ int dqlitepy_session_exec(dqlitepy_handle session,
 /**
  * Executes one SQL statement and returns its rows.
  *
- * The first rows have arrived when the function returns. A write is certain when the rows were read to DQLITEPY_DONE or
+ * The first rows have arrived when the function returns. A write is final when its rows were read to DQLITEPY_DONE or
  * closed without an error. While more rows are to come, other calls on the session return DQLITEPY_MISUSE.
  *
  * @param session the session
@@ -1376,7 +1381,7 @@ int dqlitepy_session_query(dqlitepy_handle session, const char *sql, int64_t sql
  * @param session the session
  * @param sql as for dqlitepy_session_exec
  * @param sql_size as for dqlitepy_session_exec
- * @param statement_out receives the statement, which the caller gives back with dqlitepy_statement_finalize; 0 on
+ * @param statement_out receives the statement, which the caller releases with dqlitepy_statement_finalize; 0 on
  *   failure, and for a text of blanks and comments
  * @param tail_out receives how many bytes belong to this statement, so that the next one can be prepared; may be NULL
  * @note Blocks until the leader has answered, for the session's timeout at most.
@@ -1398,7 +1403,7 @@ int dqlitepy_session_prepare(dqlitepy_handle session,
  *
  * In a local read mode (dqlitepy_session_set_read_mode) a transaction with DQLITEPY_READ_ONLY reads one snapshot of this
  * node's own copy, without the leader. It may be ended after 10 s with DQLITEPY_TRANSACTION_LOST, because changes wait in
- * memory for its end. Everything that writes fails in it with DQLITEPY_SQL + 8. The text for it is BEGIN READ ONLY.
+ * memory for its end. Everything that writes fails in it with DQLITEPY_SQL + 8. In SQL it is BEGIN READ ONLY.
  *
  * @param session the session
  * @param mode DQLITEPY_DEFERRED, DQLITEPY_IMMEDIATE, DQLITEPY_EXCLUSIVE or DQLITEPY_READ_ONLY
@@ -1415,7 +1420,7 @@ int dqlitepy_session_begin(dqlitepy_handle session,
  * @param session the session
  * @note Blocks as dqlitepy_session_exec.
  * @return DQLITEPY_OK: a majority has applied it. DQLITEPY_UNKNOWN: the outcome is unknown; call
- *   dqlitepy_session_rollback, then look before you repeat it. Any other code: it was not applied. After
+ *   dqlitepy_session_rollback, then check before you repeat it. Any other code: it was not applied. After
  *   DQLITEPY_TRANSACTION_LOST call dqlitepy_session_rollback; after DQLITEPY_SQL + 5 commit again or roll back
  * @since 0.2.0
  */
@@ -1470,7 +1475,7 @@ int dqlitepy_session_rollback_to(dqlitepy_handle session, const char *name);
  *
  * @param session the session
  * @param inside_out receives 1 or 0
- * @note Does not block, also not for a call of another thread.
+ * @note Does not block, even during a call of another thread.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
  * @since 0.2.0
  */
@@ -1502,11 +1507,11 @@ int dqlitepy_session_interrupt(dqlitepy_handle session);
 int dqlitepy_session_set_timeout(dqlitepy_handle session, unsigned int msecs);
 
 /**
- * Sets how long a statement outside a transaction, or the begin of one, is retried while other sessions lock the
+ * Sets how long a statement outside a transaction, or a BEGIN, is retried while other sessions lock the
  * database.
  *
  * The leader also waits by itself before it says that the database is locked (dqlitepy_node_set_busy_timeout).
- * `PRAGMA busy_timeout` limits both waits together; the later of the two settings holds.
+ * `PRAGMA busy_timeout` limits both waits together; the setting that was made last applies.
  *
  * @param session the session
  * @param msecs milliseconds (default: 10000); 0: one attempt
@@ -1589,7 +1594,7 @@ int dqlitepy_session_database_version(dqlitepy_handle session,
  * whether it was applied.
  *
  * @param session the session
- * @param bytes the limit, as the rows travel; 0 (default): none
+ * @param bytes the limit, for the rows as the protocol encodes them; 0 (default): none
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
  * @since 0.2.0
@@ -1802,7 +1807,7 @@ int dqlitepy_statement_clear_bindings(dqlitepy_handle statement);
 int dqlitepy_statement_reset(dqlitepy_handle statement);
 
 /**
- * Gives a statement back. Rows that it returned can still be read.
+ * Releases a statement. Rows that it returned can still be read.
  *
  * @param statement the statement, whose handle is invalid afterwards
  * @note Does not block.
@@ -1847,7 +1852,7 @@ int dqlitepy_statement_add_batch(dqlitepy_handle statement);
 /**
  * Executes the statement once for each set that was kept: all of them or none. The sets are used up in any case.
  *
- * The batch runs in a transaction of its own, or behind a savepoint in the open one. Without sets nothing happens.
+ * The batch runs in a transaction of its own, or inside a savepoint of the open one. Without sets nothing happens.
  *
  * @param statement a statement that writes
  * @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL
@@ -1867,7 +1872,7 @@ int dqlitepy_statement_exec_batch(dqlitepy_handle statement, int64_t *rows_affec
  *
  * @param rows the rows
  * @note Blocks until the row has arrived, for the session's timeout at most. Most rows are there already.
- * @return DQLITEPY_ROW, DQLITEPY_DONE (behind the last row; a write is certain now), DQLITEPY_NOTFOUND,
+ * @return DQLITEPY_ROW, DQLITEPY_DONE (after the last row; a write is now final), DQLITEPY_NOTFOUND,
  *   DQLITEPY_INVALID, DQLITEPY_MISUSE (another thread reads these rows), or as dqlitepy_session_exec
  * @since 0.2.0
  */
@@ -1939,7 +1944,7 @@ int dqlitepy_rows_column_double(dqlitepy_handle rows, int column, double *value_
  *
  * @param rows the rows
  * @param column counts from 0
- * @param text_out receives a pointer without a NUL behind the bytes, valid until the next step, fetch or close of these
+ * @param text_out receives a pointer to bytes without a final NUL, valid until the next step, fetch or close of these
  *   rows; NULL for NULL
  * @param size_out receives the number of bytes
  * @note Does not block.
@@ -1965,7 +1970,7 @@ int dqlitepy_rows_column_blob(dqlitepy_handle rows, int column, const void **dat
  * Returns all values of the current row in one call.
  *
  * @param rows the rows
- * @param values `count` places. Pointers in them are valid until the next step, fetch or close of these rows
+ * @param values room for `count` values. Pointers in them are valid until the next step, fetch or close of these rows
  * @param count the number of columns
  * @note Does not block.
  * @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also for another `count`
@@ -1977,7 +1982,7 @@ int dqlitepy_rows_row(dqlitepy_handle rows, dqlitepy_value *values, uint64_t cou
  * Returns many rows in one call: as many as have arrived, up to `max_rows`.
  *
  * @param rows the rows
- * @param values places for `max_rows` times the number of columns values, row after row; may be NULL without columns.
+ * @param values room for `max_rows` times the number of columns values, row after row; may be NULL without columns.
  *   Pointers in them are valid until the next step, fetch or close of these rows
  * @param max_rows how many rows to fetch at most
  * @param rows_out receives how many rows were written
@@ -2015,7 +2020,7 @@ int dqlitepy_rows_close(dqlitepy_handle rows);
  * @param progress counts bytes; may be NULL
  * @param data passed to `progress`
  * @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. A leader of go-dqlite
- *   or of an earlier release needs as much memory again as the database has, and sends at most 2 GiB.
+ *   or of an earlier build needs as much memory again as the database has, and sends at most 2 GiB.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
  *   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
@@ -2034,7 +2039,7 @@ int dqlitepy_session_dump(dqlitepy_handle session,
  * sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
  *
  * A database without tables takes a file of any size. One with tables is replaced in one commit of at most 480 MiB. A leader
- * of go-dqlite or of an earlier release gets rows instead of pages, with the limits of dqlitepy_session_load_file, and
+ * of go-dqlite or of an earlier build gets rows instead of pages, with the limits of dqlitepy_session_load_file, and
  * atomically only up to that size.
  *
  * @param session the session, whose other calls wait until the restore is done
@@ -2110,7 +2115,7 @@ int dqlitepy_session_load_script(dqlitepy_handle session,
                                  void *data);
 
 /**
- * Executes a long SQL script as if each statement were passed to dqlitepy_session_exec, and reports how far it came.
+ * Executes a long SQL script as if each statement were passed to dqlitepy_session_exec, and reports how much has run.
  *
  * Unlike dqlitepy_session_load_script, it uses the session's own settings and transaction, and begins and ends no
  * transaction. Inside a transaction, consecutive INSERT, REPLACE, UPDATE and DELETE statements share requests, which makes
@@ -2201,7 +2206,7 @@ int dqlitepy_queue_fd(dqlitepy_handle queue,
  * Fetches results in the order in which they arrived.
  *
  * @param queue the queue
- * @param completions `max` places. The caller frees their messages and closes their handles
+ * @param completions room for `max` results. The caller frees their messages and closes their handles
  * @param max how many results to fetch at most
  * @param count_out receives how many were fetched; fewer than `max` means that none is left
  * @note Does not block.
@@ -2232,7 +2237,7 @@ int dqlitepy_queue_cancel(dqlitepy_handle queue, uint64_t token);
  * Sessions, statements and rows that the caller has stay open, except those whose closing was submitted.
  *
  * @param queue the queue
- * @note Blocks until running requests have ended, which is soon.
+ * @note Blocks until the cancelled requests have ended.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
  * @since 0.2.0
  */
@@ -2242,7 +2247,7 @@ int dqlitepy_queue_close(dqlitepy_handle queue);
  * Submits dqlitepy_session_open. The result's handle is the session.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param node a running node
  * @param db_name as for dqlitepy_session_open
  * @note Does not block.
@@ -2255,7 +2260,7 @@ int dqlitepy_queue_session_open(dqlitepy_handle queue, uint64_t token, dqlitepy_
  * Submits dqlitepy_session_open_addresses. The result's handle is the session.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param addresses_csv as for dqlitepy_session_open_addresses
  * @param db_name as for dqlitepy_session_open
  * @note Does not block.
@@ -2271,7 +2276,7 @@ int dqlitepy_queue_session_open_addresses(dqlitepy_handle queue,
  * Submits dqlitepy_session_open_tls. The result's handle is the session.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param addresses_csv as for dqlitepy_session_open_addresses
  * @param db_name as for dqlitepy_session_open
  * @param certificate as for dqlitepy_set_tls, but not NULL
@@ -2290,10 +2295,10 @@ int dqlitepy_queue_session_open_tls(dqlitepy_handle queue,
                                     const char *pool);
 
 /**
- * Submits dqlitepy_session_close, behind the requests that were submitted on the session before.
+ * Submits dqlitepy_session_close, after the session's earlier requests.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param session the session, whose handle is invalid from now on
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
@@ -2305,7 +2310,7 @@ int dqlitepy_queue_session_close(dqlitepy_handle queue, uint64_t token, dqlitepy
  * Submits dqlitepy_session_exec, or with values dqlitepy_statement_exec of a statement to which they are bound.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param session the session
  * @param sql as for dqlitepy_session_exec. With values it is exactly one statement
  * @param sql_size as for dqlitepy_session_exec
@@ -2332,7 +2337,7 @@ int dqlitepy_queue_session_exec(dqlitepy_handle queue,
  * or with DQLITEPY_MISUSE if it would have to ask a leader of go-dqlite.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param session the session
  * @param since as for dqlitepy_session_await_change
  * @note Does not block.
@@ -2345,12 +2350,12 @@ int dqlitepy_queue_session_await_change(dqlitepy_handle queue, uint64_t token, d
 /**
  * Submits dqlitepy_session_query, or with values dqlitepy_statement_query. The result's handle is the rows.
  *
- * The first rows arrive with the result. Reading them does not block: behind the last one that has arrived,
+ * The first rows arrive with the result. Reading them does not block: after the last one that has arrived,
  * dqlitepy_rows_step and dqlitepy_rows_fetch return DQLITEPY_MORE, and dqlitepy_queue_rows_more requests the next ones.
  * Until the rows are read to DQLITEPY_DONE or closed, other requests on the session give DQLITEPY_MISUSE.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param session the session
  * @param sql one statement, as for dqlitepy_session_query
  * @param sql_size as for dqlitepy_session_exec
@@ -2372,7 +2377,7 @@ int dqlitepy_queue_session_query(dqlitepy_handle queue,
  * Submits dqlitepy_statement_exec_batch for a statement that is given as text.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param session the session
  * @param sql one statement
  * @param sql_size as for dqlitepy_session_exec
@@ -2396,7 +2401,7 @@ int dqlitepy_queue_session_exec_batch(dqlitepy_handle queue,
  * Submits dqlitepy_session_prepare. The result has the statement as its handle, and the tail.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param session the session
  * @param sql as for dqlitepy_session_prepare
  * @param sql_size as for dqlitepy_session_exec
@@ -2415,7 +2420,7 @@ int dqlitepy_queue_session_prepare(dqlitepy_handle queue,
  * finalized at once.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param statement the statement
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
@@ -2428,7 +2433,7 @@ int dqlitepy_queue_statement_exec(dqlitepy_handle queue, uint64_t token, dqlitep
  * those of dqlitepy_queue_session_query.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param statement the statement
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
@@ -2440,7 +2445,7 @@ int dqlitepy_queue_statement_query(dqlitepy_handle queue, uint64_t token, dqlite
  * Submits dqlitepy_statement_exec_batch with the sets that were kept, which are used up.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param statement the statement
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
@@ -2454,7 +2459,7 @@ int dqlitepy_queue_statement_exec_batch(dqlitepy_handle queue, uint64_t token, d
  * At most one message of rows, about 64 KiB or one row, is in memory.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param rows the rows
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
@@ -2467,7 +2472,7 @@ int dqlitepy_queue_rows_more(dqlitepy_handle queue, uint64_t token, dqlitepy_han
  * blocking.
  *
  * @param queue the queue
- * @param token returns with the result
+ * @param token is returned with the result
  * @param rows the rows, whose handle and borrowed values are invalid from now on
  * @note Does not block.
  * @return as described for dqlitepy_queue_open

@@ -12,7 +12,7 @@ use crate::ffi::{args, dqlitepy_handle, object};
 /// Reports the progress of a long operation.
 ///
 /// The callback runs on the thread that made the call, 50 times a second at most, and at the end with `done` equal
-/// to `total`. It must not throw, and must not use the session that is at work except for dqlitepy_session_interrupt.
+/// to `total`. It must not throw, and must not use the operation's session except for dqlitepy_session_interrupt.
 ///
 /// @param data the pointer that was given with the callback
 /// @param done how much is done, in a unit that the operation names
@@ -49,7 +49,7 @@ unsafe fn watched(
 /// @param progress counts bytes; may be NULL
 /// @param data passed to `progress`
 /// @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. A leader of go-dqlite
-///   or of an earlier release needs as much memory again as the database has, and sends at most 2 GiB.
+///   or of an earlier build needs as much memory again as the database has, and sends at most 2 GiB.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
 ///   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
@@ -85,7 +85,7 @@ pub const DQLITEPY_RESTORE_EMPTY_FIRST: c_uint = 2;
 /// sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
 ///
 /// A database without tables takes a file of any size. One with tables is replaced in one commit of at most 480 MiB. A leader
-/// of go-dqlite or of an earlier release gets rows instead of pages, with the limits of dqlitepy_session_load_file, and
+/// of go-dqlite or of an earlier build gets rows instead of pages, with the limits of dqlitepy_session_load_file, and
 /// atomically only up to that size.
 ///
 /// @param session the session, whose other calls wait until the restore is done
@@ -219,7 +219,7 @@ pub unsafe extern "C" fn dqlitepy_session_load_script(
     })
 }
 
-/// Executes a long SQL script as if each statement were passed to dqlitepy_session_exec, and reports how far it came.
+/// Executes a long SQL script as if each statement were passed to dqlitepy_session_exec, and reports how much has run.
 ///
 /// Unlike dqlitepy_session_load_script, it uses the session's own settings and transaction, and begins and ends no
 /// transaction. Inside a transaction, consecutive INSERT, REPLACE, UPDATE and DELETE statements share requests, which makes

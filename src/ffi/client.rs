@@ -87,10 +87,11 @@ pub extern "C" fn dqlitepy_client_close(handle: dqlitepy_handle) -> c_int {
     guard_always(|| handle::remove::<Client>(handle).map(drop))
 }
 
-/// Adds a node to the cluster, as a voter if it answers.
+/// Adds a node to the cluster, as a voter if it answers. If the cluster then has more voters than it should
+/// (dqlitepy_node_set_voters, default: 3), the leader demotes one of them.
 ///
-/// An address that does not answer is added as a spare, which costs the cluster no vote and is also success;
-/// dqlitepy_client_cluster shows the role. Adding a member again is success. An empty node that runs leaves its own
+/// An address that does not answer is added as a spare, so the majority is unchanged, and the call succeeds;
+/// dqlitepy_client_cluster shows the role. Adding a member again succeeds. An empty node that runs leaves its own
 /// cluster and joins this one. A node that holds data, has an open database, or has other members in its cluster is
 /// refused.
 ///
@@ -175,7 +176,7 @@ pub unsafe extern "C" fn dqlitepy_client_cluster(handle: dqlitepy_handle, json_o
     }))
 }
 
-/// Gives a member a role. The role that it already has is success.
+/// Gives a member a role. If it already has that role, the call succeeds.
 ///
 /// A leader that loses its vote hands leadership to another voter first. The leader of the cluster may change roles again
 /// to reach its own targets (dqlitepy_node_set_voters).
@@ -201,11 +202,11 @@ fn role_of(number: c_int) -> Result<Role> {
         .ok_or_else(|| Error::invalid(format!("role {number} is none: 0 is a voter, 1 a stand-by, 2 a spare")))
 }
 
-/// Transfers leadership to another voter. The current leader as a target is success.
+/// Transfers leadership to another voter. If that voter is already the leader, the call succeeds.
 ///
 /// @param handle the client
 /// @param id the voter's id; 0: any other voter
-/// @note Blocks until another node leads, for the client's timeout at most. Statements that run on the old leader may
+/// @note Blocks until the leader has changed, for the client's timeout at most. Statements that run on the old leader may
 ///   fail.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle, or no such member), DQLITEPY_INVALID, DQLITEPY_MISUSE (not a voter),
 ///   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (no other voter answers) or DQLITEPY_INTERNAL

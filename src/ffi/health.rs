@@ -56,7 +56,7 @@ pub unsafe extern "C" fn dqlitepy_node_state(handle: dqlitepy_handle, json_out: 
 /// @param leader_out receives the leader's address, or "" for DQLITEPY_PROBE_LIVE, which the caller frees with
 ///   dqlitepy_free; NULL on failure
 /// @note Blocks for about 3 s at most.
-/// @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader, or no member), DQLITEPY_STALE (it catches up),
+/// @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader or membership), DQLITEPY_STALE (it catches up),
 ///   DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed), DQLITEPY_TIMEOUT,
 ///   DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
 /// @since 0.2.0

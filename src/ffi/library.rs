@@ -13,7 +13,7 @@ const VERSION: &CStr = match CStr::from_bytes_with_nul(concat!(env!("CARGO_PKG_V
     Err(_) => panic!("a package version holds no NUL"),
 };
 
-/// Returns the message of the last failed call of this thread: what failed, on what, why, and what to do.
+/// Returns the message of the last failed call of this thread: what failed, where, why, and what to do.
 ///
 /// Reading does not clear it, and success does not change it, with one exception: a dqlitepy_node_start that set damaged
 /// files aside leaves a warning with code 0.

@@ -52,7 +52,7 @@ pub type dqlitepy_node_id = c_ulonglong;
 /// reused.
 pub type dqlitepy_handle = c_ulonglong;
 
-/// A member of a cluster, with the same members as the JSON of dqlitepy_client_cluster.
+/// A member of a cluster, with the same fields as the JSON of dqlitepy_client_cluster.
 #[repr(C)]
 #[expect(dead_code, reason = "only C uses it")]
 pub struct dqlitepy_node_info {
@@ -70,7 +70,7 @@ pub struct dqlitepy_value {
     pub r#type: c_int,
     pub integer: i64,
     pub real: f64,
-    /// Bytes of a text, blob or ISO8601 time; a text has no NUL behind it.
+    /// Bytes of a text, blob or ISO8601 time; a text is not NUL-terminated.
     pub data: *const c_void,
     pub size: u64,
 }
@@ -78,19 +78,19 @@ pub struct dqlitepy_value {
 /// The result of a request to a queue.
 #[repr(C)]
 pub struct dqlitepy_completion {
-    /// What the caller gave with the request.
+    /// The token that the caller gave with the request.
     pub token: u64,
-    /// DQLITEPY_OK or the code of the failure, as of the function that does the same and waits.
+    /// DQLITEPY_OK or the code of the failure, as for the function that does the same and blocks.
     pub code: c_int,
-    /// SQLite's extended result code of the failure; 0 if SQLite was not the one to refuse.
+    /// SQLite's extended result code of the failure; 0 if the error is not SQLite's.
     pub sqlite_code: c_int,
-    /// What failed, on what, why, and what to do; NULL without a failure. The caller's, goes back through dqlitepy_free.
+    /// What failed, where, why, and what to do; NULL without a failure. The caller frees it with dqlitepy_free.
     pub message: *mut c_char,
-    /// The session, statement or rows that were asked for, the caller's to close; else 0.
+    /// The requested session, statement or rows, which the caller closes; otherwise 0.
     pub handle: dqlitepy_handle,
-    /// As of dqlitepy_session_exec.
+    /// As last_insert_id_out of dqlitepy_session_exec.
     pub last_insert_id: i64,
-    /// As of dqlitepy_session_exec; of a batch the sum.
+    /// As rows_affected_out of dqlitepy_session_exec; for a batch, the sum.
     pub rows_affected: i64,
     /// As tail_out of dqlitepy_session_prepare.
     pub tail: u64,

@@ -19,7 +19,7 @@ use crate::node::Node;
 /// @param address NUL-terminated UTF-8 "host:port" at which other nodes and clients reach the node. With port 0 the
 ///   kernel chooses one, which the data directory remembers
 /// @param data_dir NUL-terminated UTF-8 path; created with mode 0700 at start if it is missing
-/// @param handle_out receives the node, which the caller gives back with dqlitepy_node_destroy; 0 on failure
+/// @param handle_out receives the node, which the caller releases with dqlitepy_node_destroy; 0 on failure
 /// @note Does not block, unless the disk does not answer.
 /// @return DQLITEPY_OK or DQLITEPY_INVALID
 /// @since 0.1.0
@@ -43,10 +43,10 @@ pub unsafe extern "C" fn dqlitepy_node_create(
 /// Creates a node of a cluster whose members are listed. It does not run yet.
 ///
 /// @param id as for dqlitepy_node_create
-/// @param address as for dqlitepy_node_create. The first members of a new cluster stand in the list with the same text
+/// @param address as for dqlitepy_node_create. A first member of a new cluster needs the same text in the list
 /// @param data_dir as for dqlitepy_node_create
 /// @param cluster_csv NUL-terminated UTF-8 list such as "10.0.0.1:9001,10.0.0.2:9001", the same for every member
-/// @param handle_out receives the node, which the caller gives back with dqlitepy_node_destroy; 0 on failure
+/// @param handle_out receives the node, which the caller releases with dqlitepy_node_destroy; 0 on failure
 /// @note Does not block, unless the disk does not answer.
 /// @return DQLITEPY_OK or DQLITEPY_INVALID
 /// @since 0.1.0
@@ -124,7 +124,7 @@ fn tell_warning(node: &Node) {
 /// empty directories and the cluster list. With their old data, they and the lost members would still belong to the
 /// former cluster and must not be started. The address may differ from the former one.
 ///
-/// @param handle the node, which must not run; dqlitepy_node_start starts it from the next time on
+/// @param handle the node, which must not run; later starts use dqlitepy_node_start
 /// @note Blocks as dqlitepy_node_start.
 /// @return as dqlitepy_node_start; DQLITEPY_MISUSE also if the directory holds no data or the cluster has a leader
 /// @since 0.2.0
@@ -150,7 +150,7 @@ pub extern "C" fn dqlitepy_node_recover(handle: dqlitepy_handle) -> c_int {
 /// @param handle the node, which must not run
 /// @note Blocks as dqlitepy_node_start.
 /// @return as dqlitepy_node_start; DQLITEPY_MISUSE also if a node answers at the old address, no other member is known,
-///   or the node is no member any more
+///   or the node is no longer a member
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_change_address(handle: dqlitepy_handle) -> c_int {
@@ -188,7 +188,7 @@ pub extern "C" fn dqlitepy_node_stop(handle: dqlitepy_handle) -> c_int {
     guard_always(|| object::<Node>(handle)?.stop())
 }
 
-/// Gives a node's handle back. The node stops with its last handle.
+/// Releases a node's handle. The node stops with its last handle.
 ///
 /// Running calls on the handle end as with dqlitepy_node_stop.
 ///
@@ -268,7 +268,7 @@ pub extern "C" fn dqlitepy_node_set_read_mode(handle: dqlitepy_handle, mode: c_i
 
 /// Executes any number of SQL statements. Rows are dropped.
 ///
-/// Outside a transaction each statement is committed on its own: after an error the statements before it stay. Calls of
+/// Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. Calls of
 /// several threads on one handle wait for each other, and writes that wait are committed together, each with its own
 /// result. If the leader changes during such a statement, the call waits for the next leader and applies it exactly once.
 ///

@@ -11,7 +11,7 @@ use crate::limits;
 use crate::net::Address;
 use crate::node::{Bootstrap, Config, Node};
 
-/// Always keeps the same number of log entries behind a snapshot. Since 0.2.0.
+/// Always keeps the same number of the log entries that a snapshot covers. Since 0.2.0.
 pub const DQLITEPY_TRAILING_STATIC: c_int = 0;
 /// Keeps fewer log entries where they are larger than the snapshot. Since 0.2.0.
 pub const DQLITEPY_TRAILING_DYNAMIC: c_int = 1;
@@ -20,7 +20,7 @@ pub const DQLITEPY_TRAILING_DYNAMIC: c_int = 1;
 pub const DQLITEPY_BOOTSTRAP_AUTO: c_int = 0;
 /// The node waits until it is a member of an existing cluster. Since 0.2.0.
 pub const DQLITEPY_BOOTSTRAP_NEVER: c_int = 1;
-/// The node creates a cluster wherever it stands in its list. Since 0.2.0.
+/// The node creates a cluster wherever it is in its list. Since 0.2.0.
 pub const DQLITEPY_BOOTSTRAP_FORCE: c_int = 2;
 /// The first node of a list creates a cluster when all other listed nodes have said that they are empty. Since 0.2.0.
 pub const DQLITEPY_BOOTSTRAP_UNANIMOUS: c_int = 3;

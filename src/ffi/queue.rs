@@ -81,7 +81,7 @@ pub unsafe extern "C" fn dqlitepy_queue_fd(queue: dqlitepy_handle, fd_out: *mut 
 /// Fetches results in the order in which they arrived.
 ///
 /// @param queue the queue
-/// @param completions `max` places. The caller frees their messages and closes their handles
+/// @param completions room for `max` results. The caller frees their messages and closes their handles
 /// @param max how many results to fetch at most
 /// @param count_out receives how many were fetched; fewer than `max` means that none is left
 /// @note Does not block.
@@ -138,7 +138,7 @@ pub extern "C" fn dqlitepy_queue_cancel(queue: dqlitepy_handle, token: u64) -> c
 /// Sessions, statements and rows that the caller has stay open, except those whose closing was submitted.
 ///
 /// @param queue the queue
-/// @note Blocks until running requests have ended, which is soon.
+/// @note Blocks until the cancelled requests have ended.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
 /// @since 0.2.0
 #[unsafe(no_mangle)]
@@ -152,7 +152,7 @@ pub extern "C" fn dqlitepy_queue_close(queue: dqlitepy_handle) -> c_int {
 /// Submits dqlitepy_session_open. The result's handle is the session.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param node a running node
 /// @param db_name as for dqlitepy_session_open
 /// @note Does not block.
@@ -180,7 +180,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open(
 /// Submits dqlitepy_session_open_addresses. The result's handle is the session.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param addresses_csv as for dqlitepy_session_open_addresses
 /// @param db_name as for dqlitepy_session_open
 /// @note Does not block.
@@ -211,7 +211,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_addresses(
 /// Submits dqlitepy_session_open_tls. The result's handle is the session.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param addresses_csv as for dqlitepy_session_open_addresses
 /// @param db_name as for dqlitepy_session_open
 /// @param certificate as for dqlitepy_set_tls, but not NULL
@@ -249,10 +249,10 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_tls(
     })
 }
 
-/// Submits dqlitepy_session_close, behind the requests that were submitted on the session before.
+/// Submits dqlitepy_session_close, after the session's earlier requests.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param session the session, whose handle is invalid from now on
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
@@ -269,7 +269,7 @@ pub extern "C" fn dqlitepy_queue_session_close(queue: dqlitepy_handle, token: u6
 /// Submits dqlitepy_session_exec, or with values dqlitepy_statement_exec of a statement to which they are bound.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param session the session
 /// @param sql as for dqlitepy_session_exec. With values it is exactly one statement
 /// @param sql_size as for dqlitepy_session_exec
@@ -312,7 +312,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_exec(
 /// or with DQLITEPY_MISUSE if it would have to ask a leader of go-dqlite.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param session the session
 /// @param since as for dqlitepy_session_await_change
 /// @note Does not block.
@@ -334,12 +334,12 @@ pub extern "C" fn dqlitepy_queue_session_await_change(
 
 /// Submits dqlitepy_session_query, or with values dqlitepy_statement_query. The result's handle is the rows.
 ///
-/// The first rows arrive with the result. Reading them does not block: behind the last one that has arrived,
+/// The first rows arrive with the result. Reading them does not block: after the last one that has arrived,
 /// dqlitepy_rows_step and dqlitepy_rows_fetch return DQLITEPY_MORE, and dqlitepy_queue_rows_more requests the next ones.
 /// Until the rows are read to DQLITEPY_DONE or closed, other requests on the session give DQLITEPY_MISUSE.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param session the session
 /// @param sql one statement, as for dqlitepy_session_query
 /// @param sql_size as for dqlitepy_session_exec
@@ -376,7 +376,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_query(
 /// Submits dqlitepy_statement_exec_batch for a statement that is given as text.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param session the session
 /// @param sql one statement
 /// @param sql_size as for dqlitepy_session_exec
@@ -416,7 +416,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_exec_batch(
 /// Submits dqlitepy_session_prepare. The result has the statement as its handle, and the tail.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param session the session
 /// @param sql as for dqlitepy_session_prepare
 /// @param sql_size as for dqlitepy_session_exec
@@ -450,7 +450,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_prepare(
 /// finalized at once.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param statement the statement
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
@@ -472,7 +472,7 @@ pub extern "C" fn dqlitepy_queue_statement_exec(
 /// those of dqlitepy_queue_session_query.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param statement the statement
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
@@ -493,7 +493,7 @@ pub extern "C" fn dqlitepy_queue_statement_query(
 /// Submits dqlitepy_statement_exec_batch with the sets that were kept, which are used up.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param statement the statement
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
@@ -516,7 +516,7 @@ pub extern "C" fn dqlitepy_queue_statement_exec_batch(
 /// At most one message of rows, about 64 KiB or one row, is in memory.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param rows the rows
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
@@ -530,7 +530,7 @@ pub extern "C" fn dqlitepy_queue_rows_more(queue: dqlitepy_handle, token: u64, r
 /// blocking.
 ///
 /// @param queue the queue
-/// @param token returns with the result
+/// @param token is returned with the result
 /// @param rows the rows, whose handle and borrowed values are invalid from now on
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open

@@ -27,27 +27,28 @@ pub const DQLITEPY_STOPPED: c_int = 7;
 pub const DQLITEPY_INTERNAL: c_int = 8;
 /// The deadline passed. Nothing was changed, and a retry is safe. Since 0.2.0.
 pub const DQLITEPY_TIMEOUT: c_int = 100;
-/// The outcome is unknown: look at the data before you repeat the statement. A write that loses its leader asks the next
-/// one, and returns this code only if nobody can tell it in time (docs/reference/errors.md). The message says what ended the call. This
-/// code also means that a part was done: the statements of a text before one that did not run, or a change whose rows
-/// cannot be returned. After a COMMIT with this code, every call returns it until ROLLBACK. Since 0.2.0.
+/// The outcome is unknown: check the data before you repeat the statement. A write that loses its leader asks the next
+/// one, and returns this code only if it gets no answer in time (docs/reference/errors.md). The message says what ended
+/// the call. The code also reports partial success: a statement of a text could not run after earlier ones were
+/// applied, or a change was applied but its rows cannot be returned. After a COMMIT with this code, every call returns
+/// it until ROLLBACK. Since 0.2.0.
 pub const DQLITEPY_UNKNOWN: c_int = 101;
-/// The connection was lost amid the rows of a statement, or each time that the library repeated it. Nothing was changed,
+/// The connection was lost while rows were being read, or each time that the library repeated the statement. Nothing was changed,
 /// and a retry is safe. Since 0.2.0.
 pub const DQLITEPY_RETRY: c_int = 102;
-/// The transaction is gone and nothing of it was kept. Every call fails until ROLLBACK. Since 0.2.0.
+/// The transaction was rolled back, and nothing of it was kept. Every call fails until ROLLBACK. Since 0.2.0.
 pub const DQLITEPY_TRANSACTION_LOST: c_int = 103;
 /// The call was interrupted or cancelled. Nothing was changed. Since 0.2.0.
 pub const DQLITEPY_INTERRUPTED: c_int = 104;
 /// The queue holds as many requests as its capacity allows. Nothing was submitted: poll the queue, then submit again.
 /// Since 0.2.0.
 pub const DQLITEPY_FULL: c_int = 105;
-/// The connection was lost, and with it something that the session cannot make again: temporary tables, attached
+/// The connection was lost, and with it state that the session cannot restore: temporary tables, attached
 /// databases, PRAGMAs that are not plain settings, or a value of changes() that the statement needs (docs/reference/errors.md). Nothing
 /// was changed. The code is returned once: restore what the session needs, because the next call runs without it. Since
 /// 0.2.0.
 pub const DQLITEPY_SETTINGS_LOST: c_int = 106;
-/// The node's own copy of the database cannot answer a read in its mode, and DQLITEPY_READ_LOCAL_ONLY forbids to ask the
+/// The node's own copy of the database cannot answer a read in its mode, and DQLITEPY_READ_LOCAL_ONLY forbids asking the
 /// leader. Nothing was changed, and a retry is safe. Since 0.2.0.
 pub const DQLITEPY_STALE: c_int = 107;
 /// A row is available. Since 0.2.0.
@@ -59,6 +60,9 @@ pub const DQLITEPY_DONE: c_int = 201;
 pub const DQLITEPY_MORE: c_int = 202;
 /// SQLite refused the statement. The code is this constant plus SQLite's primary result code: 1001 is a syntax error or a
 /// missing table, 1005 "database is locked", 1019 a constraint. Since 0.2.0.
+///
+/// The failed statement was not applied, except that OR FAIL and RAISE(FAIL) keep the rows before the error, as in
+/// SQLite. Earlier statements of the same text stay applied.
 pub const DQLITEPY_SQL: c_int = 1000;
 
 /// Type of a value: an integer, in the member `integer`. Since 0.2.0.

@@ -28,7 +28,7 @@ fn value<T>(handle: dqlitepy_handle, column: c_int, look: impl FnOnce(Value<'_>)
 ///
 /// @param rows the rows
 /// @note Blocks until the row has arrived, for the session's timeout at most. Most rows are there already.
-/// @return DQLITEPY_ROW, DQLITEPY_DONE (behind the last row; a write is certain now), DQLITEPY_NOTFOUND,
+/// @return DQLITEPY_ROW, DQLITEPY_DONE (after the last row; a write is now final), DQLITEPY_NOTFOUND,
 ///   DQLITEPY_INVALID, DQLITEPY_MISUSE (another thread reads these rows), or as dqlitepy_session_exec
 /// @since 0.2.0
 #[unsafe(no_mangle)]
@@ -170,7 +170,7 @@ pub unsafe extern "C" fn dqlitepy_rows_column_double(
 ///
 /// @param rows the rows
 /// @param column counts from 0
-/// @param text_out receives a pointer without a NUL behind the bytes, valid until the next step, fetch or close of these
+/// @param text_out receives a pointer to bytes without a final NUL, valid until the next step, fetch or close of these
 ///   rows; NULL for NULL
 /// @param size_out receives the number of bytes
 /// @note Does not block.
@@ -243,7 +243,7 @@ unsafe fn bytes(
 /// Returns all values of the current row in one call.
 ///
 /// @param rows the rows
-/// @param values `count` places. Pointers in them are valid until the next step, fetch or close of these rows
+/// @param values room for `count` values. Pointers in them are valid until the next step, fetch or close of these rows
 /// @param count the number of columns
 /// @note Does not block.
 /// @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also for another `count`
@@ -271,7 +271,7 @@ pub unsafe extern "C" fn dqlitepy_rows_row(rows: dqlitepy_handle, values: *mut d
 /// Returns many rows in one call: as many as have arrived, up to `max_rows`.
 ///
 /// @param rows the rows
-/// @param values places for `max_rows` times the number of columns values, row after row; may be NULL without columns.
+/// @param values room for `max_rows` times the number of columns values, row after row; may be NULL without columns.
 ///   Pointers in them are valid until the next step, fetch or close of these rows
 /// @param max_rows how many rows to fetch at most
 /// @param rows_out receives how many rows were written

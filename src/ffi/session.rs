@@ -95,10 +95,10 @@ pub unsafe extern "C" fn dqlitepy_session_open_addresses(
 /// Closes a session. An open transaction is rolled back.
 ///
 /// Calls of other threads end with DQLITEPY_SHUTDOWN, or DQLITEPY_UNKNOWN if they may have changed something. The
-/// session's statements and rows can only be finalized and closed afterwards, which they need.
+/// caller still has to finalize the session's statements and close its rows; other calls on them fail.
 ///
 /// @param session the session
-/// @note Blocks until running calls have ended, which is soon.
+/// @note Blocks until the interrupted calls have returned.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a session)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
@@ -111,7 +111,7 @@ pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
 
 /// Executes any number of SQL statements. Rows are dropped.
 ///
-/// Outside a transaction each statement is committed on its own: after an error the statements before it stay. A
+/// Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. A
 /// statement outside a transaction that finds the database locked by another session is retried
 /// (dqlitepy_session_set_busy_timeout). If the leader changes during it, the call waits for the next leader and applies
 /// the statement exactly once.
@@ -151,7 +151,7 @@ pub unsafe extern "C" fn dqlitepy_session_exec(
 
 /// Executes one SQL statement and returns its rows.
 ///
-/// The first rows have arrived when the function returns. A write is certain when the rows were read to DQLITEPY_DONE or
+/// The first rows have arrived when the function returns. A write is final when its rows were read to DQLITEPY_DONE or
 /// closed without an error. While more rows are to come, other calls on the session return DQLITEPY_MISUSE.
 ///
 /// @param session the session
@@ -188,7 +188,7 @@ pub unsafe extern "C" fn dqlitepy_session_query(
 /// @param session the session
 /// @param sql as for dqlitepy_session_exec
 /// @param sql_size as for dqlitepy_session_exec
-/// @param statement_out receives the statement, which the caller gives back with dqlitepy_statement_finalize; 0 on
+/// @param statement_out receives the statement, which the caller releases with dqlitepy_statement_finalize; 0 on
 ///   failure, and for a text of blanks and comments
 /// @param tail_out receives how many bytes belong to this statement, so that the next one can be prepared; may be NULL
 /// @note Blocks until the leader has answered, for the session's timeout at most.
@@ -230,7 +230,7 @@ pub unsafe extern "C" fn dqlitepy_session_prepare(
 ///
 /// In a local read mode (dqlitepy_session_set_read_mode) a transaction with DQLITEPY_READ_ONLY reads one snapshot of this
 /// node's own copy, without the leader. It may be ended after 10 s with DQLITEPY_TRANSACTION_LOST, because changes wait in
-/// memory for its end. Everything that writes fails in it with DQLITEPY_SQL + 8. The text for it is BEGIN READ ONLY.
+/// memory for its end. Everything that writes fails in it with DQLITEPY_SQL + 8. In SQL it is BEGIN READ ONLY.
 ///
 /// @param session the session
 /// @param mode DQLITEPY_DEFERRED, DQLITEPY_IMMEDIATE, DQLITEPY_EXCLUSIVE or DQLITEPY_READ_ONLY
@@ -260,7 +260,7 @@ pub extern "C" fn dqlitepy_session_begin(session: dqlitepy_handle, mode: c_int) 
 /// @param session the session
 /// @note Blocks as dqlitepy_session_exec.
 /// @return DQLITEPY_OK: a majority has applied it. DQLITEPY_UNKNOWN: the outcome is unknown; call
-///   dqlitepy_session_rollback, then look before you repeat it. Any other code: it was not applied. After
+///   dqlitepy_session_rollback, then check before you repeat it. Any other code: it was not applied. After
 ///   DQLITEPY_TRANSACTION_LOST call dqlitepy_session_rollback; after DQLITEPY_SQL + 5 commit again or roll back
 /// @since 0.2.0
 #[unsafe(no_mangle)]
@@ -341,7 +341,7 @@ pub unsafe extern "C" fn dqlitepy_session_rollback_to(session: dqlitepy_handle, 
 ///
 /// @param session the session
 /// @param inside_out receives 1 or 0
-/// @note Does not block, also not for a call of another thread.
+/// @note Does not block, even during a call of another thread.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
 /// @since 0.2.0
 ///
@@ -383,11 +383,11 @@ pub extern "C" fn dqlitepy_session_set_timeout(session: dqlitepy_handle, msecs: 
     guard_always(|| self::session(session, |session| session.set_timeout(msecs)))
 }
 
-/// Sets how long a statement outside a transaction, or the begin of one, is retried while other sessions lock the
+/// Sets how long a statement outside a transaction, or a BEGIN, is retried while other sessions lock the
 /// database.
 ///
 /// The leader also waits by itself before it says that the database is locked (dqlitepy_node_set_busy_timeout).
-/// `PRAGMA busy_timeout` limits both waits together; the later of the two settings holds.
+/// `PRAGMA busy_timeout` limits both waits together; the setting that was made last applies.
 ///
 /// @param session the session
 /// @param msecs milliseconds (default: 10000); 0: one attempt
@@ -493,7 +493,7 @@ pub unsafe extern "C" fn dqlitepy_session_database_version(session: dqlitepy_han
 /// whether it was applied.
 ///
 /// @param session the session
-/// @param bytes the limit, as the rows travel; 0 (default): none
+/// @param bytes the limit, for the rows as the protocol encodes them; 0 (default): none
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
 /// @since 0.2.0

@@ -283,7 +283,7 @@ pub extern "C" fn dqlitepy_statement_reset(statement: dqlitepy_handle) -> c_int 
     guard_always(|| self::statement(statement, PreparedStatement::reset))
 }
 
-/// Gives a statement back. Rows that it returned can still be read.
+/// Releases a statement. Rows that it returned can still be read.
 ///
 /// @param statement the statement, whose handle is invalid afterwards
 /// @note Does not block.
@@ -350,7 +350,7 @@ pub extern "C" fn dqlitepy_statement_add_batch(statement: dqlitepy_handle) -> c_
 
 /// Executes the statement once for each set that was kept: all of them or none. The sets are used up in any case.
 ///
-/// The batch runs in a transaction of its own, or behind a savepoint in the open one. Without sets nothing happens.
+/// The batch runs in a transaction of its own, or inside a savepoint of the open one. Without sets nothing happens.
 ///
 /// @param statement a statement that writes
 /// @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL
