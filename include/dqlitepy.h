@@ -903,8 +903,8 @@ int dqlitepy_node_set_snapshot_compression(dqlitepy_handle handle, int enabled);
  * Sets the one-way network latency that raft's timers are derived from: elections after 15 times the latency, heartbeats
  * every 1.5 times.
  *
- * Use the same value on every member: a leader that is cut off answers reads as long as its own timer allows, and must
- * not outlast another member's.
+ * Use the same value on every member: a leader that is cut off answers reads as long as its own timer allows, which must
+ * not be longer than another member's.
  *
  * @param handle a node that does not run
  * @param ms milliseconds, 1 to 3600000. Without this call, elections begin after 3 s and heartbeats come every 0.5 s
@@ -952,7 +952,7 @@ int dqlitepy_node_set_stop_timeout(dqlitepy_handle handle, unsigned int msecs);
  * Sets how many members of the cluster vote. Use the same number on every member, because the leader assigns the roles.
  *
  * The cluster works while more than half of its voters are reachable, so odd numbers from 3 on are best: 2 voters
- * tolerate no failure, and 4 no more than 3. The log warns once about an even number.
+ * tolerate no failure, 3 or 4 tolerate one, and 5 tolerate two. The log warns once about an even number.
  *
  * @param handle a node that does not run
  * @param voters 1 or more (default: 3)
@@ -1033,7 +1033,7 @@ int dqlitepy_node_set_cluster_id(dqlitepy_handle handle,
                                  const char *cluster_id);
 
 /**
- * Sets when the node writes a snapshot of its databases, and how much of the log it keeps behind one.
+ * Sets when the node writes a snapshot of its databases, and how many older log entries it keeps.
  *
  * Each snapshot writes all databases. Between two snapshots the log grows, on the disk and in memory. Without this call
  * the library decides by size: after 1024 entries that weigh a quarter of the last snapshot (or 256 MB), after 4096
@@ -1043,7 +1043,7 @@ int dqlitepy_node_set_cluster_id(dqlitepy_handle handle,
  *
  * @param handle a node that does not run
  * @param threshold log entries between two snapshots, 1 or more
- * @param trailing entries that are kept behind a snapshot: at least 4, and at least `threshold`
+ * @param trailing entries before a snapshot that are kept: at least 4, and at least `threshold`
  * @param strategy DQLITEPY_TRAILING_STATIC, or DQLITEPY_TRAILING_DYNAMIC, with which `trailing` is the maximum and
  *   `threshold` the minimum
  * @note Does not block.
