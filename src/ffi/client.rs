@@ -206,7 +206,7 @@ fn role_of(number: c_int) -> Result<Role> {
 ///
 /// @param handle the client
 /// @param id the voter's id; 0: any other voter
-/// @note Blocks until the leader has changed, for the client's timeout at most. Statements that run on the old leader may
+/// @note Blocks until the leader changes, for the client's timeout at most. Statements that run on the old leader may
 ///   fail.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle, or no such member), DQLITEPY_INVALID, DQLITEPY_MISUSE (not a voter),
 ///   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (no other voter answers) or DQLITEPY_INTERNAL
