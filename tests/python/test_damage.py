@@ -107,9 +107,9 @@ def started(address, directory, recovers=True, call="start"):
     return node
 
 
-def node_with_every_file(directory, address):
+def node_with_every_file(directory, address, trailing=16):
     """Two snapshots with their metadata, closed and open segments, both files of the term and the vote, the two of ours."""
-    node = node_with(address, directory, 16, 16)
+    node = node_with(address, directory, 16, trailing)
     with db.connect(node=node, database="test.db", autocommit=True) as connection:
         connection.execute("CREATE TABLE t (a)")
         for number in range(ROWS):
@@ -142,13 +142,19 @@ def check(case):
     assert case["rows"] >= ROWS - 2 or told or unseen, case
 
 
-def is_copied(place, to):
-    """Not if the node has removed a segment meanwhile."""
+def is_unchanged_copy(place, to):
+    """Copies the directory of a running node. False if the node changed it meanwhile: kill -9 could not leave such a copy."""
     shutil.rmtree(to, ignore_errors=True)
     try:
-        return shutil.copytree(place, to)
-    except shutil.Error:
-        return None
+        shutil.copytree(place, to)
+        return contents(to) == contents(place)
+    except (shutil.Error, FileNotFoundError):
+        return False
+
+
+def is_copied(place, to):
+    """The same, after the node has removed the segments that both snapshots cover, so that every copy has the same files."""
+    return is_unchanged_copy(place, to) and all(int(path.name.split("-")[1]) > taken(to)[0] for path in to.glob("0*-*"))
 
 
 def damage(tmp_path, seed, count, seconds):
@@ -281,6 +287,18 @@ def test_a_snapshot_that_cannot_be_read(copy, address, half):
     for path, content in log.items():
         path.write_bytes(content)
     assert check_recovered(address, copy, damaged.name) == ROWS
+
+
+@pytest.mark.parametrize("recovers", [True, False])
+def test_a_missing_segment_in_front_of_an_open_one(tmp_path, address, recovers):
+    """An older segment is left, as after a crash before the node has removed it. The open one does not follow it."""
+    node = node_with_every_file(tmp_path / "n", address, trailing=1000)
+    copy = tmp_path / "copy"
+    support.wait_until(lambda: is_unchanged_copy(tmp_path / "n", copy))
+    node.close()
+    missing = max(copy.glob("0*-*"))
+    missing.unlink()
+    check_refused(address, copy, recovers, "missing", missing.name)
 
 
 def words(path, count):
