@@ -19,9 +19,11 @@ from typing import Any
 from urllib.parse import quote
 from uuid import uuid4
 
-from conftest import PROGRAM, Cluster, free_addresses, run, wait_until
+from support import PROGRAM, ROOT, free_address, host_and_port, wait_until
+from support.harness import Cluster
+from support.program import run
 
-WEED = shutil.which("weed", path=f"{PROGRAM.parents[2]}/build/seaweedfs/bin:{os.environ['PATH']}")
+WEED = shutil.which("weed", path=f"{ROOT}/build/seaweedfs/bin:{os.environ['PATH']}")
 KEYS = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test-secret"}
 # Keys of age that protect nothing but test data.
 RECIPIENT = "age1ekd5jmy0eve0aw9zejf73lqc24yctkdq80u8ad4y97tuxzhsj45qprch5d"
@@ -67,14 +69,16 @@ class Seaweed:
 
     def __init__(self, root: Path) -> None:
         names = [f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")]
-        ports = {name: address.split(":")[1] for name, address in zip(names, free_addresses(len(names)), strict=True)}
-        self.endpoint = f"http://127.0.0.1:{ports['s3.port']}"
-        self.filer = f"http://127.0.0.1:{ports['filer.port']}/buckets/backups"
+        ports = {name: host_and_port(free_address())[1] for name in names}
+        host = host_and_port(free_address())[0]
+        self.s3 = host, ports["s3.port"]
+        self.endpoint = f"http://{host}:{ports['s3.port']}"
+        self.filer = f"http://{host}:{ports['filer.port']}/buckets/backups"
         credentials = {"accessKey": KEYS["AWS_ACCESS_KEY_ID"], "secretKey": KEYS["AWS_SECRET_ACCESS_KEY"]}
         identity = {"name": "test", "credentials": [credentials], "actions": ["Admin", "Read", "Write", "List"]}
         (root / "s3.json").write_text(json.dumps({"identities": [identity]}))
         command = [
-            *(str(WEED), "server", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", f"-dir={root}", "-master.telemetry=false"),
+            *(str(WEED), "server", f"-ip={host}", f"-ip.bind={host}", f"-dir={root}", "-master.telemetry=false"),
             *("-s3", f"-s3.config={root}/s3.json", "-s3.port.iceberg=0", "-master.peers=none"),
             *("-master.volumeSizeLimitMB=256", "-volume.max=20", "-volume.minFreeSpace=0"),
             *(f"-{name}={port}" for name, port in ports.items()),
@@ -87,7 +91,7 @@ class Seaweed:
         assert self.process.poll() is None, "SeaweedFS has ended"
         try:
             self.request("PUT", "ready", b"x" * 10_000)
-            socket.create_connection(("127.0.0.1", int(self.endpoint.rsplit(":", 1)[1]))).close()
+            socket.create_connection(self.s3).close()
         except OSError:
             return False
         return True
@@ -158,7 +162,7 @@ def fails(*arguments: object) -> str:
 
 def sql(cluster: Cluster, statements: str, database: str = "app.db") -> str:
     """Runs SQL and returns the rows."""
-    return ok("--create", cluster.csv, database, statements).strip()
+    return ok("--create", cluster.list, database, statements).strip()
 
 
 def rfc3339(seconds: float) -> str:
@@ -184,7 +188,7 @@ def wait_for_backup(store: Store, after: float, database: str = "app.db") -> flo
         entry = listed(store, database)
         return bool(entry and entry["restorable"] and seconds(entry["restorable"][-1]["to"]) > after)
 
-    wait_until(f"the backup of {database}", has_it, 60)
+    wait_until(has_it, 60, f"the backup of {database}")
     return time.time()
 
 
@@ -215,14 +219,14 @@ def wait_for_version(store: Store, version: int, *options: object) -> None:
         path.unlink()
         return found == version
 
-    wait_until(f"the backup of version {version}", has_it, 60)
+    wait_until(has_it, 60, f"the backup of version {version}")
 
 
 class Follower:
     """`dqlitepy backup --follow`, until the end of a `with` block."""
 
     def __init__(self, cluster: Cluster, store: Store, *options: str) -> None:
-        self.command = [str(PROGRAM), "backup", cluster.csv, store.name, "--follow", *options]
+        self.command = [str(PROGRAM), "backup", cluster.list, store.name, "--follow", *options]
         self.log = Path("follow.log").resolve()
         self.process = self.start()
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import signal
 import subprocess
 
-from conftest import PROGRAM, Terminal, run
+from support import PROGRAM
+from support.program import run
+from terminal import Terminal
 
 
 def test_a_wait_ends_with_a_change_of_its_database(alone):
-    db = (alone.csv, "awaited.db")
+    db = (alone.list, "awaited.db")
     assert run("--create", *db, "CREATE TABLE t(a)").returncode == 0
     unchanged = run(*db, ".await 0.2")
     assert (unchanged.returncode, unchanged.stderr) == (1, "Error: awaited.db has not changed within 0.2 s\n")
@@ -22,7 +24,7 @@ def test_a_wait_ends_with_a_change_of_its_database(alone):
 
         send(".bail off\n.await 0\n")
         assert "has not changed" in process.stderr.readline()
-        assert run("--create", alone.csv, "other.db", "CREATE TABLE t(a)").returncode == 0
+        assert run("--create", alone.list, "other.db", "CREATE TABLE t(a)").returncode == 0
         send(".await 0.2\n")
         assert "has not changed" in process.stderr.readline()
         # During a wait, and between two waits.
@@ -35,12 +37,12 @@ def test_a_wait_ends_with_a_change_of_its_database(alone):
 
 def test_waits_that_are_refused(alone):
     for commands, reason in ([".await -1"], "Usage"), ([".await 1e99"], "Usage"), (["BEGIN", ".await"], "transaction"):
-        done = run("--create", alone.csv, "refused.db", *commands)
+        done = run("--create", alone.list, "refused.db", *commands)
         assert (done.returncode, reason in done.stderr) == (1, True)
 
 
 def test_ctrl_c_ends_a_wait(alone, tmp_path):
-    terminal = Terminal(tmp_path, "--create", alone.csv, "quiet.db", ".print waiting", ".await")
+    terminal = Terminal(tmp_path, "--create", alone.list, "quiet.db", ".print waiting", ".await")
     terminal.expect("waiting")
     terminal.type("\x03")
     assert terminal.wait() == 128 + signal.SIGINT

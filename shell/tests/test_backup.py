@@ -15,7 +15,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from conftest import PROGRAM, Cluster, Terminal, run, wait_until
 from stores import (
     IDENTITY,
     OTHER_IDENTITY,
@@ -32,8 +31,11 @@ from stores import (
     sql,
     write_and_wait,
 )
+from support import PROGRAM, ROOT, wait_until
+from support.harness import Cluster
+from support.program import run
+from terminal import Terminal
 
-pytest_plugins = ["store_fixtures"]
 pytestmark = pytest.mark.usefixtures("isolated")
 
 TABLE = "CREATE TABLE t(a); INSERT INTO t VALUES (1)"
@@ -51,13 +53,13 @@ def test_all_databases_come_back_whatever_their_names(node: Cluster, store: Stor
         sql(node, f"CREATE VIRTUAL TABLE t USING fts5(a); INSERT INTO t VALUES ('found {name}')", name)
     sql(node, "PRAGMA user_version = 7", "tiny")
     sql(node, "SELECT 1", "only opened")
-    ok("backup", node.csv, store.name)
+    ok("backup", node.list, store.name)
     assert len(store.files()) == 12
     for name in [*names, "tiny"]:
-        ok("delete", node.csv, name, "--yes")
-    assert json.loads(ok("databases", node.csv, "--json")) == {"databases": []}
-    ok("restore", node.csv, store.name, "--yes")
-    assert [entry["name"] for entry in json.loads(ok("databases", node.csv, "--json"))["databases"]] == sorted([*names, "tiny"])
+        ok("delete", node.list, name, "--yes")
+    assert json.loads(ok("databases", node.list, "--json")) == {"databases": []}
+    ok("restore", node.list, store.name, "--yes")
+    assert [entry["name"] for entry in json.loads(ok("databases", node.list, "--json"))["databases"]] == sorted([*names, "tiny"])
     assert [sql(node, "SELECT a FROM t('found')", name) for name in names] == [f"found {name}" for name in names]
     assert sql(node, "PRAGMA user_version", "tiny") == "7"
 
@@ -65,13 +67,13 @@ def test_all_databases_come_back_whatever_their_names(node: Cluster, store: Stor
 def test_a_restore_asks_first_and_keeps_a_copy(node: Cluster, folder: Folder, tmp_path: Path) -> None:
     sql(node, TABLE)
     sql(node, TABLE, "other.db")
-    ok("backup", node.csv, folder.name, "--database", "app.db")
+    ok("backup", node.list, folder.name, "--database", "app.db")
     sql(node, "UPDATE t SET a = 2")
-    assert "--yes" in fails("restore", node.csv, folder.name)
-    assert re.match(r"Restore app.db as of \S+ .* in place of", ok("restore", node.csv, folder.name, "--dry-run"))
-    ok("restore", node.csv, folder.name, "--as", "old.db", "--yes")
+    assert "--yes" in fails("restore", node.list, folder.name)
+    assert re.match(r"Restore app.db as of \S+ .* in place of", ok("restore", node.list, folder.name, "--dry-run"))
+    ok("restore", node.list, folder.name, "--as", "old.db", "--yes")
     assert (sql(node, "SELECT a FROM t"), sql(node, "SELECT a FROM t", "old.db")) == ("2", "1")
-    terminal = Terminal(tmp_path, "restore", node.csv, folder.name)
+    terminal = Terminal(tmp_path, "restore", node.list, folder.name)
     terminal.expect(r"Restore app.db.*Go on")
     terminal.line("y")
     copy = re.findall(r"content is in (\S+)\.", terminal.expect(r"read app.db.*content is in \S+\.\r"))[0]
@@ -82,36 +84,36 @@ def test_a_restore_asks_first_and_keeps_a_copy(node: Cluster, folder: Folder, tm
 
 
 def test_wrong_requests_are_refused(node: Cluster, folder: Folder) -> None:
-    assert "no databases" in fails("backup", node.csv, folder.name)
-    assert "there is no backup in" in fails("restore", node.csv, folder.name, "--yes")
-    assert "is not available" in fails("restore", node.csv, "missing", "--yes")
+    assert "no databases" in fails("backup", node.list, folder.name)
+    assert "there is no backup in" in fails("restore", node.list, folder.name, "--yes")
+    assert "is not available" in fails("restore", node.list, "missing", "--yes")
     sql(node, TABLE)
     sql(node, TABLE, "other.db")
-    assert "no such database" in fails("backup", node.csv, folder.name, "--database", "ap.db")
-    assert "is no store" in fails("backup", node.csv, "gs://bucket")
-    assert IDENTITY not in fails("backup", node.csv, folder.name, "--recipient", IDENTITY)
-    ok("backup", node.csv, folder.name)
-    assert "it has app.db, other.db" in fails("restore", node.csv, folder.name, "--database", "ap.db")
-    assert "earliest backup of app.db" in fails("restore", node.csv, folder.name, "--time", "10 minutes ago")
+    assert "no such database" in fails("backup", node.list, folder.name, "--database", "ap.db")
+    assert "is no store" in fails("backup", node.list, "gs://bucket")
+    assert IDENTITY not in fails("backup", node.list, folder.name, "--recipient", IDENTITY)
+    ok("backup", node.list, folder.name)
+    assert "it has app.db, other.db" in fails("restore", node.list, folder.name, "--database", "ap.db")
+    assert "earliest backup of app.db" in fails("restore", node.list, folder.name, "--time", "10 minutes ago")
     assert "take one database" in fails("restore", folder.name, "--output", "x.db")
     Path("x.db").write_text("mine")
     assert "exists" in fails("restore", folder.name, "--output", "x.db", "--database", "app.db")
     assert Path("x.db").read_text() == "mine"
-    assert "--yes" in fails("delete", node.csv, "app.db")
-    assert "no database ap.db" in fails("delete", node.csv, "ap.db", "--yes")
-    assert "app.db" in ok("databases", node.csv)
+    assert "--yes" in fails("delete", node.list, "app.db")
+    assert "no database ap.db" in fails("delete", node.list, "ap.db", "--yes")
+    assert "app.db" in ok("databases", node.list)
     for arguments in [
-        ["backup", node.csv],
-        ["backup", node.csv, folder.name, "--full-every", "1h"],
-        ["backup", node.csv, folder.name, "--keep", "7"],
-        ["backup", node.csv, folder.name, "--identity", "key"],
+        ["backup", node.list],
+        ["backup", node.list, folder.name, "--full-every", "1h"],
+        ["backup", node.list, folder.name, "--keep", "7"],
+        ["backup", node.list, folder.name, "--identity", "key"],
         ["backup", "--list", folder.name, "--keep", "7d"],
-        ["restore", node.csv, folder.name, "--time", "yesterday"],
+        ["restore", node.list, folder.name, "--time", "yesterday"],
         ["serve", "directory", "--backup-keep", "7d"],
     ]:
         assert run(*arguments).returncode == 2, arguments
     (folder.root / "v2").mkdir()
-    assert "newer release" in fails("restore", node.csv, folder.name, "--yes")
+    assert "newer release" in fails("restore", node.list, folder.name, "--yes")
 
 
 @pytest.mark.parametrize("name", ["backup", "restore", "databases", "delete"])
@@ -120,7 +122,7 @@ def test_a_data_directory_with_the_name_of_a_command_opens(alone: Cluster, name:
     Path(name).mkdir()
     assert "Usage: dqlitepy " + name in ok(name, "--help")
     Path(name).rmdir()
-    Path(name).symlink_to(alone.directory(0))
+    Path(name).symlink_to(alone[1].dir)
     assert ok(name, "app.db", "SELECT 7") == "7\n"
 
 
@@ -154,7 +156,7 @@ def test_damage_gives_an_error_and_changes_nothing(
             store.delete(path)
             if name:
                 store.write(name, content)
-            assert message in fails("restore", node.csv, store.name, "--yes", *key)
+            assert message in fails("restore", node.list, store.name, "--yes", *key)
             assert message in fails("backup", "--verify", store.name)
             if name:
                 store.delete(name)
@@ -163,19 +165,19 @@ def test_damage_gives_an_error_and_changes_nothing(
     ok("backup", "--verify", store.name, *key)
     store.delete(files[-1])
     assert "is missing" in fails("backup", "--list", store.name)
-    advice = re.findall(r"--time (\S+)", fails("restore", node.csv, store.name, "--yes", *key))[0]
+    advice = re.findall(r"--time (\S+)", fails("restore", node.list, store.name, "--yes", *key))[0]
     assert query_backup(store, "PRAGMA user_version", "--database", "app.db", "--time", advice, *key) == [2]
 
 
 def test_an_encrypted_backup_needs_its_key(node: Cluster, folder: Folder) -> None:
     sql(node, "CREATE TABLE t(a); INSERT INTO t VALUES ('confidential')")
-    ok("backup", node.csv, folder.name, "--recipient", RECIPIENT)
+    ok("backup", node.list, folder.name, "--recipient", RECIPIENT)
     assert not any(b"confidential" in folder.read(path) for path in folder.files())
     Path("key").write_text(f"# a comment\n{IDENTITY}\n")
     Path("other").write_text(OTHER_IDENTITY)
     sql(node, "DELETE FROM t")
-    assert "--identity" in fails("restore", node.csv, folder.name, "--yes")
-    assert "another key" in fails("restore", node.csv, folder.name, "--yes", "--identity", "other")
+    assert "--identity" in fails("restore", node.list, folder.name, "--yes")
+    assert "another key" in fails("restore", node.list, folder.name, "--yes", "--identity", "other")
     assert "another key" in fails("backup", "--verify", folder.name, "--identity", "other")
     assert "not decrypted" in ok("backup", "--verify", folder.name)
     assert sql(node, "SELECT count(*) FROM t") == "0"
@@ -187,9 +189,9 @@ def test_standard_tools_open_a_full_copy(node: Cluster, folder: Folder, tools: l
     if not all(map(shutil.which, tools)):
         pytest.skip(f"one of the programs {tools} is missing")
     sql(node, TABLE)
-    ok("backup", node.csv, folder.name, *(["--recipient", RECIPIENT] if "age" in tools else []))
+    ok("backup", node.list, folder.name, *(["--recipient", RECIPIENT] if "age" in tools else []))
     Path("key.txt").write_text(IDENTITY)
-    manual = (PROGRAM.parents[2] / "docs/reference/backup-format.md").read_text()
+    manual = (ROOT / "docs/reference/backup-format.md").read_text()
     command = re.findall(rf"^    ({tools[0]} .*)", manual, re.M)[0]
     subprocess.run(command, shell=True, check=True, cwd=next(folder.root.glob("v1/*/*")), env={**os.environ, "HOME": os.getcwd()})
     with closing(sqlite3.connect(next(folder.root.glob("v1/*/*/app.db")))) as connection:
@@ -206,41 +208,41 @@ def test_a_full_disk_gives_an_error_and_changes_nothing(node: Cluster, tmp_path:
         small = Path(f"/proc/{holder.pid}/root{tmp_path}/small")
         store = Folder(small / "store")
         sql(node, TABLE)
-        ok("backup", node.csv, store.name)
+        ok("backup", node.list, store.name)
         before = store.files()
         sql(node, blobs(10))
-        assert "No space left" in fails("backup", node.csv, store.name, "--keep", "1s")
+        assert "No space left" in fails("backup", node.list, store.name, "--keep", "1s")
         assert (store.files(), list((store.root / "unfinished").iterdir())) == (before, [])
         assert query_backup(store, "SELECT a FROM t") == [1]
-        ok("backup", node.csv, "large")
+        ok("backup", node.list, "large")
         sql(node, "DELETE FROM t")
         assert "No space left" in fails("restore", "large", "--output", small / "app.db")
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("TMPDIR", str(small))
-            assert "No space left" in fails("restore", node.csv, "large", "--yes")
+            assert "No space left" in fails("restore", node.list, "large", "--yes")
         assert (sql(node, "SELECT count(*) FROM t"), os.listdir(small)) == ("0", ["store"])
 
 
 def test_retention_deletes_only_behind_a_sound_copy(node: Cluster, store: Store) -> None:
     def back_up(value: int) -> float:
         sql(node, f"UPDATE t SET a = {value}")
-        ok("backup", node.csv, store.name, "--keep", "1h")
+        ok("backup", node.list, store.name, "--keep", "1h")
         return time.time()
 
     sql(node, TABLE)
     first, second = back_up(1), back_up(2)
-    wait_until("the end of the retention period", lambda: time.time() > second + 1)
+    wait_until(lambda: time.time() > second + 1, what="the end of the retention period")
     assert query_backup(store, "SELECT a FROM t", "--time", rfc3339(first)) == [1]
     newest = [path for path in store.files() if ".db.lz4" in path][-1]
     good = store.read(newest)
     store.write(newest, good[::-1])
-    done = run("backup", node.csv, store.name, "--keep", "1s")
+    done = run("backup", node.list, store.name, "--keep", "1s")
     histories = len(listed(store)["histories"])
     # On a slow machine the new copy is already older than a second, and replaces both.
     assert (done.returncode, histories, "older backups are kept" in done.stderr) in [(1, 3, True), (0, 1, False)]
     third = back_up(3)
-    wait_until("the end of the retention period", lambda: time.time() > third + 1)
-    ok("backup", node.csv, store.name, "--keep", "1s", "--metrics-file", "backup.prom")
+    wait_until(lambda: time.time() > third + 1, what="the end of the retention period")
+    ok("backup", node.list, store.name, "--keep", "1s", "--metrics-file", "backup.prom")
     assert len(listed(store)["histories"]) <= 2
     ok("backup", "--verify", store.name)
     assert query_backup(store, "SELECT a FROM t") == [3]
@@ -249,7 +251,7 @@ def test_retention_deletes_only_behind_a_sound_copy(node: Cluster, store: Store)
 
 def test_s3_takes_large_files_and_long_listings(node: Cluster, bucket: Bucket) -> None:
     sql(node, f"{TABLE}; {blobs(180)}")
-    ok("backup", node.csv, bucket.name)
+    ok("backup", node.list, bucket.name)
     history = bucket.files()[0].rsplit("/", 1)[0]
     for number in range(1001):
         bucket.write(f"{history}/-sorted-first-{number}", b"")
@@ -258,28 +260,28 @@ def test_s3_takes_large_files_and_long_listings(node: Cluster, bucket: Bucket) -
 
 def test_s3_failures_differ_from_an_empty_store(node: Cluster, bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
     sql(node, TABLE)
-    assert "there is no backup in" in fails("restore", node.csv, bucket.name)
-    assert "NoSuchBucket" in fails("restore", node.csv, "s3://missing/prefix")
+    assert "there is no backup in" in fails("restore", node.list, bucket.name)
+    assert "NoSuchBucket" in fails("restore", node.list, "s3://missing/prefix")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
-    assert "SignatureDoesNotMatch" in fails("backup", node.csv, bucket.name)
-    assert "SignatureDoesNotMatch" in fails("restore", node.csv, bucket.name)
+    assert "SignatureDoesNotMatch" in fails("backup", node.list, bucket.name)
+    assert "SignatureDoesNotMatch" in fails("restore", node.list, bucket.name)
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{closed.getsockname()[1]}")
-        assert "does not answer" in fails("restore", node.csv, bucket.name)
+        assert "does not answer" in fails("restore", node.list, bucket.name)
         monkeypatch.delenv("AWS_ACCESS_KEY_ID")
-        assert "there are no keys" in fails("backup", node.csv, bucket.name)
+        assert "there are no keys" in fails("backup", node.list, bucket.name)
 
 
 def test_the_recipe_in_the_manual_undoes_a_delete(node: Cluster, folder: Folder) -> None:
-    manual = (PROGRAM.parents[2] / "docs/operating/backup.md").read_text()
+    manual = (ROOT / "docs/operating/backup.md").read_text()
     recipe = manual.split("## Undo a DELETE of ten minutes ago")[1].split("\n## ")[0]
     with Follower(node, folder):
         before = write_and_wait(
             node, folder, 1, "CREATE TABLE orders(id INTEGER PRIMARY KEY); INSERT INTO orders VALUES (1), (2)"
         )
         write_and_wait(node, folder, 2, "DELETE FROM orders; INSERT INTO orders VALUES (3)")
-    words = {"10.0.0.1:9001": node.csv, "/backups": folder.name, "11 minutes ago": rfc3339(before), "dqlitepy": str(PROGRAM)}
+    words = {"10.0.0.1:9001": node.list, "/backups": folder.name, "11 minutes ago": rfc3339(before), "dqlitepy": str(PROGRAM)}
     results = []
     for command in re.findall(r"^    \$ (.*)", recipe, re.M):
         for word, replacement in words.items():

@@ -17,9 +17,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-import conftest
 import pytest
-from conftest import PROGRAM, Cluster, free_addresses, run, wait_until
 from stores import (
     IDENTITY,
     RECIPIENT,
@@ -36,8 +34,10 @@ from stores import (
     wait_for_backup,
     write_and_wait,
 )
+from support import PROGRAM, free_address, wait_until
+from support.harness import Cluster
+from support.program import Server, run, servers
 
-pytest_plugins = ["store_fixtures"]
 pytestmark = pytest.mark.usefixtures("isolated")
 
 SEED = int(os.environ.get("DQLITEPY_BACKUP_SEED", "1"))
@@ -49,7 +49,7 @@ SCHEMA = "CREATE TABLE log(n INTEGER PRIMARY KEY); CREATE TABLE items(k INTEGER 
 def cluster_of(root: Path, count: int, *options: str) -> Iterator[Cluster]:
     """A cluster in a new folder."""
     root.mkdir()
-    cluster = Cluster(root, count, *options)
+    cluster = servers(root, count, *options)
     try:
         yield cluster
     finally:
@@ -85,10 +85,10 @@ class Load(threading.Thread):
             )
             write = Write(f"BEGIN IMMEDIATE; INSERT INTO log VALUES ({n}); {change}; COMMIT;", time.time())
             self.writes.append(write)
-            if run(self.cluster.csv, "app.db", write.sql).returncode == 0:
+            if run(self.cluster.list, "app.db", write.sql).returncode == 0:
                 write.acknowledged = time.time()
             if chance.random() < 0.05:
-                run(self.cluster.csv, "app.db", "VACUUM")
+                run(self.cluster.list, "app.db", "VACUUM")
 
 
 def check_restore(store: Store, moment: float, writes: list[Write], applied: list[int]) -> bool:
@@ -121,8 +121,8 @@ def test_restores_to_random_times_give_states_that_the_database_had(store: Store
         for fault in faults:
             if fault == "leader":
                 leader = cluster.leader()
-                cluster.stop(leader, signal.SIGKILL)
-                cluster.start(leader)
+                leader.stop(signal.SIGKILL)
+                leader.serve()
             elif fault == "backup":
                 follower.kill()
                 time.sleep(chance.uniform(0, 3))
@@ -157,22 +157,22 @@ def test_idle_times_cost_no_uploads_and_gaps_are_reported(node: Cluster, folder:
             return float(re.findall(r"^dqlitepy_backup_last_success\w+ (.*)", Path("backup.prom").read_text(), re.M)[0])
 
         seen = set()
-        wait_until("three idle seconds", lambda: seen.update(folder.files()) or confirmed() > stored + 3)
+        wait_until(lambda: seen.update(folder.files()) or confirmed() > stored + 3, what="three idle seconds")
         assert [path for path in sorted(seen) if ".lz4" in path] == steps
         assert len(seen) - len(steps) <= 2 + (time.time() - stored) / 10
         follower.stop()
         stopped = time.time()
         assert run("restore", folder.name, "--output", "idle.db", "--time", rfc3339(stored + 3)).stderr == ""
         sql(node, "INSERT INTO t VALUES (1)")
-        wait_until("a gap", lambda: time.time() > stopped + 2.2)
-        assert "ends at" in run("restore", node.csv, folder.name, "--dry-run").stderr
+        wait_until(lambda: time.time() > stopped + 2.2, what="a gap")
+        assert "ends at" in run("restore", node.list, folder.name, "--dry-run").stderr
         inside = time.time()
         follower.start()
         write_and_wait(node, folder, 2)
     (gap,) = listed(folder)["gaps"]
     assert seconds(gap["from"]) < stopped < inside < seconds(gap["to"])
     assert "gap of" in ok("backup", "--list", folder.name)
-    assert "has a gap from" in run("restore", node.csv, folder.name, "--dry-run", "--time", rfc3339(inside)).stderr
+    assert "has a gap from" in run("restore", node.list, folder.name, "--dry-run", "--time", rfc3339(inside)).stderr
 
 
 def test_a_stop_tells_whether_the_last_changes_were_stored(node: Cluster, folder: Folder) -> None:
@@ -196,14 +196,14 @@ def test_databases_may_appear_be_restored_and_be_deleted(node: Cluster, folder: 
         wait_for_backup(folder, 0, "first.db")
         one = write_and_wait(node, folder, 1, "CREATE TABLE t(a); CREATE TABLE padding AS SELECT zeroblob(100000)")
         two = write_and_wait(node, folder, 2, "INSERT INTO t VALUES (1)")
-        ok("restore", node.csv, folder.name, "--database", "app.db", "--time", rfc3339(one), "--yes")
-        wait_until("a new history", lambda: len(listed(folder)["histories"]) == 2)
+        ok("restore", node.list, folder.name, "--database", "app.db", "--time", rfc3339(one), "--yes")
+        wait_until(lambda: len(listed(folder)["histories"]) == 2, what="a new history")
         three = write_and_wait(node, folder, 3)
-        ok("delete", node.csv, "app.db", "--yes")
-        wait_until("the record of the deletion", lambda: listed(folder)["deleted"])
-        assert "was deleted" in fails("restore", node.csv, folder.name, "--database", "app.db", "--yes")
-        assert "Left out: app.db was deleted" in ok("restore", node.csv, folder.name, "--dry-run")
-        assert "app.db" not in ok("databases", node.csv)
+        ok("delete", node.list, "app.db", "--yes")
+        wait_until(lambda: listed(folder)["deleted"], what="the record of the deletion")
+        assert "was deleted" in fails("restore", node.list, folder.name, "--database", "app.db", "--yes")
+        assert "Left out: app.db was deleted" in ok("restore", node.list, folder.name, "--dry-run")
+        assert "app.db" not in ok("databases", node.list)
         four = write_and_wait(node, folder, 4, "CREATE TABLE u(a)")
     query = "SELECT user_version || ':' || (SELECT min(name) FROM sqlite_schema) FROM pragma_user_version"
     found = [query_backup(folder, query, "--database", "app.db", "--time", rfc3339(at)) for at in (one, two, three, four)]
@@ -213,7 +213,7 @@ def test_databases_may_appear_be_restored_and_be_deleted(node: Cluster, folder: 
 def test_a_new_leader_continues_the_history_with_the_changed_pages(folder: Folder, tmp_path: Path) -> None:
     with cluster_of(tmp_path / "cluster", 3) as cluster, Follower(cluster, folder):
         write_and_wait(cluster, folder, 1, "CREATE TABLE t AS SELECT randomblob(1000000)")
-        ok("transfer", cluster.csv, "--yes")
+        ok("transfer", cluster.list, "--yes")
         write_and_wait(cluster, folder, 2)
         write_and_wait(cluster, folder, 3)
     (history,) = listed(folder)["histories"]
@@ -224,13 +224,13 @@ def test_retention_while_following_keeps_its_period_restorable(node: Cluster, fo
     with Follower(node, folder, "--full-every", "1s", "--keep", "2s") as follower:
         write_and_wait(node, folder, 1, "CREATE TABLE t(a)")
         oldest = listed(folder)["histories"][0]["id"]
-        wait_until("the deletion of a history", lambda: "deleted expired" in follower.log.read_text())
+        wait_until(lambda: "deleted expired" in follower.log.read_text(), what="the deletion of a history")
         follower.stop()
     assert oldest not in [history["id"] for history in listed(folder)["histories"]]
     assert query_backup(folder, "PRAGMA user_version", "--time", "2 seconds ago") == [1]
 
 
-@pytest.mark.skipif(ROUNDS == 1, reason="takes 30 s; set DQLITEPY_BACKUP_ROUNDS to 2 or more")
+@pytest.mark.long
 def test_a_file_that_disappears_is_noticed_and_a_full_copy_follows(node: Cluster, folder: Folder) -> None:
     with Follower(node, folder) as follower:
         write_and_wait(node, folder, 1, "CREATE TABLE t(a)")
@@ -242,45 +242,44 @@ def test_a_file_that_disappears_is_noticed_and_a_full_copy_follows(node: Cluster
 @pytest.mark.skipif("DQLITEPY_EARLIER_PROGRAM" not in os.environ, reason="DQLITEPY_EARLIER_PROGRAM names no earlier release")
 def test_a_leader_without_the_page_interface_is_followed_by_dumps(folder: Folder, tmp_path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(conftest, "PROGRAM", Path(os.environ["DQLITEPY_EARLIER_PROGRAM"]))
-        node = Cluster(tmp_path, 1)
+        patch.setattr("support.program.PROGRAM", Path(os.environ["DQLITEPY_EARLIER_PROGRAM"]))
+        node = servers(tmp_path, 1)
     try:
         with Follower(node, folder):
             one = write_and_wait(node, folder, 1, "CREATE TABLE t AS SELECT randomblob(1000000)")
             write_and_wait(node, folder, 2, "CREATE TABLE u(a)")
         (history,) = listed(folder)["histories"]
         assert history["stored_bytes"] < 1_100_000
-        ok("restore", node.csv, folder.name, "--time", rfc3339(one), "--yes")
+        ok("restore", node.list, folder.name, "--time", rfc3339(one), "--yes")
         assert sql(node, "SELECT name FROM sqlite_schema") == "t"
     finally:
         node.close()
 
 
-def runs_backup(cluster: Cluster) -> list[int]:
+def runs_backup(cluster: Cluster) -> list[Server]:
     """The running members that have said that they run the backup, and have not yielded since."""
 
-    def is_active(index: int) -> bool:
-        events = re.findall(r"runs the backup|has taken over the backup", (cluster.root / f"node{index}.log").read_text())
+    def is_active(member: Server) -> bool:
+        events = re.findall(r"runs the backup|has taken over the backup", member.log())
         return events[-1:] == ["runs the backup"]
 
-    return [index for index in cluster.processes if is_active(index)]
+    return [member for member in cluster.nodes if member.alive and is_active(member)]
 
 
 def test_members_share_a_store_and_a_new_cluster_is_filled_from_it(store: Store, tmp_path: Path) -> None:
     Path("key").write_text(IDENTITY)
     options = ["--backup", store.name, "--backup-recipient", RECIPIENT, "--restore-from", store.name, "--restore-identity", "key"]
     with cluster_of(tmp_path / "old", 3, *options) as cluster:
-        wait_until("one active member", lambda: len(runs_backup(cluster)) == 1)
+        wait_until(lambda: len(runs_backup(cluster)) == 1, what="one active member")
         write_and_wait(cluster, store, 1, "CREATE TABLE t(a)", "--identity", "key")
-        cluster.stop(runs_backup(cluster)[0], signal.SIGKILL)
+        runs_backup(cluster)[0].kill()
         write_and_wait(cluster, store, 2, "", "--identity", "key")
-        wait_until("one active member", lambda: len(runs_backup(cluster)) == 1)
+        wait_until(lambda: len(runs_backup(cluster)) == 1, what="one active member")
         sql(cluster, "INSERT INTO t VALUES ('written just before the stop')")
-        assert cluster.stop(runs_backup(cluster)[0]) == 0
+        assert runs_backup(cluster)[0].stop() == 0
     with cluster_of(tmp_path / "new", 3, *options) as cluster:
-        wait_until("a ready member", lambda: " serves " in (cluster.root / "node2.log").read_text())
         assert sql(cluster, "SELECT a FROM t") == "written just before the stop"
-        assert "dqlitepy-restore-from" not in ok("databases", cluster.csv)
+        assert "dqlitepy-restore-from" not in ok("databases", cluster.list)
         write_and_wait(cluster, store, 3, "", "--identity", "key")
 
 
@@ -290,7 +289,7 @@ def serving(address: str, *options: str) -> Iterator[None]:
     with Path("serve.log").open("wb") as log:
         process = subprocess.Popen([PROGRAM, "serve", "node", "--address", address, *options], stderr=log)
     try:
-        wait_until("the start", lambda: " serves " in Path("serve.log").read_text() or process.poll() is not None)
+        wait_until(lambda: " serves " in Path("serve.log").read_text() or process.poll() is not None, what="the start")
         assert process.poll() is None, Path("serve.log").read_text()
         yield
     finally:
@@ -299,9 +298,9 @@ def serving(address: str, *options: str) -> Iterator[None]:
 
 
 def test_restore_from_waits_for_its_store_and_fills_a_cluster_only_once(node: Cluster, folder: Folder) -> None:
-    address, http = free_addresses(2)
+    address, http = free_address(), free_address()
     sql(node, "CREATE TABLE t(a); INSERT INTO t VALUES (1)")
-    ok("backup", node.csv, folder.name)
+    ok("backup", node.list, folder.name)
     with folder.outage():
         options = ["--restore-from", folder.name, "--backup", folder.name]
         assert "is not available" in fails("serve", "node", "--address", address, *options)
@@ -317,10 +316,10 @@ def test_restore_from_waits_for_its_store_and_fills_a_cluster_only_once(node: Cl
 
         ok("--create", address, "new.db", "CREATE TABLE t(a)")
         stored = wait_for_backup(folder, 0, "new.db")
-        wait_until("a good backup", lambda: metric("last_success_timestamp_seconds") > stored)
+        wait_until(lambda: metric("last_success_timestamp_seconds") > stored, what="a good backup")
         with folder.outage():
             ok(address, "new.db", "INSERT INTO t VALUES (1)")
             written = time.time()
-            wait_until("an old backup", lambda: metric("age_seconds") > 2.5 and metric("failures_total") > 0)
+            wait_until(lambda: metric("age_seconds") > 2.5 and metric("failures_total") > 0, what="an old backup")
             assert metric("last_success_timestamp_seconds") < written
-        wait_until("a good backup", lambda: metric("last_success_timestamp_seconds") > written)
+        wait_until(lambda: metric("last_success_timestamp_seconds") > written, what="a good backup")

@@ -13,40 +13,43 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from conftest import PROGRAM, Cluster, Terminal, free_addresses, run, wait_until
+from support import PROGRAM, free_address, wait_until
+from support.harness import Cluster
+from support.program import all_vote, run, servers, status
+from terminal import Terminal
 
 
 def test_the_shell_survives_the_leader(cluster: Cluster, tmp_path: Path) -> None:
-    terminal = Terminal(tmp_path, "--create", cluster.csv, "app.db")
+    terminal = Terminal(tmp_path, "--create", cluster.list, "app.db")
     terminal.expect("> ")
     terminal.line("CREATE TABLE t(a); INSERT INTO t VALUES (1);")
     terminal.expect("VALUES.*> ")
     leader = cluster.leader()
-    cluster.stop(leader, signal.SIGKILL)
+    leader.stop(signal.SIGKILL)
     terminal.line("INSERT INTO t VALUES (2); SELECT 'rows: ' || count(*) FROM t;")
     terminal.expect("rows: 2.*> ", timeout=60)
 
-    found = run("status", cluster.csv)
+    found = run("status", cluster.list)
     lines = {line.split()[0]: line for line in found.stdout.splitlines()[2:]}
     assert found.returncode == 0
     assert len(lines) == 3
-    assert "unreachable" in lines[cluster.addresses[leader]]
+    assert "unreachable" in lines[leader.address]
     assert sum(" leader " in line for line in lines.values()) == 1
 
-    cluster.start(leader)
-    wait_until("all vote again", cluster.all_vote)
-    assert run(cluster.csv, "app.db", "SELECT a FROM t").stdout == "1\n2\n"
+    leader.serve()
+    wait_until(lambda: all_vote(cluster), what="all vote again")
+    assert run(cluster.list, "app.db", "SELECT a FROM t").stdout == "1\n2\n"
     terminal.line(".quit")
     assert terminal.wait() == 0
 
 
 def test_a_transaction_ends_with_its_leader(cluster: Cluster, tmp_path: Path) -> None:
-    terminal = Terminal(tmp_path, "--create", cluster.csv, "lost.db")
+    terminal = Terminal(tmp_path, "--create", cluster.list, "lost.db")
     terminal.expect("> ")
     terminal.line("CREATE TABLE t(a); BEGIN; INSERT INTO t VALUES (1);")
     terminal.expect(r"lost\.db\*> ")
     leader = cluster.leader()
-    cluster.stop(leader, signal.SIGKILL)
+    leader.stop(signal.SIGKILL)
     terminal.line("INSERT INTO t VALUES (2);")
     # Nothing may run outside the transaction that the user believes to be in.
     terminal.expect(r"Error: .*(?i:rollback).*lost\.db\*> ", timeout=60)
@@ -54,123 +57,124 @@ def test_a_transaction_ends_with_its_leader(cluster: Cluster, tmp_path: Path) ->
     terminal.expect(r"lost\.db> ")
     terminal.line("SELECT 'rows: ' || count(*) FROM t;")
     terminal.expect("rows: 0", timeout=60)
-    cluster.start(leader)
-    wait_until("all vote again", cluster.all_vote)
+    leader.serve()
+    wait_until(lambda: all_vote(cluster), what="all vote again")
 
 
 def test_status_knows_databases_and_lag(cluster: Cluster) -> None:
-    run("--create", cluster.csv, "sizes.db", "CREATE TABLE IF NOT EXISTS big AS SELECT zeroblob(1000000) AS z")
+    run("--create", cluster.list, "sizes.db", "CREATE TABLE IF NOT EXISTS big AS SELECT zeroblob(1000000) AS z")
 
     def sizes() -> list[int]:
-        members = cluster.status()["members"]
+        members = status(cluster)["members"]
         databases = [{it["name"]: it["bytes"] for it in member["databases"]} for member in members]
         return [found.get("sizes.db", 0) for found in databases]
 
     # Followers apply a change when they hear that it is committed.
-    wait_until("all have it", lambda: min(sizes()) > 1_000_000)
+    wait_until(lambda: min(sizes()) > 1_000_000, what="all have it")
     assert max(sizes()) < 1_100_000
-    wait_until("nobody lacks anything", lambda: all(it["behind"] == 0 for it in cluster.status()["members"]))
-    assert all(it["version"] and it["response_ms"] > 0 for it in cluster.status()["members"])
+    wait_until(lambda: all(it["behind"] == 0 for it in status(cluster)["members"]), what="nobody lacks anything")
+    assert all(it["version"] and it["response_ms"] > 0 for it in status(cluster)["members"])
 
 
 def test_a_leader_is_told_to_step_down(cluster: Cluster) -> None:
     before = cluster.leader()
-    done = run("transfer", "--yes", "--json", cluster.csv)
+    done = run("transfer", "--yes", "--json", cluster.list)
     assert done.returncode == 0
-    assert json.loads(done.stdout)["leader"] != cluster.addresses[before]
-    done = run("transfer", "--yes", cluster.csv, cluster.addresses[before])
+    assert json.loads(done.stdout)["leader"] != before.address
+    done = run("transfer", "--yes", cluster.list, before.address)
     assert done.returncode == 0
     assert cluster.leader() == before
-    assert "is no member" in run("transfer", "--yes", cluster.csv, "10.9.9.9:1").stderr
+    assert "is no member" in run("transfer", "--yes", cluster.list, "10.9.9.9:1").stderr
 
 
 def test_a_node_leaves_and_joins(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, 3)
+    cluster = servers(tmp_path, 3)
     try:
-        gone = (cluster.leader() + 1) % 3
-        done = run("remove", "--yes", "--json", cluster.csv, cluster.addresses[gone])
+        gone = cluster.followers()[0]
+        done = run("remove", "--yes", "--json", cluster.list, gone.address)
         assert done.returncode == 0
         assert len(json.loads(done.stdout)["members"]) == 2
-        cluster.stop(gone)
-        shutil.rmtree(cluster.directory(gone))
+        gone.stop()
+        shutil.rmtree(gone.dir)
         # An empty node that is alone waits to be added.
-        others = ",".join(address for address in cluster.addresses if address != cluster.addresses[gone])
-        cluster.start(gone, cluster=others)
-        wait_until("it is a member again", cluster.all_vote)
-        done = run("assign", "--yes", "--json", cluster.csv, cluster.addresses[gone], "spare")
+        others = ",".join(address for address in cluster.addresses if address != gone.address)
+        gone.serve(others)
+        wait_until(lambda: all_vote(cluster), what="it is a member again")
+        done = run("assign", "--yes", "--json", cluster.list, gone.address, "spare")
         assert done.returncode == 0, done.stderr
         roles = {member["address"]: member["role"] for member in json.loads(done.stdout)["members"]}
-        assert roles[cluster.addresses[gone]] == "spare"
+        assert roles[gone.address] == "spare"
     finally:
         cluster.close()
 
 
 def test_a_cluster_without_a_majority_is_recovered(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, 5, "--voters", "5")
+    cluster = servers(tmp_path, 5, "--voters", "5")
     try:
-        run("--create", cluster.csv, "app.db", "CREATE TABLE t(a); INSERT INTO t VALUES (1), (2)")
+        run("--create", cluster.list, "app.db", "CREATE TABLE t(a); INSERT INTO t VALUES (1), (2)")
         leader = cluster.leader()
-        left = [index for index in range(5) if index != leader][:2]
-        for index in set(range(5)) - set(left):
-            cluster.stop(index, signal.SIGKILL)
-        in_use = run("recover", "--yes", *(cluster.directory(index) for index in left))
+        left = [node for node in cluster.nodes if node is not leader][:2]
+        for node in set(cluster.nodes) - set(left):
+            node.stop(signal.SIGKILL)
+        in_use = run("recover", "--yes", *(node.dir for node in left))
         assert in_use.returncode == 1
         assert "stop it first" in in_use.stderr
-        for index in left:
-            cluster.stop(index, signal.SIGKILL)
+        for node in left:
+            node.stop(signal.SIGKILL)
 
-        many = run("recover", "--yes", *(cluster.directory(index) for index in range(3)))
+        many = run("recover", "--yes", *(node.dir for node in cluster.nodes[:3]))
         assert many.returncode == 1
         assert "a majority" in many.stderr
-        directories = [cluster.directory(index) for index in left]
+        directories = [node.dir for node in left]
         planned = run("recover", "--dry-run", *directories)
         assert planned.returncode == 0, planned.stderr
-        assert cluster.addresses[leader] in planned.stdout
-        assert sorted(it.name for it in tmp_path.iterdir() if it.is_dir()) == [f"node{n}" for n in range(5)]
+        assert leader.address in planned.stdout
+        assert sorted(it.name for it in tmp_path.iterdir() if it.is_dir()) == [node.dir.name for node in cluster.nodes]
         done = run("recover", "--yes", "--json", *directories)
         assert done.returncode == 0, done.stderr
         plan = json.loads(done.stdout)
-        base = next(index for index in left if str(cluster.directory(index).resolve()) == plan["directory"])
+        base = next(node for node in left if str(node.dir.resolve()) == plan["directory"])
         assert Path(plan["copy"]).is_dir()
 
-        cluster.start(base, cluster="")
-        [other] = [index for index in left if index != base]
-        assert not cluster.directory(other).exists()
-        cluster.start(other, cluster=cluster.addresses[base])
-        joined = f"{cluster.addresses[base]},{cluster.addresses[other]}"
-        wait_until("both are members", lambda: len(json.loads(run("status", "--json", joined).stdout)["members"]) == 2)
+        base.serve("")
+        [other] = [node for node in left if node != base]
+        assert not other.dir.exists()
+        other.serve(base.address)
+        joined = f"{base.address},{other.address}"
+        wait_until(lambda: len(json.loads(run("status", "--json", joined).stdout)["members"]) == 2, what="both are members")
         assert run(joined, "app.db", "SELECT a FROM t").stdout == "1\n2\n"
     finally:
         cluster.close()
 
 
 def test_a_member_moves_to_a_new_address(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, 3)
+    cluster = servers(tmp_path, 3)
     try:
-        moved = (cluster.leader() + 1) % 3
-        cluster.stop(moved)
-        [address] = free_addresses(1)
-        arguments = ("--address", address, cluster.directory(moved))
+        moved = cluster.followers()[0]
+        moved.stop()
+        address = free_address()
+        arguments = ("--address", address, moved.dir)
         assert address in run("recover", "--dry-run", *arguments).stdout
         done = run("recover", "--yes", *arguments)
         assert done.returncode == 0, done.stderr
-        cluster.addresses[moved] = address
-        cluster.start(moved)
-        wait_until("all vote, one at its new address", cluster.all_vote)
+        moved.address = address
+        cluster.list = ",".join(cluster.addresses)
+        moved.serve()
+        wait_until(lambda: all_vote(cluster), what="all vote, one at its new address")
     finally:
         cluster.close()
 
 
 def test_doctor(cluster: Cluster, tmp_path: Path) -> None:
-    run("--create", cluster.csv, "doctor.db", "CREATE TABLE IF NOT EXISTS t(a)")
-    done = run("doctor", "--json", cluster.directory(0))
+    run("--create", cluster.list, "doctor.db", "CREATE TABLE IF NOT EXISTS t(a)")
+    done = run("doctor", "--json", cluster[1].dir)
     found = json.loads(done.stdout)
     assert done.returncode == 0
     assert found["running"]
     assert len(found["members"]) == 3
     assert found["last_index"] > 1
     copy = tmp_path / "copy"
-    shutil.copytree(cluster.directory(0), copy)
+    shutil.copytree(cluster[1].dir, copy)
     text = run("doctor", copy).stdout
     assert "stopped" in text
     assert "this node" in text
@@ -187,11 +191,11 @@ def test_doctor(cluster: Cluster, tmp_path: Path) -> None:
 
 def test_serve_as_a_service(tmp_path: Path) -> None:
     """What systemd and Prometheus see, and a stop in order."""
-    address, http = free_addresses(2)
+    address, http = free_address(), free_address()
     ready = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     ready.bind(str(tmp_path / "notify"))
     ready.settimeout(30)
-    command = [str(PROGRAM), "serve", str(tmp_path / "data"), "--address", address, "--http", http.rpartition(":")[2]]
+    command = [str(PROGRAM), "serve", str(tmp_path / "data"), "--address", address, "--http", http]
     environment = {**os.environ, "NOTIFY_SOCKET": str(tmp_path / "notify")}
     with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE) as process:
         assert b"READY=1" in ready.recv(1000)
@@ -212,14 +216,14 @@ def test_serve_as_a_service(tmp_path: Path) -> None:
     ready.close()
     # The directory knows the address from now on.
     again = subprocess.Popen([PROGRAM, "serve", tmp_path / "data"], stderr=subprocess.DEVNULL)
-    wait_until("it serves again", lambda: run("status", "--timeout", "2", address).returncode == 0)
+    wait_until(lambda: run("status", "--timeout", "2", address).returncode == 0, what="it serves again")
     again.terminate()
     assert again.wait(30) == 0
     assert "--address" in run("serve", tmp_path / "new").stderr
 
 
 def test_watch(cluster: Cluster, tmp_path: Path) -> None:
-    terminal = Terminal(tmp_path, "status", "--watch", "1", cluster.csv)
+    terminal = Terminal(tmp_path, "status", "--watch", "1", cluster.list)
     for _ in range(2):
         terminal.expect(r"\x1b\[H\x1b\[J.*┌.*leader.*└")
     terminal.type("\x03")
@@ -227,7 +231,7 @@ def test_watch(cluster: Cluster, tmp_path: Path) -> None:
 
 
 def test_nobody_is_there() -> None:
-    [address] = free_addresses(1)
+    address = free_address()
     done = run("status", "--json", "--timeout", "1", address)
     found = json.loads(done.stdout)
     assert done.returncode == 3

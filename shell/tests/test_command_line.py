@@ -8,25 +8,26 @@ import shutil
 import subprocess
 
 import pytest
-from conftest import PROGRAM, run
+from support import PROGRAM
+from support.program import run
 
 
 @pytest.fixture(scope="module")
 def db(alone):
-    assert run("--create", alone.csv, "app.db", "CREATE TABLE t(a, b); INSERT INTO t VALUES('x,y', NULL)").returncode == 0
-    return alone.csv, "app.db"
+    assert run("--create", alone.list, "app.db", "CREATE TABLE t(a, b); INSERT INTO t VALUES('x,y', NULL)").returncode == 0
+    return alone.list, "app.db"
 
 
 @pytest.mark.parametrize("options", [["--json"], ["--timeout", "20", "--json"], ["--timeout=20", "--json"]])
 def test_options_may_precede_the_command(alone, options):
-    assert json.loads(run(*options, "status", alone.csv).stdout)["leader"] == alone.csv
+    assert json.loads(run(*options, "status", alone.list).stdout)["leader"] == alone.list
 
 
 def test_a_mistyped_command(alone):
-    for arguments in (["stauts", alone.csv], ["--json", "stauts"]):
+    for arguments in (["stauts", alone.list], ["--json", "stauts"]):
         done = run(*arguments)
         assert (done.returncode, "'status'" in done.stderr) == (2, True), done.stderr
-    done = run("xyzzy", alone.csv)
+    done = run("xyzzy", alone.list)
     assert (done.returncode, '"xyzzy" is not a command' in done.stderr) == (1, True), done.stderr
 
 
@@ -35,7 +36,7 @@ def test_a_data_directory_with_the_name_of_a_command(alone, db, tmp_path):
     commands = re.findall(r"^  (\w+) ", run("--help").stdout.split("Commands:")[1].split("\n\n")[0], re.M)
     assert old <= set(commands)
     for name in [*commands, "stauts"]:
-        (tmp_path / name).symlink_to(alone.directory(0))
+        (tmp_path / name).symlink_to(alone[1].dir)
         for options in [["--csv"]] if name in old else [["--csv"], []]:
             command = [PROGRAM, *options, name, db[1], "SELECT 7"]
             assert subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=60, check=False).stdout == b"7\n", name

@@ -20,14 +20,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from conftest import PROGRAM, Cluster, free_addresses, run, wait_until
+from support import LIBRARY, PROGRAM, free_address, wait_until
+from support.program import all_vote, run, servers
 
 ROWS = 40
 
 
 def write(directory: Path, address: str, compression: int, size: int) -> None:
     """Runs a node, and ends as kill -9 does when there are two snapshots, closed segments and an open one with entries."""
-    library = ctypes.CDLL(str(PROGRAM.with_name("libdqlitepy.so")))
+    library = ctypes.CDLL(str(LIBRARY))
     node = ctypes.c_uint64()
     assert library.dqlitepy_node_create(ctypes.c_uint64(7), address.encode(), bytes(directory), ctypes.byref(node)) == 0
     assert library.dqlitepy_node_set_snapshot_params(node, 16, 16, 0) == 0
@@ -37,7 +38,7 @@ def write(directory: Path, address: str, compression: int, size: int) -> None:
     assert run("--create", address, "app.db", "CREATE TABLE t (a)").returncode == 0
     for snapshots, rows in ((1, 16), (2, 16), (2, ROWS - 32)):
         assert run(address, "app.db", insert * rows).returncode == 0
-        wait_until("a snapshot", lambda wanted=snapshots: len(list(directory.glob("snapshot-*[0-9]"))) == wanted)
+        wait_until(lambda wanted=snapshots: len(list(directory.glob("snapshot-*[0-9]"))) == wanted, what="a snapshot")
     os._exit(0)
 
 
@@ -64,7 +65,7 @@ class Node:
             process = subprocess.Popen([*limit, PROGRAM, "serve", self.directory, *options], stderr=output)
         try:
             said = lambda: log.read_text(errors="replace")  # noqa: E731
-            wait_until("the end of the start", lambda: process.poll() is not None or " serves " in said(), 120)
+            wait_until(lambda: process.poll() is not None or " serves " in said(), 120, "the end of the start")
             assert process.poll() in (None, 1), said()
             if process.poll() or memory:
                 return said(), None if process.poll() else 0
@@ -75,7 +76,7 @@ class Node:
 
 
 def written(place: Path, compression: int = 1, size: int = 1000) -> Node:
-    node = Node(place / "node", *free_addresses(1))
+    node = Node(place / "node", free_address())
     subprocess.run([sys.executable, __file__, node.directory, node.address, str(compression), str(size)], check=True)
     for unused in node.files("open-*")[2:]:
         unused.unlink()
@@ -220,16 +221,16 @@ def test_a_snapshot_without_compression_that_is_cut_off(tmp_path: Path) -> None:
 
 def test_a_lone_node_keeps_what_precedes_the_damage(tmp_path: Path) -> None:
     """Without a snapshot, and with another closed segment behind the damaged one, which no start gets past."""
-    cluster = Cluster(tmp_path, 1)
+    cluster = servers(tmp_path, 1)
     try:
-        run("--create", cluster.csv, "app.db", "CREATE TABLE t (a)", "INSERT INTO t VALUES (1);" * ROWS)
-        cluster.stop(0)
-        cluster.start(0)
-        assert run(cluster.csv, "app.db", "INSERT INTO t VALUES (1)").returncode == 0
-        cluster.stop(0)
+        run("--create", cluster.list, "app.db", "CREATE TABLE t (a)", "INSERT INTO t VALUES (1);" * ROWS)
+        cluster[1].stop()
+        cluster[1].serve()
+        assert run(cluster.list, "app.db", "INSERT INTO t VALUES (1)").returncode == 0
+        cluster[1].stop()
     finally:
         cluster.close()
-    node = Node(cluster.directory(0), cluster.csv)
+    node = Node(cluster[1].dir, cluster.list)
     segment = max(node.files("0*"), key=lambda path: path.stat().st_size)
     os.truncate(segment, segment.stat().st_size // 2)
     assert "later writes are lost" in compare(node, tmp_path)
@@ -240,26 +241,26 @@ def test_a_lone_node_keeps_what_precedes_the_damage(tmp_path: Path) -> None:
 def test_a_broken_certificate(whole: Node, tmp_path: Path, name: str) -> None:
     node, certs = whole.copy(tmp_path), tmp_path / "certs"
     run("certs", certs, node.address, "--client", "app", "--reader", "reports")
-    shutil.copytree(certs / "127.0.0.1", node.directory, dirs_exist_ok=True)
+    shutil.copytree(certs / node.address.partition(":")[0], node.directory, dirs_exist_ok=True)
     os.truncate(node.directory / name, 100)
     verdict = run("doctor", node.directory)
     assert verdict.returncode == 1
     assert f"Damage: {name}" in verdict.stdout
     assert "from the folder that dqlitepy certs wrote" in verdict.stdout
     assert node.start()[1] is None
-    shutil.copytree(certs / "127.0.0.1", node.directory, dirs_exist_ok=True)
+    shutil.copytree(certs / node.address.partition(":")[0], node.directory, dirs_exist_ok=True)
     assert "No problems found" in compare(node, tmp_path)
 
 
 def test_a_member_joins_anew(tmp_path: Path) -> None:
     """The first member, whose damage hides that there are others."""
-    cluster = Cluster(tmp_path, 3)
+    cluster = servers(tmp_path, 3)
     try:
-        run("--create", cluster.csv, "app.db", "CREATE TABLE t (a); INSERT INTO t VALUES (1)")
-        noted = cluster.directory(0) / "cluster.yaml"
-        wait_until("three voters in cluster.yaml", lambda: noted.read_text().count("Role: 0") == 3)
-        cluster.stop(0, signal.SIGKILL)
-        node = Node(cluster.directory(0), cluster.addresses[0])
+        run("--create", cluster.list, "app.db", "CREATE TABLE t (a); INSERT INTO t VALUES (1)")
+        noted = cluster[1].dir / "cluster.yaml"
+        wait_until(lambda: noted.read_text().count("Role: 0") == 3, what="three voters in cluster.yaml")
+        cluster[1].stop(signal.SIGKILL)
+        node = Node(cluster[1].dir, cluster.addresses[0])
         me = json.loads(run("doctor", "--json", node.directory).stdout)["node"]
         (node.directory / "info.yaml").unlink()
         for segment in node.files("open-*"):
@@ -272,8 +273,8 @@ def test_a_member_joins_anew(tmp_path: Path) -> None:
         assert listed, report
         cluster.leader()
         follow(report)
-        cluster.start(0, cluster=listed[1])
-        wait_until("a cluster in which all vote", cluster.all_vote, 120)
+        cluster[1].serve(listed[1])
+        wait_until(lambda: all_vote(cluster), 120, "a cluster in which all vote")
         assert run("doctor", node.directory).returncode == 0
         assert run(node.address, "app.db", "SELECT a FROM t").stdout == "1\n"
     finally:

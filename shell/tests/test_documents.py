@@ -7,7 +7,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from conftest import Cluster, run
+from support.harness import Cluster
+from support.program import run
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -22,7 +23,7 @@ def test_the_manual_page_is_the_one_that_the_program_writes() -> None:
 
 
 def test_every_dot_command_is_described(alone: Cluster) -> None:
-    listed = run("--create", alone.csv, "app.db", ".help").stdout
+    listed = run("--create", alone.list, "app.db", ".help").stdout
     commands = re.findall(r"^(\.\w+)", listed, re.M)
     assert len(commands) > 25
     text = (ROOT / "docs/using/shell.md").read_text()

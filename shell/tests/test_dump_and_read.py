@@ -10,12 +10,13 @@ import uuid
 from contextlib import closing
 
 import pytest
-from conftest import PROGRAM, run, wait_until
+from support import PROGRAM, wait_until
+from support.program import run
 
 
 @pytest.fixture
 def db(alone):
-    arguments = ("--create", alone.csv, uuid.uuid4().hex)
+    arguments = ("--create", alone.list, uuid.uuid4().hex)
     assert run(*arguments, "CREATE TABLE t(a UNIQUE)").returncode == 0
     return arguments
 
@@ -36,8 +37,8 @@ def test_a_dump_keeps_every_value(alone, tmp_path):
         others = [*reals, None, 7, -(2**63), float("inf"), "", "2024-01-02T03:04:05Z"]
         file.executemany("INSERT INTO t VALUES(?1, ?1, ?1)", [(value,) for value in others])
     dump, copy = tmp_path / "dump.sql", tmp_path / "copy.db"
-    assert run("--create", alone.csv, "from", f".restore {original}", f".once {dump}", ".dump").stderr == ""
-    assert run("--create", alone.csv, "to", f".read {dump}", f".backup {copy}").stderr == ""
+    assert run("--create", alone.list, "from", f".restore {original}", f".once {dump}", ".dump").stderr == ""
+    assert run("--create", alone.list, "to", f".read {dump}", f".backup {copy}").stderr == ""
 
     def content(path):
         with closing(sqlite3.connect(path)) as file:
@@ -148,7 +149,7 @@ def test_ctrl_c_inside_a_transaction_ends_the_script(db):
     endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) INSERT INTO t SELECT count(*) FROM n"
     with subprocess.Popen([PROGRAM, *db, ".bail off", "BEGIN", endless, ".print continued"], stdout=subprocess.PIPE) as process:
         try:
-            wait_until("the lock", lambda: "locked" in run(*db, ".timeout 0", "DELETE FROM t").stderr)
+            wait_until(lambda: "locked" in run(*db, ".timeout 0", "DELETE FROM t").stderr, what="the lock")
         finally:
             process.send_signal(2)
         assert (process.communicate(timeout=60)[0], process.returncode) == (b"", 130)

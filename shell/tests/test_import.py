@@ -7,14 +7,15 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from conftest import Cluster, run
+from support.harness import Cluster
+from support.program import run
 
 
 @pytest.fixture(scope="module")
 def db(alone: Cluster) -> tuple[str, str]:
     """The arguments that open the database."""
-    assert run("--create", alone.csv, "import.db", "CREATE TABLE three(a INTEGER PRIMARY KEY, b, c)").returncode == 0
-    return alone.csv, "import.db"
+    assert run("--create", alone.list, "import.db", "CREATE TABLE three(a INTEGER PRIMARY KEY, b, c)").returncode == 0
+    return alone.list, "import.db"
 
 
 def rows(db: tuple[str, str], table: str) -> str:

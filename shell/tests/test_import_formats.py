@@ -9,7 +9,7 @@ import random
 import uuid
 
 import pytest
-from conftest import run
+from support.program import run
 
 PEOPLE = [{"name": "Zoë", "city": "Köln", "born": "1815"}, {"name": "José", "city": "New York", "born": "1906"}]
 PLAIN = "name,city,born\nZoë,Köln,1815\nJosé,New York,1906\n"
@@ -23,7 +23,7 @@ def load(alone, tmp_path):
     def load(content, options="--csv", before="SELECT 1"):
         path = tmp_path / "t.csv"
         path.write_bytes(content if isinstance(content, bytes) else content.encode())
-        db = ("--create", alone.csv, uuid.uuid4().hex)
+        db = ("--create", alone.list, uuid.uuid4().hex)
         done = run(*db, before, f".import {options} {path} t")
         found = run("--json", *db, "SELECT * FROM t")
         return done, json.loads(found.stdout or "[]") if found.returncode == 0 else None
@@ -152,7 +152,7 @@ def test_a_semicolon_as_the_separator_of_the_mode(load):
 
 
 def test_pipes_and_commands(alone):
-    db = ("--create", alone.csv, "pipes")
+    db = ("--create", alone.list, "pipes")
     assert run(*db, ".import /dev/stdin t", "SELECT count(*) FROM t", stdin=SEMICOLONS).stdout == "2\n"
     failed = run(*db, ".import '|echo a,b,c; false' t")
     assert (failed.returncode, run(*db, "SELECT count(*) FROM t").stdout) == (1, "2\n")

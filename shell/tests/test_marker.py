@@ -10,12 +10,13 @@ import sys
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-import conftest
 import pytest
-from conftest import Cluster, free_addresses, run
+from support import PROGRAM, free_address
+from support.harness import Cluster
+from support.program import run
 
 ROOT = Path(__file__).resolve().parents[2]
-PROGRAM = """
+HOST = """
 import os, sqlite3, sys
 if sys.argv[1] == "extension":
     import libdqlitepy
@@ -32,7 +33,7 @@ def start(way: str, path: Path, *statements: str) -> subprocess.Popen[str]:
     """Starts a program in another directory. It keeps the database open until its stdin ends."""
     library = str(ROOT / "target/release/libdqlitepy.so")
     environment = {"DQLITEPY_LIBRARY": library, **os.environ, "PYTHONPATH": str(ROOT / "bindings/python")}
-    command = [sys.executable, "-c", PROGRAM, way, str(path), *statements]
+    command = [sys.executable, "-c", HOST, way, str(path), *statements]
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment, cwd="/")
 
 
@@ -68,7 +69,7 @@ def test_relative_paths_keep_their_meaning(path: Path, directory: str, written: 
 
 
 def test_the_extension_and_the_shell_open_a_marker(path: Path) -> None:
-    (address,) = free_addresses(1)
+    address = free_address()
     node = ["--address", address, "--dir", "data", "--cluster", address, "--bind", address, "--bootstrap", "auto"]
     succeed("marker", "app.db", *node, "--database", "a = b#", "--read-mode", "bounded:500", "--timeout-ms", "60000")
     with start("extension", path, *TABLE, "PRAGMA dqlitepy_database") as program:
@@ -124,7 +125,7 @@ def test_convert_starts_the_node_and_can_be_undone(path: Path, mode: str) -> Non
     rows("plain", path, f"PRAGMA journal_mode = {mode}", *TABLE)
     assert Path(f"{path}-wal").exists() == (mode == "wal")
     path.chmod(0o640)
-    said = succeed("convert", path, "--address", *free_addresses(1), "--dir", "data")
+    said = succeed("convert", path, "--address", free_address(), "--dir", "data")
     kept = [f"{path.name}.original", *[f"{path.name}.original-wal"] * (mode == "wal")]
     assert sorted(file.name for file in Path().iterdir()) == ["data", path.name, *kept]
     assert path.stat().st_mode & 0o777 == 0o640
@@ -136,11 +137,11 @@ def test_convert_starts_the_node_and_can_be_undone(path: Path, mode: str) -> Non
 
 def test_convert_leaves_the_data_on_the_other_hosts_of_a_new_cluster(path: Path) -> None:
     rows("plain", path, *TABLE)
-    first, *others = addresses = free_addresses(3)
+    first, *others = addresses = [free_address() for _ in range(3)]
     options = ["--cluster", ",".join(addresses), "--bootstrap", "unanimous"]
     with ExitStack() as stack:
         for at, address in enumerate(others):
-            command = [conftest.PROGRAM, "serve", f"data{at}", "--address", address, *options]
+            command = [PROGRAM, "serve", f"data{at}", "--address", address, *options]
             stack.callback(stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL)).kill)
         succeed("convert", path, "--address", first, "--dir", "data", *options)
         assert succeed(",".join(others), "app.db", "SELECT a FROM t") == "7\n"
@@ -148,8 +149,8 @@ def test_convert_leaves_the_data_on_the_other_hosts_of_a_new_cluster(path: Path)
 
 def test_convert_uses_a_node_that_runs(path: Path, alone: Cluster) -> None:
     rows("plain", path, *TABLE)
-    succeed("convert", path, "--address", alone.csv, "--dir", alone.directory(0))
-    assert succeed(alone.csv, "app.db", "SELECT a FROM t") == "7\n"
+    succeed("convert", path, "--address", alone.list, "--dir", alone[1].dir)
+    assert succeed(alone.list, "app.db", "SELECT a FROM t") == "7\n"
 
 
 def test_convert_uses_the_certificates(path: Path) -> None:
@@ -157,23 +158,23 @@ def test_convert_uses_the_certificates(path: Path) -> None:
     succeed("certs", "tls", "127.0.0.1")
     (certificate,) = Path("tls").glob("*/cluster.crt")
     tls = ["--tls-cert", certificate, "--tls-key", certificate.with_suffix(".key")]
-    succeed("convert", path, "--address", *free_addresses(1), "--dir", "data", *tls)
+    succeed("convert", path, "--address", free_address(), "--dir", "data", *tls)
     assert rows("extension", path, "SELECT a FROM t") == [(7,)]
 
 
 @pytest.mark.parametrize("content", ["CREATE TABLE u(a)", "CREATE VIEW v AS SELECT 1", "PRAGMA user_version = 3"])
 def test_convert_replaces_no_content(path: Path, alone: Cluster, content: str) -> None:
     name = content.split()[1]
-    succeed("--create", alone.csv, name, content)
+    succeed("--create", alone.list, name, content)
     rows("plain", path, *TABLE)
     before = path.read_bytes()
-    refuse("has content", "convert", path, "--cluster", alone.csv, "--database", name)
+    refuse("has content", "convert", path, "--cluster", alone.list, "--database", name)
     assert [file.read_bytes() for file in Path().iterdir()] == [before]
-    assert succeed(alone.csv, name, "SELECT count(*) FROM sqlite_master WHERE name = 't'") == "0\n"
+    assert succeed(alone.list, name, "SELECT count(*) FROM sqlite_master WHERE name = 't'") == "0\n"
 
 
 def test_a_failed_convert_leaves_the_file(path: Path) -> None:
-    arguments = ["convert", path, "--cluster", *free_addresses(1), "--timeout-ms", "300"]
+    arguments = ["convert", path, "--cluster", free_address(), "--timeout-ms", "300"]
     path.write_text("text")
     refuse("no SQLite database", *arguments)
     path.unlink()

@@ -5,7 +5,8 @@ import subprocess
 from contextlib import closing
 
 import pytest
-from conftest import PROGRAM, run
+from support import PROGRAM
+from support.program import run
 
 
 @pytest.fixture
@@ -13,12 +14,12 @@ def shell(alone, tmp_path, request):
     """Runs commands in the test's folder, on a database of the test that holds the row "original"."""
 
     def call(*commands):
-        arguments = [PROGRAM, "--create", alone.csv, call.database, *commands]
+        arguments = [PROGRAM, "--create", alone.list, call.database, *commands]
         return subprocess.run(arguments, cwd=tmp_path, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120)
 
     call.database = request.node.name
     assert call("CREATE TABLE t(a)", "INSERT INTO t VALUES ('original')").returncode == 0
-    call.rows = lambda: run(alone.csv, call.database, "SELECT a FROM t").stdout.split()
+    call.rows = lambda: run(alone.list, call.database, "SELECT a FROM t").stdout.split()
     return call
 
 

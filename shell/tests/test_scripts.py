@@ -9,7 +9,9 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from conftest import PROGRAM, Cluster, free_addresses, run, wait_until
+from support import PROGRAM, free_address, wait_until
+from support.harness import Cluster
+from support.program import run
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)"
 
@@ -17,8 +19,8 @@ ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)"
 @pytest.fixture(scope="module")
 def db(alone: Cluster) -> tuple[str, str]:
     """The arguments that open the database."""
-    assert run("--create", alone.csv, "app.db", "CREATE TABLE t(a UNIQUE, b)").returncode == 0
-    return alone.csv, "app.db"
+    assert run("--create", alone.list, "app.db", "CREATE TABLE t(a UNIQUE, b)").returncode == 0
+    return alone.list, "app.db"
 
 
 def count(db: tuple[str, str], table: str) -> int:
@@ -41,7 +43,7 @@ def test_a_database_that_does_not_exist_is_an_error(db: tuple[str, str]) -> None
 
 
 def test_a_directory_and_its_list_stand_for_the_addresses(alone: Cluster, db: tuple[str, str]) -> None:
-    for place in (alone.directory(0), alone.directory(0) / "cluster.yaml"):
+    for place in (alone[1].dir, alone[1].dir / "cluster.yaml"):
         assert run(place, db[1], "SELECT 7").stdout == "7\n"
     done = run("/no/such/place", db[1], "SELECT 1")
     assert done.returncode == 1
@@ -49,7 +51,7 @@ def test_a_directory_and_its_list_stand_for_the_addresses(alone: Cluster, db: tu
 
 
 def test_nobody_at_the_address() -> None:
-    [address] = free_addresses(1)
+    address = free_address()
     done = run(address, "app.db", "SELECT 1", timeout=100)
     assert done.returncode == 3
     assert address in done.stderr
@@ -152,7 +154,7 @@ def test_an_interrupted_dump_leaves_no_file(db: tuple[str, str], tmp_path: Path)
     run(*db, f"CREATE TABLE IF NOT EXISTS big AS {ENDLESS} SELECT i, hex(randomblob(50)) AS h FROM n LIMIT 300000", timeout=100)
     path = tmp_path / "dump.sql"
     with subprocess.Popen([PROGRAM, *db, f".once {path}", ".dump big"], stderr=subprocess.PIPE) as process:
-        wait_until("the dump", lambda: any(it.stat().st_size > 1 << 20 for it in tmp_path.iterdir()))
+        wait_until(lambda: any(it.stat().st_size > 1 << 20 for it in tmp_path.iterdir()), what="the dump")
         process.send_signal(2)
         assert process.wait(20) == 130
     assert list(tmp_path.iterdir()) == []
@@ -165,8 +167,8 @@ def test_backup_and_restore(alone: Cluster, db: tuple[str, str], tmp_path: Path)
     assert run(*db, f".backup main {path}").stderr == ""
     assert rows_of_file(path) == 2
 
-    assert run("--create", alone.csv, "second.db", f".restore {path}").stderr == ""
-    second = (alone.csv, "second.db")
+    assert run("--create", alone.list, "second.db", f".restore {path}").stderr == ""
+    second = (alone.list, "second.db")
     assert count(second, "kept") == 2
     refused = run(*second, f".restore {path}")
     assert refused.returncode == 1

@@ -7,7 +7,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from conftest import Cluster, run
+from support.harness import Cluster
+from support.program import run
 
 SQLITE3 = shutil.which("sqlite3")
 pytestmark = pytest.mark.skipif(SQLITE3 is None, reason="sqlite3 is not installed")
@@ -60,8 +61,8 @@ def databases(alone: Cluster, tmp_path_factory: pytest.TempPathFactory) -> tuple
     """The same content in the cluster and in a file."""
     path = tmp_path_factory.mktemp("sqlite") / "t.db"
     subprocess.run([str(SQLITE3), path], input=SCHEMA.encode(), check=True)
-    assert run("--create", alone.csv, "t.db", stdin=SCHEMA).returncode == 0
-    return alone.csv, path
+    assert run("--create", alone.list, "t.db", stdin=SCHEMA).returncode == 0
+    return alone.list, path
 
 
 @pytest.mark.parametrize("commands", COMMANDS, ids=" ".join)

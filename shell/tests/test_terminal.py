@@ -6,7 +6,9 @@ import re
 from pathlib import Path
 
 import pytest
-from conftest import Cluster, Terminal, run
+from support.harness import Cluster
+from support.program import run
+from terminal import Terminal
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n;"
 
@@ -14,7 +16,7 @@ ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELEC
 @pytest.fixture
 def terminal(alone: Cluster, tmp_path: Path) -> Terminal:
     """A prompt on a new database."""
-    made = Terminal(tmp_path, "--create", alone.csv, "app.db")
+    made = Terminal(tmp_path, "--create", alone.list, "app.db")
     made.expect(r"app\.db at 127.*app\.db> ")
     return made
 
@@ -83,7 +85,7 @@ def test_history_and_completion(alone: Cluster, terminal: Terminal, tmp_path: Pa
     terminal.expect("121.*> ")
     terminal.line(".quit")
     terminal.wait()
-    again = Terminal(tmp_path, alone.csv, "app.db")
+    again = Terminal(tmp_path, alone.list, "app.db")
     again.expect("> ")
     again.type("\x1b[A\x1b[A\r")
     again.expect("121.*> ")
@@ -95,7 +97,7 @@ def test_history_and_completion(alone: Cluster, terminal: Terminal, tmp_path: Pa
 
 def test_long_results_go_through_a_pager(alone: Cluster, tmp_path: Path) -> None:
     paged = tmp_path / "paged"
-    terminal = Terminal(tmp_path, "--create", alone.csv, "app.db", environment={"DQLITEPY_PAGER": f"cat > {paged}"})
+    terminal = Terminal(tmp_path, "--create", alone.list, "app.db", environment={"DQLITEPY_PAGER": f"cat > {paged}"})
     terminal.expect("> ")
     terminal.line("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 100) SELECT i FROM n;")
     terminal.expect(r"│ 1 .*app\.db> ")
@@ -109,16 +111,16 @@ def test_long_results_go_through_a_pager(alone: Cluster, tmp_path: Path) -> None
 
 
 def test_a_question_before_a_change(alone: Cluster, tmp_path: Path) -> None:
-    terminal = Terminal(tmp_path, "remove", alone.csv, alone.addresses[0])
+    terminal = Terminal(tmp_path, "remove", alone.list, alone.addresses[0])
     terminal.expect(r"leaves the cluster.*Go on\? \[y/N\] ")
     terminal.line("n")
     terminal.expect("nothing was changed")
     assert terminal.wait() == 1
-    terminal = Terminal(tmp_path, "remove", alone.csv, alone.addresses[0])
+    terminal = Terminal(tmp_path, "remove", alone.list, alone.addresses[0])
     terminal.expect(r"\[y/N\] ")
     terminal.type("\x03")
     assert terminal.wait() == 130
-    piped = run("remove", alone.csv, alone.addresses[0])
+    piped = run("remove", alone.list, alone.addresses[0])
     assert piped.returncode == 1
     assert "--yes" in piped.stderr
 
@@ -126,7 +128,7 @@ def test_a_question_before_a_change(alone: Cluster, tmp_path: Path) -> None:
 def test_a_long_operation_shows_its_progress_and_can_be_cancelled(alone: Cluster, tmp_path: Path) -> None:
     path = tmp_path / "many.csv"
     path.write_text("n,text\n" + f"1,{'x' * 100}\n" * 500_000)
-    terminal = Terminal(tmp_path, "--create", alone.csv, "many.db")
+    terminal = Terminal(tmp_path, "--create", alone.list, "many.db")
     terminal.expect("> ")
     terminal.line(f".import --csv {path} many")
     terminal.expect(r"import \[=*>? *\] +[1-9]\d?% of .*/s, \d+\w left", timeout=60)
@@ -145,7 +147,7 @@ def test_names_and_data_do_not_reach_the_terminal_as_escape_sequences(alone: Clu
     schema = (
         f"""CREATE TABLE "t{red}"("c{red}"); CREATE INDEX "i{red}" ON "t{red}"("c{red}"); INSERT INTO "t{red}" VALUES('{red}')"""
     )
-    assert run("--create", alone.csv, "escapes.db", schema).returncode == 0
+    assert run("--create", alone.list, "escapes.db", schema).returncode == 0
     echoed = f".echo on\nSELECT 1 -- {red}\n;"
     for command in [
         ".tables",
@@ -156,12 +158,12 @@ def test_names_and_data_do_not_reach_the_terminal_as_escape_sequences(alone: Clu
         ".once /dev/stdout\n.dump",
         f"ATTACH '' AS '{red}';\n.databases",
     ]:
-        terminal = Terminal(tmp_path, alone.csv, "escapes.db", command, ".print finished")
+        terminal = Terminal(tmp_path, alone.list, "escapes.db", command, ".print finished")
         shown = terminal.expect("finished")
         assert red not in shown, command
         assert "^[[31m" in shown, command
         assert terminal.wait() == 0
-    assert red in run(alone.csv, "escapes.db", ".dump").stdout
+    assert red in run(alone.list, "escapes.db", ".dump").stdout
 
 
 def test_an_open_statement_has_a_continuation_prompt(terminal: Terminal) -> None:

@@ -1,52 +1,24 @@
-"""The tests of clusters: see harness.py."""
+"""The tests of clusters in network namespaces: see tests/support/harness.py.
 
-import faulthandler
-import os
-import sys
-from pathlib import Path
+They need root and iproute2, and skip with the reason where these are missing. Without root a user namespace does as well;
+storm.py enters one by itself, for pytest it is
+`unshare --map-root-user --net --mount sh -c "mount -t tmpfs none /run && make cluster-test"`.
+"""
 
 import pytest
+from support import harness
+from support.network import Namespaces
 
-sys.path.insert(0, str(Path(__file__).resolve().parent))
-
-import harness  # noqa: E402
-import hosts  # noqa: E402
-import lossy_disk  # noqa: E402
-from skips import pytest_sessionfinish  # noqa: E402, F401
-
-# Longer than any test's own deadlines add up to; a hang shows where it is.
-TEST_SECONDS = float(os.environ.get("CLUSTER_TEST_SECONDS", "900")) + float(os.environ.get("CLUSTER_SOAK", "0"))
-
-
-def pytest_configure(config):
-    config.addinivalue_line("markers", "quick: also a part of make test")
-
-
-def pytest_report_header():
-    return f"library: {harness.LIBRARY}"
-
-
-@pytest.fixture(autouse=True)
-def time_limit():
-    faulthandler.dump_traceback_later(TEST_SECONDS, exit=True)
-    yield
-    faulthandler.cancel_dump_traceback_later()
-
-
-@pytest.fixture(scope="session")
-def network():
-    reason = harness.why_not()
-    if reason:
-        pytest.skip(reason)
+from . import hosts, lossy_disk
 
 
 @pytest.fixture
-def cluster(network, tmp_path):
+def cluster(namespaces, tmp_path):
     """Makes clusters: cluster(size=3, ...). Everything of them ends with the test."""
     made = []
 
     def make(size=3, **settings):
-        made.append(harness.Cluster(tmp_path / f"cluster{len(made)}", size, **settings))
+        made.append(harness.Cluster(tmp_path / f"cluster{len(made)}", size, network=Namespaces, **settings))
         return made[-1]
 
     try:
@@ -78,7 +50,7 @@ def make_disk(disk_program, request):
 
 
 @pytest.fixture
-def site(network, tmp_path):
+def site(namespaces, tmp_path):
     """A network for hosts that run `dqlitepy serve`: see hosts.py."""
-    with hosts.open_site(tmp_path) as made:
-        yield made
+    with harness.Cluster(tmp_path, 0, network=Namespaces) as made:
+        yield hosts.Site(made)

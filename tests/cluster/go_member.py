@@ -3,20 +3,13 @@
 import re
 import signal
 import subprocess
-import sys
 
-import harness
+import support
+from support import godqlite, harness
 
 
-class Demo(harness.Worker):
-    """Its process, which takes signals and no commands."""
-
-    def __init__(self, command, environment, log):
-        self.stopped = False
-        with open(log, "ab") as output:
-            self.process = subprocess.Popen(
-                command, env=environment, stdout=output, stderr=output, preexec_fn=harness.die_with_parent
-            )
+class Demo(harness.Process):
+    """Its process."""
 
     def pause(self):
         """Does not wait for its threads: they come and go, and the process may have ended by itself."""
@@ -31,20 +24,10 @@ class Demo(harness.Worker):
         except subprocess.TimeoutExpired:
             self.kill()
 
-    def died(self):
-        return None
-
-    def said(self):
-        return ""
-
 
 class GoMember(harness.Node):
     def __init__(self, cluster):
         super().__init__(cluster, cluster.net.grow())
-        # Only now, because it needs the package dqlitepy, and other storms do not.
-        sys.path.append(str(harness.ROOT / "tests/python"))
-        import godqlite
-
         self.programs = godqlite.GoDqlite()
         self.info = self.dir / self.address / "info.yaml"
 
@@ -53,9 +36,9 @@ class GoMember(harness.Node):
         command = [*self.cluster.net.enter(self.number), *self.programs.command("dqlite-demo")]
         command += ["-a", f"{self.cluster.net.host(self.number)}:8000", "-d", self.address, "-D", str(self.dir)]
         command += [] if self.info.exists() else ["-j", self.cluster.list]
-        self.worker = Demo(command, self.programs.environment, self.cluster.work / f"{self.label}.log")
+        self.worker = Demo(command, self.cluster.work / f"{self.label}.log", env=self.programs.environment)
         self.cluster.workers.append(self.worker)
-        found = harness.wait_until(
+        found = support.wait_until(
             lambda: self.info.exists() and re.search(r"ID: (\d+)\n", self.info.read_text()), seconds, "its id"
         )
         self.id = int(found[1])

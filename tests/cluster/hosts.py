@@ -1,26 +1,20 @@
-"""Hosts in network namespaces that run `dqlitepy serve`, with host names that a test can change.
-
-DQLITEPY_PROGRAM names another build of the program to test.
-"""
+"""Hosts in network namespaces that run `dqlitepy serve`, with host names that a test can change."""
 
 from __future__ import annotations
 
-import contextlib
-import ctypes
 import json
 import os
-import shutil
 import signal
 import socket
 import subprocess
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from harness import CLONE_NEWNET, PORT, ROOT, Net, die_with_parent, wait_until
+from support import PROGRAM, wait_until
+from support.harness import Cluster
+from support.network import PORT, Namespaces
+from support.program import Server, addresses
 
-PROGRAM = Path(os.environ.get("DQLITEPY_PROGRAM", ROOT / "target/release/dqlitepy"))
 HTTP = 9090
 WAIT = 20
 
@@ -28,79 +22,34 @@ WAIT = 20
 WITH_NAMES = 'mount --bind "$1/hosts" /etc/hosts && mount --bind "$1/nsswitch.conf" /etc/nsswitch.conf && shift && exec "$@"'
 
 
-class Host:
+class Host(Server):
     """A network namespace with a name, a data directory and at most one process."""
 
+    arguments = ("--http", f"0.0.0.0:{HTTP}")
+
     def __init__(self, site: Site, name: str) -> None:
-        self.site, self.name = site, name
-        self.number: int = site.net.grow()
+        super().__init__(site.cluster, site.net.grow(), address=f"{name}:{PORT}")
+        self.site, self.name, self.label = site, name, name
         self.ip: str = site.net.host(self.number)
-        self.address = f"{name}:{PORT}"
         self.dir = site.work / name
-        self.log_file = site.work / f"{name}.log"
-        self.process: subprocess.Popen[bytes] | None = None
 
     def command(self, *words: object) -> list[str]:
-        names = ["unshare", "--mount", "sh", "-c", WITH_NAMES, "sh", str(self.site.work)]
-        return [*self.site.net.enter(self.number), *names, *map(str, words)]
+        return super().command("unshare", "--mount", "sh", "-c", WITH_NAMES, "sh", self.site.work, *words)
 
-    def spawn(self, *words: object, **environment: str) -> None:
-        assert not self.runs(), f"{self.name} has a process"
-        with self.log_file.open("wb") as log:
-            self.process = subprocess.Popen(
-                self.command(*words), env={"PATH": os.environ["PATH"], **environment}, stderr=log, preexec_fn=die_with_parent
-            )
-
-    def serve(self, members: list[Host], *options: str, program: Path = PROGRAM, **environment: str) -> None:
-        listed = ["--address", self.address, "--cluster", addresses(members), "--http", f"0.0.0.0:{HTTP}"]
-        self.spawn(program, "serve", self.dir, *listed, *options, **environment)
+    def environment(self) -> dict[str, str]:
+        return {"PATH": os.environ["PATH"]}
 
     def run(self, *arguments: object, program: Path = PROGRAM) -> subprocess.CompletedProcess[str]:
         """Runs the program on this host."""
         command = self.command(program, *arguments)
         return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False)
 
-    def runs(self) -> bool:
-        return self.process is not None and self.process.poll() is None
-
-    def log(self) -> str:
-        return self.log_file.read_text()
-
-    def wait_for_log(self, text: str) -> None:
-        wait_until(lambda: text in self.log(), WAIT, lambda: f"{text!r} in the log of {self.name}: {self.log()}")
-
-    def wait_for_exit(self) -> int:
-        wait_until(lambda: not self.runs(), WAIT, lambda: f"the end of {self.name}: {self.log()}")
-        assert self.process
-        return self.process.returncode
-
     def send(self, number: signal.Signals) -> None:
-        assert self.process
-        self.process.send_signal(number)
-
-    def kill(self) -> None:
-        self.send(signal.SIGKILL)
-        self.wait_for_exit()
-
-    def stop(self) -> int:
-        self.send(signal.SIGTERM)
-        return self.wait_for_exit()
-
-    def wipe(self) -> None:
-        shutil.rmtree(self.dir)
+        self.worker.process.send_signal(number)
 
     def connect(self, port: int = HTTP) -> socket.socket:
         """A connection from the host to itself, which partitions and slow links do not affect."""
-
-        def there() -> socket.socket:
-            with open(f"/run/netns/{self.site.net.name(self.number)}") as space:
-                if ctypes.CDLL(None, use_errno=True).setns(space.fileno(), CLONE_NEWNET):
-                    raise OSError(ctypes.get_errno(), "setns")
-            return socket.create_connection((self.ip, port), 30)
-
-        # Only that thread enters the namespace.
-        with ThreadPoolExecutor(1) as thread:
-            return thread.submit(there).result()
+        return self.site.net.dial(self.number, self.ip, port)
 
     def get(self, path: str, method: str = "GET", port: int = HTTP) -> tuple[int, str]:
         """The status and the body; 0 if nothing answers."""
@@ -120,19 +69,15 @@ class Host:
         wait_until(answers, WAIT, lambda: f"{status} for {path} of {self.name}: {self.get(path)}; {self.log()}")
 
 
-def addresses(hosts: list[Host]) -> str:
-    return ",".join(host.address for host in hosts)
-
-
 class Site:
     """A network with a host for clients. The test adds the others."""
 
-    def __init__(self, work: Path) -> None:
-        self.work = work
-        self.net = Net(0)
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster, self.work = cluster, cluster.work
+        self.net: Namespaces = cluster.net
         self.hosts: list[Host] = []
         self.client = Host(self, "client")
-        (work / "nsswitch.conf").write_text("hosts: files\n")
+        (self.work / "nsswitch.conf").write_text("hosts: files\n")
         self.resolve([])
 
     def add(self, *names: str) -> list[Host]:
@@ -172,17 +117,3 @@ class Site:
     def leader(self, hosts: list[Host]) -> Host:
         address = wait_until(lambda: self.status(hosts)["leader"], WAIT, "a leader")
         return next(host for host in self.hosts if host.address == address)
-
-    def close(self) -> None:
-        for host in self.hosts:
-            if host.runs():
-                host.kill()
-        self.net.close()
-
-
-@contextlib.contextmanager
-def open_site(work: Path) -> Iterator[Site]:
-    if not PROGRAM.exists():
-        subprocess.run([ROOT / "shell/build"], check=True, timeout=3600)
-    with contextlib.closing(Site(work)) as site:
-        yield site

@@ -30,12 +30,12 @@ from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-import checkers  # noqa: E402
-import harness  # noqa: E402
-from go_member import GoMember  # noqa: E402
-from harness import OK, wait_until  # noqa: E402
+from cluster.go_member import GoMember  # noqa: E402
+from support import PROGRAM, checkers, harness, wait_until  # noqa: E402
+from support.harness import OK  # noqa: E402
+from support.network import Namespaces, why_not_even_unshared  # noqa: E402
 
 ACCOUNTS, BALANCE = 8, 100
 COPIES = 8000  # of its key in a large row's value
@@ -490,7 +490,7 @@ def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members
     """One run; the outcome."""
     if members.earlier or members.go_dqlite:  # the extension needs a leader of this release
         load = {kind: writers for kind, writers in load.items() if not kind.startswith(SQLITE)}
-    with harness.Cluster(work, nodes - members.go_dqlite, options={"voters": nodes} if nodes % 2 == 0 else None) as cluster:
+    with harness.Cluster(work, nodes - members.go_dqlite, options={"voters": nodes} if nodes % 2 == 0 else None, network=Namespaces) as cluster:
         run = Storm(cluster, seed, load, say)
         if members.earlier:
             cluster.nodes[-1].library = members.earlier
@@ -538,7 +538,7 @@ def main():
     options = parser.parse_args()
     if options.go_dqlite and options.tls:
         parser.error("--go-dqlite does not go with --tls")
-    reason = harness.why_not_even_unshared()
+    reason = why_not_even_unshared()
     if reason:
         print(f"storm: skipped: {reason}")
         return SKIPPED
@@ -552,9 +552,8 @@ def main():
 
 def create_certificate(directory, nodes):
     """One for the addresses of all nodes. Returns the environment through which they find it."""
-    program = harness.ROOT / "target/release/dqlitepy"
     hosts = [f"10.77.0.{number}" for number in range(1, nodes + 1)]
-    subprocess.run([program, "certs", directory, ",".join(hosts)], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run([PROGRAM, "certs", directory, ",".join(hosts)], check=True, stdout=subprocess.DEVNULL)
     (certificate,) = directory.glob("*/cluster.crt")
     return {"DQLITEPY_TLS_CERT": str(certificate), "DQLITEPY_TLS_KEY": str(certificate.with_suffix(".key"))}
 

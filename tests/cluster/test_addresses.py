@@ -3,10 +3,12 @@
 import shutil
 import threading
 
-import harness
 import pytest
-from harness import INVALID, MISUSE, NOLEADER, OK, PORT, wait_until
-from test_join import START, VOTER, expect_members, expect_one_cluster, expect_voters, quick
+from support import harness, wait_until
+from support.harness import INVALID, MISUSE, NOLEADER, OK
+from support.network import PORT
+
+from .test_join import START, VOTER, expect_members, expect_one_cluster, expect_voters
 
 
 def renumber(node, host):
@@ -27,7 +29,6 @@ def end(node, how="quit"):
     getattr(node.worker, how)()
 
 
-@quick
 @pytest.mark.parametrize("how", ["quit", "kill"])
 def test_a_node_that_is_alone_accepts_its_new_address(cluster, how):
     one = cluster(1, listed=False)
@@ -47,7 +48,6 @@ def test_a_node_that_is_alone_accepts_its_new_address(cluster, how):
     expect_one_cluster(one)
 
 
-@quick
 @pytest.mark.parametrize("listed", [True, False])
 def test_a_member_changes_its_address_in_one_step(cluster, listed):
     three = cluster(3).start()
@@ -82,7 +82,6 @@ def copy_of(node, directory):
     return copy
 
 
-@quick
 def test_a_copy_does_not_take_the_place_of_a_node_that_runs(cluster):
     """Neither of a member nor of a node that is alone."""
     three = cluster(3).start()
@@ -106,6 +105,7 @@ def test_a_copy_does_not_take_the_place_of_a_node_that_runs(cluster):
     expect_refusal(reply, MISUSE, "still runs")
 
 
+@pytest.mark.long
 def test_a_stale_copy_undoes_nothing(cluster):
     """A member goes on with a copy that lacks what it acknowledged, at another address, and only one other member has that."""
     three = cluster(3, options={"standbys": 0}).start()
@@ -129,6 +129,7 @@ def test_a_stale_copy_undoes_nothing(cluster):
     assert copy.query("SELECT count(*) AS n FROM t")[0]["n"] >= rows[0]["n"] + 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("delay", [0.0, 0.02, 0.05, 0.1, 0.2, 0.5])
 def test_killed_while_it_changes_its_address(cluster, delay):
     three = cluster(3).start()
@@ -144,6 +145,7 @@ def test_killed_while_it_changes_its_address(cluster, delay):
     expect_one_cluster(three)
 
 
+@pytest.mark.long
 def test_a_spare_changes_its_address(cluster):
     """It has no log, and knows of its cluster by its files alone."""
     three = cluster(3, options={"standbys": 0}).start()
@@ -156,6 +158,7 @@ def test_a_spare_changes_its_address(cluster):
     expect_one_cluster(three)
 
 
+@pytest.mark.long
 def test_without_a_leader_a_member_goes_on_alone_at_its_new_address(cluster):
     """Two voters need each other, and neither finds the other one. The data of one of them is enough."""
     two = cluster(2).start()
@@ -176,6 +179,7 @@ def test_without_a_leader_a_member_goes_on_alone_at_its_new_address(cluster):
     expect_one_cluster(two)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("standbys", [3, 0])
 def test_a_leader_that_a_member_has_never_heard_of(cluster, standbys):
     """It joined while the member was away, and leads when that comes back, which has lost its vote. Without a place for a
@@ -214,7 +218,6 @@ def named_as_by_debian(made, folder, own_address):
     made.workers.append(made.observer)
 
 
-@quick
 def test_hosts_that_have_their_own_name_at_a_loopback_address(cluster, tmp_path):
     """As Debian's installer writes it. A node listens there and where the others look for it."""
     three = cluster(3)
@@ -224,6 +227,7 @@ def test_hosts_that_have_their_own_name_at_a_loopback_address(cluster, tmp_path)
     expect_one_cluster(three)
 
 
+@pytest.mark.long
 def test_hosts_that_know_their_own_name_at_a_loopback_address_only(cluster, tmp_path):
     """Nobody else could come there: the first start says so at once, and what helps."""
     three = cluster(3)

@@ -3,7 +3,8 @@
 import os
 import time
 
-from harness import wait_until
+import pytest
+from support import wait_until
 
 BACK = 60.0
 MISSED = 6000
@@ -21,6 +22,7 @@ def applied(node):
     return figure["samples"][0]["value"] if figure else 0
 
 
+@pytest.mark.long
 def test_a_member_applies_what_it_missed_without_reading_all_for_each(cluster, capsys):
     """Amid it a snapshot begins, which takes the connection that was kept for applying, and ends when all is applied."""
     three = cluster(3).start()

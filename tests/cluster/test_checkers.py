@@ -6,10 +6,10 @@ from collections import Counter
 from itertools import permutations
 from math import inf
 
-import checkers
+from support import checkers
 import pytest
-import storm
-from checkers import DONE, MAYBE, NOT, Event, Operation, check_bank, check_registers, check_rows, linearizable
+from . import storm
+from support.checkers import DONE, MAYBE, NOT, Event, Operation, check_bank, check_registers, check_rows, linearizable
 
 
 def write(began, ended, new):

@@ -5,10 +5,10 @@ import shutil
 from pathlib import Path
 
 import pytest
-from harness import wait_until
-from hosts import WAIT, addresses
+from support import wait_until
+from support.program import addresses
 
-quick = pytest.mark.quick
+from .hosts import WAIT
 
 
 def ids(site, hosts):
@@ -29,7 +29,6 @@ def with_a_row(site, text, *names):
     return hosts
 
 
-@quick
 def test_lost_hosts_stop_when_they_find_the_recovered_cluster(site):
     survivor, *lost = hosts = with_a_row(site, "old", "a", "b", "c")
     before = site.status(hosts).get("cluster_id")
@@ -75,7 +74,6 @@ def test_lost_hosts_stop_when_they_find_the_recovered_cluster(site):
     assert lost[1].wait_for_exit() == 1
 
 
-@quick
 def test_a_drill_stops_nobody_even_if_its_address_becomes_a_members(site):
     hosts = with_a_row(site, "production", "a", "b", "c")
     [drill] = site.add("drill")
@@ -91,11 +89,10 @@ def test_a_drill_stops_nobody_even_if_its_address_becomes_a_members(site):
     site.leader(hosts).wait_for_log(f"member's address {drill.address} belongs to the cluster")
     hosts[2].serve(hosts)
     hosts[2].wait_for("/healthz")
-    assert all(host.runs() for host in [*hosts, drill])
+    assert all(host.alive for host in [*hosts, drill])
     assert site.sql(hosts, "SELECT a FROM t") == "production"
 
 
-@quick
 def test_a_stale_name_does_not_lead_a_client_into_another_cluster(site):
     ours = with_a_row(site, "ours", "a", "b", "c")
     [other] = with_a_row(site, "theirs", "other")
@@ -126,6 +123,7 @@ def test_a_stale_name_does_not_lead_a_client_into_another_cluster(site):
     assert other.wait_for_exit() == 1 and f"belongs to the cluster {their_id}" in other.log()
 
 
+@pytest.mark.long
 def test_a_volume_of_an_earlier_cluster_with_the_same_names_is_kept_out(site):
     """Its log is longer, so raft alone would let it lead."""
     hosts = with_a_row(site, "earlier", "a", "b", "c")
@@ -154,6 +152,7 @@ def test_a_volume_of_an_earlier_cluster_with_the_same_names_is_kept_out(site):
     assert done.returncode == 1 and "a:9001 belongs to another cluster" in done.stderr, done
 
 
+@pytest.mark.long
 def test_a_cluster_of_an_earlier_version_gets_one_id_and_keeps_it(site):
     hosts = with_a_row(site, "kept", "a", "b", "c")
     for host in hosts:
@@ -168,6 +167,7 @@ def test_a_cluster_of_an_earlier_version_gets_one_id_and_keeps_it(site):
     assert common_id(site, hosts) == made
 
 
+@pytest.mark.long
 @pytest.mark.skipif("DQLITEPY_OLD_PROGRAM" not in os.environ, reason="DQLITEPY_OLD_PROGRAM names no earlier build")
 def test_members_are_upgraded_and_downgraded_one_by_one(site):
     old = Path(os.environ["DQLITEPY_OLD_PROGRAM"])

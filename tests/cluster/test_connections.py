@@ -2,11 +2,10 @@
 
 import time
 
-import pytest
-from harness import PORT, run, wait_until
+from support import wait_until
+from support.network import PORT, run
 
 
-@pytest.mark.quick
 def test_followers_are_connected_before_an_election(cluster):
     """Otherwise the request for a vote and its answer would wait for a new connection each."""
     three = cluster(3)

@@ -3,9 +3,10 @@
 import subprocess
 import time
 
-import checkers
+from support import checkers
 import pytest
-from harness import OK, UNKNOWN, wait_until
+from support import wait_until
+from support.harness import OK, UNKNOWN
 
 SIZE = "96m"  # raft keeps three segments of 8 MiB prepared
 
@@ -65,7 +66,7 @@ def rows_under(cluster, node):
     return node.open_db().query("SELECT k, length(filling) AS bytes FROM rows ORDER BY k")
 
 
-@pytest.mark.parametrize("who", [pytest.param("follower", marks=pytest.mark.quick), "leader"])
+@pytest.mark.parametrize("who", ["follower", pytest.param("leader", marks=pytest.mark.long)])
 def test_full_disk(three, who):
     """The others go on; a leader steps down, and what it had begun is of unknown outcome. With space again it goes on, too."""
     three[1].open_db().exec("CREATE TABLE rows(k TEXT, filling BLOB)")

@@ -13,10 +13,12 @@ import sys
 import threading
 import time
 
-import checkers
+from support import checkers
 import pytest
-import storm
-from harness import OK, PORT, run, wait_until
+from . import storm
+from support import wait_until
+from support.harness import OK
+from support.network import PORT, run
 
 ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "5"))
 LONG = ROUNDS >= 50
@@ -112,7 +114,6 @@ def check_best(gaps):
     assert min(gap[1] for gap in gaps) <= 2.0
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("encrypted", [False, True])
 def test_leader_killed(cluster, capsys, monkeypatch, tmp_path, encrypted):
     for name, path in storm.create_certificate(tmp_path / "certificates", 3).items() if encrypted else ():
@@ -134,7 +135,6 @@ def test_leader_killed(cluster, capsys, monkeypatch, tmp_path, encrypted):
     assert not LONG or median <= 0.1
 
 
-@pytest.mark.quick
 def test_leader_stopped(cluster, capsys):
     three = cluster(3)
     writers, gaps = writing(three), []
@@ -159,10 +159,10 @@ def test_leader_stopped(cluster, capsys):
 @pytest.mark.parametrize(
     ("fault", "encrypted"),
     [
-        pytest.param("cut", False, marks=pytest.mark.quick),
-        ("cut", True),
-        ("paused", False),
-        pytest.param("paused", True, marks=pytest.mark.quick),
+        ("cut", False),
+        pytest.param("cut", True, marks=pytest.mark.long),
+        pytest.param("paused", False, marks=pytest.mark.long),
+        ("paused", True),
     ],
 )
 def test_host_of_the_leader_disappears(cluster, capsys, monkeypatch, tmp_path, encrypted, fault):
@@ -195,6 +195,7 @@ def can_write(node):
     return node.open_db().worker.call("exec", sql="INSERT INTO rows VALUES (1)").code == OK
 
 
+@pytest.mark.long
 def test_a_host_vanishes_and_one_follower_is_behind(cluster):
     """Who has the whole log may ask while the other one still believes in the leader; then that one asks, in vain. With this latency
     there are no heartbeats, which would make both notice within a second."""
@@ -222,6 +223,7 @@ def test_a_host_vanishes_and_one_follower_is_behind(cluster):
     assert len(gaps) == 4 and max(gaps) <= TWO_TIMEOUTS + A_CALL, gaps
 
 
+@pytest.mark.long
 def test_a_follower_killed_is_not_noticed(cluster, capsys):
     three = cluster(3)
     writers, gaps = writing(three), []
@@ -255,6 +257,7 @@ print(count)
 """
 
 
+@pytest.mark.long
 def test_a_forwarder_of_a_dead_member_is_dialled_with_pauses(cluster):
     """It takes every connection, and ends it as nobody is behind it."""
     three = cluster(3)
@@ -272,6 +275,7 @@ def term_of(node):
     return told["samples"][0]["value"]
 
 
+@pytest.mark.long
 def test_links_that_drop_and_return_do_no_harm(cluster, capsys):
     """The same leader goes on after half a second. Its own carrier stays up: otherwise the kernel forgets its neighbours, and may
     ask for them again only after a second, in which the leader is replaced."""
@@ -291,6 +295,7 @@ def test_links_that_drop_and_return_do_no_harm(cluster, capsys):
     check_rows(three)
 
 
+@pytest.mark.long
 def test_links_that_flap(cluster, capsys):
     """Down and up, again and again, for half of the time and under load: nothing is lost, and a leader is replaced only
     where it was silent for as long as its members wait. TCP sends again later, so several outages may be one to it."""
@@ -330,16 +335,19 @@ def resets(cluster, choose):
     check_rows(three)
 
 
+@pytest.mark.long
 def test_a_follower_whose_connections_are_reset_deposes_nobody(cluster):
     """It takes the end of its links for the leader's end; the others know better."""
     resets(cluster, lambda _, followers, number: [followers[number % 2]])
 
 
+@pytest.mark.long
 def test_followers_whose_connections_are_reset_at_once_depose_nobody(cluster):
     """Neither of them has a leader for a while, and each would vote for the other."""
     resets(cluster, lambda _, followers, number: followers)
 
 
+@pytest.mark.long
 def test_a_leader_whose_connections_are_reset_stays(cluster):
     resets(cluster, lambda leader, *_: [leader])
 
@@ -358,6 +366,7 @@ def one_has_not_heard_of_its_promotion(cluster):
     return leader, other, third
 
 
+@pytest.mark.long
 def test_a_member_that_has_not_heard_of_its_promotion_votes(cluster):
     """If the leader goes the other two are a majority, and find a leader."""
     leader, other, third = one_has_not_heard_of_its_promotion(cluster)
@@ -367,6 +376,7 @@ def test_a_member_that_has_not_heard_of_its_promotion_votes(cluster):
     assert other.cluster.members()[third.id][1] == 0
 
 
+@pytest.mark.long
 def test_it_votes_when_the_leader_s_host_vanishes(cluster):
     """It has no timer, and until TCP notices, after half a minute, its link looks alive."""
     leader, other, _ = one_has_not_heard_of_its_promotion(cluster)
@@ -376,6 +386,7 @@ def test_it_votes_when_the_leader_s_host_vanishes(cluster):
     assert time.monotonic() - began < 11
 
 
+@pytest.mark.long
 def test_no_election_without_a_fault(cluster, capsys):
     """Full write load from all nodes: the machine has no core left, and still the leader stays. CLUSTER_SOAK=3600 for long."""
     three = cluster(3)
@@ -399,6 +410,7 @@ def test_no_election_without_a_fault(cluster, capsys):
     check_rows(three)
 
 
+@pytest.mark.long
 def test_large_transactions_on_a_slow_link_depose_nobody(cluster):
     """64 MB over 1 Gbit/s: nobody stands for election, not even to be refused."""
     three = slow_links(cluster)
@@ -411,7 +423,6 @@ def test_large_transactions_on_a_slow_link_depose_nobody(cluster):
         assert {term_of(node) for node in three.nodes} == {term}
 
 
-@pytest.mark.quick
 def test_members_that_store_slowly_depose_nobody(cluster):
     """The followers get a hundredth of a processor while they store 64 MB, and answer long after they have received it."""
     three = cluster(3).start()
@@ -473,6 +484,7 @@ def amid_large_transactions(cluster, capsys, what, fault, back, limits):
     assert median <= (limits[0] if many else 2.5) and worst <= (limits[1] if many or LONG else 6.0)
 
 
+@pytest.mark.long
 def test_leader_killed_amid_large_transactions(cluster, capsys):
     def back(leader):
         leader.kill()
@@ -482,6 +494,7 @@ def test_leader_killed_amid_large_transactions(cluster, capsys):
     amid_large_transactions(cluster, capsys, "kill -9 amid 64 MB", lambda node: node.worker.process.kill(), back, (0.2, 1.0))
 
 
+@pytest.mark.long
 def test_leader_stopped_amid_large_transactions(cluster, capsys):
     stops = []
 
@@ -500,6 +513,7 @@ def applied(node):
     return node.worker.ok("metrics")["dqlitepy_node_applied_index"]["samples"][0]["value"]
 
 
+@pytest.mark.long
 def test_leader_killed_amid_snapshots(cluster, capsys):
     """Both survivors are writing one of their own, which has nothing to do with the leader."""
     three = cluster(3, options={"snapshot_params": [64, 64, 0]}).start()

@@ -1,12 +1,11 @@
 """When `dqlitepy serve` founds a cluster, and what it waits for."""
 
 import pytest
-from hosts import addresses
+from support.program import addresses
 
 UNANIMOUS = ("--bootstrap", "unanimous")
 
 
-@pytest.mark.quick
 def test_a_first_member_without_its_volume_waits_for_names_that_do_not_resolve(site):
     first, second, third = hosts = site.add("a", "b", "c")
     first.serve(hosts, *UNANIMOUS)
@@ -32,7 +31,6 @@ def test_a_first_member_without_its_volume_waits_for_names_that_do_not_resolve(s
     assert site.sql([first], "SELECT a FROM t") == "kept"
 
 
-@pytest.mark.quick
 def test_the_default_warns_when_it_founds_without_answers(site):
     first, second = hosts = site.add("a", "b")
     first.serve(hosts)
@@ -47,7 +45,6 @@ def test_the_default_warns_when_it_founds_without_answers(site):
     assert "without an answer" not in first.log()
 
 
-@pytest.mark.quick
 def test_never_and_force(site):
     first, second = hosts = site.add("a", "b")
     first.serve(hosts, DQLITEPY_BOOTSTRAP="never")
@@ -57,7 +54,7 @@ def test_never_and_force(site):
     second.wait_for_log("in a new cluster")
 
 
-@pytest.mark.parametrize("listed", [True, pytest.param(False, marks=pytest.mark.quick)])
+@pytest.mark.parametrize("listed", [pytest.param(True, marks=pytest.mark.long), False])
 def test_a_start_waits_for_the_nodes_own_name(site, listed):
     [host] = site.add("a")
     site.resolve([])

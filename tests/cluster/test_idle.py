@@ -6,8 +6,8 @@ import threading
 import time
 from pathlib import Path
 
-import pytest
-from harness import OK, wait_until
+from support import wait_until
+from support.harness import OK
 
 ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "3"))
 
@@ -64,7 +64,6 @@ def with_a_row(cluster):
     return three
 
 
-@pytest.mark.quick
 def test_an_idle_cluster_sleeps_and_writes_nothing(cluster, capsys):
     wakes, _ = come_to_rest(with_a_row(cluster))
     with capsys.disabled():
@@ -78,7 +77,6 @@ def next_write(node):
     return time.monotonic() - began
 
 
-@pytest.mark.quick
 def test_the_leader_of_an_idle_cluster_disappears(cluster, capsys):
     """Fewer heartbeats must not make this slower. With raft's timers it would take 3 s at least."""
     three, gaps = with_a_row(cluster), []

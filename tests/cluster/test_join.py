@@ -5,14 +5,15 @@ import random
 import threading
 import time
 
-import harness
+from support import harness
 import pytest
-from harness import INVALID, MISUSE, NOLEADER, NOTFOUND, OK, PORT, RETRY, SHUTDOWN, SLACK, SQL, STOPPED, TIMEOUT, UNKNOWN, wait_until
+from support import wait_until
+from support.harness import INVALID, MISUSE, NOLEADER, NOTFOUND, OK, RETRY, SHUTDOWN, SLACK, SQL, STOPPED, TIMEOUT, UNKNOWN
+from support.network import PORT
 
 VOTER, SPARE = 0, 2
 BOOTSTRAP_ID = 0x2DC171858C3155BE
 START = 30.0  # what a start may take, as the header says
-quick = pytest.mark.quick
 
 
 def expect_members(cluster, nodes, addresses=None, seconds=20.0):
@@ -76,7 +77,14 @@ def expect_one_cluster(cluster, nodes=None):
 # ---- starting ----
 
 
-@pytest.mark.parametrize("ids", [(1, 2, 3), (33, 22, 11), pytest.param((BOOTSTRAP_ID, 1, 2**64 - 1), marks=quick)])
+@pytest.mark.parametrize(
+    "ids",
+    [
+        pytest.param((1, 2, 3), marks=pytest.mark.long),
+        pytest.param((33, 22, 11), marks=pytest.mark.long),
+        (BOOTSTRAP_ID, 1, 2**64 - 1),
+    ],
+)
 def test_all_at_once(cluster, ids):
     three = cluster(3)
     for node, id in zip(three.nodes, ids):
@@ -86,6 +94,7 @@ def test_all_at_once(cluster, ids):
     expect_one_cluster(three)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("order", list(itertools.permutations((1, 2, 3))), ids=str)
 def test_in_any_order(cluster, order):
     """Each process starts when the one before it is up; who comes before the first of the list waits for it."""
@@ -99,6 +108,7 @@ def test_in_any_order(cluster, order):
     expect_one_cluster(three)
 
 
+@pytest.mark.long
 def test_start_returns_when_the_join_is_confirmed(cluster):
     """Right after start a node is a member and can be used, and it was not quick by luck: three rounds. Two of two are
     no more than one, so the second one votes only when there is a third."""
@@ -112,6 +122,7 @@ def test_start_returns_when_the_join_is_confirmed(cluster):
         three.finish()
 
 
+@pytest.mark.long
 def test_the_list_may_hold_blanks_doubles_and_members_that_do_not_exist(cluster):
     three = cluster(3)
     nowhere, refusing = f"{three.net.host(99)}:{PORT}", f"{three.net.host(1)}:9999"
@@ -121,6 +132,7 @@ def test_the_list_may_hold_blanks_doubles_and_members_that_do_not_exist(cluster)
     expect_one_cluster(three)
 
 
+@pytest.mark.long
 def test_a_name_that_does_not_resolve(cluster):
     """It is one more member that does not answer, wherever it stands in the list, also as the first one who could found."""
     two = cluster(2)
@@ -139,6 +151,7 @@ def test_a_name_that_does_not_resolve(cluster):
     two.nodes.remove(fourth)
 
 
+@pytest.mark.long
 def test_a_node_whose_cluster_is_not_there_waits_and_joins_when_it_comes(cluster):
     three = cluster(3, options={"timeout": 2000})
     second = three[2]
@@ -156,6 +169,7 @@ def test_a_node_whose_cluster_is_not_there_waits_and_joins_when_it_comes(cluster
     expect_one_cluster(three)
 
 
+@pytest.mark.long
 def test_stop_ends_a_start_that_waits(cluster):
     three = cluster(3)
     waiting = three[2].begin()
@@ -172,6 +186,7 @@ def test_stop_ends_a_start_that_waits(cluster):
     expect_one_cluster(three)
 
 
+@pytest.mark.long
 def test_destroy_ends_a_start_that_waits(cluster):
     three = cluster(3)
     waiting = three[2].begin()
@@ -183,6 +198,7 @@ def test_destroy_ends_a_start_that_waits(cluster):
     assert time.monotonic() - began < 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [2, 5, 9])
 def test_other_sizes(cluster, size):
     many = cluster(size)
@@ -193,6 +209,7 @@ def test_other_sizes(cluster, size):
         expect_voters(many, 3)
 
 
+@pytest.mark.long
 def test_a_member_that_is_in_nobodys_list_joins_through_its_own(cluster):
     three = cluster(3).start()
     fourth = three.add_node(id=44, list=three.net.address(2))
@@ -202,7 +219,12 @@ def test_a_member_that_is_in_nobodys_list_joins_through_its_own(cluster):
 
 @pytest.mark.parametrize(
     "how,who",
-    [("unplugged", "follower"), ("unplugged", "leader"), ("paused", "follower"), pytest.param("paused", "leader", marks=quick)],
+    [
+        pytest.param("unplugged", "follower", marks=pytest.mark.long),
+        pytest.param("unplugged", "leader", marks=pytest.mark.long),
+        pytest.param("paused", "follower", marks=pytest.mark.long),
+        ("paused", "leader"),
+    ],
 )
 def test_joining_while_a_member_is_unreachable(cluster, how, who):
     """It is the first one that is asked. A leader is given up first, and whoever follows it takes the fourth in."""
@@ -250,7 +272,14 @@ def with_hosts(net, file):
     net.enter = lambda number: [*hosts, *enter(number)]
 
 
-@pytest.mark.parametrize("kind", ["ipv6", pytest.param("ipv6, all interfaces", marks=pytest.mark.quick), "names"])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        pytest.param("ipv6", marks=pytest.mark.long),
+        "ipv6, all interfaces",
+        pytest.param("names", marks=pytest.mark.long),
+    ],
+)
 def test_other_addresses_between_hosts(cluster, tmp_path, kind):
     """Three voters and a spare, which after a restart knows of the others from cluster.yaml alone."""
     made = cluster(3, options={"standbys": 0})
@@ -277,6 +306,7 @@ def test_other_addresses_between_hosts(cluster, tmp_path, kind):
 # ---- restarts and crashes ----
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["kill", "stop"])
 def test_restart_of_all(cluster, end):
     three = cluster(3).start()
@@ -295,6 +325,7 @@ def test_restart_of_all(cluster, end):
     assert three[1].query("SELECT count(*) AS n FROM seen") == [{"n": 12}]
 
 
+@pytest.mark.long
 def test_restart_of_one_after_another(cluster):
     three = cluster(3).start()
     expect_one_cluster(three)
@@ -306,6 +337,7 @@ def test_restart_of_one_after_another(cluster):
         expect_one_cluster(three)
 
 
+@pytest.mark.long
 def test_stop_and_start_in_the_same_process(cluster):
     three = cluster(3).start()
     for number in (2, 1, 3, 1):
@@ -314,6 +346,7 @@ def test_stop_and_start_in_the_same_process(cluster):
         expect_one_cluster(three)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("victim", [1, 2])
 def test_killed_during_the_first_start(cluster, victim):
     """At whatever moment; starting again is the cure, in a directory as the crash left it."""
@@ -333,6 +366,7 @@ def test_killed_during_the_first_start(cluster, victim):
         three.finish()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("file", ["dqlite-lock", "cluster.yaml", "info.yaml", "metadata1"])
 def test_killed_while_it_founds_a_cluster(cluster, file):
     """As soon as the file is there; the next start founds it all the same."""
@@ -349,6 +383,7 @@ def test_killed_while_it_founds_a_cluster(cluster, file):
         node.wipe()
 
 
+@pytest.mark.long
 def test_killed_again_and_again_during_the_first_start(cluster):
     three = cluster(3)
     three[1].start()
@@ -363,7 +398,15 @@ def test_killed_again_and_again_during_the_first_start(cluster):
     expect_one_cluster(three)
 
 
-@pytest.mark.parametrize("number,id", [(2, 2), pytest.param(1, 1, marks=quick), (1, BOOTSTRAP_ID), (3, 1)])
+@pytest.mark.parametrize(
+    "number,id",
+    [
+        pytest.param(2, 2, marks=pytest.mark.long),
+        (1, 1),
+        pytest.param(1, BOOTSTRAP_ID, marks=pytest.mark.long),
+        pytest.param(3, 1, marks=pytest.mark.long),
+    ],
+)
 def test_a_wiped_node_joins_anew_under_its_old_id(cluster, number, id):
     three = cluster(3)
     for node in three.nodes:
@@ -387,6 +430,7 @@ def test_a_wiped_node_joins_anew_under_its_old_id(cluster, number, id):
     expect_one_cluster(three)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("delay", [0.0, 0.03, 0.1, 0.3])
 def test_a_wiped_node_killed_while_it_joins_anew(cluster, delay):
     three = cluster(3).start()
@@ -400,6 +444,7 @@ def test_a_wiped_node_killed_while_it_joins_anew(cluster, delay):
     expect_one_cluster(three)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("delay", [None, 1.0])
 def test_a_wiped_node_does_not_vote_away_what_it_acknowledged(cluster, delay):
     """Rows that 1 and 3 acknowledged while 2 was away. 3 is wiped and starts again, with 1 there for `delay` seconds or
@@ -450,7 +495,6 @@ def move_lead(cluster, node):
     return leader is node
 
 
-@quick
 def test_the_first_of_the_list_wiped_while_the_others_are_down(cluster):
     """Never two clusters in silence: what was founded anew stops serving when it meets the old one, and says why."""
     three = cluster(3).start()
@@ -491,6 +535,7 @@ def test_the_first_of_the_list_wiped_while_the_others_are_down(cluster):
     assert {id for id in three.members(others)} >= {2, 3}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("company", ["one", "two", "old"])
 def test_the_wiped_first_has_got_company_when_the_others_return(cluster, company):
     """Its new cluster has more members than itself by then: a new one, two, which are a majority without it, or one that was
@@ -561,6 +606,7 @@ def expect_refusal(node, seconds):
     wait_until(refused, 30, lambda: replies[-1])
 
 
+@pytest.mark.long
 def test_a_minority_refuses_and_recovers(cluster):
     three = cluster(3, options={"timeout": 3000}).start()
     expect_one_cluster(three)
@@ -576,7 +622,7 @@ def test_a_minority_refuses_and_recovers(cluster):
     # Of the refused ones only those whose outcome was unknown may be there.
 
 
-@pytest.mark.parametrize("who", [pytest.param("leader", marks=quick), "follower"])
+@pytest.mark.parametrize("who", ["leader", pytest.param("follower", marks=pytest.mark.long)])
 def test_a_partitioned_minority_refuses_and_recovers(cluster, who):
     three = cluster(3, options={"timeout": 3000}).start()
     expect_one_cluster(three)
@@ -594,6 +640,7 @@ def test_a_partitioned_minority_refuses_and_recovers(cluster, who):
 # ---- what cannot be ----
 
 
+@pytest.mark.long
 def test_an_id_that_another_member_has(cluster):
     three = cluster(3).start()
     thief = three.add_node(id=2, list=three.list)
@@ -604,6 +651,7 @@ def test_an_id_that_another_member_has(cluster):
     expect_one_cluster(three)
 
 
+@pytest.mark.long
 def test_an_address_that_another_member_has(cluster):
     """A wiped node that comes back under another id."""
     three = cluster(3).start()
@@ -619,6 +667,7 @@ def test_an_address_that_another_member_has(cluster):
     rest[0].open_db().exec("CREATE TABLE IF NOT EXISTS seen(a)")
 
 
+@pytest.mark.long
 def test_two_processes_on_one_directory(cluster):
     two = cluster(2).start()
     twin = two.add_node(id=2, list=two.list, address=two.net.address(2))
@@ -632,6 +681,7 @@ def test_two_processes_on_one_directory(cluster):
 # ---- clients ----
 
 
+@pytest.mark.long
 def test_client_calls_on_three_nodes(cluster):
     three = cluster(3).start()
     expect_one_cluster(three)
@@ -652,6 +702,7 @@ def test_client_calls_on_three_nodes(cluster):
     expect_one_cluster(three)
 
 
+@pytest.mark.long
 def test_removing_down_to_the_last(cluster):
     three = cluster(3).start()
     expect_one_cluster(three)
@@ -672,6 +723,7 @@ def test_removing_down_to_the_last(cluster):
     assert last.query("SELECT count(*) AS n FROM seen") == [{"n": 4}]
 
 
+@pytest.mark.long
 def test_a_removed_node_is_added_again(cluster):
     """While it runs, and after a restart; it gets what it missed."""
     three = cluster(3).start()
@@ -700,6 +752,7 @@ def with_a_spare(cluster):
     return made, spare
 
 
+@pytest.mark.long
 def test_a_client_that_knows_only_a_spare(cluster):
     made, spare = with_a_spare(cluster)
     leader = made.leader()
@@ -723,6 +776,7 @@ def test_a_client_that_knows_only_a_spare(cluster):
     assert replies[0].code == NOLEADER and "0 of 3 voters answered; 2 needed" in replies[0].error, str(replies[0])
 
 
+@pytest.mark.long
 def test_a_client_whose_list_is_old(cluster):
     """All that it knows have left. One of them still runs, and its list is old too, but names one that is there."""
     made = cluster(3)
@@ -738,6 +792,7 @@ def test_a_client_whose_list_is_old(cluster):
     assert made.leader(addresses=f"{gone.address},{away.address}") in left
 
 
+@pytest.mark.long
 def test_a_list_that_leads_into_another_cluster(cluster):
     """Two of three voters are gone, and at the address of one of them another cluster was founded, by hand and without a
     list. Who knows only the spare must not be brought there in silence: what he writes would be missing in his own."""
@@ -756,7 +811,6 @@ def test_a_list_that_leads_into_another_cluster(cluster):
     assert made.leader(addresses=spare.address) in others
 
 
-@quick
 def test_a_list_that_names_a_member_of_another_cluster(cluster):
     """By a wrong address, which leads a cluster of its own: the new nodes join that one, and found none beside it."""
     made = cluster(3)
@@ -771,7 +825,6 @@ def test_a_list_that_names_a_member_of_another_cluster(cluster):
         assert node.query("SELECT a FROM theirs") == []
 
 
-@quick
 def test_nodes_that_were_started_alone_are_added_from_another_process(cluster):
     """As dqlitepy's guide does it: nodes without a list, each in a process of its own, and one call of the client for each."""
     three = cluster(3, listed=False)
@@ -786,6 +839,7 @@ def test_nodes_that_were_started_alone_are_added_from_another_process(cluster):
     expect_one_cluster(three)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("data", ["a table", "an open database", "a member"])
 def test_a_node_that_is_in_use_is_not_added_from_another_process(cluster, data):
     """Nobody can take it away from its users; the message says what to do."""
@@ -807,6 +861,7 @@ def test_a_node_that_is_in_use_is_not_added_from_another_process(cluster, data):
         node.open_db().exec("CREATE TABLE others(a)")
 
 
+@pytest.mark.long
 def test_a_node_that_cannot_reach_the_leader_keeps_its_own_cluster(cluster):
     """It is asked to join by somebody who reaches both."""
     two = cluster(2, listed=False)
@@ -821,6 +876,7 @@ def test_a_node_that_cannot_reach_the_leader_keeps_its_own_cluster(cluster):
     expect_one_cluster(two)
 
 
+@pytest.mark.long
 def test_add_of_an_address_that_does_not_answer(cluster):
     """It becomes a spare, which nobody counts on."""
     one = cluster(1)
@@ -833,6 +889,7 @@ def test_add_of_an_address_that_does_not_answer(cluster):
     assert one.members().get(9, (None, SPARE))[1] == SPARE
 
 
+@pytest.mark.long
 def test_a_client_without_a_cluster(cluster):
     one = cluster(1)
     refusing, nowhere = one.net.address(1), f"10.77.0.99:{PORT}"
@@ -861,6 +918,7 @@ def ids(worker, name="client"):
     return {member["id"]: member["role"] for member in worker.ok("cluster", name=name)}
 
 
+@pytest.mark.long
 def test_flow_of_the_readme(cluster):
     """Two nodes alike, without a list; started; the second is added."""
     one, worker, addresses = several(cluster, 2)
@@ -875,6 +933,7 @@ def test_flow_of_the_readme(cluster):
     assert worker.ok("query", name="n2", sql="SELECT a FROM t") == [{"a": 1}]
 
 
+@pytest.mark.long
 def test_flow_of_the_guide_with_a_list(cluster):
     one, worker, addresses = several(cluster, 3, csv=True)
     for number in (1, 2, 3):
@@ -883,6 +942,7 @@ def test_flow_of_the_guide_with_a_list(cluster):
     assert ids(worker) == {1: VOTER, 2: VOTER, 3: VOTER}
 
 
+@pytest.mark.long
 def test_flow_of_the_guide_with_adding(cluster):
     one, worker, addresses = several(cluster, 3)
     worker.ok("start", name="n1")
@@ -899,6 +959,7 @@ def test_flow_of_the_guide_with_adding(cluster):
         assert worker.ok("query", name=f"n{number}", sql="SELECT a FROM t") == [{"a": 1}]
 
 
+@pytest.mark.long
 def test_a_node_with_data_of_its_own_is_never_added(cluster):
     one, worker, addresses = several(cluster, 2)
     for name in ("n1", "n2"):
@@ -913,6 +974,7 @@ def test_a_node_with_data_of_its_own_is_never_added(cluster):
     assert ids(worker) == {1: VOTER}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("delay", [0.0, 0.004, 0.007, 0.01, 0.014, 0.03, 0.06, 0.1, 0.2])
 def test_a_crash_while_a_blank_node_is_added(cluster, delay):
     """At any step of the reset; starting both again gives one cluster of two, or two whole ones that can be joined."""

@@ -13,8 +13,10 @@ import threading
 
 import pytest
 import yaml
-from harness import ROOT, wait_until
-from hosts import PROGRAM, WAIT, addresses
+from support import PROGRAM, ROOT, wait_until
+from support.program import addresses
+
+from .hosts import WAIT
 
 FILES = ROOT / "packaging/container"
 MANIFEST = {it["kind"] + "/" + it["metadata"]["name"]: it for it in yaml.safe_load_all((FILES / "statefulset.yaml").read_text())}
@@ -74,16 +76,16 @@ class StatefulSet:
                 os.chown(pod.dir, 0, POD["securityContext"]["fsGroup"])
                 pod.dir.chmod(0o2775)
             sandbox = ["sh", "-c", SANDBOX, "sh", self.root, pod.dir, VOLUME, "chroot", f"--userspec={USER}", self.root]
-            pod.spawn(*sandbox, *self.command, **self.environment(pod))
+            pod.spawn_command(*sandbox, *self.command, **self.environment(pod))
         for pod in pods:
             self.wait_for(pod, "livenessProbe")
-        self.site.resolve([pod for pod in self.pods if pod.runs()])
+        self.site.resolve([pod for pod in self.pods if pod.alive])
 
     def delete(self, *pods):
         for pod in pods:
             pod.send(signal.SIGTERM)
         assert [pod.wait_for_exit() for pod in pods] == [0] * len(pods), [pod.log() for pod in pods]
-        self.site.resolve([pod for pod in self.pods if pod.runs()])
+        self.site.resolve([pod for pod in self.pods if pod.alive])
 
     def probe(self, pod, name):
         get = CONTAINER[name]["httpGet"]
@@ -117,7 +119,6 @@ def stateful_set(site):
     return made
 
 
-@pytest.mark.quick
 def test_the_manifest_has_the_settings_that_the_tests_assume():
     assert MANIFEST[f"Service/{SET['serviceName']}"]["spec"]["publishNotReadyAddresses"]
     assert SET["podManagementPolicy"] == "Parallel"
@@ -128,7 +129,6 @@ def test_the_manifest_has_the_settings_that_the_tests_assume():
         assert selector.get("matchLabels", selector) == SET["template"]["metadata"]["labels"], name
 
 
-@pytest.mark.quick
 def test_first_start_full_restart_and_a_lost_volume(site, stateful_set):
     pods = stateful_set.pods[:3]
     identity = site.status(pods)["cluster_id"]
@@ -142,6 +142,7 @@ def test_first_start_full_restart_and_a_lost_volume(site, stateful_set):
     assert {it["cluster_id"] for it in site.status(pods)["members"]} == {identity}
 
 
+@pytest.mark.long
 def test_a_full_restart_with_new_addresses(site, stateful_set):
     pods = stateful_set.pods[:3]
     for _ in range(3):
@@ -151,7 +152,6 @@ def test_a_full_restart_with_new_addresses(site, stateful_set):
         assert site.sql(pods, "SELECT count(*) FROM t") == "1"
 
 
-@pytest.mark.quick
 def test_a_rolling_update_loses_no_write(site, stateful_set):
     pods, done, codes = stateful_set.pods[:3], threading.Event(), []
 
@@ -172,6 +172,7 @@ def test_a_rolling_update_loses_no_write(site, stateful_set):
     assert acknowledged > 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("with_update", [False, True])
 def test_scaling_from_three_to_five_and_back(site, stateful_set, with_update):
     pods = stateful_set.pods

@@ -7,9 +7,10 @@ import os
 import re
 import time
 
-import checkers
+from support import checkers
 import pytest
-from harness import OK, SQL, wait_until
+from support import wait_until
+from support.harness import OK, SQL
 
 MB = int(os.environ.get("CLUSTER_LARGE_MB", "600"))
 PIECE = 2_000_000
@@ -136,6 +137,7 @@ def check_data(made, node):
     assert count == {"n": MB * 1_000_000 // PIECE, "bytes": MB * 1_000_000 // PIECE * PIECE}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("compressed", [True, False], ids=["compressed", "uncompressed"])
 def test_large(cluster, compressed):
     made = two_with_data(cluster, compressed)
@@ -161,6 +163,7 @@ def test_large(cluster, compressed):
     check_data(made, third)
 
 
+@pytest.mark.long
 def test_what_the_engine_counts_in_32_bits(cluster):
     """A row, and a transaction, of more than 2 GiB are refused, where the process died of them. It takes 5 GB of memory."""
     node = cluster(1, options=OPTIONS)[1]
@@ -177,6 +180,7 @@ def test_what_the_engine_counts_in_32_bits(cluster):
     assert node.query("SELECT count(*) AS n FROM large") == [{"n": 1}]
 
 
+@pytest.mark.long
 def test_slow_link(cluster):
     """Longer than the engine's patience (30 s for a snapshot, 50 s for a voter), and more writes than the log behind a
     snapshot holds: the first snapshot does it."""

@@ -11,16 +11,18 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from harness import OK, wait_until
-from test_failover import one_has_not_heard_of_its_promotion
-from test_paused import BACK, EARLIER, QUERY, Reader, lead, needs_earlier, wire
+from support import wait_until
+from support.harness import OK
+
+from .test_failover import one_has_not_heard_of_its_promotion
+from .test_paused import BACK, EARLIER, QUERY, Reader, lead, needs_earlier, wire
 
 ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "3"))
 
 
 @pytest.fixture(
     params=[
-        pytest.param([], id="current", marks=pytest.mark.quick),
+        pytest.param([], id="current"),
         pytest.param([1], id="earlier leader", marks=needs_earlier),
         pytest.param([2, 3], id="earlier voters", marks=needs_earlier),
     ]
@@ -91,12 +93,14 @@ def no_stale_read(three, writer):
     assert old_reads[-1] < acknowledged, f"old data {old_reads[-1] - acknowledged:.3f} s after the write"
 
 
+@pytest.mark.long
 def test_a_leader_that_seems_to_refuse_connections_reads_nothing_old(three):
     """The followers see resets and refusals, as from a dead process. The leader sees nothing."""
     with no_stale_read(three, three[2]):
         three.net.reject(1, [2, 3])
 
 
+@pytest.mark.long
 def test_a_leader_whose_transfer_has_failed_reads_nothing_old(three):
     """The paused member finds the old TimeoutNow when it continues."""
     three[2].worker.pause()
@@ -113,6 +117,7 @@ def test_a_leader_whose_transfer_has_failed_reads_nothing_old(three):
         unplug.cancel()
 
 
+@pytest.mark.long
 def test_a_leader_whose_last_follower_restarts_reads_nothing_old(three):
     follower, running = three[2], three[2].worker
     follower.worker = None
@@ -129,6 +134,7 @@ def last_index(node):
     return node.worker.ok("metrics")["dqlitepy_node_last_index"]["samples"][0]["value"]
 
 
+@pytest.mark.long
 def test_reads_without_a_lease_write_nothing(three):
     if EARLIER and three[1].library == Path(EARLIER):
         pytest.skip("earlier leaders prove their lease with entries")
@@ -156,7 +162,6 @@ def check_gaps(capsys, what, gaps):
     assert ROUNDS < 50 or max(gaps) <= 2.0, gaps
 
 
-@pytest.mark.quick
 def test_the_leader_vanishes_before_a_new_voter_has_had_a_beat(cluster, capsys):
     """Every new cluster passes through this state. Here it lasts, because the leader cannot reach the new voter."""
     gaps = []
@@ -168,6 +173,7 @@ def test_the_leader_vanishes_before_a_new_voter_has_had_a_beat(cluster, capsys):
     check_gaps(capsys, "leader cut before a new voter's first beat", gaps)
 
 
+@pytest.mark.long
 def test_the_leader_of_a_new_cluster_vanishes(cluster, capsys):
     gaps = []
     for _ in range(ROUNDS):
@@ -179,6 +185,7 @@ def test_the_leader_of_a_new_cluster_vanishes(cluster, capsys):
     check_gaps(capsys, "leader of a new cluster cut", gaps)
 
 
+@pytest.mark.long
 def test_the_leader_vanishes_when_a_voter_has_just_returned(cluster, capsys):
     made, gaps = with_three_voters(cluster(3)), []
     for _ in range(ROUNDS):

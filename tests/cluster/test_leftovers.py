@@ -2,7 +2,8 @@
 
 import threading
 
-from harness import wait_until
+import pytest
+from support import wait_until
 
 BACK = 30.0
 
@@ -26,6 +27,7 @@ def wait_for_write(node, key):
     wait_until(done, BACK, lambda: str(replies[0]))
 
 
+@pytest.mark.long
 def test_a_leader_that_was_cut_off_gives_up_what_it_alone_has(cluster):
     """The next leader sends it the log in pieces, and the first one holds nothing that it lacks. It has that much, and not
     what stands behind it in its own log: neither may the leader count that as its entry, nor may it be applied."""

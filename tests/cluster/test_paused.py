@@ -2,16 +2,16 @@
 
 import os
 import struct
-import sys
 import threading
 import time
 from pathlib import Path
 
 import pytest
-from harness import OK, PORT, ROOT, run, wait_until
+from support import wait_until
+from support.harness import OK
+from support.network import PORT, run
 
-sys.path.append(str(ROOT / "tests/python"))
-import wire  # noqa: E402
+from support import wire
 
 BACK = 30.0
 READERS = 10
@@ -70,6 +70,7 @@ def pause_reset_and_read(three, leader, followers, what):
         reader.close()
 
 
+@pytest.mark.long
 def test_a_paused_leader_whose_connections_are_reset_reads_nothing_old(cluster):
     three, leader, followers = begin(cluster)
     for number in range(5):
@@ -78,6 +79,7 @@ def test_a_paused_leader_whose_connections_are_reset_reads_nothing_old(cluster):
         followers = [node.open_db() for node in three.nodes if node is not leader]
 
 
+@pytest.mark.long
 def test_nor_if_its_followers_took_it_for_lost_before(cluster):
     """The end of a link that did no harm counts for nothing at the next."""
     three, leader, followers = begin(cluster)
@@ -87,6 +89,7 @@ def test_nor_if_its_followers_took_it_for_lost_before(cluster):
     pause_reset_and_read(three, leader, followers, "later")
 
 
+@pytest.mark.long
 def test_a_leader_whose_address_alone_is_dead_reads_nothing_old(cluster):
     """Its followers' links to it end, and new ones are refused; but it has its own to them. They wait until it notices that
     nobody answers."""
@@ -111,6 +114,7 @@ def test_a_leader_whose_address_alone_is_dead_reads_nothing_old(cluster):
     assert write.seconds < 8, str(write)
 
 
+@pytest.mark.long
 def test_a_leader_that_nobody_can_answer_is_replaced(cluster):
     """The same where it sees the end of its followers' links: it does not wait for the timers, which take 9 s here."""
     three = cluster(3, options={"network_latency_ms": 600}).start()
@@ -176,6 +180,7 @@ def cut_off_and_read(three, leader):
     return served, written[0]
 
 
+@pytest.mark.long
 def test_a_leader_that_is_cut_off_reads_nothing_old(cluster, capsys):
     three = cluster(3).start()
     served, wrote = cut_off_and_read(three, three.settled_leader())
@@ -184,6 +189,7 @@ def test_a_leader_that_is_cut_off_reads_nothing_old(cluster, capsys):
     assert served < 1.0
 
 
+@pytest.mark.long
 @needs_earlier
 @pytest.mark.parametrize("leads", [True, False])
 def test_nor_does_one_amid_members_of_an_earlier_release(cluster, capsys, leads):

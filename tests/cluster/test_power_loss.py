@@ -10,11 +10,12 @@ import random
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 
-import lossy_disk
 import pytest
-from harness import wait_until
-from lossy_disk import node_on_disk
-from storm import ROWS, Storm
+from support import wait_until
+
+from . import lossy_disk
+from .lossy_disk import node_on_disk
+from .storm import ROWS, Storm
 
 ROUNDS = int(os.environ.get("ROUNDS", "3"))
 SEED = int(os.environ.get("SEED", "1"))
@@ -51,7 +52,6 @@ def cut_start(disk, node, rng, requests):
     kill_and_restore(disk, node)
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("percent", [0, 100])
 def test_the_disk_forgets_what_was_not_flushed(make_disk, tmp_path, percent):
     """Only then do the other tests prove anything."""
@@ -125,13 +125,11 @@ def run(make_cluster, make_disk, seed, cuts):
         print(f"seed {seed}: {cuts} cuts, {len(rows)} rows")
 
 
-@pytest.mark.quick
 def test_a_node_keeps_what_it_acknowledged(cluster, make_disk):
     for number, done in enumerate(range(0, ROUNDS, CUTS)):
         run(cluster, make_disk, SEED + number, min(CUTS, ROUNDS - done))
 
 
-@pytest.mark.quick
 def test_the_first_start(cluster, make_disk):
     """It is interrupted after any number of writes and flushes, and the next one succeeds."""
     rng = random.Random(SEED)
@@ -147,6 +145,7 @@ def test_the_first_start(cluster, make_disk):
             os.close(directory)
 
 
+@pytest.mark.long
 def test_a_member_of_three(cluster, make_disk):
     """It comes back, and in the end all hold the same."""
     rng = random.Random(SEED)

@@ -5,8 +5,9 @@ import threading
 import time
 
 import pytest
-from harness import OK, wait_until
-from worker import BOUNDED, LINEARIZABLE, LOCAL_ONLY
+from support import wait_until
+from support.harness import OK
+from support.worker import BOUNDED, LINEARIZABLE, LOCAL_ONLY
 
 STALE = 107
 BACK = 30.0
@@ -67,7 +68,6 @@ class Count(threading.Thread):
         self.join()
 
 
-@pytest.mark.quick
 def test_a_paused_member_reads_nothing_older_than_allowed(cluster):
     _, leader, (follower, _) = begin(cluster)
     age = 100
@@ -88,6 +88,7 @@ def test_a_paused_member_reads_nothing_older_than_allowed(cluster):
         do(follower, "query", READ)
 
 
+@pytest.mark.long
 def test_a_member_that_is_cut_off_says_so(cluster):
     three, leader, (bounded, linearizable) = begin(cluster)
     age = 3000
@@ -111,6 +112,7 @@ def test_a_member_that_is_cut_off_says_so(cluster):
     wait_until(lambda: bounded.query(READ) == [{"a": 1}], age / 1000 + 1, "the new row")
 
 
+@pytest.mark.long
 def test_a_member_that_comes_back_has_to_ask_first(cluster):
     """However old the data may be: nobody knows how old its own is."""
     _, leader, followers = begin(cluster)
@@ -124,6 +126,7 @@ def test_a_member_that_comes_back_has_to_ask_first(cluster):
         assert do(follower, "query", READ) == [{"a": 199}]
 
 
+@pytest.mark.long
 def test_a_replaced_leader_answers_no_question(cluster):
     """It goes on with the questions of members that know nothing of another leader yet."""
     three, leader, (writer, reader) = begin(cluster)
@@ -145,6 +148,7 @@ def test_a_replaced_leader_answers_no_question(cluster):
         writer.worker.ok("read_mode", mode=0)
 
 
+@pytest.mark.long
 def test_a_spare_reads_through_the_leader(cluster):
     """It has no copy."""
     four, leader, followers = begin(cluster, 4, options={"voters": 3, "standbys": 0})

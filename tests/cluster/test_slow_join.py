@@ -1,10 +1,9 @@
 """A node that takes long to catch up when it joins."""
 
-import pytest
-from harness import OK, wait_until
+from support import wait_until
+from support.harness import OK
 
 
-@pytest.mark.quick
 def test_the_founders_snapshot_does_not_make_a_joining_node_stop(cluster):
     """The snapshot names the founder as the only member. The entry that adds the node follows megabytes later on a slow link."""
     two = cluster(2, options={"snapshot_params": [64, 64, 0]})

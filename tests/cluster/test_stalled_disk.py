@@ -3,8 +3,10 @@
 import itertools
 
 import pytest
-from harness import OK, UNKNOWN, wait_until
-from lossy_disk import node_on_disk
+from support import wait_until
+from support.harness import OK, UNKNOWN
+
+from .lossy_disk import node_on_disk
 
 TIMEOUT_MS = 500
 PATIENCE = 5.0  # for a call with that timeout, on a busy machine
@@ -13,7 +15,7 @@ WARM_UP = 20  # then the statement runs on its caller's thread
 
 
 @pytest.mark.parametrize("stall", ["frozen", "stalled"])
-@pytest.mark.parametrize("size", [pytest.param(1, marks=pytest.mark.quick), 3])
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_calls_end_while_the_disk_stalls(cluster, make_disk, size, stall):
     codes, keys = {}, itertools.count()
 

@@ -9,10 +9,10 @@ import subprocess
 import time
 
 import pytest
-from harness import ROOT, wait_until
-from hosts import PROGRAM, WAIT, addresses
+from support import PROGRAM, ROOT, wait_until
+from support.program import addresses
 
-quick = pytest.mark.quick
+from .hosts import WAIT
 
 
 def metric(host, name, label=""):
@@ -21,17 +21,15 @@ def metric(host, name, label=""):
     return int(value)
 
 
-@quick
 def test_serve_exits_with_an_error_when_its_node_fails(site):
     [host] = site.start(site.add("a"))
     host.dir.rename(site.work / "moved")
     # The node checks its directory whenever it is asked how it is.
-    wait_until(lambda: host.get("/metrics") and not host.runs(), WAIT, host.log)
+    wait_until(lambda: host.get("/metrics") and not host.alive, WAIT, host.log)
     assert host.wait_for_exit() == 1
     assert re.search("^Error: .*was deleted, moved or replaced", host.log(), re.MULTILINE)
 
 
-@quick
 def test_probes_and_status_with_tls(site):
     hosts = site.add("a", "b", "c")
     certs = site.work / "certs"
@@ -49,7 +47,6 @@ def test_probes_and_status_with_tls(site):
     assert site.client.run("status", addresses(hosts), *member).stdout.count("required") == 3
 
 
-@quick
 def test_recover_leaves_the_certificates_in_place(site):
     hosts = site.add("a", "b", "c", "d")
     certs = site.work / "certs"
@@ -75,7 +72,6 @@ def test_recover_leaves_the_certificates_in_place(site):
         host.wait_for("/readyz")
 
 
-@quick
 def test_the_log_the_probes_and_status_follow_the_members(site):
     hosts = site.start(site.add("a", "b", "c"))
     assert site.client.run("status", "--check", addresses(hosts)).returncode == 0
@@ -105,7 +101,7 @@ def test_the_log_the_probes_and_status_follow_the_members(site):
     follower.wait_for("/readyz")
 
 
-@pytest.mark.parametrize("wiped", [pytest.param(False, marks=quick), True])
+@pytest.mark.parametrize("wiped", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_member_that_catches_up_is_healthy_but_not_ready(site, wiped):
     hosts = site.start(site.add("a", "b", "c"))
     slow = next(host for host in hosts if host is not site.leader(hosts))
@@ -124,7 +120,7 @@ def test_a_member_that_catches_up_is_healthy_but_not_ready(site, wiped):
     assert metric(slow, "database_bytes", 'database="app.db"') > 6_000_000
 
 
-@pytest.mark.parametrize("who", ["leader", pytest.param("follower", marks=quick)])
+@pytest.mark.parametrize("who", [pytest.param("leader", marks=pytest.mark.long), "follower"])
 def test_a_member_without_a_majority_is_alive_and_stops_at_once(site, who):
     hosts = site.start(site.add("a", "b", "c"))
     leader = site.leader(hosts)
@@ -140,7 +136,6 @@ def test_a_member_without_a_majority_is_alive_and_stops_at_once(site, who):
     assert time.monotonic() - began < 15, last.log()
 
 
-@quick
 def test_head_and_idle_connections(site):
     [host] = site.start(site.add("a"))
     idle = [host.connect() for _ in range(200)]
@@ -155,7 +150,6 @@ def test_head_and_idle_connections(site):
             connection.close()
 
 
-@quick
 def test_systemd_is_not_kept_waiting_for_the_other_hosts(site):
     first, second = hosts = site.add("a", "b")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
@@ -168,7 +162,6 @@ def test_systemd_is_not_kept_waiting_for_the_other_hosts(site):
         wait_until(lambda: b"STATUS=the node serves" in systemd.recv(1000), WAIT, "the second notification")
 
 
-@quick
 def test_metrics_count_the_traffic_of_clients(site):
     [host] = site.start(site.add("a"))
     site.sql([host], "CREATE TABLE t(a)")
@@ -187,7 +180,6 @@ def test_metrics_count_the_traffic_of_clients(site):
     wait_until(lambda: metric(host, "open_connections") == 0, WAIT, "no open connection")
 
 
-@quick
 def test_every_option_of_serve_has_a_variable_that_the_manual_names(site):
     text = site.client.run("serve", "--help").stdout
     options = re.findall(r"^ +--([a-z-]+)", text, re.MULTILINE)
@@ -197,7 +189,6 @@ def test_every_option_of_serve_has_a_variable_that_the_manual_names(site):
     assert [name for name in variables if name not in manual] == []
 
 
-@quick
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
 def test_systemd_accepts_the_unit(tmp_path):
     unit = tmp_path / "dqlitepy.service"

@@ -5,25 +5,21 @@ import re
 import signal
 import time
 
-import harness
 import pytest
-import tls_hosts as wire
-from tls_hosts import Hosts, Peer, text, word
+import support
 
-pytestmark = pytest.mark.quick
+from . import tls_hosts as wire
+from .tls_hosts import Hosts, Peer, text, word
 
-MANUAL = re.findall(r"```sh\n(.*?)```", (harness.ROOT / "docs/operating/security.md").read_text(), re.DOTALL)
+MANUAL = re.findall(r"```sh\n(.*?)```", (support.ROOT / "docs/operating/security.md").read_text(), re.DOTALL)
 CREATE, STEP_1, STEP_2, STEP_3 = ([line.strip() for line in block.strip().splitlines()] for block in MANUAL)
 ALL = "db1:9001,db2:9001,db3:9001"
 READ_ONLY, CANNOT_OPEN, NOT_AUTHORISED = 8, 14, 23
 
 
 @pytest.fixture
-def hosts(network, tmp_path):
-    assert wire.PROGRAM.exists(), "run shell/build first"
-    made = Hosts(tmp_path)
-    yield made
-    made.close()
+def hosts(site):
+    return Hosts(site)
 
 
 def using(folder):
@@ -49,7 +45,7 @@ def wait_for_voters(hosts, cluster):
         members = json.loads(hosts.run(f"dqlitepy status --json {cluster}").stdout or "{}").get("members", [])
         return [(member["role"], member["reachable"]) for member in members] == [("voter", True)] * 3
 
-    harness.wait_until(vote, 30, "three voters")
+    support.wait_until(vote, 30, "three voters")
 
 
 def rights(hosts, folder, number=1):
@@ -164,7 +160,7 @@ def test_pools_come_and_go_while_the_node_runs(hosts):
 
     def wait_for(*wanted):
         found = lambda: tuple(rights(hosts, f"certs/{name}") for name in ("app", "reports", "ops"))  # noqa: E731
-        harness.wait_until(lambda: found() == wanted or time.sleep(0.2), 15, found)
+        support.wait_until(lambda: found() == wanted or time.sleep(0.2), 15, found)
 
     wait_for("none", "none", "none")
     hosts.ok("cp certs/db1/clients.crt certs/db1/readers.crt certs/db1/admins.crt data/db1")

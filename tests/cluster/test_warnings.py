@@ -1,12 +1,10 @@
 """Warnings about settings that are dangerous outside of one host."""
 
-import pytest
-from test_join import START
+from .test_join import START
 
 WARNING = "does not use TLS"
 
 
-@pytest.mark.quick
 def test_a_node_that_others_reach_without_tls_warns_once(cluster):
     one = cluster(1, listed=False)
     one[1].start(START).open_db()

@@ -8,11 +8,11 @@ import signal
 import ssl
 import struct
 import subprocess
-from pathlib import Path
 
-import harness
+from support import PROGRAM
 
-PROGRAM = Path(os.environ.get("DQLITEPY_PROGRAM", harness.ROOT / "target/release/dqlitepy"))
+from .hosts import Site
+
 CLIENT_HOST = 4
 
 LEADER, OPEN, PREPARE, EXEC, QUERY, EXEC_SQL, QUERY_SQL = 0, 3, 4, 5, 6, 8, 9
@@ -21,26 +21,20 @@ STAGE, COMMIT_PAGES = 206, 207
 
 
 class Hosts:
-    """All hosts share the working directory."""
+    """Runs lines of the shell on hosts that are given by their numbers. All share the working directory."""
 
-    def __init__(self, work: Path) -> None:
-        self.work = work
-        self.net = harness.Net(CLIENT_HOST)
-        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
-        (work / "hosts").write_text("".join(f"{self.net.host(number)} db{number}\n" for number in range(1, CLIENT_HOST)))
-        self.environment = {name: value for name, value in os.environ.items() if not name.startswith("DQLITEPY_")}
-        self.environment["PATH"] = f"{PROGRAM.parent}:{os.environ['PATH']}"
+    def __init__(self, site: Site) -> None:
+        self.work, self.net = site.work, site.net
+        self.hosts = dict(enumerate([*site.add("db1", "db2", "db3"), site.client], 1))
 
-    def command(self, number: int, line: str) -> list[str]:
-        """The arguments that run a shell's line on a host."""
-        return [*self.net.enter(number), "unshare", "--mount", "sh", "-ec", f"mount --bind hosts /etc/hosts\n{line}"]
+    def shell(self, line: str) -> list[str]:
+        return ["env", f"--chdir={self.work}", f"PATH={PROGRAM.parent}:{os.environ['PATH']}", "sh", "-ec", line]
 
     def run(self, line: str, number: int = CLIENT_HOST) -> subprocess.CompletedProcess[str]:
         """Runs a line to its end."""
-        command = self.command(number, line)
-        return subprocess.run(
-            command, cwd=self.work, env=self.environment, capture_output=True, text=True, timeout=120, check=False
-        )
+        host = self.hosts[number]
+        command = host.command(*self.shell(line))
+        return subprocess.run(command, env=host.environment(), capture_output=True, text=True, timeout=120, check=False)
 
     def ok(self, line: str, number: int = CLIENT_HOST) -> str:
         """The output of a line that must succeed."""
@@ -50,11 +44,7 @@ class Hosts:
 
     def start(self, number: int, line: str) -> None:
         """Begins to run a node with this line."""
-        with (self.work / f"db{number}.log").open("wb") as log:
-            command = self.command(number, f"exec env {line}")
-            self.nodes[number] = subprocess.Popen(
-                command, cwd=self.work, env=self.environment, stderr=log, preexec_fn=harness.die_with_parent
-            )
+        self.hosts[number].spawn_command(*self.shell(f"exec env {line}"))
 
     def serve(self, number: int, line: str) -> None:
         """Runs a node with this line, and waits until it serves."""
@@ -63,24 +53,13 @@ class Hosts:
 
     def log(self, number: int) -> str:
         """The log since the node's last start."""
-        return (self.work / f"db{number}.log").read_text()
+        return self.hosts[number].log()
 
     def wait_for_log(self, number: int, text: str) -> None:
-        """Fails if the node ends before its log has the text."""
-        harness.wait_until(lambda: text in self.log(number) or self.nodes[number].poll() is not None, 30, text)
-        assert text in self.log(number)
+        self.hosts[number].wait_for_log(text)
 
     def stop(self, number: int, how: signal.Signals = signal.SIGTERM) -> None:
-        """Ends a node."""
-        node = self.nodes.pop(number)
-        node.send_signal(how)
-        node.wait(120)
-
-    def close(self) -> None:
-        """Ends the nodes and removes the network."""
-        for number in list(self.nodes):
-            self.stop(number, signal.SIGKILL)
-        self.net.close()
+        self.hosts[number].stop(how)
 
     def authority(self, name: str, signer: str | None = None, key: str = "", options: str = "") -> None:
         """Creates NAME.crt and NAME.key with openssl."""
@@ -114,7 +93,7 @@ class Peer:
     """A connection from the client's host with the certificate in a folder, or without TLS."""
 
     def __init__(self, hosts: Hosts, folder: str | None, number: int = 1) -> None:
-        self.socket = hosts.net.dial(CLIENT_HOST, number)
+        self.socket = hosts.net.dial(hosts.hosts[CLIENT_HOST].number, hosts.hosts[number].number)
         self.socket.settimeout(60)
         if folder:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

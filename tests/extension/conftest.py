@@ -1,11 +1,9 @@
-"""These tests have a process of their own, because loading the extension changes its default VFS."""
+"""The SQLite extension, through Python's sqlite3. It becomes the default VFS of the process, and passes plain files on."""
 
 import pytest
-from hosts import marker
-
-# isort: split
 import support
-from processes import Members
+
+from .hosts import marker
 
 
 @pytest.fixture(scope="session")
@@ -18,9 +16,3 @@ def node(tmp_path_factory):
 def path(node, tmp_path):
     """A marker of a new database on that node."""
     return marker(tmp_path / "app.db", database=tmp_path.name, **node)
-
-
-@pytest.fixture
-def three(tmp_path):
-    with Members(tmp_path, 3) as members:
-        yield members

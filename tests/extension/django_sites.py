@@ -5,7 +5,7 @@ import os
 import subprocess
 import sys
 
-from hosts import ROOT
+from support import ROOT
 
 
 def database(name, **options):

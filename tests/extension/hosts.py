@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import ast
-import os
+import os  # noqa: F401 (for the code that a Host is sent)
 import sqlite3
 import subprocess
 import sys
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parents[2]
-os.environ.setdefault("DQLITEPY_LIBRARY", str(ROOT / "target/release/libdqlitepy.so"))
-sys.path[:0] = [str(ROOT / "bindings/python"), str(ROOT / "tests/python")]
-import libdqlitepy  # noqa: E402
+import libdqlitepy
 
 libdqlitepy.register_vfs()
 

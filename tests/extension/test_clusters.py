@@ -5,19 +5,20 @@ import sqlite3
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-import godqlite
+import libdqlitepy
 import pytest
 import support
-from hosts import Host, connect, marker, one
-from processes import libdqlitepy
-from test_receipts import Proxy
+from python.test_receipts import Proxy
+from support import godqlite
+
+from .hosts import Host, connect, marker, one
 
 TABLE = "CREATE TABLE t(id INTEGER PRIMARY KEY, a)"
 
 
 @pytest.fixture
 def outside(three, tmp_path):
-    return marker(tmp_path / "app.db", cluster=",".join(three.addresses))
+    return marker(tmp_path / "app.db", cluster=three.list)
 
 
 @pytest.fixture
@@ -89,7 +90,7 @@ def test_a_follower_keeps_its_cursor_and_its_transaction_when_the_leader_dies(ho
 def test_a_transaction_fails_if_another_writer_came_first_after_a_leader_change(three, outside):
     db, other = connect(outside), connect(outside)
     db.executescript(f"{TABLE}; BEGIN IMMEDIATE; INSERT INTO t VALUES (1, 'first')")
-    three.kill(three.leader())
+    three.leader().kill()
     other.execute("INSERT INTO t VALUES (1, 'second')")
     with pytest.raises(sqlite3.OperationalError) as failure:
         db.commit()
@@ -98,16 +99,15 @@ def test_a_transaction_fails_if_another_writer_came_first_after_a_leader_change(
 
 
 def test_without_a_majority_statements_fail_with_the_cause_and_work_again_later(three, tmp_path):
-    db = connect(marker(tmp_path / "app.db", cluster=",".join(three.addresses), timeout_ms=1500))
+    db = connect(marker(tmp_path / "app.db", cluster=three.list, timeout_ms=1500))
     db.execute(TABLE)
-    gone = [three.leader(), (three.leader() + 1) % 3]
-    for member in gone:
-        three.kill(member)
+    for member in [three.leader(), three.followers()[0]]:
+        member.kill()
     for sql in ("SELECT * FROM t", "INSERT INTO t(a) VALUES (1)"):
         with pytest.raises(sqlite3.OperationalError, match="disk I/O error"):
             db.execute(sql)
         assert "leader" in one(db, "PRAGMA dqlitepy_error")
-    three.start(*gone)
+    three.start()
     three.leader()
     assert one(db, "SELECT count(*) FROM t") == 0
 
@@ -129,11 +129,8 @@ def test_a_commit_whose_connection_breaks_is_applied_once(tmp_path, lost):
         assert member.sql("SELECT a FROM t") == [(1,), (2,), (3,), ("only once",), (5,)]
 
 
-def test_a_leader_of_go_dqlite_is_refused_with_the_cause(tmp_path):
-    try:
-        demo = godqlite.Demo(godqlite.GoDqlite(), tmp_path, support.free_address())
-    except godqlite.Missing as reason:
-        pytest.skip(str(reason))
+def test_a_leader_of_go_dqlite_is_refused_with_the_cause(go, tmp_path):
+    demo = godqlite.Demo(go, tmp_path, support.free_address())
     with ExitStack() as stack:
         stack.callback(demo.end)
         db = connect(marker(tmp_path / "app.db", cluster=demo.address))

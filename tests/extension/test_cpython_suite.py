@@ -12,10 +12,9 @@ from pathlib import Path
 from urllib.parse import unquote_to_bytes, urlsplit
 
 import pytest
-from hosts import marker
-
-# isort: split
 import support
+
+from .hosts import marker
 
 EXCLUDED = {
     "test_backup.BackupTests.test_modifying_progress": (

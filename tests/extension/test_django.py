@@ -10,8 +10,9 @@ import support
 from django.core.exceptions import ImproperlyConfigured
 from django.db import OperationalError
 from django.db.utils import ConnectionHandler
-from django_sites import database, environment, manage
-from hosts import connect, marker, one
+
+from .django_sites import database, environment, manage
+from .hosts import connect, marker, one
 
 django.conf.settings.configure()
 django.setup()

@@ -12,10 +12,11 @@ from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
+import libdqlitepy
 import pytest
 import support
-from django_sites import database, environment, manage
-from processes import libdqlitepy
+
+from .django_sites import database, environment, manage
 
 
 class Server:
@@ -78,7 +79,7 @@ def wait_for_writes(servers):
     support.wait_until(lambda: all(len(server.acknowledged) >= goal for server, goal in goals.items()), 30)
 
 
-@pytest.mark.parametrize("flags", [[], ["--preload"]], ids=["workers", "preload"])
+@pytest.mark.parametrize("flags", [pytest.param([], marks=pytest.mark.long), ["--preload"]], ids=["workers", "preload"])
 def test_the_site_serves_while_its_leader_is_killed(tmp_path, flags):
     cluster, stop = [support.free_address() for _ in range(3)], threading.Event()
     with ExitStack() as stack:

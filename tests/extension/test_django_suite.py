@@ -9,8 +9,9 @@ from pathlib import Path
 
 import django
 import pytest
-from django_sites import database, environment
-from hosts import ROOT
+from support import ROOT
+
+from .django_sites import database, environment
 
 # No test of these apps is excluded; Django skips what it skips for its own SQLite backend.
 # The app `backends` is left out: it opens :memory: and local files with the configured ENGINE, which this backend refuses.
@@ -46,6 +47,7 @@ def suite():
     return folder
 
 
+@pytest.mark.long
 def test_djangos_suite_passes(suite, tmp_path):
     (tmp_path / "suite_settings.py").write_text(SETTINGS)
     # Only the test databases exist, so a test that reached these would fail.

@@ -6,9 +6,10 @@ import threading
 import time
 from contextlib import closing
 
+import libdqlitepy
 import pytest
-from hosts import connect, marker, one
-from processes import libdqlitepy
+
+from .hosts import connect, marker, one
 
 
 @pytest.fixture

@@ -8,12 +8,13 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
+import libdqlitepy
 import pytest
-from hosts import ROOT, marker
-
-# isort: split
 import support
-from processes import Members, libdqlitepy
+from support import ROOT
+from support.harness import voters
+
+from .hosts import marker
 
 TOOLS = ROOT / "build/recipes"
 LIBRARY = Path(os.environ["DQLITEPY_LIBRARY"]).resolve()
@@ -131,7 +132,7 @@ def installed(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with Members(tmp_path_factory.mktemp("cluster"), 3) as members:
+    with voters(tmp_path_factory.mktemp("cluster"), 3) as members:
         yield members.addresses
 
 

@@ -8,23 +8,17 @@ import re
 import threading
 import time
 
-import checkers
-import dqlitepy_ctypes as driver
-import godqlite
-import harness
+from support import checkers
+import libdqlitepy as driver
+from support import godqlite
+from support import harness
 import support
-from harness import wait_until
-from checkers import DONE, MAYBE, NOT, Operation
+from support.network import Loopback
+from support import wait_until
+from support.checkers import DONE, MAYBE, NOT, Operation
 
 VOTER, STANDBY, SPARE = 0, 1, 2
 MODEL = "CREATE TABLE IF NOT EXISTS model (key TEXT, value TEXT, UNIQUE(key))"
-
-
-class Loopback:
-    """Instead of a network of its own; see harness.Net."""
-
-    def enter(self, number):
-        return []
 
 
 class Ours:

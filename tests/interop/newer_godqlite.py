@@ -12,7 +12,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-import godqlite
+from support import godqlite
 
 SUITE = "trixie"
 CACHE = Path(__file__).resolve().parents[2] / f"build/go-dqlite-{SUITE}"

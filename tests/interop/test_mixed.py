@@ -6,12 +6,14 @@ import json
 import threading
 import time
 
-import checkers
-import harness
+from support import checkers
+from support import harness
 import pytest
 import support
-from harness import SQL, wait_until
-from mixed import SPARE, VOTER, Loopback
+from support import wait_until
+from support.harness import SQL
+from support.network import Loopback
+from .mixed import SPARE, VOTER
 
 BUSY = 5
 LINEARIZABLE, LOCAL_ONLY, STALE = 1, 256, 107

@@ -3,10 +3,11 @@ directions, with a certificate that is made by go-dqlite's own instructions."""
 
 import subprocess
 
-import godqlite
-import newer_godqlite
 import pytest
-from test_mixed import (  # noqa: F401
+from support import godqlite
+
+from . import newer_godqlite
+from .test_mixed import (  # noqa: F401
     test_each_leads_in_turn,
     test_the_shell_on_a_mixed_cluster,
     test_upgrade_in_place_and_back,

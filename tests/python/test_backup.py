@@ -14,15 +14,13 @@ import pytest
 
 import support
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples/python"))
-import dqlitepy_ctypes as db  # noqa: E402
+import libdqlitepy as db
 
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
     address = support.free_address()
-    node = db.Node(1, address, str(tmp_path_factory.mktemp("node")))
-    node.address = address
+    node = support.start_node(address, tmp_path_factory.mktemp("node"), node_id=1)
     yield node
     node.close()
 
@@ -231,14 +229,14 @@ def test_a_cancelled_dump_leaves_nothing(empty, tmp_path):
     (tmp_path / "copy").write_bytes(b"before")
     with pytest.raises(db.Error, match="progress callback.*as it was before") as caught:
         empty.dump(tmp_path / "copy", lambda done, total: total and done > total / 3)
-    assert caught.value.code == db.INTERRUPTED
+    assert caught.value.code == db.errors.INTERRUPTED
     with pytest.raises(ZeroDivisionError):
         empty.dump(tmp_path / "copy", lambda done, total: 1 / 0)
     assert os.listdir(tmp_path) == ["copy"] and (tmp_path / "copy").read_bytes() == b"before"
     # Another thread's interrupt ends it as well, and the session goes on.
     with pytest.raises(db.Error) as caught:
         empty.dump(tmp_path / "copy", lambda done, total: empty.interrupt())
-    assert caught.value.code == db.INTERRUPTED
+    assert caught.value.code == db.errors.INTERRUPTED
     assert empty.execute("SELECT count(*) FROM t").fetchone() == (1,)
     assert os.listdir(tmp_path) == ["copy"]
 
@@ -259,12 +257,12 @@ def test_targets_that_cannot_be(empty, tmp_path):
 
 FULL_DISK = """
 import os, resource, sys
-import dqlitepy_ctypes as db
+import libdqlitepy as db
 session = db.connect(addresses=sys.argv[1], database=sys.argv[2])
 resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
 try:
     session.dump(sys.argv[3])
-except db.InternalError as error:
+except db.OperationalError as error:
     print(error)
 print(os.listdir(os.path.dirname(sys.argv[3])))
 """
@@ -273,10 +271,9 @@ print(os.listdir(os.path.dirname(sys.argv[3])))
 def test_a_disk_that_takes_no_more(server, empty, tmp_path):
     empty.execute("CREATE TABLE t (a)")
     empty.execute("INSERT INTO t VALUES (zeroblob(3000000))")
-    path = str(Path(db.__file__).parent)
     out = subprocess.run(
         [sys.executable, "-c", FULL_DISK, server.address, empty.database, str(tmp_path / "copy")],
-        env=dict(os.environ, PYTHONPATH=path), capture_output=True, text=True, timeout=120,
+        capture_output=True, text=True, timeout=120,
     )  # fmt: skip
     assert "File too large" in out.stdout and "as it was before" in out.stdout and out.stdout.endswith("\n[]\n"), out
 
@@ -287,7 +284,7 @@ def test_what_is_there_is_not_overwritten(empty, tmp_path):
     before = content(empty)
     with pytest.raises(db.ProgrammingError, match="already has keyed.*nothing was loaded") as caught:
         empty.load_file(tmp_path / "source")
-    assert caught.value.code == db.MISUSE
+    assert caught.value.code == db.errors.MISUSE
     empty.executescript("DROP TABLE keyed; PRAGMA user_version = 7")
     with pytest.raises(db.ProgrammingError, match="user_version 7 and the file 42"):
         empty.load_file(tmp_path / "source")
@@ -321,7 +318,7 @@ def test_files_that_are_no_databases(empty, tmp_path):
     ]:
         with pytest.raises(db.ProgrammingError, match=message) as caught:
             empty.load_file(tmp_path / name)
-        assert caught.value.code == db.INVALID and (name == "." or name in str(caught.value))
+        assert caught.value.code == db.errors.INVALID and (name == "." or name in str(caught.value))
     assert content(empty)["schema"] == []
 
 
@@ -379,7 +376,7 @@ def test_a_load_can_be_cancelled(empty, fresh, tmp_path):
     large_source(tmp_path / "source")
     with pytest.raises(db.Error, match="2 of 2 tables") as caught:
         empty.load_file(tmp_path / "source", lambda done, total: done > 2000)
-    assert caught.value.code == db.UNKNOWN
+    assert caught.value.code == db.errors.UNKNOWN
     assert f"{empty.execute('SELECT count(*) FROM t').fetchone()[0]} of 3000 rows" in str(caught.value)
     at_once = fresh()
     with pytest.raises(db.Error, match="nothing was loaded"):
@@ -462,7 +459,7 @@ def test_a_long_script_goes_in_pieces_and_can_be_cancelled(empty):
     with pytest.raises(db.Error, match=r"first (\d+) statements were kept") as caught:
         empty.load_script(script, past_the_half)
     kept = empty.execute("SELECT count(*) FROM t").fetchone()[0]
-    assert caught.value.code == db.UNKNOWN and f"first {kept + 1} statements" in str(caught.value) and kept > 10
+    assert caught.value.code == db.errors.UNKNOWN and f"first {kept + 1} statements" in str(caught.value) and kept > 10
 
 
 def test_a_blob_of_64_mb_goes_in_and_comes_out(empty, tmp_path):
@@ -517,9 +514,7 @@ def test_a_file_in_wal_mode_where_nothing_can_be_written(server, tmp_path):
         file.execute("CREATE TABLE t (a)")
     file.close()
     code = f"""
-import sys
-sys.path[:0] = {sys.path!r}
-import dqlitepy_ctypes as db
+import libdqlitepy as db
 connection = db.connect(addresses={server.address!r}, database="readonly.db")
 connection.load_file({str(tmp_path / "source.db")!r})
 """

@@ -6,9 +6,10 @@ import xml.dom.minidom
 
 import pytest
 
-from conftest import LIBRARY, ROOT
+from support import LIBRARY, ROOT
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not os.path.isdir("/dev/shm"), reason="no tmpfs")
 def test_a_short_run_fills_the_table(tmp_path):
     command = [sys.executable, f"{ROOT}/benches/run.py", "--library", LIBRARY, "--rounds", "1", "--seconds", "0.01",

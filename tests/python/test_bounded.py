@@ -2,14 +2,12 @@
 anybody else meanwhile, and to interrupt them would end the transaction. All others go by a thread of the pool."""
 
 import random
-import threading
-import time
 from pathlib import Path
 
 import pytest
 
 import support
-from wire import EXEC, EXEC_SQL, PREPARE, QUERY_SQL, RESULT, STMT, Wire, message, text, word
+from support.wire import EXEC, EXEC_SQL, PREPARE, QUERY_SQL, RESULT, STMT, Wire, message, text, word
 
 EACH = 30
 

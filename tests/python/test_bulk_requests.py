@@ -3,21 +3,17 @@
 import struct
 
 import pytest
-import support
-
-import wire
-from wire import Failure, Wire, text, word
+from support import wire
+from support.wire import Failure, Wire, text, word
 
 BULK, INTEGER, TEXT = 3, 1, 3
 INSERT = "INSERT INTO t VALUES (1, 2)"
 
 
 @pytest.fixture
-def node(tmp_path, address):
-    node = support.RemoteNode(address, tmp_path / "node")
-    node.exec("CREATE TABLE t (a NOT NULL, b)")
-    yield node
-    node.close()
+def node(remote):
+    remote.exec("CREATE TABLE t (a NOT NULL, b)")
+    return remote
 
 
 def bulk(connection, kind, head, values):

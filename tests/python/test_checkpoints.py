@@ -1,13 +1,8 @@
 """What is not replicated yet must be nowhere but in the transaction: SQLite's own checkpoints would carry it into the database."""
 
-import os
-import signal
-
-from dqlitepy import Client
-
 import support
-import wire
-from test_lease import leader_and_other, make_so, three  # noqa: F401
+from support import wire
+from .test_lease import changes, leader_and_other, make_so, three  # noqa: F401
 
 # More than the thousand pages at which SQLite copies the log to the database, unless it is told not to; and more than two
 # sockets hold, so that it cannot reach a node that is paused.
@@ -24,10 +19,9 @@ def state(address):
         return client.parts()
 
 
-def state_when_it_leads(address, number, addresses):
+def state_when_it_leads(address, number, three):
     """None if it does not lead for so long: with such timers a busy machine goes from one leader to the next."""
-    with Client(addresses) as client:
-        leader = client.leader()
+    leader = three.leader().address
     try:
         if leader != address:
             with wire.Wire(leader) as client:
@@ -38,13 +32,12 @@ def state_when_it_leads(address, number, addresses):
 
 
 def test_a_large_write_that_came_to_nothing(three):  # noqa: F811
-    nodes, addresses = three
     # All of it is in the database then: the engine copies its log when a transaction of a thousand pages is applied.
-    support.wait_until(lambda: nodes[0].exec(FILL)[1:] == [ROWS])
-    leader, other = leader_and_other(nodes, addresses)
-    others = [node for node in nodes if node is not leader]
+    support.wait_until(lambda: changes(three[1], FILL) == ROWS)
+    leader, other = leader_and_other(three)
+    others = [node for node in three.nodes if node is not leader]
     for node in others:
-        os.kill(node.process.pid, signal.SIGSTOP)
+        node.worker.pause()
     with wire.Wire(leader.address).open() as client:
         client.send(wire.message(wire.EXEC_SQL, wire.word(0) + wire.text(CHANGE)))
         # It is given up with the lead, after an election timeout without the others.
@@ -54,14 +47,14 @@ def test_a_large_write_that_came_to_nothing(three):  # noqa: F811
         except wire.Closed:
             pass
     # It must not lead again before the others do.
-    os.kill(leader.process.pid, signal.SIGSTOP)
+    leader.worker.pause()
     for node in others:
-        os.kill(node.process.pid, signal.SIGCONT)
+        node.worker.resume()
     make_so(other, "INSERT OR REPLACE INTO t VALUES (1)")
-    os.kill(leader.process.pid, signal.SIGCONT)
+    leader.worker.resume()
     make_so(other, "INSERT OR REPLACE INTO t VALUES (2)")
     seen = {}
-    for number, node in enumerate(nodes, 1):
-        seen[node.address] = support.wait_until(lambda: state_when_it_leads(node.address, number, addresses), 20)
+    for number, node in enumerate(three.nodes, 1):
+        seen[node.address] = support.wait_until(lambda: state_when_it_leads(node.address, number, three), 20)
     assert b"ok" in seen[other.address]
     assert len(set(seen.values())) == 1, "the nodes hold different databases"

@@ -1,28 +1,25 @@
 """Damaged files of a stopped node: the start names a file and changes nothing, or the node serves what is there; no process ends.
 
-`python tests/python/test_damage.py SEED CASES` goes on for longer.
+DAMAGE_SEED and DAMAGE_CASES choose other cases, and more of them.
 """
 
 import json
 import os
 import shutil
 import struct
-import sys
-import tempfile
 import time
 from pathlib import Path
 
 import pytest
 import support
-from test_growth import EXAMPLES, db, node_with, taken
+from .test_growth import db, node_with, taken
 
 # Each gets a directory and reports before what it does, so that the one that ended the process is known.
 CASES = """
 import json, random, shutil, sys
 from pathlib import Path
-sys.path.append(sys.argv[6])
 import support
-from test_damage import contents, db, started
+from python.test_damage import contents, db, started
 
 whole, place, address, seed, count = sys.argv[1], Path(sys.argv[2]), sys.argv[3], int(sys.argv[4]), int(sys.argv[5])
 
@@ -87,6 +84,7 @@ for number in range(count):
 """
 
 ROWS = 40
+CASE_COUNT = int(os.environ.get("DAMAGE_CASES", "66"))
 
 
 def contents(directory):
@@ -94,17 +92,28 @@ def contents(directory):
 
 
 def started(address, directory, recovers=True, call="start"):
-    handle = db._HANDLE()
-    db._check(db._lib.dqlitepy_node_create(7, address.encode(), str(directory).encode(), db.byref(handle)))
-    node = db.Node.__new__(db.Node)
-    node.handle = handle.value
+    """The C function is called on this thread, because the tests read its warning from the thread's last error."""
+    node = db.Node(address, directory, node_id=7, auto_recovery=recovers)
     try:
-        db._check(db._lib.dqlitepy_node_set_auto_recovery(handle, int(recovers)))
-        db._check(getattr(db._lib, f"dqlitepy_node_{call}")(handle))
+        db._library.check(getattr(db._library.lib, f"dqlitepy_node_{call}")(node.handle))
     except db.Error:
         node.close()
         raise
     return node
+
+
+def wait_for_second_snapshot(connection, directory):
+    """On a slow disk the first one may have ended after the last write. Then it takes another, which adds no row."""
+    began, writes = time.monotonic(), 0
+
+    def is_taken():
+        nonlocal writes
+        if time.monotonic() - began > 3 * (writes + 1):
+            writes += 1
+            connection.execute(f"PRAGMA user_version = {writes}")
+        return len(taken(directory)) == 2
+
+    support.wait_until(is_taken, 20, directory)
 
 
 def node_with_every_file(directory, address, trailing=16):
@@ -116,14 +125,15 @@ def node_with_every_file(directory, address, trailing=16):
             connection.execute("INSERT INTO t VALUES (zeroblob(1000))")
             if number == ROWS // 2:  # only a write begins the second one, and not while the first is written
                 support.wait_until(lambda: taken(directory), what=directory)
+            if number == ROWS - 5:
+                wait_for_second_snapshot(connection, directory)
     connection.close()
-    support.wait_until(lambda: len(taken(directory)) == 2, what=directory)
     return node
 
 
 def run(whole, place, address, seed, count, seconds):
     """What became of each; an assertion if one ended its process."""
-    code, out, err = support.run_python(CASES, whole, place, address, seed, count, EXAMPLES, seconds=seconds)
+    code, out, err = support.run_python(CASES, whole, place, address, seed, count, seconds=seconds)
     assert code == 0, f"seed {seed}: exit code {code}: {out[-300:]} {err[-2000:]}"
     return [json.loads(line) for line in out.splitlines()[1::2]]
 
@@ -172,7 +182,7 @@ def damage(tmp_path, seed, count, seconds):
 
 
 def test_damaged_files(tmp_path):
-    outcomes = damage(tmp_path, os.environ.get("DAMAGE_SEED", "1"), 66, 70)
+    outcomes = damage(tmp_path, os.environ.get("DAMAGE_SEED", "1"), CASE_COUNT, 2 * CASE_COUNT)
     assert any(case.get("said") for case in outcomes) and any("error" in case for case in outcomes)
 
 
@@ -365,8 +375,3 @@ def test_a_recovery_beside_a_vote_that_is_cut_off(copy, address):
     term = words(entry, 4)[3]
     assert term > int.from_bytes(content[16:24], "little")
     assert last_term(copy) >= term
-
-
-if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as place:
-        print(*damage(Path(place), sys.argv[1], int(sys.argv[2]), 36000), sep="\n")

@@ -1,13 +1,12 @@
 """No content of one database stops replication, snapshots, a start or a join."""
 
-import re
 import resource
-import shutil
 from contextlib import closing
 
+import libdqlitepy
 import pytest
 import support
-from processes import Members, libdqlitepy
+from support.harness import voters
 
 TYPO = "UPDATE sqlite_schema SET sql = 'CREATE TABLE t(a) typo'"
 DAMAGE = {
@@ -32,7 +31,7 @@ def write(members, count):
 
 
 def test_a_schema_that_cannot_be_parsed_can_be_repaired_dumped_and_deleted(tmp_path):
-    with Members(tmp_path, 1) as members:
+    with voters(tmp_path, 1) as members:
         for name in ("repaired", "deleted", "replaced"):
             damage(members, name, TYPO)
         with closing(members.connect("repaired")) as db:
@@ -53,33 +52,35 @@ def test_a_schema_that_cannot_be_parsed_can_be_repaired_dumped_and_deleted(tmp_p
 
 
 def test_no_content_stops_snapshots_a_start_or_a_join(tmp_path):
-    with Members(tmp_path, 3, snapshot_entries=16) as members:
+    with voters(tmp_path, 3, snapshot_params=[16, 16, 0]) as members:
         for name, change in DAMAGE.items():
             damage(members, name, change)
-        before = set(tmp_path.glob("member*/snapshot-*.meta"))
+        before = set(tmp_path.glob("node*/snapshot-*.meta"))
         write(members, 80)
-        support.wait_until(lambda: len({path.parent for path in set(tmp_path.glob("member*/snapshot-*.meta")) - before}) == 3)
-        for member in range(3):
-            members.kill(member)
-        members.start(0, 1, 2)
+        support.wait_until(lambda: len({path.parent for path in set(tmp_path.glob("node*/snapshot-*.meta")) - before}) == 3)
+        for member in members.nodes:
+            member.kill()
+        members.start()
         assert write(members, 1) == 81
-        assert all(f'"{name}" from a snapshot' in members.output(0) for name in ("syntax", "lost table"))
-        members.make_leader(0)
-        members.kill(2)
-        shutil.rmtree(members.directory(2))
-        members.start(2)
-        support.wait_until(lambda: '"syntax" from a snapshot' in members.output(2) and members.all_vote(), 30)
-        members.make_leader(2)
+        support.wait_until(lambda: all(f'"{name}" from a snapshot' in members[1].log() for name in ("syntax", "lost table")))
+        members.make_leader(members[1])
+        members[3].kill()
+        members[3].wipe()
+        members[3].start()
+        support.wait_until(lambda: '"syntax" from a snapshot' in members[3].log(), 30)
+        members.wait_for_voters()
+        members.make_leader(members[3])
         assert write(members, 1) == 82
 
 
 def test_a_snapshot_that_fails_is_logged_and_counted(tmp_path):
-    with Members(tmp_path, 1, snapshot_entries=16) as members, closing(members.connect("large.db")) as db:
+    with voters(tmp_path, 1, snapshot_params=[16, 16, 0]) as members, closing(members.connect("large.db")) as db:
         db.execute("CREATE TABLE t(a)")
         for _ in range(12):
             db.execute("INSERT INTO t VALUES (randomblob(1 << 20))")
         # Log segments have 8 MiB and still fit.
-        resource.prlimit(members.processes[0].pid, resource.RLIMIT_FSIZE, (10 << 20, 10 << 20))
-        support.wait_until(lambda: write(members, 8) and "could not take a snapshot" in members.output(0))
-        members.print_metrics(0)
-        support.wait_until(lambda: re.search(r"^dqlitepy_node_snapshot_failures_total\{.*\} [1-9]", members.output(0), re.M))
+        resource.prlimit(members[1].worker.process.pid, resource.RLIMIT_FSIZE, (10 << 20, 10 << 20))
+        support.wait_until(lambda: write(members, 8) and "could not take a snapshot" in members[1].log())
+        support.wait_until(
+            lambda: members[1].worker.ok("metrics")["dqlitepy_node_snapshot_failures_total"]["samples"][0]["value"]
+        )

@@ -13,10 +13,9 @@ import tomllib
 
 import pytest
 import support
-from conftest import LIBRARY, ROOT
+from support import LIBRARY, ROOT
 
-sys.path.insert(0, str(ROOT / "examples/python"))
-import dqlitepy_ctypes as db
+import libdqlitepy as db
 
 DOCUMENTS = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*/*.md"))]
 
@@ -45,7 +44,7 @@ def run(tmp_path):
     for name in ("libdqlitepy.so", "libdqlitepy.so.0"):  # programs are linked by the first and loaded by the second
         (installed / name).write_bytes(LIBRARY.read_bytes())
     environment = {name: value for name, value in os.environ.items() if name != "DQLITEPY_LIBRARY"}
-    environment["PYTHONPATH"] = f"{ROOT}/python:{tmp_path}"
+    environment["PYTHONPATH"] = f"{ROOT}/bindings/python:{tmp_path}"
     # As pip writes it, so that SQLAlchemy finds the dialect.
     (tmp_path / "libdqlitepy-0.dist-info").mkdir()
     points = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"].get("entry-points", {})
@@ -94,7 +93,7 @@ def test_c(document, run, tmp_path):
 
 @having("sql")
 def test_sql(document, tmp_path):
-    with db.Node(1, support.free_address(), str(tmp_path / "node")) as node:
+    with db.Node(support.free_address(), tmp_path / "node") as node:
         connection = db.connect(node=node, autocommit=True)
         for sample in samples(document, "sql"):
             for statement, comment in re.findall(r"(.*?);(?: *-- (.*))?\n", sample, re.DOTALL):

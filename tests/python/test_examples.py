@@ -4,7 +4,7 @@ import os
 import subprocess
 import sys
 
-from conftest import LIBRARY, ROOT
+from support import LIBRARY, ROOT
 
 
 def run(*command, **options):

@@ -1,64 +1,15 @@
 """Sessions whose leader's process is killed: what goes on, what breaks and says so, and what writes were told."""
 
-import sys
 import threading
-from pathlib import Path
 
+import libdqlitepy as db
 import pytest
-from dqlitepy import Client
 
 import support
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples/python"))
-import dqlitepy_ctypes as db  # noqa: E402
 
-NODE = """
-import sys
-sys.path.insert(0, sys.argv[1])
-import dqlitepy_ctypes as db
-with db.Node(int(sys.argv[2]), sys.argv[3], sys.argv[4], cluster=sys.argv[5]):
-    print("ready", flush=True)
-    sys.stdin.read()
-"""
-EXAMPLES = Path(db.__file__).parent
-
-
-class Cluster:
-    def __init__(self, directory):
-        addresses = [support.free_address() for _ in range(3)]
-        self.list = ",".join(addresses)
-        self.processes = {
-            address: support.python(NODE, EXAMPLES, number, address, directory / str(number), self.list)
-            for number, address in enumerate(addresses, 1)
-        }
-        for process in self.processes.values():
-            assert process.stdout.readline() == "ready\n", process.stderr.read()
-        # One of two voters must not be the one that dies.
-        with Client(addresses) as client:
-            support.wait_until(lambda: [member.role for member in client.cluster()] == [0, 0, 0], 20)
-
-    def connect(self, **options):
-        return db.connect(addresses=self.list, timeout=20, **options)
-
-    def kill(self, address):
-        process = self.processes.pop(address)
-        process.kill()
-        process.communicate()
-
-    def close(self):
-        for address in list(self.processes):
-            self.kill(address)
-
-
-@pytest.fixture
-def cluster(tmp_path):
-    cluster = Cluster(tmp_path)
-    yield cluster
-    cluster.close()
-
-
-def test_a_killed_leader(cluster):
-    plain, inner, reader = cluster.connect(autocommit=True), cluster.connect(), cluster.connect(autocommit=True)
+def test_a_killed_leader(three):
+    plain, inner, reader = three.connect(), three.connect(autocommit=False), three.connect()
     plain.execute("CREATE TABLE t (a, b)")
     insert = "INSERT INTO t VALUES (?, zeroblob(1000))"
     plain.executemany(insert, [(0,)] * 10000)
@@ -68,7 +19,7 @@ def test_a_killed_leader(cluster):
     assert rows.fetchone() == (bytes(1000),)
     complete = plain.execute("SELECT count(*) FROM t")
     gone = plain.leader
-    cluster.kill(gone)
+    three.leader().kill()
     assert complete.fetchall() == [(10000,)]
     with pytest.raises(db.RetryError):
         rows.fetchall()
@@ -89,9 +40,9 @@ def test_a_killed_leader(cluster):
         connection.close()
 
 
-def test_writes_amid_the_kill_are_told_the_truth(cluster):
+def test_writes_amid_the_kill_are_told_the_truth(three):
     """Alone, in a transaction and in a batch: what was acknowledged is there once, what failed is not there."""
-    setup = cluster.connect(autocommit=True)
+    setup = three.connect()
     setup.execute("CREATE TABLE t (writer, n)")
     insert, told, failures = "INSERT INTO t VALUES (?, ?)", {}, []
     enough, lock = threading.Event(), threading.Lock()
@@ -108,7 +59,7 @@ def test_writes_amid_the_kill_are_told_the_truth(cluster):
             connection.commit()
 
     def write_all(writer):
-        connection, number = cluster.connect(autocommit=True), 0
+        connection, number = three.connect(), 0
         try:
             while not enough.is_set():
                 try:
@@ -141,7 +92,7 @@ def test_writes_amid_the_kill_are_told_the_truth(cluster):
 
     try:
         each_wrote(10, dict.fromkeys(sizes, 0))
-        cluster.kill(setup.leader)
+        three.leader().kill()
         each_wrote(10, {writer: applied(writer) for writer in sizes})
     finally:
         enough.set()

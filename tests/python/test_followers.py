@@ -3,9 +3,9 @@
 import os
 
 import support
-import wire
+from support import wire
 from dqlitepy import Client, Node
-from test_members import cluster, ours  # noqa: F401  (fixtures)
+from .test_members import cluster, ours  # noqa: F401  (fixtures)
 
 WRITES = 2000
 WRITER = """

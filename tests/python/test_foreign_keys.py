@@ -2,14 +2,10 @@
 
 import ctypes
 import sqlite3
-import sys
-from pathlib import Path
 
+import libdqlitepy as db
 import pytest
 import support
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples/python"))
-import dqlitepy_ctypes as db
 
 WARN = 3
 Callback = ctypes.CFUNCTYPE(None, ctypes.c_void_p, ctypes.c_int, ctypes.c_char_p)
@@ -24,7 +20,7 @@ INSERT INTO p VALUES(1);
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    node = db.Node(1, support.free_address(), str(tmp_path_factory.mktemp("node")))
+    node = support.start_node(support.free_address(), tmp_path_factory.mktemp("node"), node_id=1)
     yield node
     node.close()
 
@@ -108,9 +104,9 @@ def warnings():
             told.append(text.decode())
 
     callback = Callback(tell)
-    db._lib.dqlitepy_set_log_callback(callback, None)
+    db._library.lib.dqlitepy_set_log_callback(callback, None)
     yield told
-    db._lib.dqlitepy_set_log_callback(None, None)
+    db._library.lib.dqlitepy_set_log_callback(None, None)
 
 
 REBUILD = "CREATE TABLE new(id INTEGER PRIMARY KEY); INSERT INTO new SELECT id FROM p; DROP TABLE p; ALTER TABLE new RENAME TO p"

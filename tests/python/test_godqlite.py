@@ -8,18 +8,9 @@ import signal
 import pytest
 from dqlitepy import Client, Node, NodeError
 
-import godqlite
+from support import godqlite
 import support
-
-
-@pytest.fixture(scope="module")
-def go():
-    try:
-        programs = godqlite.GoDqlite()
-    except godqlite.Missing as reason:
-        pytest.skip(str(reason))
-    print(f"go-dqlite on {programs.version()}")
-    return programs
+from support.harness import Cluster
 
 
 ENDS = {"stopped": signal.SIGTERM, "killed": signal.SIGKILL}
@@ -95,12 +86,13 @@ def test_ours_opened_by_theirs(go, tmp_path, address, node_id, end):
     """Whatever id it has: info.yaml and the raft log agree."""
     directory = tmp_path / address
     if end == "killed":
-        remote = support.RemoteNode(address, directory, node_id or 99)
-        remote.open_db("demo")
-        remote.exec("CREATE TABLE model (key TEXT, value TEXT, UNIQUE(key))")
-        remote.exec("INSERT INTO model VALUES ('a', 'first'), ('b', 'größer')")
-        remote.process.kill()
-        remote.process.wait()
+        with Cluster(tmp_path, 0) as cluster:
+            remote = cluster.add_node(id=node_id or 99, address=address)
+            remote.dir = directory
+            remote.start().open_db("demo")
+            remote.exec("CREATE TABLE model (key TEXT, value TEXT, UNIQUE(key))")
+            remote.exec("INSERT INTO model VALUES ('a', 'first'), ('b', 'größer')")
+            remote.kill()
     else:
         node = ours(address, directory, node_id=node_id)
         node.exec("CREATE TABLE model (key TEXT, value TEXT, UNIQUE(key))")

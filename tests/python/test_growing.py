@@ -3,8 +3,7 @@
 import pytest
 import support
 from dqlitepy import Client, DqliteError
-
-import wire
+from support import wire
 
 ALONE = """
 import sys

@@ -1,17 +1,16 @@
 """What a large database costs that is no time: log that is read in vain, memory that is taken twice or kept, a stop that waits."""
 
 import ctypes
-import json
 import signal
-import sys
 import threading
 from pathlib import Path
 
+import pytest
 import support
 
-EXAMPLES = str(Path(__file__).resolve().parents[2] / "examples/python")
-sys.path.insert(0, EXAMPLES)
-import dqlitepy_ctypes as db  # noqa: E402
+import libdqlitepy as db
+
+pytestmark = pytest.mark.long
 
 MEGABYTE = 1_000_000
 
@@ -31,14 +30,7 @@ def bytes_read():
 
 def node_with(address, folder, threshold, trailing, compression=True):
     """A node that takes a snapshot after so many entries, and keeps so many behind it."""
-    handle = db._HANDLE()
-    db._check(db._lib.dqlitepy_node_create(7, address.encode(), str(folder).encode(), db.byref(handle)))
-    node = db.Node.__new__(db.Node)
-    node.handle = handle.value
-    db._check(db._lib.dqlitepy_node_set_snapshot_params(handle, threshold, trailing, 0))
-    db._check(db._lib.dqlitepy_node_set_snapshot_compression(handle, int(compression)))
-    db._check(db._lib.dqlitepy_node_start(node.handle))
-    return node
+    return support.start_node(address, folder, snapshots=(threshold, trailing), snapshot_compression=compression)
 
 
 def overwrite(connection, times):
@@ -49,7 +41,7 @@ def overwrite(connection, times):
 
 def test_the_log_behind_two_snapshots_goes_from_the_disk(tmp_path, address):
     folder = tmp_path / "node"
-    node = db.Node(7, address, str(folder))
+    node = support.start_node(address, folder)
     try:
         connection = db.connect(node=node, database="a.db", autocommit=True)
         overwrite(connection, 400)
@@ -73,7 +65,7 @@ def test_a_start_does_not_read_what_the_snapshot_holds(tmp_path, address):
         node.close()
     assert log_megabytes(folder) > 280
     before = bytes_read()
-    node = db.Node(7, address, str(folder))
+    node = support.start_node(address, folder)
     try:
         # 50 behind the snapshot, 64 before it, and a segment.
         assert bytes_read() - before < 150 * MEGABYTE
@@ -98,15 +90,14 @@ def small_until(connection, ready, what):
 RESTART = """
 import sys
 from pathlib import Path
-sys.path.insert(0, sys.argv[1])
-import dqlitepy_ctypes as db
+import libdqlitepy, support
 
 def megabytes(what):
     status = Path("/proc/self/status").read_text()
     return int(status.split(what + ":")[1].split()[0]) / 1024
 
 before = megabytes("VmRSS")
-node = db.Node(7, sys.argv[2], sys.argv[3])
+node = support.start_node(sys.argv[1], sys.argv[2])
 print(megabytes("VmHWM") - before)
 node.close()
 print(megabytes("VmRSS") - before)
@@ -123,7 +114,7 @@ def test_a_restored_database_is_in_memory_once_and_not_at_all_after_the_stop(tmp
         connection.close()
     finally:
         node.close()
-    process = support.python(RESTART, EXAMPLES, address, folder)
+    process = support.python(RESTART, address, folder)
     peak, after = map(float, process.communicate(timeout=240)[0].split())
     # The database, and of the log up to 20 entries behind the snapshot and 20 before it, in segments of 8.
     assert 100 < peak < 175
@@ -143,7 +134,7 @@ def test_a_stop_does_not_wait_for_a_snapshot(tmp_path, address):
     finally:
         node.close()
     assert not taken(folder)
-    node = db.Node(7, address, str(folder))
+    node = support.start_node(address, folder)
     try:
         connection = db.connect(node=node, database="a.db", autocommit=True)
         assert connection.execute("SELECT count(*) FROM t WHERE length(a) = ?", (MEGABYTE,)).fetchone() == (396,)
@@ -154,24 +145,16 @@ def test_a_stop_does_not_wait_for_a_snapshot(tmp_path, address):
 
 MEMBER = """
 import sys
-sys.path.insert(0, sys.argv[1])
-import dqlitepy_ctypes as db
-node = db.Node(8, sys.argv[2], sys.argv[3], cluster=sys.argv[4])
+import support
+node = support.start_node(sys.argv[1], sys.argv[2], node_id=8, cluster=sys.argv[3].split(","))
 sys.stdin.read()
 node.close()
 """
 
 
 def voters(address):
-    client, text = db._HANDLE(), ctypes.c_void_p()
-    db._check(db._lib.dqlitepy_client_create(address.encode(), ctypes.byref(client)))
-    try:
-        db._check(db._lib.dqlitepy_client_cluster(client, ctypes.byref(text)))
-        members = json.loads(ctypes.string_at(text.value))
-        db._lib.dqlitepy_free(text)
-        return [member["id"] for member in members if member["role"] == 0]
-    finally:
-        db._lib.dqlitepy_client_close(client)
+    with db.Client([address]) as client:
+        return [member.id for member in client.cluster() if member.role == db.VOTER]
 
 
 def test_a_member_that_vanishes_amid_a_large_snapshot_gets_another(tmp_path, address):
@@ -181,9 +164,9 @@ def test_a_member_that_vanishes_amid_a_large_snapshot_gets_another(tmp_path, add
         lambda _, __, message: sending.set() if b" of a snapshot are sent" in message else None
     )
     theirs = support.free_address()
-    arguments = (EXAMPLES, theirs, tmp_path / "member", f"{address},{theirs}")
+    arguments = (theirs, tmp_path / "member", f"{address},{theirs}")
     node = node_with(address, tmp_path / "node", 100, 100)
-    db._lib.dqlitepy_set_log_callback(told, None)
+    db._library.lib.dqlitepy_set_log_callback(told, None)
     try:
         connection = db.connect(node=node, database="a.db", autocommit=True)
         fill(connection, 300)
@@ -198,5 +181,5 @@ def test_a_member_that_vanishes_amid_a_large_snapshot_gets_another(tmp_path, add
         support.wait_until(lambda: voters(address) == [7, 8], 40, lambda: voters(address))
         member.communicate("", timeout=120)
     finally:
-        db._lib.dqlitepy_set_log_callback(None, None)
+        db._library.lib.dqlitepy_set_log_callback(None, None)
         node.close()

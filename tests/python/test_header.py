@@ -7,7 +7,7 @@ import cffi
 import pytest
 from dqlitepy import _ffi, get_version
 
-from conftest import LIBRARY, ROOT
+from support import LIBRARY, ROOT
 
 HEADER = ROOT / "include/dqlitepy.h"
 BEGIN, END = "/* dqlitepy:cdef:begin */", "/* dqlitepy:cdef:end */"

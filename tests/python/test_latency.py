@@ -4,23 +4,13 @@ import asyncio
 import threading
 
 import pytest
-from dqlitepy import Client
 
 import support
-import test_lease
-import wire
-from test_lease import leader_and_other
-from wire import Wire, word
-
-NODE = test_lease.NODE.replace(
-    "address, directory, number, *cluster = sys.argv[1:]", "address, bind, directory, number, *cluster = sys.argv[1:]"
-).replace("Node(address, directory,", "Node(address, directory, bind_address=bind,")
-
-
-class Remote(test_lease.Remote):
-    def __init__(self, address, directory, number, latency, cluster):
-        self.address, self.bind = address, support.free_address()
-        self.process = support.python(NODE, address, self.bind, directory, number, latency, *cluster)
+from . import test_lease
+from support import wire
+from support.harness import Cluster
+from .test_lease import leader_and_other
+from support.wire import Wire, word
 
 
 class Distance:
@@ -73,31 +63,26 @@ class Distance:
 
 @pytest.fixture
 def far(tmp_path, request):
-    addresses = [support.free_address() for _ in range(3)]
-    nodes = [Remote(address, tmp_path / str(n), n, request.param, addresses) for n, address in enumerate(addresses, 1)]
     distance = Distance()
     try:
-        for node in nodes:
-            distance.lies_before(node)
-        for node in nodes:
-            node.ready()
-        support.wait_until(lambda: isinstance(nodes[0].exec("CREATE TABLE IF NOT EXISTS t (a)"), list))
-        with Client(addresses) as client:
-            support.wait_until(lambda: [member.role_name for member in client.cluster()] == ["Voter"] * 3, 20)
-        yield nodes, addresses, distance
+        with Cluster(tmp_path, 3, {"network_latency_ms": request.param}) as cluster:
+            for node in cluster.nodes:
+                node.bind = node.options["bind_address"] = support.free_address()
+                distance.lies_before(node)
+            cluster.start().wait_for_voters()[1].open_db()
+            support.wait_until(lambda: test_lease.changes(cluster[1], "CREATE TABLE IF NOT EXISTS t (a)") is not None)
+            yield cluster, distance
     finally:
-        for node in nodes:
-            node.end()
         distance.end()
 
 
 @pytest.mark.parametrize("far", [60], indirect=True)
 def test_what_takes_longer_than_the_proof_lasts(far):
     """450 ms, and a commit takes 520. What needs a proof waits for one, and not for one after the other."""
-    nodes, addresses, distance = far
+    three, distance = far
     # With timers of 0.9 s a busy machine may lose its leader meanwhile.
     for attempt in range(8):
-        leader, _ = leader_and_other(nodes, addresses)
+        leader, _ = leader_and_other(three)
         try:
             with Wire(leader.bind).open() as one, Wire(leader.bind).open() as other:
                 distance.seconds = 0.26
@@ -125,12 +110,12 @@ def need_proofs(one, other):
 
 @pytest.mark.parametrize("far", [150], indirect=True)
 def test_votes_that_take_longer_than_a_try(far):
-    nodes, addresses, distance = far
-    leader, _ = leader_and_other(nodes, addresses)
-    others = [node for node in nodes if node is not leader]
+    three, distance = far
+    leader, _ = leader_and_other(three)
+    others = [node for node in three.nodes if node is not leader]
     connections = [Wire(node.bind) for node in others]
     distance.seconds = 0.13
-    leader.process.kill()
+    leader.kill()
 
     def elected():
         answers = [connection.call(wire.LEADER, word(0), wire.NODE) for connection in connections]

@@ -1,89 +1,31 @@
 """A leader that was paused must not answer with what was true before, while the others went on without it."""
 
-import json
-import os
-import signal
 import threading
 
 import pytest
-from dqlitepy import Client
 
 import support
-import wire
+from support import wire
+from support.harness import OK, voters
 
-NODE = """
-import json, sys
-from dqlitepy import Node
-from dqlitepy._ffi import get_library
-import support
-address, directory, number, *cluster = sys.argv[1:]
-latency, *cluster = cluster
-node = Node(address, directory, node_id=int(number), cluster=cluster, network_latency_ms=int(latency) or None)
-node.start()
-node.open_db("test.db")
-print("ready", flush=True)
-for line in sys.stdin:
-    try:
-        print(json.dumps(node.exec(json.loads(line))), flush=True)
-    except Exception as error:
-        print(json.dumps(str(error)), flush=True)
-"""
 READS, ROUNDS, EACH, BEFORE_QUICK = 40, 5, 8, 5
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 NOT_LEADER, LEADERSHIP_LOST = 10250, 10506
 
 
-class Remote:
-    def __init__(self, address, directory, number, latency, cluster):
-        self.address = address
-        self.process = support.python(NODE, address, directory, number, latency, *cluster)
-
-    def ready(self):
-        line = self.process.stdout.readline()
-        assert line == "ready\n", self.process.stderr.read()
-
-    def exec(self, sql):
-        self.process.stdin.write(json.dumps(sql) + "\n")
-        self.process.stdin.flush()
-        line = self.process.stdout.readline()
-        assert line, self.process.stderr.read()
-        return json.loads(line)
-
-    def pause(self):
-        """Returns when all threads have stopped. Until one of them has handled the signal, the others go on serving."""
-        os.kill(self.process.pid, signal.SIGSTOP)
-        os.waitpid(self.process.pid, os.WUNTRACED)
-
-    def end(self):
-        os.kill(self.process.pid, signal.SIGCONT)
-        self.process.kill()
-        self.process.communicate()
-
-
 @pytest.fixture
 def three(tmp_path, request):
     latency = getattr(request, "param", 20)
-    addresses = [support.free_address() for _ in range(3)]
-    nodes = [
-        Remote(address, tmp_path / str(number), number, latency, addresses) for number, address in enumerate(addresses, 1)
-    ]
-    try:
-        for node in nodes:
-            node.ready()
-        make_so(nodes[0], "CREATE TABLE IF NOT EXISTS t (a); DELETE FROM t; INSERT INTO t VALUES ('')")
-        with Client(addresses) as client:
-            # Until then one that is paused may be needed for a majority.
-            support.wait_until(lambda: [member.role_name for member in client.cluster()] == ["Voter"] * 3, 20)
-        yield nodes, addresses
-    finally:
-        for node in nodes:
-            node.end()
+    with voters(tmp_path, 3, **({"network_latency_ms": latency} if latency else {})) as cluster:
+        for node in cluster.nodes:
+            node.open_db()
+        make_so(cluster[1], "CREATE TABLE IF NOT EXISTS t (a); DELETE FROM t; INSERT INTO t VALUES ('')")
+        yield cluster
 
 
 def test_a_paused_leader_does_not_read_what_is_old(three):
-    nodes, addresses = three
     for number in range(ROUNDS):
-        pause_and_read(nodes, addresses, f"{number} old", f"{number} new")
+        pause_and_read(three, f"{number} old", f"{number} new")
 
 
 # What each answered before the others went on, and what is so since. A leader that does not lead any more may say neither.
@@ -112,28 +54,27 @@ SINCE = (
 
 def test_a_paused_leader_does_not_fail_for_what_is_old(three):
     """Nor does it find nothing to change."""
-    nodes, addresses = three
     for number in range(ROUNDS):
-        pause_and_fail(nodes, addresses, number)
+        pause_and_fail(three, number)
 
 
-def pause_and_fail(nodes, addresses, number):
-    make_so(nodes[0], BEFORE.format(number))
-    leader, other = leader_and_other(nodes, addresses)
+def pause_and_fail(three, number):
+    make_so(three[1], BEFORE.format(number))
+    leader, other = leader_and_other(three)
     asked = [(what, wire.Wire(leader.address).open()) for _ in range(EACH) for what in STATEMENTS]
     # The loop runs at once what proved quick.
     for what, connection in asked:
         for _ in range(BEFORE_QUICK):
             connection.send(request(what, number))
             connection.response()
-    leader.pause()
+    leader.worker.pause()
     for what, connection in asked:
         connection.send(request(what, number)[:8])
     with support.Within(10):
         make_so(other, SINCE.format(number))
     for what, connection in asked:
         connection.send(request(what, number)[8:])
-    os.kill(leader.process.pid, signal.SIGCONT)
+    leader.worker.resume()
     old = {}
     for what, connection in asked:
         kind, _, body = connection.response()
@@ -145,9 +86,8 @@ def pause_and_fail(nodes, addresses, number):
 
 @pytest.mark.parametrize("three", [0], indirect=True, ids=["usual timers"])
 def test_a_leader_that_was_not_asked_for_long_still_says_why_it_fails(three):
-    nodes, addresses = three
-    make_so(nodes[0], BEFORE.format(0))
-    leader, _ = leader_and_other(nodes, addresses)
+    make_so(three[1], BEFORE.format(0))
+    leader, _ = leader_and_other(three)
     with wire.Wire(leader.address).open() as connection:
         for _ in range(2):
             with pytest.raises(wire.Failure, match="UNIQUE"):
@@ -161,17 +101,16 @@ def test_a_leader_that_was_not_asked_for_long_still_says_why_it_fails(three):
 
 
 def test_a_write_that_is_not_replicated_returns_no_rows(three):
-    nodes, addresses = three
-    leader, _ = leader_and_other(nodes, addresses)
-    others = [node for node in nodes if node is not leader]
+    leader, _ = leader_and_other(three)
+    others = [node for node in three.nodes if node is not leader]
     with wire.Wire(leader.address).open() as connection:
         for node in others:
-            node.pause()
+            node.worker.pause()
         connection.send(wire.message(wire.QUERY_SQL, wire.word(0) + wire.text("INSERT INTO t VALUES ('x') RETURNING a")))
         # Without the others it gives the lead up.
         kind, _, body = connection.response()
         for node in others:
-            os.kill(node.process.pid, signal.SIGCONT)
+            node.worker.resume()
     assert kind == wire.FAILURE
     failure = wire.Failure(body)
     # Or it was lost before, as a busy machine loses it with such timers.
@@ -181,9 +120,8 @@ def test_a_write_that_is_not_replicated_returns_no_rows(three):
 @pytest.mark.parametrize("three", [0], indirect=True, ids=["usual timers"])
 @pytest.mark.parametrize("kind", [wire.EXEC_SQL, wire.QUERY_SQL], ids=["exec", "query"])
 def test_a_statement_that_the_loss_of_the_lead_stops(three, kind):
-    nodes, addresses = three
-    leader, _ = leader_and_other(nodes, addresses)
-    heir = next(number for number, node in enumerate(nodes, 1) if node is not leader)
+    leader, _ = leader_and_other(three)
+    heir = next(number for number, node in enumerate(three.nodes, 1) if node is not leader)
     with wire.Wire(leader.address).open() as connection, wire.Wire(leader.address) as other:
         connection.send(wire.message(kind, wire.word(0) + wire.text(f"INSERT INTO t {ENDLESS}")))
         other.call(wire.TRANSFER, wire.word(heir), wire.EMPTY)
@@ -197,23 +135,28 @@ def request(what, number):
     return wire.message(kind, wire.word(0) + wire.text(sql.format(number)))
 
 
+def changes(node, sql):
+    """How many rows it changed; None if it failed."""
+    reply = node.worker.call("exec", sql=sql)
+    return reply.value[1] if reply.code == OK else None
+
+
 def make_so(node, sql):
     """As soon as somebody leads; to do it twice is the same as once."""
-    support.wait_until(lambda: node.exec(sql)[1:] == [1])
+    support.wait_until(lambda: changes(node, sql) == 1)
 
 
-def leader_and_other(nodes, addresses):
-    with Client(addresses) as client:
-        address = client.leader()
-    return next(node for node in nodes if node.address == address), next(node for node in nodes if node.address != address)
+def leader_and_other(three):
+    leader = three.leader()
+    return leader, next(node for node in three.nodes if node is not leader)
 
 
-def pause_and_read(nodes, addresses, old, new):
-    leader, other = leader_and_other(nodes, addresses)
+def pause_and_read(three, old, new):
+    leader, other = leader_and_other(three)
     write(leader, old)
     readers = [wire.Wire(leader.address).open() for _ in range(READS)]
     query = wire.message(wire.QUERY_SQL, wire.word(0) + wire.text("SELECT a FROM t"))
-    leader.pause()
+    leader.worker.pause()
     # What is complete only after the write still stands first in line, before the news of the other leader.
     for reader in readers:
         reader.send(query[:8])
@@ -222,7 +165,7 @@ def pause_and_read(nodes, addresses, old, new):
         assert write(other, new) < 6
     for reader in readers:
         reader.send(query[8:])
-    os.kill(leader.process.pid, signal.SIGCONT)
+    leader.worker.resume()
     for reader in readers:
         kind, _, body = reader.response()
         if kind == wire.ROWS:
@@ -235,5 +178,5 @@ def pause_and_read(nodes, addresses, old, new):
 def write(node, text):
     """How many tries it took."""
     answers = []
-    support.wait_until(lambda: answers.append(node.exec(f"UPDATE t SET a = '{text}'")) or answers[-1] == [0, 1])
+    support.wait_until(lambda: answers.append(changes(node, f"UPDATE t SET a = '{text}'")) or answers[-1] == 1)
     return len(answers)

@@ -9,18 +9,17 @@ from pathlib import Path
 import pytest
 
 import support
-import wire
-from wire import Wire, message, text, word
+from support import wire
+from support.wire import Wire, message, text, word
 
 
 @pytest.fixture
-def node(tmp_path, address, monkeypatch):
+def node(request, monkeypatch):
     """A node whose process an assertion of the engine ends, and a table."""
     monkeypatch.setenv("DQLITEPY_ASSERT", "abort")
-    node = support.RemoteNode(address, tmp_path / "node")
+    node = request.getfixturevalue("remote")
     node.exec("CREATE TABLE t (a)")
-    yield node
-    node.close()
+    return node
 
 
 # ---- changes of the members ----
@@ -104,7 +103,7 @@ node = Node(sys.argv[1], sys.argv[2], node_id=1)
 os.chmod(sys.argv[2], 0o777)
 if os.geteuid() == 0:
     os.setresuid(54321, 54321, 0)  # root has no limit
-node.start()
+node.worker.ok("start")
 node.open_db("a.db")
 node.exec("CREATE TABLE t (a)")
 limit(0)
@@ -114,7 +113,7 @@ while left() and time.monotonic() < until:  # the system takes a moment to forge
     time.sleep(0.01)
 print(json.dumps(left()))
 limit(resource.getrlimit(resource.RLIMIT_NPROC)[1])
-node.start()
+node.worker.ok("start")
 node.open_db("a.db")
 node.exec("INSERT INTO t VALUES (1)")
 node.stop()

@@ -14,15 +14,12 @@ data/like-0.2.0.tar.xz is the directory of a node of that release, with one data
     CREATE INDEX texts ON u(a) WHERE a LIKE 'a%';
 """
 
-import sys
 import tarfile
 from pathlib import Path
 
+import libdqlitepy as db
 import pytest
 import support
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples/python"))
-import dqlitepy_ctypes as db
 
 STORED = Path(__file__).parent / "data/like-0.2.0.tar.xz"
 
@@ -46,7 +43,7 @@ def check(query):
 def test_they_are_rebuilt_before_a_session_uses_them(stored):
     address = support.free_address()
     for _ in range(2):
-        with db.Node(1, address, str(stored)) as node:
+        with db.Node(address, stored, node_id=1) as node:
             connection = db.connect(node=node, database="app.db", autocommit=True)
             check(lambda sql, connection=connection: connection.execute(sql).fetchall())
             connection.close()

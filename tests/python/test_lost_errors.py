@@ -1,15 +1,10 @@
 """docs/reference/errors.md warns that dqlitepy 0.1.0 loses errors, and names the package that does not."""
 
-import sys
-
 import dqlitepy.dbapi
+import libdqlitepy
 import pytest
 import sqlalchemy as sa
-from conftest import ROOT
 from dqlitepy.sqlalchemy import register_dqlite_node
-
-sys.path.insert(0, str(ROOT / "bindings/python"))
-import libdqlitepy
 
 TABLES = """
 CREATE TABLE p(id INTEGER PRIMARY KEY);

@@ -8,7 +8,7 @@ import pytest
 from dqlitepy import Client, Node
 
 import support
-import wire
+from support import wire
 
 
 class Forwarder:

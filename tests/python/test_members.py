@@ -5,8 +5,8 @@ import pytest
 from dqlitepy import Client, Node
 
 import support
-from conftest import LIBRARY
-from test_header import BEGIN, END, HEADER
+from support import LIBRARY
+from .test_header import BEGIN, END, HEADER
 
 OK, INVALID, NOTFOUND, MISUSE, RETRY = 0, 2, 3, 4, 102
 VOTER, STANDBY, SPARE = 0, 1, 2

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 import support
-import test_snapshots
-import wire
-from wire import Wire
+from . import test_snapshots
+from support import wire
+from support.wire import Wire
 
 NODE = """
 import sys
@@ -107,7 +107,7 @@ def test_a_schema_that_was_taken_back(tmp_path, address):
 
 OFTEN = """
 import sys
-import test_growth
+from python import test_growth
 node = test_growth.node_with(sys.argv[1], sys.argv[2], 8, 8)
 print("ready", flush=True)
 sys.stdin.read()
@@ -150,7 +150,7 @@ def test_a_snapshot_without_memory(tmp_path, address, monkeypatch):
 HOST = """
 import os, resource, sys
 import support
-from test_memory import address_space
+from python.test_memory import address_space
 node = support.running_node(sys.argv[1], sys.argv[2])
 node.exec("CREATE TABLE t (b); INSERT INTO t VALUES (zeroblob(30000000))")
 node.exec("CREATE TABLE many (b)")

@@ -2,9 +2,8 @@
 
 import ctypes
 import json
-import sys
 import threading
-from ctypes import byref, c_char_p, c_int, c_uint, c_ulonglong, c_void_p
+from ctypes import byref, c_int, c_ulonglong, c_void_p
 from pathlib import Path
 
 import pytest
@@ -12,30 +11,17 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import support
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples/python"))
-import dqlitepy_ctypes as db  # noqa: E402
+import libdqlitepy as db
 
-lib = db._lib
+lib = db._library.lib
 JSON, PROMETHEUS = 0, 1
-for name, arguments in {
-    "dqlitepy_metrics": [c_int, ctypes.POINTER(c_void_p)],
-    "dqlitepy_node_metrics": [c_ulonglong, c_int, ctypes.POINTER(c_void_p)],
-    "dqlitepy_client_metrics": [c_ulonglong, c_int, ctypes.POINTER(c_void_p)],
-    "dqlitepy_client_create": [c_char_p, ctypes.POINTER(c_ulonglong)],
-    "dqlitepy_client_leader": [c_ulonglong, ctypes.POINTER(c_void_p)],
-    "dqlitepy_client_assign": [c_ulonglong, c_ulonglong, c_int],
-    "dqlitepy_client_close": [c_ulonglong],
-    "dqlitepy_node_set_busy_timeout": [c_ulonglong, c_uint],
-    "dqlitepy_node_open_db": [c_ulonglong, c_char_p],
-    "dqlitepy_node_query": [c_ulonglong, c_char_p, ctypes.POINTER(c_void_p)],
-}.items():
-    getattr(lib, name).argtypes = arguments
+lib.dqlitepy_client_metrics.argtypes = [c_ulonglong, c_int, ctypes.POINTER(c_void_p)]
 
 
 def text(function, *arguments):
     out = c_void_p()
-    db._check(function(*arguments, byref(out)))
-    return db._taken(out.value)
+    db._library.check(function(*arguments, byref(out)))
+    return db._library.taken(out.value)
 
 
 def parsed(function, *handle, only=None):
@@ -63,13 +49,7 @@ def moved(before, after):
 @pytest.fixture
 def started(tmp_path):
     """A node whose engine does not wait for locks, so that the library has to."""
-    handle = c_ulonglong()
-    address = support.free_address()
-    db._check(lib.dqlitepy_node_create(7, address.encode(), str(tmp_path / "node").encode(), byref(handle)))
-    lib.dqlitepy_node_set_busy_timeout(handle, 1)
-    db._check(lib.dqlitepy_node_start(handle))
-    node = db.Node.__new__(db.Node)
-    node.handle, node.address = handle.value, address
+    node = support.start_node(support.free_address(), tmp_path / "node", busy_timeout_ms=1)
     yield node
     node.close()
 
@@ -108,7 +88,7 @@ def test_calls_rows_and_bytes(started):
     assert read[("dqlitepy_node_received_bytes_total",)] > 1 << 20
 
     def as_json():
-        db._check(lib.dqlitepy_node_open_db(started.handle, b"a.db"))
+        db._library.check(lib.dqlitepy_node_open_db(started.handle, b"a.db"))
         text(lib.dqlitepy_node_query, started.handle, b"SELECT 1 FROM t LIMIT 5")
 
     read = change(started, as_json)
@@ -148,7 +128,9 @@ def test_errors_and_retries(started):
     assert buckets[1] == buckets[0] + 1
     # The lock is held until the other session was refused at least once.
     session.begin("IMMEDIATE")
-    other = db.connect(node=started, database="a.db", autocommit=True, busy_timeout=20)
+    other = db.connect(node=started, database="a.db", autocommit=True)
+    # Not the option of connect(), which would let the engine wait.
+    assert lib.dqlitepy_session_set_busy_timeout(c_ulonglong(other._open()), 120_000) == 0
     waiting = threading.Thread(target=other.execute, args=("INSERT INTO t VALUES (1)",))
     waiting.start()
     retries = ("dqlitepy_node_retries_total",)
@@ -181,11 +163,11 @@ def test_how_a_node_stands(started, tmp_path):
     )
     assert after[("dqlitepy_node_directory_files", "segments")] >= 1
     session.close(), other.close()
-    db._check(lib.dqlitepy_node_stop(started.handle))
+    db._library.check(lib.dqlitepy_node_stop(started.handle))
     stopped = node_figures(started)
     assert stopped[("dqlitepy_node_up",)] == 0 and ("dqlitepy_node_term",) not in stopped
     assert stopped[("dqlitepy_node_calls_total", "write")] == after[("dqlitepy_node_calls_total", "write")]
-    db._check(lib.dqlitepy_node_start(started.handle))
+    db._library.check(lib.dqlitepy_node_start(started.handle))
     assert node_figures(started)[("dqlitepy_node_calls_total", "write")] >= 1, "a restart forgets nothing"
 
 
@@ -209,10 +191,10 @@ def test_the_process_is_the_sum_of_all(started):
 
 def test_a_client(started):
     client = c_ulonglong()
-    db._check(lib.dqlitepy_client_create(started.address.encode(), byref(client)))
+    db._library.check(lib.dqlitepy_client_create(started.address.encode(), byref(client)))
     before = parsed(lib.dqlitepy_client_metrics, client)
     assert text(lib.dqlitepy_client_leader, client) == started.address
-    assert lib.dqlitepy_client_assign(client, 99, 0) == db.NOTFOUND
+    assert lib.dqlitepy_client_assign(client, 99, 0) == db.errors.NOTFOUND
     after = moved(before, parsed(lib.dqlitepy_client_metrics, client))
     assert after[("dqlitepy_client_calls_total", "members")] == 2
     assert after[("dqlitepy_client_errors_total", "not_found")] == 1
@@ -240,22 +222,16 @@ def test_json_says_the_same(started):
 
 def test_bad_arguments(started):
     out = c_void_p(1)
-    assert lib.dqlitepy_metrics(2, byref(out)) == db.INVALID and not out.value
-    assert lib.dqlitepy_metrics(JSON, None) == db.INVALID
-    assert lib.dqlitepy_node_metrics(0, JSON, byref(out)) == db.NOTFOUND
-    assert lib.dqlitepy_client_metrics(started.handle, JSON, byref(out)) == db.INVALID
+    assert lib.dqlitepy_metrics(2, byref(out)) == db.errors.INVALID and not out.value
+    assert lib.dqlitepy_metrics(JSON, None) == db.errors.INVALID
+    assert lib.dqlitepy_node_metrics(0, JSON, byref(out)) == db.errors.NOTFOUND
+    assert lib.dqlitepy_client_metrics(started.handle, JSON, byref(out)) == db.errors.INVALID
 
 
 def test_another_leader_is_noticed(tmp_path):
     addresses = [support.free_address() for _ in range(3)]
-    handles = []
-    for n, address in enumerate(addresses):
-        handle = c_ulonglong()
-        directory = str(tmp_path / str(n)).encode()
-        cluster = ",".join(addresses).encode()
-        db._check(lib.dqlitepy_node_create_with_cluster(n + 1, address.encode(), directory, cluster, byref(handle)))
-        db._check(lib.dqlitepy_node_start(handle))
-        handles.append(handle.value)
+    nodes = [support.start_node(address, tmp_path / str(n), n + 1, cluster=addresses) for n, address in enumerate(addresses)]
+    handles = [node.handle for node in nodes]
 
     def figures(handle):
         return parsed(lib.dqlitepy_node_metrics, handle)
@@ -264,8 +240,7 @@ def test_another_leader_is_noticed(tmp_path):
         support.wait_until(lambda: all(figures(h)[("dqlitepy_node_role", "voter")] for h in handles), 30)
         leader = support.wait_until(lambda: [h for h in handles if figures(h)[("dqlitepy_node_leads",)]])[0]
         others = [h for h in handles if h != leader]
-        node = db.Node.__new__(db.Node)
-        node.handle = others[0]
+        node = next(node for node in nodes if node.handle == others[0])
         session = db.connect(node=node, database="a.db", autocommit=True)
         session.execute("CREATE TABLE t (a)")
         before = figures(others[0])
@@ -279,8 +254,8 @@ def test_another_leader_is_noticed(tmp_path):
         assert after[("dqlitepy_node_term",)] > before[("dqlitepy_node_term",)]
         session.close()
     finally:
-        for handle in handles:
-            lib.dqlitepy_node_destroy(handle)
+        for node in nodes:
+            node.close()
 
 
 def answers(session):

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 import support
-from conftest import ROOT
+from support import ROOT
 
 # Everything that SQLite would try becomes read-only, its last choice, the working directory, too. $1 stays writable.
 SANDBOX = """

@@ -5,18 +5,10 @@ import shutil
 import signal
 import socket
 
-import godqlite
 import pytest
 import support
 from dqlitepy import Node, NodeError
-
-
-@pytest.fixture(scope="module")
-def go():
-    try:
-        return godqlite.GoDqlite()
-    except godqlite.Missing as reason:
-        pytest.skip(str(reason))
+from support import godqlite
 
 
 class Idle(godqlite.Demo):

@@ -4,7 +4,7 @@ import os
 import subprocess
 
 import pytest
-from conftest import ROOT
+from support import ROOT
 
 SANDBOX = """
 mount -t tmpfs tmpfs "$WORK" || exit 77

@@ -5,10 +5,10 @@ import random
 import struct
 from contextlib import closing
 
+import libdqlitepy
 import pytest
-from processes import Members, libdqlitepy
-
-from wire import EMPTY, RESULT, Failure, Wire, word
+from support.harness import voters
+from support.wire import EMPTY, RESULT, Failure, Wire, word
 
 PAGE = 4096
 SNAPSHOT, PAGES, STAGE, COMMIT_PAGES = range(204, 208)
@@ -57,13 +57,13 @@ class Copy:
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory):
-    with Members(tmp_path_factory.mktemp("three"), 3) as members:
+    with voters(tmp_path_factory.mktemp("three"), 3) as members:
         yield members
 
 
 @pytest.fixture
 def db(three, request):
-    with closing(three.connect(request.node.name)) as db:
+    with closing(three.connect(request.function.__name__)) as db:
         db.execute("CREATE TABLE t(a)")
         db.executemany("INSERT INTO t VALUES (randomblob(?))", [[3000]] * 600)
         yield db
@@ -83,7 +83,7 @@ def test_changed_pages_keep_a_copy_current(three, db, tmp_path):
             assert not copy.update()[1] and copy.is_current()
     db.dump(tmp_path / "copy.db")
     for break_history in (
-        lambda: three.make_leader((three.leader() + 1) % 3),
+        lambda: three.make_leader(three.followers()[0]),
         lambda: db.restore(tmp_path / "copy.db", replace=True),
         lambda: db.executescript("BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT"),
     ):
@@ -94,7 +94,7 @@ def test_changed_pages_keep_a_copy_current(three, db, tmp_path):
 def test_writes_during_a_snapshot_are_not_in_it(three, db, request):
     before, copy = Copy(db), Copy(db)
     before.update()
-    with closing(three.connect(request.node.name)) as writer:
+    with closing(three.connect(request.function.__name__)) as writer:
         copy.update(lambda: writer.execute("UPDATE t SET a = randomblob(3000)"))
     assert copy.data == before.data
     assert not copy.update()[1] and copy.is_current()
@@ -103,8 +103,8 @@ def test_writes_during_a_snapshot_are_not_in_it(three, db, request):
 def test_fetch_returns_the_pages_of_an_earlier_version(three, db, request):
     before = Copy(db)
     before.update()
-    with Wire(three.addresses[three.leader()]) as wire:
-        wire.open(request.node.name)
+    with Wire(three.leader().address) as wire:
+        wire.open(request.function.__name__)
         version = wire.call(VERSION, word(0) * 3, VERSION)[:24]
         db.executescript("DELETE FROM t; VACUUM")
         assert wire.call(FETCH, version + word(1) + word(64), PAGES)[8 + 64 * 8 :] == before.data[: 64 * PAGE]
@@ -141,11 +141,11 @@ def test_no_commit_stops_the_followers(three, db, request):
         [(1, grown)],
         [(1, grown), (size + 2, other)],
     ]
-    with Wire(three.addresses[three.leader()]) as wire:
+    with Wire(three.leader().address) as wire:
         for kind, body, message in [(SNAPSHOT, word(0) * 2, "no database"), (PAGES, word(0), "no database")]:
             with pytest.raises(Failure, match=message):
                 wire.call(kind, body, kind)
-        wire.open(request.node.name)
+        wire.open(request.function.__name__)
         with pytest.raises(Failure, match="BEGIN IMMEDIATE"):
             stage(wire, 2, other)
         for commit in commits:
@@ -164,13 +164,13 @@ def test_no_commit_stops_the_followers(three, db, request):
     assert copy.is_current()
 
     # Pages that are no b-tree harm this database only.
-    with Wire(three.addresses[three.leader()]).open(request.node.name) as wire:
+    with Wire(three.leader().address).open(request.function.__name__) as wire:
         wire.execute("BEGIN IMMEDIATE")
         stage(wire, 1, header(100, b"\xff" * 3996) + random.Random(2).randbytes((size - 1) * PAGE))
         wire.call(COMMIT_PAGES, word(0) * 3, RESULT)
     assert copy.update() == (size, False)
-    for member in range(3):
+    for member in three.nodes:
         three.make_leader(member)
         assert copy.is_current()
         with closing(three.connect("another.db")) as another:
-            another.execute(f"CREATE TABLE t{member}(a)")
+            another.execute(f"CREATE TABLE t{member.number}(a)")

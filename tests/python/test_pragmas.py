@@ -3,8 +3,8 @@
 import pytest
 
 import support
-import wire
-from wire import Wire, text, word
+from support import wire
+from support.wire import Wire, text, word
 
 ANALYSE = "PRAGMA optimize(0x10002)"  # all tables, without a limit
 

@@ -6,7 +6,7 @@ import time
 import pytest
 
 import support
-from test_bounded import by_pool
+from .test_bounded import by_pool
 
 MANY = 300_000
 TIMES = 6

@@ -6,7 +6,6 @@ import importlib
 import itertools
 import os
 import re
-import signal
 import socket
 import struct
 import threading
@@ -14,12 +13,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import dqlitepy
-import godqlite
+import libdqlitepy
 import pytest
 import support
-from processes import Members, libdqlitepy
-
-import wire
+from support import godqlite, wire
+from support.harness import voters
 
 aio = importlib.import_module("libdqlitepy.aio")
 names = (f"receipts{number}.db" for number in itertools.count())
@@ -420,38 +418,38 @@ def in_transaction(db, increment, expected):
 @pytest.mark.parametrize("ways", [[plain] * 6 + [returning] * 2, [in_transaction] * 8], ids=["statements", "transactions"])
 def test_writers_see_no_error_while_leaders_are_killed(tmp_path, ways):
     before = metric("resolved") + metric("repeated")
-    with Members(tmp_path, 3, snapshot_entries=1000) as members, Writers(members, ways) as writers:
+    with voters(tmp_path, 3, snapshot_params=[1000, 1000, 0]) as members, Writers(members, ways) as writers:
         for _ in range(KILLS):
             writers.wait_for_progress()
             leader = members.leader()
-            members.kill(leader)
+            leader.kill()
             writers.wait_for_progress()
-            members.start(leader)
-            support.wait_until(members.all_vote, 30)
+            leader.start()
+            members.wait_for_voters()
     assert in_transaction in ways or metric("resolved") + metric("repeated") > before
 
 
 def test_an_old_leader_that_returns_commits_nothing_twice(tmp_path):
-    with Members(tmp_path, 3) as members, Writers(members, [plain] * 4 + [returning] * 2) as writers:
+    with voters(tmp_path, 3) as members, Writers(members, [plain] * 4 + [returning] * 2) as writers:
         for _ in range(2):
             writers.wait_for_progress()
-            old = members.processes[members.leader()]
-            old.send_signal(signal.SIGSTOP)
+            old = members.leader().worker
+            old.pause()
             try:
                 writers.wait_for_progress()
                 writers.wait_for_progress()
             finally:
-                old.send_signal(signal.SIGCONT)
-            support.wait_until(members.all_vote, 30)
+                old.resume()
+            members.wait_for_voters()
         writers.wait_for_progress()
 
 
 def test_threads_of_dqlitepy_see_no_error_on_a_follower(tmp_path):
     """Their statements are committed in groups, through dqlitepy_node_exec."""
-    with Members(tmp_path, 3) as members:
-        members.make_leader(0)
-        members.kill(2)
-        node = dqlitepy.Node(members.addresses[2], members.directory(2), cluster=members.addresses)
+    with voters(tmp_path, 3) as members:
+        members.make_leader(members[1])
+        members[3].kill()
+        node = dqlitepy.Node(members[3].address, members[3].dir, node_id=3, cluster=members.addresses)
         try:
             node.start()
             node.open_db("app.db")
@@ -464,23 +462,20 @@ def test_threads_of_dqlitepy_see_no_error_on_a_follower(tmp_path):
                 assert code == 0, support.last_error()
 
             with Writers(members, [through_node] * 4) as writers:
-                for leader in (0, 1, 0):
-                    support.wait_until(members.all_vote, 30)
+                for leader in (members[1], members[2], members[1]):
+                    members.wait_for_voters()
                     members.make_leader(leader)
                     writers.wait_for_progress()
-                    members.kill(leader)
-                    members.start(leader)
+                    leader.kill()
+                    leader.start()
                     writers.wait_for_progress()
         finally:
             support.end(node)
 
 
 @lost
-def test_a_member_answers_while_go_dqlite_leads(tmp_path, what):
-    try:
-        demo = godqlite.Demo(godqlite.GoDqlite(), tmp_path, support.free_address())
-    except godqlite.Missing as reason:
-        pytest.skip(str(reason))
+def test_a_member_answers_while_go_dqlite_leads(go, tmp_path, what):
+    demo = godqlite.Demo(go, tmp_path, support.free_address())
     address, bind = support.free_address(), support.free_address()
     with contextlib.ExitStack() as stack:
         stack.callback(demo.end)
@@ -499,11 +494,8 @@ def test_a_member_answers_while_go_dqlite_leads(tmp_path, what):
         assert (value(db), value(db, "PRAGMA foreign_keys"), db.leader) == (1, 0, demo.address)
 
 
-def test_returning_is_refused_where_the_leader_would_lose_it(tmp_path):
-    try:
-        demo = godqlite.Demo(godqlite.GoDqlite(), tmp_path, support.free_address())
-    except godqlite.Missing as reason:
-        pytest.skip(str(reason))
+def test_returning_is_refused_where_the_leader_would_lose_it(go, tmp_path):
+    demo = godqlite.Demo(go, tmp_path, support.free_address())
     with contextlib.ExitStack() as stack:
         stack.callback(demo.end)
         db, other = (

@@ -7,10 +7,10 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
-import godqlite
+import libdqlitepy
 import pytest
 import support
-from processes import Members, libdqlitepy
+from support import godqlite
 
 names = (f"restored{number}.db" for number in itertools.count())
 
@@ -19,12 +19,6 @@ names = (f"restored{number}.db" for number in itertools.count())
 def node(tmp_path_factory):
     with libdqlitepy.Node(support.free_address(), tmp_path_factory.mktemp("node")) as node:
         yield node
-
-
-@pytest.fixture(scope="module")
-def three(tmp_path_factory):
-    with Members(tmp_path_factory.mktemp("three"), 3) as members:
-        yield members
 
 
 @pytest.fixture
@@ -265,17 +259,17 @@ def test_the_restore_continues_with_the_next_leader(three, tmp_path, megabytes, 
     size = source.stat().st_size
 
     def kill(done, total):
-        if leader in three.processes and total == size and moment != "commit" and done > moment * total:
-            three.kill(leader)
+        if leader.alive and total == size and moment != "commit" and done > moment * total:
+            leader.kill()
 
     def kill_when_the_commit_is_written():
         def written():
-            with open(f"/proc/{three.processes[leader].pid}/io") as counters:
+            with open(f"/proc/{leader.worker.process.pid}/io") as counters:
                 return int(next(line for line in counters if line.startswith("wchar")).split()[1])
 
         # The leader writes so much only when it sends the entry to a follower.
         support.wait_until(lambda before=written(): written() > before + size)  # noqa: B008
-        three.kill(leader)
+        leader.kill()
 
     with closing(three.connect(next(names))) as db, ThreadPoolExecutor() as pool:
         if megabytes < 32:
@@ -284,9 +278,9 @@ def test_the_restore_continues_with_the_next_leader(three, tmp_path, megabytes, 
         db.restore(source, kill, replace=True, safety_copy=tmp_path / "before.db")
         if killing:
             killing.result()
-        three.start(leader)
-        support.wait_until(three.all_vote, 30)
-        for member in range(3):
+        leader.start()
+        three.wait_for_voters()
+        for member in three.nodes:
             three.make_leader(member)
             db.dump(tmp_path / "out.db")
             assert (tmp_path / "out.db").read_bytes()[100:] == source.read_bytes()[100:]
@@ -295,12 +289,8 @@ def test_the_restore_continues_with_the_next_leader(three, tmp_path, megabytes, 
 
 
 @pytest.fixture
-def demo(tmp_path):
-    try:
-        programs = godqlite.GoDqlite()
-    except godqlite.Missing as reason:
-        pytest.skip(str(reason))
-    demo = godqlite.Demo(programs, tmp_path, support.free_address())
+def demo(go, tmp_path):
+    demo = godqlite.Demo(go, tmp_path, support.free_address())
     yield demo
     demo.end()
 

@@ -3,14 +3,12 @@
 import fcntl
 import os
 import struct
-import sys
 from pathlib import Path
 
 import pytest
 import support
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples/python"))
-import dqlitepy_ctypes as db  # noqa: E402
+import libdqlitepy as db
 
 FIEMAP, UNWRITTEN = 0xC020660B, 0x800
 ROOM = 256  # extents
@@ -40,7 +38,7 @@ def needs_writes_in_place(path):
 def test_the_first_segment_is_written_ahead(tmp_path):
     """It is only allocated, because the first write waits for it. Later writes fill the space in front of the next ones."""
     needs_writes_in_place(tmp_path)
-    node = db.Node(7, support.free_address(), str(tmp_path))
+    node = support.start_node(support.free_address(), tmp_path)
     try:
         connection = db.connect(node=node, database="a.db", autocommit=True)
         connection.execute("CREATE TABLE t (a)")
@@ -56,7 +54,7 @@ def test_the_first_segment_is_written_ahead(tmp_path):
 def test_segments_are_written_before_they_are_needed(tmp_path):
     needs_writes_in_place(tmp_path)
     folder = tmp_path / "node"
-    node = db.Node(7, support.free_address(), str(folder))
+    node = support.start_node(support.free_address(), folder)
     try:
         connection = db.connect(node=node, database="a.db", autocommit=True)
         connection.execute("CREATE TABLE t (a BLOB)")

@@ -1,16 +1,13 @@
 """When snapshots are written, unless it was set: the log is weighed against what a snapshot would hold."""
 
 import struct
-import sys
-from pathlib import Path
 
 import pytest
 
 import support
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples/python"))
-import dqlitepy_ctypes as db  # noqa: E402
-import test_growth  # noqa: E402
+import libdqlitepy as db
+from . import test_growth
 
 MEGABYTE = 1_000_000
 
@@ -27,7 +24,7 @@ def memory():
 
 def test_a_snapshot_of_much_is_not_written_for_little(tmp_path):
     folder = tmp_path / "node"
-    node = db.Node(7, support.free_address(), str(folder))
+    node = support.start_node(support.free_address(), folder)
     try:
         connection = db.connect(node=node, database="a.db", autocommit=True)
         connection.execute("CREATE TABLE t (a BLOB)")
@@ -50,8 +47,9 @@ def test_a_snapshot_of_much_is_not_written_for_little(tmp_path):
         node.close()
 
 
+@pytest.mark.long
 def test_memory_does_not_grow_with_what_was_overwritten(tmp_path):
-    node = db.Node(7, support.free_address(), str(tmp_path / "node"))
+    node = support.start_node(support.free_address(), tmp_path / "node")
     try:
         connection = db.connect(node=node, database="a.db", autocommit=True)
         connection.execute("CREATE TABLE t (a BLOB)")

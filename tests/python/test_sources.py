@@ -16,7 +16,7 @@ import tarfile
 import threading
 
 import pytest
-from conftest import ROOT
+from support import ROOT
 
 APT_GET = """#!/bin/sh
 case "$*" in

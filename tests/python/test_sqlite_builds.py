@@ -1,14 +1,10 @@
 """Databases move between this library, go-dqlite and sqlite3: all of them must take the same SQL, and agree about indexes."""
 
 import sqlite3
-import sys
-from pathlib import Path
 
+import libdqlitepy as db
 import pytest
 import support
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples/python"))
-import dqlitepy_ctypes as db
 
 # `PRAGMA compile_options` of Debian's libsqlite3 (bookworm to sid), without limits and defaults that follow SQLite's version.
 DEBIAN = """
@@ -26,7 +22,7 @@ LEFT_OUT = {
 
 @pytest.fixture(scope="module")
 def connection(tmp_path_factory):
-    node = db.Node(1, support.free_address(), str(tmp_path_factory.mktemp("node")))
+    node = support.start_node(support.free_address(), tmp_path_factory.mktemp("node"), node_id=1)
     connection = db.connect(node=node, database="app.db", autocommit=True)
     yield connection
     connection.close()

@@ -9,10 +9,9 @@ from pathlib import Path
 
 import support
 from dqlitepy import DqliteError
-from test_members import cluster  # noqa: F401
+from .test_members import cluster  # noqa: F401
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples/python"))
-import dqlitepy_ctypes as db  # noqa: E402
+import libdqlitepy as db
 
 CLOSED = re.compile(r"(\d{16})-(\d{16})$")
 
@@ -29,7 +28,7 @@ def batches(segment):
 
 def test_a_truncation_that_a_crash_cut_off(tmp_path):
     address = support.free_address()
-    node = db.Node(1, address, str(tmp_path))
+    node = support.start_node(address, tmp_path, node_id=1)
     with db.connect(node=node, database="a.db", autocommit=True) as connection:
         connection.execute("CREATE TABLE t (a)")
         for number in range(5):
@@ -41,7 +40,7 @@ def test_a_truncation_that_a_crash_cut_off(tmp_path):
     *_, (end, _), (_, cut) = batches(segment.read_bytes())
     half = tmp_path / f"{first:016}-{last - cut:016}"
     half.write_bytes(segment.read_bytes()[:end])
-    node = db.Node(1, address, str(tmp_path))
+    node = support.start_node(address, tmp_path, node_id=1)
     try:
         assert not half.exists()
         with db.connect(node=node, database="a.db") as connection:
@@ -53,11 +52,10 @@ def test_a_truncation_that_a_crash_cut_off(tmp_path):
 
 REFUSED = """
 import ctypes, json, re, resource, signal, sys, threading
-sys.path[:0] = sys.argv[3:5]
-import support, dqlitepy_ctypes as db
+import support, libdqlitepy as db
 
 address, folder = sys.argv[1:3]
-node = db.Node(1, address, folder)
+node = support.start_node(address, folder, node_id=1)
 sessions = [db.connect(node=node, database="a.db", autocommit=True) for _ in range(5)]
 sessions[0].executescript("CREATE TABLE t (a BLOB); CREATE TABLE u (a)")
 outcomes = {}
@@ -83,7 +81,7 @@ resource.setrlimit(resource.RLIMIT_FSIZE, before)
 for number in range(5, 8):
     write(sessions[0], "INSERT INTO u VALUES (?)", number)
 text = ctypes.c_void_p()
-assert db._lib.dqlitepy_metrics(0, ctypes.byref(text)) == 0
+assert db._library.lib.dqlitepy_metrics(0, ctypes.byref(text)) == 0
 figures = json.loads(ctypes.string_at(text))
 last_index = next(family for name, family in figures.items() if name.endswith("last_index"))["samples"][0]["value"]
 print(json.dumps([outcomes, last_index]), flush=True)
@@ -95,13 +93,12 @@ node.close()
 
 def test_a_write_that_the_disk_refuses_and_those_behind_it(tmp_path):
     address = support.free_address()
-    paths = [str(Path(__file__).parent), str(Path(db.__file__).parent)]
-    child = subprocess.run([sys.executable, "-c", REFUSED, address, tmp_path, *paths], stdout=subprocess.PIPE, timeout=240)
+    child = subprocess.run([sys.executable, "-c", REFUSED, address, tmp_path], stdout=subprocess.PIPE, timeout=240)
     assert child.returncode == 0
     outcomes, last_index = json.loads(child.stdout)
     closed = filter(None, (CLOSED.match(path.name) for path in tmp_path.iterdir()))
     assert max(int(match[2]) for match in closed) == last_index
-    node = db.Node(1, address, str(tmp_path))
+    node = support.start_node(address, tmp_path, node_id=1)
     try:
         with db.connect(node=node, database="a.db") as connection:
             assert connection.execute("SELECT count(*) FROM t").fetchall() == [(0,)]

@@ -1,33 +1,30 @@
 """When another one leads after the leader: at once where its connections end, by the timers where it only falls silent."""
 
 import contextlib
-import os
-import signal
 import time
 
 import pytest
 
 import support
-import wire
-from test_lease import leader_and_other, three  # noqa: F401  (the fixture)
-from wire import Wire, word
+from support import wire
+from .test_lease import changes, leader_and_other, three  # noqa: F401  (the fixture)
+from support.wire import Wire, word
 
 
 @pytest.mark.parametrize("three", [600], indirect=True)
 def test_a_killed_leader_is_not_waited_for(three):
     """A follower's timer is 9 s at least."""
-    nodes, addresses = three
-    leader, other = leader_and_other(nodes, addresses)
-    leader.process.kill()
+    leader, other = leader_and_other(three)
+    leader.kill()
     # What met it while it died may be of unknown outcome.
     with support.Within(4):
-        support.wait_until(lambda: other.exec("UPDATE t SET a = 'after'") == [0, 1], 4, "a write")
+        support.wait_until(lambda: changes(other, "UPDATE t SET a = 'after'") == 1, 4, "a write")
 
 
-def agreed(nodes, addresses):
+def agreed(three):
     """The leader, if the others name it as well."""
-    leader, _ = leader_and_other(nodes, addresses)
-    for node in nodes:
+    leader, _ = leader_and_other(three)
+    for node in three.nodes:
         with Wire(node.address) as connection:
             if leader.address.encode() not in connection.call(wire.LEADER, word(0), wire.NODE):
                 return None
@@ -37,13 +34,12 @@ def agreed(nodes, addresses):
 @contextlib.contextmanager
 def heirs_of(three):  # noqa: F811
     """Connections to two followers, and their addresses; the leader is paused."""
-    nodes, addresses = three
-    leader = support.wait_until(lambda: agreed(nodes, addresses), what="all name the same leader")
-    others = [node for node in nodes if node is not leader]
+    leader = support.wait_until(lambda: agreed(three), what="all name the same leader")
+    others = [node for node in three.nodes if node is not leader]
     connections = [Wire(node.address) for node in others]
-    os.kill(leader.process.pid, signal.SIGSTOP)
+    leader.worker.pause()
     yield connections, [node.address.encode() for node in others]
-    os.kill(leader.process.pid, signal.SIGCONT)
+    leader.worker.resume()
     for connection in connections:
         connection.close()
 

@@ -1,14 +1,10 @@
 """Views that depend on the connection, read while another thread keeps the handle's connection busy."""
 
-import sys
 import threading
 
+import libdqlitepy
 import pytest
 import support
-from conftest import ROOT
-
-sys.path.insert(0, str(ROOT / "bindings/python"))
-import libdqlitepy  # noqa: E402
 
 SLOW = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300000) SELECT max(i) AS x FROM n"
 

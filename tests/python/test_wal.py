@@ -1,16 +1,13 @@
 """A write-ahead log that grows because rows are half read: whoever comes then reads through an index of several parts."""
 
-import sys
-from pathlib import Path
 
 import support
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples/python"))
-import dqlitepy_ctypes as db  # noqa: E402
+import libdqlitepy as db
 
 
 def test_a_log_of_many_megabytes_behind_rows_that_are_half_read(tmp_path):
-    node = db.Node(7, support.free_address(), str(tmp_path / "node"))
+    node = support.start_node(support.free_address(), tmp_path / "node")
     try:
         reader = db.connect(node=node, database="a.db", autocommit=True)
         idle = db.connect(node=node, database="a.db", autocommit=True)
@@ -39,7 +36,7 @@ def test_a_log_of_many_megabytes_behind_rows_that_are_half_read(tmp_path):
 
 def test_a_large_transaction_that_is_taken_back_leaves_the_log_as_it_was(tmp_path):
     """Its entries stay in the further parts of the index, which all share, and must mislead nobody."""
-    node = db.Node(7, support.free_address(), str(tmp_path / "node"))
+    node = support.start_node(support.free_address(), tmp_path / "node")
     try:
         writer = db.connect(node=node, database="a.db", autocommit=True)
         reader = db.connect(node=node, database="a.db", autocommit=True)
@@ -81,7 +78,7 @@ def test_a_large_transaction_that_is_taken_back_leaves_the_log_as_it_was(tmp_pat
 def test_a_commit_behind_a_savepoint_that_was_taken_back(tmp_path):
     """What had left SQLite's cache of 2 MB before it was taken back stood behind the end of the transaction."""
     address = support.free_address()
-    node = db.Node(7, address, str(tmp_path / "node"))
+    node = support.start_node(address, tmp_path / "node")
     try:
         writer = db.connect(node=node, database="a.db", autocommit=True)
         reader = db.connect(node=node, database="a.db", autocommit=True)
@@ -120,7 +117,7 @@ def test_a_commit_behind_a_savepoint_that_was_taken_back(tmp_path):
         assert reader.execute("PRAGMA integrity_check").fetchone() == ("ok",)
         writer.close(), reader.close()
         node.close()
-        node = db.Node(7, address, str(tmp_path / "node"))
+        node = support.start_node(address, tmp_path / "node")
         again = db.connect(node=node, database="a.db", autocommit=True)
         assert again.execute("SELECT count(*), max(n) FROM t").fetchone() == (5, 5)
         again.close()

@@ -2,6 +2,7 @@
 harm the node. The engine itself dies or hangs of several of these (zero words, two gigabytes, id 0, DESCRIBE 1)."""
 
 import contextlib
+import os
 import random
 import socket
 import sqlite3
@@ -10,18 +11,16 @@ import struct
 import pytest
 
 import support
-import wire
-from vectors import VECTORS
-from wire import Closed, Failure, Wire, message, text, word
+from support import wire
+from .vectors import VECTORS
+from support.wire import Closed, Failure, Wire, message, text, word
 
 
 @pytest.fixture
-def node(tmp_path, address):
+def node(remote):
     """A node with id 1, as in the vectors, in a process of its own, and a table."""
-    node = support.RemoteNode(address, tmp_path / "node")
-    node.exec("CREATE TABLE other (a)")
-    yield node
-    node.close()
+    remote.exec("CREATE TABLE other (a)")
+    return remote
 
 
 def check_alive(node):
@@ -306,7 +305,7 @@ def test_two_hundred_garbage_connections(node):
     """Half of them with a good version word, closed in every way there is; nothing is kept of them."""
     r = random.Random(200)
     check_alive(node)
-    before = node.descriptors()
+    before = len(os.listdir(f"/proc/{node.worker.process.pid}/fd"))
     for i in range(200):
         with Wire(node.address, wire.VERSION if i % 2 else r.randbytes(8)) as w:
             try:
@@ -321,18 +320,18 @@ def test_two_hundred_garbage_connections(node):
             if i % 5 == 0:
                 w.reset()
     check_alive(node)
-    support.wait_until(lambda: node.descriptors() <= before + 2, 10, "the descriptors of closed connections are given back")
+    support.wait_until(lambda: len(os.listdir(f"/proc/{node.worker.process.pid}/fd")) <= before + 2, 10, "the descriptors of closed connections are given back")
 
 
 def test_port_scans(node):
     """Connections that end at once and without a byte, every other one by a reset; nothing is kept of them."""
     check_alive(node)
-    before = node.descriptors()
+    before = len(os.listdir(f"/proc/{node.worker.process.pid}/fd"))
     for i in range(2000):
         w = Wire(node.address, b"")
         w.reset() if i % 2 else w.close()
     check_alive(node)
-    support.wait_until(lambda: node.descriptors() <= before, 10, "the descriptors of closed connections are given back")
+    support.wait_until(lambda: len(os.listdir(f"/proc/{node.worker.process.pid}/fd")) <= before, 10, "the descriptors of closed connections are given back")
 
 
 def test_idle_and_half_open_connections(node):
@@ -341,7 +340,7 @@ def test_idle_and_half_open_connections(node):
     check_alive(node)
     with support.Within(5):
         node.stop()
-    node.start()
+    node.worker.ok("start")
     node.open_db("test.db")
     for w in waiting:
         w.close()
@@ -412,7 +411,7 @@ def test_what_a_failed_statement_keeps(node):
         expected |= {91}
         check_alive(node)
     node.stop()
-    node.start()
+    node.worker.ok("start")
     node.open_db("test.db")
     assert {row["k"] for row in node.query("SELECT k FROM kept")} == expected
 
@@ -481,7 +480,7 @@ def test_client_that_reads_nothing_and_stop(node):
         w.receive(100)
         with support.Within(5):
             node.stop()
-    node.start()
+    node.worker.ok("start")
     node.open_db("test.db")
     check_alive(node)
 

@@ -1,20 +1,29 @@
 """Nodes for the tests: one for all tests of a file, and a database of its own for each test."""
 
 import itertools
+from pathlib import Path
 
 import pytest
 from support import free_address
 
 import libdqlitepy
 
-collect_ignore = ["dialect"]  # SQLAlchemy's suite brings its own plugin: `bindings/python/test --all` runs it by itself
-
 _names = itertools.count()
 
 
-@pytest.fixture
-def address():
-    return free_address()
+# The package must cause no warning. Objects and threads that other suites left in this process do not count.
+WARNINGS = [
+    "error",
+    r"ignore:The dbapi\(\) classmethod on dialect classes",
+    "ignore::ResourceWarning",
+    "ignore:(?s)(?!.*bindings/python/):pytest.PytestUnraisableExceptionWarning",
+    "ignore:(?s)(?!.*bindings/python/):pytest.PytestUnhandledThreadExceptionWarning",
+]
+
+
+def pytest_itemcollected(item):
+    if Path(__file__).parent in item.path.parents:
+        item.add_marker(pytest.mark.filterwarnings(*WARNINGS))
 
 
 @pytest.fixture(scope="module")

@@ -6,7 +6,7 @@ import os
 import time
 
 import pytest
-from support import run
+from support import run_python
 
 import libdqlitepy as db
 from libdqlitepy import aio
@@ -165,4 +165,4 @@ async def main():
     print((await (await connection.execute("SELECT 1")).fetchall()))
 asyncio.run(main())
 """
-    assert run(code, address, tmp_path) == (0, "[(1,)]\n", "")
+    assert run_python(code, address, tmp_path) == (0, "[(1,)]\n", "")

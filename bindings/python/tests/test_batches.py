@@ -76,3 +76,23 @@ def test_an_iterator_may_use_the_connection(connection):
 
     connection.executemany("INSERT INTO t VALUES (?)", rows())
     assert connection.execute("SELECT a FROM t ORDER BY a").fetchall() == [(1,), (1,), (2,)]
+
+
+@pytest.mark.parametrize(
+    ("schema", "insert"),
+    [
+        ("CREATE TABLE u (a UNIQUE)", "INSERT OR ROLLBACK INTO u VALUES (?)"),
+        ("CREATE TABLE u (a UNIQUE ON CONFLICT ROLLBACK)", "INSERT INTO u VALUES (?)"),
+        (
+            "CREATE TABLE u (a); CREATE TRIGGER five BEFORE INSERT ON u WHEN NEW.a IN (SELECT a FROM u) "
+            "BEGIN SELECT RAISE(ROLLBACK, 'no second five'); END",
+            "INSERT INTO u VALUES (?)",
+        ),
+    ],
+)
+def test_nothing_follows_a_row_that_ends_the_transaction(connection, schema, insert):
+    connection.executescript(f"{schema}; INSERT INTO u VALUES (5)")
+    with pytest.raises(connection.IntegrityError):
+        connection.executemany(insert, [(1,), (5,), (2,), (3,)])
+    connection.rollback()
+    assert connection.execute("SELECT a FROM u").fetchall() == [(5,)]

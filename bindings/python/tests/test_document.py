@@ -2,7 +2,7 @@
 
 import re
 
-from support import ROOT, run
+from support import ROOT, run_python
 
 PRINTED = """\
 (1, 'Ada')
@@ -20,4 +20,4 @@ changed
 def test_the_samples_run(address, tmp_path):
     samples = re.findall(r"```python\n(.*?)```", (ROOT / "docs/using/python.md").read_text(), re.DOTALL)
     code = f"import os; os.chdir({str(tmp_path)!r})\n" + "\n".join(samples).replace("127.0.0.1:9001", address)
-    assert run(code) == (0, PRINTED, "")
+    assert run_python(code) == (0, PRINTED, "")

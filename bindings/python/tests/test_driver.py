@@ -10,7 +10,7 @@ import time
 from contextlib import closing
 
 import pytest
-from support import run
+from support import run_python
 
 import libdqlitepy as db
 
@@ -330,8 +330,8 @@ endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELEC
 threading.Thread(target=db.connect(node).execute, args=[endless], daemon=True).start()
 print(db.connect(node).execute("SELECT count(*) FROM t").fetchone())
 """
-    assert run(LIVES + end, address, tmp_path) == (0, "(1,)\n", "")
-    assert run(LIVES + end, address, tmp_path) == (0, "(2,)\n", "")
+    assert run_python(LIVES + end, address, tmp_path) == (0, "(1,)\n", "")
+    assert run_python(LIVES + end, address, tmp_path) == (0, "(2,)\n", "")
 
 
 def test_a_cluster_that_is_not_there_is_given_up_in_time(address):

@@ -7,7 +7,7 @@ import sys
 import urllib.request
 
 import pytest
-from support import free_address, run
+from support import free_address, run_python
 from test_tls import certificate  # noqa: F401 (a fixture)
 
 # Each test forks in an interpreter of its own, so that no child runs pytest's code.
@@ -42,7 +42,9 @@ QUIET = {"PYTHONWARNINGS": "ignore::DeprecationWarning"}  # Python's own, about 
 @pytest.fixture
 def rows_after(address, tmp_path):
     def rows_after(code, *arguments):
-        status, out, err = run(PARENT + code + PRINT_ROWS, address, tmp_path / "node", *arguments, seconds=120, **QUIET)
+        status, out, err = run_python(
+            PARENT + code + PRINT_ROWS, address, tmp_path / "node", *arguments, seconds=120, variables=QUIET
+        )
         assert (status, err) == (0, "")
         return json.loads(out)
 

@@ -3,7 +3,7 @@
 import logging
 import time
 
-from support import run
+from support import run_python
 
 import libdqlitepy as db
 
@@ -31,7 +31,7 @@ libdqlitepy.log_to(logging.getLogger())
 node = libdqlitepy.Node(sys.argv[1], sys.argv[2])
 node.start()
 """
-    code, out, err = run(code, address, tmp_path)
+    code, out, err = run_python(code, address, tmp_path)
     assert (code, err) == (0, "")
     assert address in out
 

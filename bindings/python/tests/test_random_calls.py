@@ -1,4 +1,4 @@
-"""Random sequences of DB-API calls give the same results as with the module sqlite3, but for the table in docs/using/python.md."""
+"""Random sequences of DB-API calls give the results of the module sqlite3, but for the table in docs/using/python.md."""
 
 import asyncio
 import inspect

@@ -5,7 +5,7 @@ import ssl
 import subprocess
 
 import pytest
-from support import free_address, run
+from support import free_address, run_python
 
 import libdqlitepy as db
 
@@ -40,7 +40,7 @@ def test_a_node_speaks_tls(certificate, tmp_path):
             context.wrap_socket(plain, server_hostname="cluster") as secure,
         ):
             assert secure.version() in ("TLSv1.2", "TLSv1.3")
-        assert run(CONNECT, address, certificate.certificate, certificate.key) == (0, "[(1,)]\n", "")
+        assert run_python(CONNECT, address, certificate.certificate, certificate.key) == (0, "[(1,)]\n", "")
 
 
 def test_a_file_that_is_missing_is_named(tmp_path):

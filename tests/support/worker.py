@@ -1,4 +1,4 @@
-"""One process with one node, commanded by lines of JSON on stdin; tests/cluster/harness.py is the other side.
+"""One process with one node, commanded by lines of JSON on stdin; harness.py is the other side.
 
 A command is {"id": n, "op": name, "with": {...}}; each runs in a thread of its own, so that one may wait while others go on, and its
 answer is {"id": n, "code": the library's code, "error": its message, "value": ..., "seconds": ...}. Writers are loops of

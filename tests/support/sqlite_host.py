@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import sqlite3
-import sys
 import time
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "bindings/python"))
 import libdqlitepy
 
 UNKNOWN, SQL = 101, 1000  # DQLITEPY_UNKNOWN, DQLITEPY_SQL

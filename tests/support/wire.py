@@ -3,7 +3,7 @@
 import socket
 import struct
 
-import support
+from .network import host_and_port
 
 LEADER, CLIENT, HEARTBEAT, OPEN, PREPARE, EXEC, QUERY, FINALIZE, EXEC_SQL, QUERY_SQL = range(10)
 INTERRUPT, CONNECT, ADD, ASSIGN, REMOVE, DUMP, CLUSTER, TRANSFER, DESCRIBE, WEIGHT = range(10, 20)
@@ -39,7 +39,7 @@ class Failure(Exception):
 
 class Wire:
     def __init__(self, address, version=VERSION, timeout=40.0):
-        self.socket = socket.create_connection(support.host_and_port(address), timeout)
+        self.socket = socket.create_connection(host_and_port(address), timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.send(version)
 

@@ -1,7 +1,6 @@
 """go-dqlite's programs: `dqlite` (the shell) and `dqlite-demo` (a key-value store over HTTP), as the distribution ships
 them. From PATH if they are installed, else unpacked, not installed, into build/go-dqlite."""
 
-import fcntl
 import os
 import re
 import shutil
@@ -11,7 +10,9 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-import support
+from .network import free_address
+from .paths import exclusively
+from .waiting import wait_until
 
 CACHE = Path(__file__).resolve().parents[2] / "build/go-dqlite"
 # The programs, what they need in Debian 12 and 13, and what any Debian has anyway but an odd machine may not.
@@ -66,10 +67,7 @@ class GoDqlite:
         self.root = None
         if not works(None):
             self.root = CACHE / "root"
-            CACHE.parent.mkdir(exist_ok=True)
-            # Two suites that run at the same time use the programs.
-            with open(f"{CACHE}.lock", "w") as lock:
-                fcntl.flock(lock, fcntl.LOCK_EX)
+            with exclusively("go-dqlite"):
                 if not (self.root.is_dir() and works(self.root)):
                     unpack()
                     if not works(self.root):
@@ -101,13 +99,13 @@ class Demo:
     """A running dqlite-demo; its node has the directory <parent>/<address> and keeps its table in database "demo"."""
 
     def __init__(self, programs, parent, address, join=None):
-        self.address, self.api = address, support.free_address()
+        self.address, self.api = address, free_address()
         command = [*programs.command("dqlite-demo"), "-a", self.api, "-d", address, "-D", str(parent)]
         command += [*(["-j", join] if join else []), *certificate()]
         self.log = open(Path(parent) / f"demo-{self.api}.log", "w+")
         self.process = subprocess.Popen(command, env=programs.environment, stdout=self.log, stderr=subprocess.STDOUT)
         try:
-            support.wait_until(self.answers, 20, "dqlite-demo answers")
+            wait_until(self.answers, 20, "dqlite-demo answers")
         except BaseException:
             self.process.kill()
             self.process.wait()

@@ -1,0 +1,44 @@
+"""The harness of all Python tests.
+
+    paths.py         the library and the program under test
+    network.py       addresses: on the loopback network, or in network namespaces with faults
+    waiting.py       waiting for a condition
+    harness.py       a cluster of processes on either network; worker.py is the program of each process
+    program.py       the command-line program, and members that it runs
+    nodes.py         nodes in the test's own process
+    interpreters.py  Python code in another process
+    checkers.py      what must hold for the records of writers
+    wire.py          a raw client of the wire protocol
+    godqlite.py      go-dqlite's programs
+    plugin.py        fixtures and time limits; selection.py chooses and orders the tests
+
+Tests run side by side. Each one takes its addresses from `free_address` or a `Cluster`, and keeps its files in `tmp_path`.
+Importing this package makes `libdqlitepy` importable, also in child processes.
+"""
+
+from .interpreters import python, run_python
+from .network import free_address, host_and_port
+from .nodes import end, last_error, running_node, start_node
+from .paths import LIBRARY, PROGRAM, ROOT, exclusively
+from .waiting import BUSY, STALL, Standstill, Within, answered_beside, wait_until
+
+__all__ = [
+    "BUSY",
+    "LIBRARY",
+    "PROGRAM",
+    "ROOT",
+    "STALL",
+    "Standstill",
+    "Within",
+    "answered_beside",
+    "end",
+    "exclusively",
+    "free_address",
+    "host_and_port",
+    "last_error",
+    "python",
+    "run_python",
+    "running_node",
+    "start_node",
+    "wait_until",
+]

@@ -1,0 +1,100 @@
+"""Runs the command-line program: once with pipes, or as the members of a cluster."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+from pathlib import Path
+from typing import Any
+
+from .harness import Cluster, Node, Process
+from .paths import PROGRAM
+from .waiting import BUSY, wait_until
+
+
+def run(*arguments: object, stdin: str | bytes = "", timeout: float = 30) -> subprocess.CompletedProcess[str]:
+    """Runs the program to its end."""
+    data = stdin if isinstance(stdin, bytes) else stdin.encode()
+    command = [str(PROGRAM), *map(str, arguments)]
+    done = subprocess.run(command, input=data, capture_output=True, timeout=timeout * BUSY, check=False)
+    return subprocess.CompletedProcess(
+        command, done.returncode, done.stdout.decode(errors="surrogateescape"), done.stderr.decode(errors="replace")
+    )
+
+
+class Server(Node):
+    """A member that `dqlitepy serve` runs."""
+
+    arguments: tuple[str, ...] = ()
+    """Further options for each start."""
+
+    def command(self, *words: object) -> list[str]:
+        """Returns the arguments that run a command on this member's host."""
+        return [*self.cluster.net.enter(self.number), *map(str, words)]
+
+    def environment(self) -> dict[str, str]:
+        return dict(os.environ)
+
+    def spawn_command(self, *words: object, **variables: str) -> None:
+        """Starts any command as this member's process."""
+        assert not self.alive, f"{self.label} has a process"
+        log = self.cluster.work / f"{self.label}.log"
+        self.worker = Process(self.command(*words), log, env=self.environment() | variables)
+        self.cluster.workers.append(self.worker)
+
+    def serve(
+        self, members: list[Server] | str | None = None, *options: str, program: Path | None = None, **variables: str
+    ) -> None:
+        """Starts the member and does not wait for it. By default its list has all nodes of the cluster."""
+        listed = members if isinstance(members, str) else addresses(self.cluster.nodes if members is None else members)
+        where = (self.dir, "--address", self.address, "--cluster", listed)
+        self.spawn_command(program or PROGRAM, "serve", *where, *self.arguments, *options, **variables)
+
+    def wait_for_log(self, text: str) -> None:
+        """Fails at once if the process ends before its log has the text."""
+        wait_until(lambda: not self.alive or text in self.log(), 30, lambda: f"{text!r} in the log of {self.label}: {self.log()}")
+        assert text in self.log(), self.log()
+
+    def wait_for_exit(self) -> int:
+        wait_until(lambda: not self.alive, 30, lambda: f"the end of {self.label}: {self.log()}")
+        return int(self.worker.process.returncode)
+
+    def stop(self, how: signal.Signals = signal.SIGTERM) -> int:
+        """Ends the process, and returns its exit code."""
+        self.worker.process.send_signal(how)
+        return self.wait_for_exit()
+
+
+def addresses(members: list[Server]) -> str:
+    return ",".join(member.address for member in members)
+
+
+def servers(work: Path, count: int, *options: str) -> Cluster:
+    """Returns a cluster of the program on the loopback network, in which all vote. Use it in a with statement."""
+    cluster = Cluster(work, count, node=Server)
+    try:
+        for server in cluster.nodes:
+            server.arguments = options
+            server.serve()
+        for server in cluster.nodes:
+            server.wait_for_log(" serves ")
+        wait_until(lambda: all_vote(cluster), 30, lambda: status(cluster))
+    except BaseException:
+        cluster.close()
+        raise
+    return cluster
+
+
+def status(cluster: Cluster) -> Any:
+    """Returns what `dqlitepy status` says."""
+    done = run("status", "--json", "--timeout", "5", cluster.list)
+    assert done.returncode in (0, 3), done.stderr
+    return json.loads(done.stdout)
+
+
+def all_vote(cluster: Cluster) -> bool:
+    """Returns whether all members vote and answer."""
+    members = status(cluster)["members"]
+    return len(members) == len(cluster.nodes) and all(it["role"] == "voter" and it["reachable"] for it in members)

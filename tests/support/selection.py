@@ -1,0 +1,120 @@
+"""Chooses the tests of a run and puts them in order: the longest first, so that the workers end together."""
+
+import fcntl
+import re
+import time
+from collections import Counter
+from collections.abc import Generator
+from pathlib import Path
+
+import pytest
+
+from .paths import ROOT
+
+DURATIONS = Path(__file__).with_name("durations.txt")
+SHORTEST_LISTED = 3.0
+BEGAN = time.monotonic()
+measured: dict[str, float] = {}
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    group = parser.getgroup("libdqlitepy")
+    group.addoption("--patches", choices=["only", "without"], help="the tests that the engine's fixes name, or all others")
+    group.addoption("--budget", type=float, metavar="SECONDS", help="skip the tests that would end later; shortest first")
+    group.addoption("--write-durations", action="store_true", help=f"update {DURATIONS.name} from this run")
+
+
+def read_durations() -> dict[str, float]:
+    return {name: float(seconds) for seconds, name in (line.split(" ", 1) for line in DURATIONS.read_text().splitlines())}
+
+
+durations = read_durations()
+
+
+def function_of(node_id: str) -> str:
+    """Returns "file::function", without parameters and without the group that xdist appends."""
+    return re.split(r"[\[@]", node_id)[0]
+
+
+def seconds_of(item: pytest.Item) -> float:
+    return durations.get(function_of(item.nodeid), 10.0 if item.get_closest_marker("long") else 0.0)
+
+
+def tests_of_fixes() -> set[str]:
+    """Returns the files and functions in the "Test:" lines of patches and switches (vendor/README.md)."""
+    found = set()
+    sources = [*ROOT.glob("vendor/patches/**/*.patch"), *ROOT.glob("vendor/glue/**/*.[ch]"), *ROOT.glob("src/**/*.rs")]
+    for source in sources:
+        for kind, names in re.findall(r"^[ \t/*!]*Test: (cluster|\w+\.py) (.+?)(?: \*/)?$", source.read_text(), re.MULTILINE):
+            prefix = "tests/cluster/test_" if kind == "cluster" else f"tests/python/test_{kind}::"
+            found |= {prefix + name.strip() for name in names.split(",")}
+    return found
+
+
+def is_test_of_a_fix(item: pytest.Item, named: set[str]) -> bool:
+    return function_of(item.nodeid) in named or item.nodeid.partition("::")[0] in named
+
+
+def group_of(item: pytest.Item) -> str:
+    """Tests that share a module's cluster stay together, so that it is started once."""
+    definitions = getattr(item, "_fixtureinfo", None)
+    shares = definitions and any(found[-1].scope == "module" for found in definitions.name2fixturedefs.values())
+    return item.nodeid.partition("::")[0] if shares else item.nodeid
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
+    if choice := config.getoption("patches"):
+        named = tests_of_fixes()
+        left_out = {item for item in items if is_test_of_a_fix(item, named) != (choice == "only")}
+        config.hook.pytest_deselected(items=list(left_out))
+        items[:] = [item for item in items if item not in left_out]
+    is_worker = hasattr(config, "workerinput")
+    groups = {item: group_of(item) for item in items}
+    for item, group in groups.items():
+        if is_worker and group != item.nodeid:
+            item.add_marker(pytest.mark.xdist_group(group.replace("/", ".")))
+    yield
+    has_budget = config.getoption("budget") is not None
+    if is_worker or has_budget:
+        totals: Counter[str] = Counter()
+        for item in items:
+            totals[groups[item]] += round(10 * seconds_of(item)) or 2
+        direction = 1 if has_budget else -1
+        # The sort is stable, and a group's key is unique: its tests keep their order.
+        items.sort(key=lambda item: (bool(item.get_closest_marker("alone")), direction * totals[groups[item]], groups[item]))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    budget = item.config.getoption("budget")
+    if budget is not None and time.monotonic() - BEGAN + seconds_of(item) > budget:
+        pytest.skip(f"it does not fit into --budget {budget:g}")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Lets a test with the marker `alone` wait for the other workers' tests, and them for it."""
+    if not hasattr(item.config, "workerinput"):
+        return (yield)
+    shared = Path(item.config.option.basetemp).parent
+    with open(shared / "queue.lock", "w") as queue, open(shared / "machine.lock", "w") as machine:
+        fcntl.flock(queue, fcntl.LOCK_EX)  # so that later tests do not overtake one that waits
+        fcntl.flock(machine, fcntl.LOCK_EX if item.get_closest_marker("alone") else fcntl.LOCK_SH)
+        fcntl.flock(queue, fcntl.LOCK_UN)
+        try:
+            return (yield)
+        finally:
+            fcntl.flock(machine, fcntl.LOCK_UN)  # a forked child may still have the file open
+
+
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    if report.when == "call" and report.passed:
+        name = function_of(report.nodeid)
+        measured[name] = max(measured.get(name, 0.0), report.duration)
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    if session.config.getoption("write_durations") and not hasattr(session.config, "workerinput"):
+        known = sorted({**durations, **measured}.items())
+        DURATIONS.write_text("".join(f"{seconds:.0f} {name}\n" for name, seconds in known if seconds >= SHORTEST_LISTED))

@@ -1,0 +1,77 @@
+"""Waits for conditions, with deadlines that allow for a busy machine."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+# A machine with other jobs may take so many times as long, and let a process stand still for so many seconds.
+BUSY, STALL = 6, 8
+
+
+def wait_until(ready: Callable[[], T | None], seconds: float = 10.0, what: object = None) -> T:
+    """Returns the first true result of ready().
+
+    `seconds` is the deadline for an idle machine. `what` describes the condition in a failure; a function is called then.
+    """
+    began = time.monotonic()
+    while not (answer := ready()):
+        waited = time.monotonic() - began
+        if waited > seconds * BUSY:
+            raise AssertionError(f"not so after {waited:.0f} s: {what() if callable(what) else what or ready}")
+        time.sleep(min(0.002 + waited / 20, 0.03))
+    return answer
+
+
+class Within:
+    """with Within(2.0): the block takes less than two seconds, and what a busy machine may add."""
+
+    def __init__(self, seconds: float) -> None:
+        self.seconds = seconds + STALL
+
+    def __enter__(self) -> None:
+        self.start = time.monotonic()
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        taken = time.monotonic() - self.start
+        assert kind or taken < self.seconds, f"took {taken:.2f} s, not less than {self.seconds} s"
+
+
+class Standstill:
+    """with Standstill() as still: `still.longest` is the longest time for which this process did not run."""
+
+    def __enter__(self) -> Standstill:
+        self.longest, self.over = 0.0, threading.Event()
+        self.thread = threading.Thread(target=self.watch)
+        self.thread.start()
+        return self
+
+    def watch(self) -> None:
+        before, over = time.monotonic(), False
+        while not over:
+            over = self.over.wait(0.01)
+            self.longest, before = max(self.longest, time.monotonic() - before), time.monotonic()
+
+    def __exit__(self, *_: object) -> None:
+        self.over.set()
+        self.thread.join()
+
+
+def answered_beside(other: Any, run: Callable[[], object]) -> None:
+    """Checks that the node `other` answers queries while `run` takes its time."""
+    running = threading.Thread(target=run)
+    slowest, asked = 0.0, 0
+    with Standstill() as still:
+        began = time.monotonic()
+        running.start()
+        while running.is_alive():
+            before = time.monotonic()
+            assert other.query("SELECT 2 AS two") == [{"two": 2}]
+            slowest, asked = max(slowest, time.monotonic() - before), asked + 1
+        took = time.monotonic() - began
+        running.join()
+    assert asked > 5 and slowest - still.longest < (took - still.longest) / 2, (took, asked, slowest, still.longest)
