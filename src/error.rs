@@ -1,4 +1,4 @@
-//! What went wrong: a kind that becomes a code in `ffi::ret`, and words for a person.
+//! Defines the error type: a kind, which `ffi::ret` turns into a code, and a message.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! What the fuzzer runs (fuzz/), each room's part in the room: any bytes may come, and what must hold is asserted.
+//! Lists the fuzz targets that fuzz/ runs.
 //!
 //! Not in the library that is shipped. The tests replay fuzz/corpus, so that what was found once stays found.
 
@@ -12,7 +12,7 @@ const TARGETS: &[(&str, Target)] = &[
     ("address", crate::net::fuzz::address),
     ("yaml", crate::node::fuzz::yaml),
     ("sql", crate::db::fuzz::sql),
-    ("door", crate::door::fuzz::door),
+    ("door", crate::listener::fuzz::door),
     ("handshake", crate::tls::fuzz::handshake),
     ("port", crate::node::fuzz::port),
     ("statement", crate::node::fuzz::statement),

@@ -1,10 +1,9 @@
-//! dqlite behind a C ABI. docs/internals/architecture.md describes the modules; calls go in one direction, from `ffi`:
-//! ffi -> handle -> queue -> node -> db -> client -> wire -> net, with the door beside and the engine at the bottom.
+//! Puts dqlite behind a C ABI. docs/internals/architecture.md describes the modules, and tests/architecture.rs checks which of
+//! them may use which.
 
 mod client;
 mod consensus;
 mod db;
-mod door;
 mod engine;
 mod error;
 mod extension;
@@ -13,6 +12,7 @@ mod ffi;
 pub mod fuzzing;
 mod handle;
 mod limits;
+mod listener;
 mod log;
 mod memory;
 mod metrics;

@@ -1,4 +1,4 @@
-//! Every bound of the library, with its reason.
+//! Defines the limits and timeouts that several modules share, each with its reason.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -187,7 +187,7 @@ pub(crate) const BULK_BYTES: usize = 64 << 10;
 pub(crate) const BULK_SETS: usize = 16;
 
 /// The highest number that SQLite lets a parameter have, in the engine's build.
-pub(crate) const PARAMETERS: usize = 32_766;
+pub(crate) const PARAMETERS: usize = 250_000;
 
 /// Bytes of one transaction of a load. Far below what delays heartbeats, far above what a commit costs.
 pub(crate) const LOAD_TRANSACTION: usize = 4 << 20;

@@ -1,4 +1,4 @@
-//! What a host may want to know beyond the results of its calls: one callback, and nothing else, ever.
+//! Sends log messages to the host's callback, and nowhere else.
 //!
 //! Messages are queued and a thread of their own hands them over, so that whoever logs may hold a lock or serve the
 //! network, and the callback may be slow or call back into this library. Without a callback a message costs one load.

@@ -1,5 +1,4 @@
-//! Allocations whose size a caller, a peer or a disk decides. Rust ends the process where memory for a vector cannot be had;
-//! these end their call.
+//! Allocates memory whose size a caller, a peer or a disk decides. A failure ends the call, where Rust would end the process.
 
 use std::ffi::CString;
 

@@ -1,7 +1,10 @@
-//! What tests of several rooms need.
+//! Provides what the tests of all modules share: addresses, deadlines, waiting and temporary directories.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
+#[cfg(test)]
+use std::time::{Duration, Instant};
 
 /// An address for a node of this process. It is in 127.128.0.0 to 127.191.255.255, by process id, and given once: whoever asks
 /// the kernel for a free port and binds it later races with every other socket of the machine.
@@ -17,10 +20,71 @@ pub(crate) fn free_address() -> String {
     }
 }
 
+/// A deadline that only a fault reaches, also on a busy machine.
+#[cfg(test)]
+pub(crate) fn soon() -> Instant {
+    Instant::now() + Duration::from_secs(60)
+}
+
+#[cfg(test)]
+#[track_caller]
+pub(crate) fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
+    let deadline = soon();
+    while !done() {
+        assert!(Instant::now() < deadline, "waited in vain: {what}");
+        // Yielding instead would take a processor from the awaited work.
+        std::thread::sleep(Duration::from_micros(200));
+    }
+}
+
+/// A unique path for a temporary directory. The directory does not exist at first, and is removed on drop.
+pub(crate) struct Dir(PathBuf);
+
+impl Dir {
+    pub(crate) fn new(name: &str) -> Self {
+        static MADE: AtomicU32 = AtomicU32::new(0);
+        let number = MADE.fetch_add(1, Ordering::Relaxed);
+        let path = std::env::temp_dir().join(format!("dqlitepy-test-{}-{number}-{name}", std::process::id()));
+        let _ = std::fs::remove_dir_all(&path);
+        Self(path)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn created(name: &str) -> Self {
+        let dir = Self::new(name);
+        std::fs::create_dir(&dir).unwrap();
+        dir
+    }
+
+    pub(crate) fn path(&self) -> &str {
+        self.0.to_str().unwrap_or_default()
+    }
+}
+
+impl std::ops::Deref for Dir {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl AsRef<Path> for Dir {
+    fn as_ref(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for Dir {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
 /// Waits for what is to take less than `most`, of which `body` says how long it took. A machine with other jobs may hold up one
 /// of several attempts, and a fault all of them.
 #[cfg(test)]
-pub(crate) fn quickly(most: std::time::Duration, mut body: impl FnMut() -> std::time::Duration) {
+pub(crate) fn quickly(most: Duration, mut body: impl FnMut() -> Duration) {
     let mut taken = Vec::new();
     while taken.last().is_none_or(|last| *last >= most) {
         assert!(taken.len() < 6, "{taken:?} instead of {most:?}");

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::client::wake::{Wake, WakeSlot};
+use crate::client::connection::interrupt::{Wake, WakeSlot};
 use crate::error::{Error, Kind, Result};
 
 /// Called once, with the new version of the database or the reason why none will come; dropped without a call when the node
@@ -259,9 +259,7 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    fn soon() -> Instant {
-        Instant::now() + Duration::from_secs(20)
-    }
+    use crate::testing::soon;
 
     fn wait(replica: &Replica, since: u64) -> Result<u64> {
         replica.wait_changed(

@@ -1,4 +1,4 @@
-//! Any text as SQL: its statements follow one another in it, whole, and nothing else is lost between them.
+//! Checks with arbitrary text that splitting SQL into statements loses nothing.
 
 use super::sql::{parameters, statements};
 

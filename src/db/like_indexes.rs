@@ -1,4 +1,4 @@
-//! Indexes of databases that the first builds of 0.2.0 wrote.
+//! Rebuilds indexes that the first builds of 0.2.0 filled with another meaning of LIKE.
 //!
 //! In those builds LIKE and GLOB matched blobs; now they do not, as in Debian's SQLite. An index whose expression or condition
 //! uses them, over a column that holds blobs, lacks entries then or has too many, and SQLite reports a damaged database. So
@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::client::{Connector, WakeSlot, has_release_0_2_0};
+use crate::db::handles::session::quoted;
 use crate::db::session::Session;
-use crate::db::shared::quoted;
 use crate::db::sql::statements;
 use crate::error::{Kind, Result};
 use crate::log;

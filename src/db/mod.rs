@@ -1,35 +1,19 @@
-//! A database as one handle sees it: sessions, transactions, statements, and what may be sent twice.
+//! Runs SQL on a database through the leader or the local copy.
+//!
+//! `backup` uses `handles`, which uses `session`, which uses `sql`. This file has the database of a node handle.
 
-mod attempt;
 mod backup;
-mod bound;
-mod bulk;
-mod cache;
-mod cascade;
-mod exec_script;
-mod failed;
-#[cfg(test)]
-mod fake_tests;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod group;
+mod group_commit;
+mod handles;
 mod like_indexes;
+mod name;
 mod paged;
-mod part;
-mod patience;
-mod pipeline;
-mod prepared;
-#[cfg(test)]
-mod random_tests;
-mod reads;
 mod session;
-mod settings;
-mod shared;
 mod sql;
-mod stream;
-mod texts;
-mod transaction;
-mod value;
+#[cfg(test)]
+pub(crate) mod tests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,7 +22,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::{Connector, WakeSlot, interrupted};
-use crate::db::group::{Group, Turn};
+use crate::db::group_commit::{Assignment, Group};
 use crate::db::session::{Session, Sink};
 use crate::db::sql::Statement;
 use crate::error::{Error, Kind, Result};
@@ -46,19 +30,20 @@ use crate::limits;
 use crate::metrics::Count;
 use crate::render::JsonArray;
 
-pub(crate) use crate::db::bound::BoundStatement;
-pub(crate) use crate::db::failed::without_rows;
+pub(crate) use crate::db::handles::bound_statement::BoundStatement;
+pub(crate) use crate::db::handles::prepared_statement::PreparedStatement;
+pub(crate) use crate::db::handles::rows::{Next, ResultRows};
+pub(crate) use crate::db::handles::session::{Mode, SharedSession, Subscription};
 pub(crate) use crate::db::like_indexes::LikeIndexes;
 pub(crate) use crate::db::paged::{PagedSession, Source, Wait};
-pub(crate) use crate::db::prepared::PreparedStatement;
-pub(crate) use crate::db::reads::{ReadMode, Reads};
 pub(crate) use crate::db::session::Changes;
-pub(crate) use crate::db::shared::{Mode, SharedSession, Subscription};
+pub(crate) use crate::db::session::failure::without_rows;
+pub(crate) use crate::db::session::local_reads::{ReadMode, Reads};
 pub(crate) use crate::db::sql::statements;
-pub(crate) use crate::db::stream::{Next, ResultRows};
-pub(crate) use crate::db::value::check_size;
+pub(crate) use crate::db::sql::value::check_size;
 use crate::wire::Rows;
 pub(crate) use backup::{Restore, Snapshot};
+pub(crate) use name::check_name;
 
 pub(crate) use crate::wire::Value;
 
@@ -94,7 +79,7 @@ impl Database {
         deadline: Instant,
     ) -> Result<Self> {
         let mut session = Session::new(Arc::clone(&connector), name.to_owned(), wake.child()?);
-        session.busy = settings::Busy::OfNode(busy);
+        session.busy = session::settings::Busy::OfNode(busy);
         session.set_reads(reads);
         endable(&mut session, |session| session.open(deadline))?;
         Ok(Self {
@@ -119,7 +104,7 @@ impl Database {
         {
             return self.exec_on(&mut session, sql, deadline);
         }
-        if group::groups(sql) {
+        if group_commit::groups(sql) {
             return self.exec_with_others(sql, interrupts, deadline);
         }
         self.exec_on(&mut *self.lock(interrupts, deadline)?, sql, deadline)
@@ -129,12 +114,14 @@ impl Database {
     fn exec_with_others(&self, sql: &str, interrupts: u64, deadline: Instant) -> Result<Changes> {
         let ticket = self.group.join(sql);
         match self.group.wait(&ticket, deadline) {
-            Some(Turn::Done(result)) => result,
-            Some(Turn::Lead) => {
+            Some(Assignment::Done(result)) => result,
+            Some(Assignment::Lead) => {
                 let locked = self.lock(interrupts, deadline);
                 let mut session = locked.inspect_err(|_| self.group.resign(&ticket))?;
                 let taken = self.group.take(&ticket, deadline);
-                let changes = endable(&mut session, |session| group::serve(session, &taken, &ticket, deadline));
+                let changes = endable(&mut session, |session| {
+                    group_commit::serve(session, &taken, &ticket, deadline)
+                });
                 self.private.store(session.in_transaction(), Ordering::Release);
                 changes
             }
@@ -265,27 +252,7 @@ fn is_own_to_connection(error: &Error) -> bool {
 
 /// Whether a text may change the database.
 pub(crate) fn may_change(sql: &str) -> bool {
-    statements(sql).any(|statement| failed::may_change(&statement))
-}
-
-/// Refuses names that the engine or the file formats around it cannot carry.
-pub(crate) fn check_name(name: &str) -> Result<()> {
-    let reason = if name.is_empty() {
-        "is empty"
-    } else if name.len() > limits::DATABASE_NAME {
-        "is longer than 200 bytes"
-    } else if name.contains(['/', ':', '?']) {
-        "contains '/', ':' or '?', and a database is a name, not a path"
-    } else if name.chars().any(char::is_control) {
-        "contains a control character"
-    } else if limits::NO_DATABASE.iter().any(|ending| name.ends_with(ending)) {
-        "ends like a name of SQLite's own for the files beside a database"
-    } else {
-        return Ok(());
-    };
-    Err(Error::invalid(format!(
-        "db_name {name:?} {reason}; use a plain name such as app.db"
-    )))
+    statements(sql).any(|statement| session::failure::may_change(&statement))
 }
 
 fn no_room() -> Error {

@@ -1,12 +1,12 @@
-//! A session for the SQLite extension: it reads and commits pages instead of running SQL. [protocol 5.8]
+//! Reads and commits pages for the SQLite extension. [protocol 5.8]
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::client::Connector;
 use crate::db::backup::older_member;
-use crate::db::failed::{Failed, ended, not_run, refused, senseless};
-use crate::db::reads::Reads;
+use crate::db::session::failure::{Failed, ended, not_run, refused, senseless};
+use crate::db::session::local_reads::Reads;
 use crate::db::session::{Attempt, Session};
 use crate::db::sql::{Statement, statements};
 use crate::error::{Error, Kind, Result};

@@ -1,4 +1,4 @@
-//! Encrypted connections, as the glue reads and writes them (vendor/glue/connections/encrypted_streams.c).
+//! Encrypts and decrypts connections for the glue (vendor/glue/connections/encrypted_streams.c).
 
 use std::ffi::{c_uint, c_void};
 use std::io::IoSlice;

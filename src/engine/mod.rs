@@ -1,4 +1,4 @@
-//! The C library: one running node, its callbacks into Rust, and nothing of policy.
+//! Wraps the C engine: it starts and stops one node, and passes the engine's callbacks to Rust.
 //!
 //! vendor/glue keeps the engine's call order and catches its assertions; here its functions become values with owners.
 

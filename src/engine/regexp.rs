@@ -1,4 +1,4 @@
-//! The SQL function `regexp(pattern, text)`, which SQLite calls for `text REGEXP pattern`.
+//! Implements the SQL function `regexp(pattern, text)`, which SQLite calls for `text REGEXP pattern`.
 
 mod pattern;
 

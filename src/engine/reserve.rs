@@ -1,4 +1,4 @@
-//! The reserve of vendor/glue/node/memory_reserve.c, which is for when there is no memory.
+//! Gives Rust access to the memory reserve of vendor/glue/node/memory_reserve.c.
 
 use std::ptr;
 use std::sync::atomic::{AtomicU32, Ordering};

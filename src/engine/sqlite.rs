@@ -1,5 +1,5 @@
-//! SQLite files, through connections of our own to the SQLite inside. Nothing of it is shared with a SQLite of the host's,
-//! and the engine's databases are out of reach: these connections use SQLite's ordinary file system.
+//! Opens plain SQLite files with the embedded SQLite. These connections use SQLite's ordinary file system, so they reach
+//! neither the engine's databases nor the host's SQLite.
 
 use std::ffi::{CStr, c_int, c_void};
 use std::fs;

@@ -1,4 +1,4 @@
-//! What bindgen reads from vendor/glue/glue.h and dqlite.h.
+//! Includes bindgen's declarations for vendor/glue/glue.h and dqlite.h.
 
 #![allow(
     non_camel_case_types,

@@ -1,4 +1,4 @@
-//! Connections that the engine takes in: from whom, and what it asks about those of strangers.
+//! Hands connections to the engine, and passes its checks of clients' requests to Rust.
 
 use std::ffi::{CStr, c_char, c_uint, c_void};
 use std::io;
@@ -29,7 +29,7 @@ pub(crate) struct Limits {
 
 /// What the engine comes upon in a stranger's connection.
 #[derive(Debug)]
-pub(crate) enum Moment<'a> {
+pub(crate) enum Event<'a> {
     /// A request begins; its body is not there yet.
     Header(&'a [u8; 8]),
     /// The body that belongs to the last header.
@@ -44,7 +44,7 @@ pub(crate) enum Moment<'a> {
 /// more.
 pub(crate) struct Check {
     /// Asked on the engine's own thread, so it must be quick; false ends the connection.
-    pub(crate) ask: Box<dyn FnMut(Moment<'_>) -> bool + Send>,
+    pub(crate) ask: Box<dyn FnMut(Event<'_>) -> bool + Send>,
     /// None: the client may write.
     pub(crate) read_only: Option<ReadOnly>,
 }
@@ -227,12 +227,12 @@ pub(super) unsafe extern "C" fn check(
     };
     let moment = match moment {
         sys::GLUE_HEADER => match bytes.first_chunk() {
-            Some(header) => Moment::Header(header),
+            Some(header) => Event::Header(header),
             None => return false,
         },
-        sys::GLUE_REQUEST => Moment::Body(bytes),
-        sys::GLUE_PAUSED => Moment::Paused,
-        _ => Moment::Flooded,
+        sys::GLUE_REQUEST => Event::Body(bytes),
+        sys::GLUE_PAUSED => Event::Paused,
+        _ => Event::Flooded,
     };
     catch_unwind(AssertUnwindSafe(|| (check.ask)(moment))).unwrap_or(false)
 }

@@ -1,4 +1,4 @@
-//! Wrong on purpose, and only where a sanitizer watches: what it must say of these shows that it is there, over Rust and C.
+//! Makes deliberate mistakes in sanitized builds, to prove that the sanitizer covers Rust and C.
 //!
 //! Built with `--cfg sanitized` by scripts/asan, scripts/tsan and scripts/valgrind; tests-c/wrong runs it.
 

@@ -1,4 +1,4 @@
-//! Memory that callers own.
+//! Allocates memory that callers own.
 //!
 //! Every allocation of this library is libc's malloc, so a finished `Vec` can be handed over as it is and goes back
 //! through `dqlitepy_free`, or `free`; but for what comes from the reserve when malloc has nothing, which is copied then.

@@ -1,4 +1,4 @@
-//! Reading what callers pass; all unsafe access to their memory is here.
+//! Reads callers' arguments; all unsafe access to their memory is here.
 
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::time::Duration;

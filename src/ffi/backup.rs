@@ -1,4 +1,4 @@
-//! Whole databases out and in.
+//! Exports the functions that dump, load and restore databases.
 
 use std::ffi::{c_char, c_int, c_uint, c_void};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Clients: who leads a cluster, who belongs to it, who joins and leaves.
+//! Exports the functions of clients, which list and change the members of a cluster.
 
 use std::ffi::{c_char, c_int, c_uint, c_ulonglong};
 

@@ -1,4 +1,4 @@
-//! Data directories, looked at from outside: nothing here writes, and no node is needed.
+//! Exports the functions that inspect a data directory without changing it.
 
 use std::ffi::{c_char, c_int};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What stands around every exported function: no panic passes, and a failure is remembered for `dqlitepy_last_error`.
+//! Guards every exported function: it stops panics and stores the error for `dqlitepy_last_error`.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};

@@ -1,4 +1,4 @@
-//! The state of a node, and probes for supervisors and load balancers.
+//! Exports the state of a node, and probes for supervisors and load balancers.
 
 use std::ffi::{c_char, c_int};
 

@@ -1,4 +1,4 @@
-//! Functions that need no handle.
+//! Exports the functions that need no handle.
 
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 

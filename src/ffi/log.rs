@@ -1,4 +1,4 @@
-//! The log callback.
+//! Exports the function that sets the log callback.
 
 use std::ffi::{CString, c_char, c_int, c_void};
 

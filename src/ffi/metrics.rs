@@ -1,4 +1,4 @@
-//! Figures for whoever watches over the program.
+//! Exports the functions that return metrics.
 
 use std::ffi::{c_char, c_int};
 
@@ -73,7 +73,7 @@ pub unsafe extern "C" fn dqlitepy_metrics(format: c_int, text_out: *mut *mut c_c
             count::<PreparedStatement>(families);
             count::<ResultRows>(families);
             count::<Queue>(families);
-            node::figures_of_all(&handle::all::<Node>(), families);
+            node::metrics_of_all(&handle::all::<Node>(), families);
             Ok(())
         })
     }))

@@ -1,4 +1,4 @@
-//! The exported functions. Each reads its arguments, makes one call into the domain, and writes its results.
+//! Defines the C ABI. Each reads its arguments, makes one call into the domain, and writes its results.
 
 // The names are C's, and `pub` is what cbindgen looks for.
 #![allow(non_camel_case_types, unreachable_pub)]

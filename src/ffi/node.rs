@@ -1,4 +1,4 @@
-//! Nodes: from create to destroy, and SQL on them. Their options are set in `options`.
+//! Exports the functions that create, start, use and destroy nodes. Their options are set in `options`.
 
 use std::ffi::{c_char, c_int, c_uint};
 

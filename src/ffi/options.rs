@@ -1,4 +1,4 @@
-//! What can be set on a node before it starts.
+//! Exports the functions that set a node's options before it starts.
 
 use std::ffi::{c_char, c_int, c_uint, c_ulonglong};
 

@@ -1,4 +1,4 @@
-//! Queues: the same calls for callers who must not wait. What is read of the caller's memory is copied before the return.
+//! Exports the functions of queues, which do not block. They copy the caller's arguments before they return.
 
 use std::ffi::{c_char, c_int};
 use std::mem::MaybeUninit;

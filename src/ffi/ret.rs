@@ -1,4 +1,4 @@
-//! The numbers of the ABI; the only place that knows them.
+//! Defines the return codes of the ABI.
 
 use std::ffi::c_int;
 

@@ -1,4 +1,4 @@
-//! Rows, one at a time or many, without a copy.
+//! Exports the functions that read rows without copying them.
 
 use std::ffi::{c_char, c_double, c_int, c_void};
 

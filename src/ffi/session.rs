@@ -1,4 +1,4 @@
-//! Sessions: a database with a transaction of its own, and SQL that is run at once.
+//! Exports the functions of sessions.
 
 use std::ffi::{c_char, c_int, c_uint};
 use std::sync::Arc;

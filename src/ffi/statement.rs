@@ -1,4 +1,4 @@
-//! Statements: parameters in, numbers or rows out, as often as one likes.
+//! Exports the functions of prepared statements.
 
 use std::ffi::{c_char, c_double, c_int, c_uint, c_void};
 

@@ -1,4 +1,4 @@
-//! How a single node is, asked from outside.
+//! Exports the functions that ask a single node for its status.
 
 use std::ffi::{c_char, c_int};
 

@@ -1,4 +1,4 @@
-//! Encrypted connections: who uses which certificate. docs/operating/security.md says what that protects.
+//! Exports the functions that configure TLS. docs/operating/security.md says what that protects.
 
 use std::ffi::{c_char, c_int};
 use std::ptr;

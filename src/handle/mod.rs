@@ -1,4 +1,4 @@
-//! The numbers that callers hold, and what they stand for.
+//! Maps the handles that callers hold to their objects.
 //!
 //! A handle is made of its kind, a serial number and a place in the table. No serial is used twice, so a handle that was
 //! destroyed never comes to mean something else. The lock is held for the look-up alone; whoever looked up owns a share.

@@ -1,4 +1,4 @@
-//! Numbers that stand for values, given out once each. tests/handles_loom.rs runs it under every order of its threads.
+//! Stores values under numbers that are never reused. tests/handles_loom.rs runs it under every order of its threads.
 
 use slab::Slab;
 

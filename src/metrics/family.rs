@@ -1,4 +1,4 @@
-//! Figures with their names, before they become text. Families of one name stand together, as Prometheus wants it.
+//! Groups metrics by name, as Prometheus requires, before they become text.
 
 /// A label and its value.
 pub(crate) type Label = (&'static str, String);

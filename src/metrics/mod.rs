@@ -1,5 +1,5 @@
-//! What there is to count: of a node's handle, of a client, of the process. Counting is an addition to an atomic and takes
-//! no lock; whoever asks adds up.
+//! Counts the events of a node handle, a client or the process. Counting adds to an atomic and takes no lock; a reader computes
+//! the sums.
 
 mod family;
 pub(crate) mod nodes;

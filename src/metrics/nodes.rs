@@ -1,5 +1,4 @@
-//! The sums over all handles of a node, including destroyed ones, so that a node's counters never decrease
-//! while the process lives.
+//! Sums the counters of all handles of a node, including destroyed ones, so that they never decrease while the process lives.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Network addresses as people write them: `1.2.3.4:9001`, `[::1]:9001`, `db1.example:9001`.
+//! Parses and resolves network addresses: `1.2.3.4:9001`, `[::1]:9001`, `db1.example:9001`.
 
 use std::fmt;
 use std::io;
@@ -279,5 +279,4 @@ fn bad_name(name: &str) -> Option<&'static str> {
 }
 
 #[cfg(test)]
-#[path = "addr_tests.rs"]
 mod tests;

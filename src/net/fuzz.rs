@@ -1,4 +1,4 @@
-//! Any text as an address or a list of them: what is taken prints as something that is taken as the same.
+//! Checks with arbitrary text that an accepted address prints as text that parses to the same address.
 
 use super::addr::{Address, parse_csv};
 

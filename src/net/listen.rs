@@ -1,4 +1,4 @@
-//! Listening on a node's address, with reasons a person can act on when it fails.
+//! Binds a node's address, and explains a failure.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};
@@ -19,12 +19,12 @@ const RESOLVE: Duration = Duration::from_secs(10);
 
 /// The sockets on which one node accepts connections.
 #[derive(Debug)]
-pub(crate) struct Listener {
+pub(crate) struct ListenSocket {
     /// For each address the port, then what is beside it.
     sockets: Vec<Listening>,
 }
 
-impl Listener {
+impl ListenSocket {
     #[cfg(test)]
     fn sockets(&self) -> &[Listening] {
         &self.sockets
@@ -65,7 +65,7 @@ const PORTS: usize = 20;
 /// Listens on all addresses that `address` stands for and this host has: a name often has one for IPv4 and one for IPv6, and a
 /// Debian host its own name at 127.0.1.1 beside the one that others know. The second result is the first of them, which
 /// tells the port if that was 0.
-pub(crate) fn listen(address: &Address) -> Result<(Listener, SocketAddr)> {
+pub(crate) fn listen(address: &Address) -> Result<(ListenSocket, SocketAddr)> {
     let candidates = address.resolve(Instant::now() + RESOLVE)?;
     let mut tries = if address.port() == 0 { PORTS } else { 1 };
     loop {
@@ -83,7 +83,7 @@ struct Unbound {
     error: Error,
 }
 
-fn listen_at(address: &Address, candidates: &[SocketAddr]) -> std::result::Result<(Listener, SocketAddr), Unbound> {
+fn listen_at(address: &Address, candidates: &[SocketAddr]) -> std::result::Result<(ListenSocket, SocketAddr), Unbound> {
     let mut sockets = Vec::new();
     let mut first: Option<SocketAddr> = None;
     let mut absent = None;
@@ -107,10 +107,12 @@ fn listen_at(address: &Address, candidates: &[SocketAddr]) -> std::result::Resul
             }
         }
     }
-    first.map(|first| (Listener { sockets }, first)).ok_or_else(|| Unbound {
-        in_use: false,
-        error: absent.unwrap_or_else(|| Error::internal(format!("nothing to listen on for {address}"))),
-    })
+    first
+        .map(|first| (ListenSocket { sockets }, first))
+        .ok_or_else(|| Unbound {
+            in_use: false,
+            error: absent.unwrap_or_else(|| Error::internal(format!("nothing to listen on for {address}"))),
+        })
 }
 
 fn bind(at: SocketAddr) -> io::Result<(Vec<Listening>, SocketAddr)> {
@@ -160,5 +162,4 @@ fn explain(address: &Address, at: SocketAddr, error: &io::Error) -> Error {
 }
 
 #[cfg(test)]
-#[path = "listen_tests.rs"]
 mod tests;

@@ -1,5 +1,4 @@
-//! Addresses, listening, connecting, and byte streams with deadlines. Knows nothing of what the
-//! bytes mean.
+//! Provides addresses, sockets and byte streams with deadlines.
 
 mod addr;
 pub(crate) mod fork;
@@ -13,7 +12,7 @@ mod stream;
 pub(crate) mod sys;
 
 pub(crate) use addr::{Address, parse_csv};
-pub(crate) use listen::{Listener, Listening, listen};
+pub(crate) use listen::{ListenSocket, Listening, listen};
 pub(crate) use plain::expects_tls;
 pub(crate) use secure::{is_tls_mismatch, was_refused};
 pub(crate) use stream::{Cause, Shortcut, Stream, UNACKNOWLEDGED, Waker, keep_little_unsent, tune_tcp};

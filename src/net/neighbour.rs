@@ -1,5 +1,5 @@
-//! The shorter way between two processes of one host: beside its port on a loopback address a node listens on a Unix socket,
-//! and the clients of this library try that first. TCP over loopback takes half as long again. (docs/internals/adr/0010)
+//! Connects two processes of one host through a Unix socket, which a node opens beside a loopback port. TCP over loopback takes
+//! half as long again. (docs/internals/adr/0010)
 //!
 //! The socket's name is made of the address, in the namespace that vanishes with its owner; it is nothing to clean up, and
 //! only processes that share the loopback device see it.
@@ -48,5 +48,4 @@ fn name(address: SocketAddr) -> Option<SockAddr> {
 }
 
 #[cfg(test)]
-#[path = "neighbour_tests.rs"]
 mod tests;

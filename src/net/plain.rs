@@ -1,4 +1,4 @@
-//! Why a node ends a connection without a word: it may expect TLS. go-dqlite's nodes say nothing to who speaks without it.
+//! Finds out whether a node closed a connection because it expects TLS. go-dqlite's nodes do not say so.
 
 use std::io::{Read, Write};
 use std::time::Instant;

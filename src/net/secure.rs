@@ -1,4 +1,4 @@
-//! The encryption of a stream whose caller may wait: what is read and written here is data, what goes over the socket is TLS.
+//! Encrypts a blocking stream with TLS.
 
 use std::io;
 

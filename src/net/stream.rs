@@ -1,4 +1,4 @@
-//! A byte stream with deadlines, over TCP or a Unix socket, that another thread can end.
+//! Provides a byte stream with deadlines, over TCP or a Unix socket, that another thread can end.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -518,5 +518,4 @@ fn explain(address: &impl std::fmt::Display, error: Option<&io::Error>) -> Error
 }
 
 #[cfg(test)]
-#[path = "stream_tests.rs"]
 mod tests;

@@ -1,5 +1,5 @@
-//! What the standard library lacks: epoll, eventfd, signal masks, send and recv with flags.
-//! The only file of this room with `unsafe`; everything here is safe to call.
+//! Wraps the system calls that the standard library lacks in safe functions: epoll, eventfd, signal masks, send and recv with
+//! flags.
 
 use std::fs::File;
 use std::io;

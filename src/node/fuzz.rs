@@ -1,10 +1,8 @@
-//! Any bytes as a node's file, to its port, and as SQL for it.
+//! Feeds arbitrary bytes to a node as its files, to its port, and as SQL.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -12,11 +10,12 @@ use parking_lot::Mutex;
 use crate::client::{Client, Role};
 use crate::engine::Status;
 use crate::error::Kind;
+use crate::testing::Dir;
 use crate::testing::free_address;
 use crate::wire::Request;
 
-use super::files;
 use super::{Config, Node};
+use crate::node::directory::files;
 
 /// The text of info.yaml or cluster.yaml: what is read and written again reads the same.
 pub(crate) fn yaml(data: &[u8]) {
@@ -38,7 +37,7 @@ const INPUTS_EACH: u64 = 5000;
 struct Live {
     node: Node,
     address: String,
-    dir: PathBuf,
+    _dir: Dir,
     inputs: u64,
 }
 
@@ -58,9 +57,7 @@ impl Live {
     }
 
     fn with(prepare: fn(&mut Config)) -> Option<Self> {
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let dir = std::env::temp_dir().join(format!("dqlitepy-fuzz-{}-{number}", std::process::id()));
+        let dir = Dir::new("fuzz");
         let address = free_address();
         let node = Node::new(1, &address, dir.to_str()?, Vec::new()).ok()?;
         node.configure(|config| {
@@ -78,7 +75,7 @@ impl Live {
         Some(Self {
             node,
             address,
-            dir,
+            _dir: dir,
             inputs: 0,
         })
     }
@@ -117,7 +114,6 @@ impl Live {
 impl Drop for Live {
     fn drop(&mut self) {
         self.node.destroy();
-        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 
@@ -248,7 +244,7 @@ pub(crate) fn link(data: &[u8]) {
             bytes = rest.message(&status);
         }
         read_to_end(&mut stream);
-        if let Err(lost) = instance.watch().check() {
+        if let Err(lost) = instance.callbacks().check() {
             panic!("{lost}");
         }
         let goes_on = !live.was_changed(&[(1, Role::Voter), (ABSENT, Role::Spare)]);

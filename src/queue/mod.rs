@@ -1,5 +1,4 @@
-//! Calls that are made for callers who must not wait: a request is put into a queue, a thread of ours makes the call, and
-//! the result is fetched when a descriptor says that there is one.
+//! Runs calls for callers that must not block: a thread makes the call, and a descriptor signals its result.
 //!
 //! | file | holds |
 //! | --- | --- |
@@ -27,7 +26,7 @@ use crate::memory;
 use crate::net::fork::PerProcess;
 use crate::net::sys::EventFd;
 use crate::queue::pool::{Pool, Task};
-use crate::queue::work::Reins;
+use crate::queue::work::Cancellation;
 
 pub(crate) use crate::queue::work::{Outcome, Work};
 
@@ -51,9 +50,9 @@ const FEW: usize = 64;
 const ALONE: u64 = 1 << 63;
 
 /// What stands behind a queue's handle.
-pub(crate) struct Queue(Arc<Shared>);
+pub(crate) struct Queue(Arc<QueueState>);
 
-struct Shared {
+struct QueueState {
     state: Mutex<State>,
     /// Readable while results wait.
     ready: EventFd,
@@ -75,13 +74,13 @@ struct State {
 struct Pending {
     token: u64,
     closes: bool,
-    by: By,
+    by: Completer,
 }
 
 /// What ends a request.
-enum By {
+enum Completer {
     /// A thread that makes its call.
-    Thread(Arc<Reins>),
+    Thread(Arc<Cancellation>),
     /// A change of a database.
     Change(Subscription),
 }
@@ -89,7 +88,7 @@ enum By {
 /// Ends a request when a database has changed, or when it never will because its node has stopped.
 struct Notice {
     id: u64,
-    queue: Arc<Shared>,
+    queue: Arc<QueueState>,
 }
 
 /// What came of a request.
@@ -99,14 +98,14 @@ pub(crate) struct Completion {
 }
 
 /// A place in a queue, given back unless it is filled.
-pub(crate) struct Place(Option<Arc<Shared>>);
+pub(crate) struct Place(Option<Arc<QueueState>>);
 
 struct Request {
     id: u64,
     lane: u64,
     work: Work,
-    reins: Arc<Reins>,
-    queue: Arc<Shared>,
+    reins: Arc<Cancellation>,
+    queue: Arc<QueueState>,
 }
 
 impl Queue {
@@ -123,7 +122,7 @@ impl Queue {
             }
         };
         let ready = EventFd::new().map_err(|error| Error::internal(format!("no descriptor for a queue: {error}")))?;
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(QueueState {
             state: Mutex::default(),
             ready,
             ended: Condvar::new(),
@@ -223,7 +222,7 @@ impl State {
         let meant = |pending: &&Pending| meant(pending) && !pending.closes;
         // All of them before the first is taken out: its place would be free, and what stood behind it would run without it.
         for pending in self.pending.values().filter(meant) {
-            if let By::Thread(reins) = &pending.by {
+            if let Completer::Thread(reins) = &pending.by {
                 reins.pull();
             }
         }
@@ -234,25 +233,25 @@ impl State {
 
     /// Takes out the requests that are meant and wait for a change. The caller ends their subscriptions without the lock.
     fn unsubscribe(&mut self, meant: impl Fn(&Pending) -> bool) -> Vec<Subscription> {
-        let waits = |it: &Pending| matches!(it.by, By::Change(_)) && meant(it);
+        let waits = |it: &Pending| matches!(it.by, Completer::Change(_)) && meant(it);
         let taken = self.pending.extract_if(|_, pending| waits(pending));
         let subscription = |pending: Pending| match pending.by {
-            By::Change(subscription) => Some(subscription),
-            By::Thread(_) => None,
+            Completer::Change(subscription) => Some(subscription),
+            Completer::Thread(_) => None,
         };
         taken.filter_map(|(_, pending)| subscription(pending)).collect()
     }
 }
 
-impl Shared {
+impl QueueState {
     /// A request has ended.
     fn complete(&self, state: &mut State, id: u64, outcome: Result<Outcome>) {
         let Some(pending) = self.forget(state, id) else {
             return;
         };
         let outcome = match &pending.by {
-            By::Thread(reins) => reins.judge(outcome),
-            By::Change(_) => outcome,
+            Completer::Thread(reins) => reins.judge(outcome),
+            Completer::Change(_) => outcome,
         };
         self.put(state, pending.token, outcome);
     }
@@ -282,7 +281,7 @@ impl Place {
         let request = Request {
             id,
             lane: work.session().map_or(ALONE | id, |session| Arc::as_ptr(session) as u64),
-            reins: Arc::new(Reins::of(&work)),
+            reins: Arc::new(Cancellation::of(&work)),
             work,
             queue: Arc::clone(&queue),
         };
@@ -330,7 +329,7 @@ impl Place {
         match session.on_change(since, notice)? {
             Ok(version) => queue.put(&mut state, token, Ok(Outcome::Version(version))),
             Err(subscription) => {
-                let by = By::Change(subscription);
+                let by = Completer::Change(subscription);
                 let closes = false;
                 state.pending.insert(id, Pending { token, closes, by });
             }
@@ -365,7 +364,7 @@ impl Request {
         Pending {
             token,
             closes: self.work.closes(),
-            by: By::Thread(Arc::clone(&self.reins)),
+            by: Completer::Thread(Arc::clone(&self.reins)),
         }
     }
 }

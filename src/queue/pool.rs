@@ -1,4 +1,4 @@
-//! The threads that make the calls. Tasks of one lane run one after the other, in order; lanes run beside each other, each
+//! Runs the calls of queues on threads. Tasks of one lane run one after the other, in order; lanes run beside each other, each
 //! on a thread, up to a cap. Threads come when they are needed and leave when they have had nothing to do for a while.
 
 use std::collections::{HashMap, VecDeque};

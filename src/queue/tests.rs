@@ -1,7 +1,6 @@
-//! Requests on a real node of this process, and the threads alone.
+//! Tests queues on a real node, and the pool alone.
 
 use std::net::TcpListener;
-use std::path::PathBuf;
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use super::*;
 use crate::db::{BoundStatement, Next, ResultRows, SharedSession, Value};
 use crate::net::sys::{Epoll, Events, Interest};
 use crate::node::Node;
+use crate::testing::Dir;
 use crate::testing::{free_address, quickly};
 
 const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
@@ -17,18 +17,17 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 struct Fixture {
     node: Arc<Node>,
-    dir: PathBuf,
+    _dir: Dir,
 }
 
 impl Fixture {
     fn new(name: &str) -> Self {
-        let dir = std::env::temp_dir().join(format!("dqlitepy-queue-{}-{name}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&dir);
+        let dir = Dir::new(name);
         let node = Node::new(7, &free_address(), dir.to_str().unwrap(), Vec::new()).unwrap();
         node.start().unwrap();
         Self {
             node: Arc::new(node),
-            dir,
+            _dir: dir,
         }
     }
 
@@ -44,7 +43,6 @@ impl Fixture {
 impl Drop for Fixture {
     fn drop(&mut self) {
         self.node.destroy();
-        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 

@@ -1,4 +1,4 @@
-//! What can be asked of a queue, and what comes of it.
+//! Defines the requests of a queue and their results.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ pub(crate) enum Outcome {
 }
 
 /// What a request can be ended by.
-pub(super) struct Reins {
+pub(super) struct Cancellation {
     cancel: Arc<Cancel>,
     session: Option<Arc<SharedSession>>,
     /// Of the session that is being opened.
@@ -65,7 +65,7 @@ impl Work {
         matches!(self, Self::CloseRows(_) | Self::CloseSession(_))
     }
 
-    pub(super) fn run(self, reins: &Reins) -> Result<Outcome> {
+    pub(super) fn run(self, reins: &Cancellation) -> Result<Outcome> {
         let session = self.session().cloned();
         let done = reins.cancel.cover(|| self.call(reins));
         let Some(session) = session else { return done };
@@ -80,7 +80,7 @@ impl Work {
         })
     }
 
-    fn call(self, reins: &Reins) -> Result<Outcome> {
+    fn call(self, reins: &Cancellation) -> Result<Outcome> {
         let opening = || Arc::clone(&reins.opening);
         let changed = |rows_affected| {
             Outcome::Changed(Changes {
@@ -119,7 +119,7 @@ fn loaded(rows: ResultRows) -> Outcome {
     Outcome::Rows(rows)
 }
 
-impl Reins {
+impl Cancellation {
     pub(super) fn of(work: &Work) -> Self {
         Self {
             cancel: Arc::default(),

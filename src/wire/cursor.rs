@@ -1,4 +1,4 @@
-//! Reading and writing the primitive fields. [protocol 3]
+//! Reads and writes the primitive fields. [protocol 3]
 //!
 //! Padding is always computed from the length of the field itself, never from a position, so that a
 //! message may be appended at any offset of a buffer.

@@ -1,6 +1,6 @@
-//! The kinds of field that the table of requests is made of.
+//! Defines the kinds of field in the table of requests.
 //!
-//! A kind knows how its field is laid out, and what the door demands of one that comes from the
+//! A kind knows how its field is laid out, and what the listener demands of one that comes from the
 //! network. Whatever the engine would abort, hang or go wrong on is refused here, next to the type,
 //! so that the table alone says which request is checked for what.
 

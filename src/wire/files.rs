@@ -1,4 +1,4 @@
-//! FILES, which is a whole database, read piece by piece: it is never in memory as one. [protocol 6]
+//! Reads the answer FILES, a whole database, piece by piece. [protocol 6]
 
 use super::Header;
 use super::cursor::Malformed;

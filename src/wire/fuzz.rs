@@ -1,4 +1,4 @@
-//! Any bytes as an answer: nothing panics, and reading in another order gives the same.
+//! Checks with arbitrary bytes that decoding an answer never panics and does not depend on the order of reading.
 
 use super::{HEADER_LEN, Header, Response, Rows};
 

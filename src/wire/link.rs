@@ -1,4 +1,4 @@
-//! What nodes send each other on a link, behind CONNECT: whether it is whole. [C src/raft/uv_encoding.c]
+//! Checks that the messages between nodes, after CONNECT, are complete. [C src/raft/uv_encoding.c]
 //!
 //! A message is a preamble (type and length of what follows, a word each), a header, and for two types a payload. The
 //! engine decodes it, and believes what it says of its own lengths; a link is only as good as whoever opened it. So this

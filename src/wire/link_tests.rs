@@ -1,4 +1,4 @@
-//! Messages between nodes, whole and torn; vendor/glue is shown the same ones by node::link_tests.
+//! Tests complete and torn messages between nodes; node::tests::link sends the same ones to the engine.
 
 use super::*;
 

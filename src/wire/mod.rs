@@ -1,4 +1,4 @@
-//! The protocol between a client and a node, without any I/O: bytes in, messages out.
+//! Encodes and decodes the protocol between a client and a node, without I/O.
 //!
 //! A connection starts with one word (8 bytes), the [`VERSION`]. After it every message is a
 //! [`Header`] of one word and a body of whole words, integers little-endian. The client sends a
@@ -7,7 +7,7 @@
 //! | file | holds |
 //! | --- | --- |
 //! | `table` | every request once: type, name, schemas, fields, who may send it |
-//! | `fields` | the kinds of field that the table names, and what the door demands of each |
+//! | `fields` | the kinds of field that the table names, and what the listener demands of each |
 //! | `request`, `params` | encoding requests, and checking those of a stranger |
 //! | `response`, `rows`, `files` | decoding answers |
 //! | `profile` | what a node says about itself behind its answer to LEADER |

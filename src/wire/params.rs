@@ -1,4 +1,4 @@
-//! The parameters of a statement. [protocol 4.1]
+//! Encodes the parameters of a statement. [protocol 4.1]
 //!
 //! A tuple is a count, one type code per value, padding, then the values. Schema 0 counts in a
 //! byte, schema 1 in four. Without parameters there is no tuple at all: the body just ends.

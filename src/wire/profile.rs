@@ -1,4 +1,4 @@
-//! The profile that a node of this library appends to its answer to LEADER when it is asked to. [protocol 5.7]
+//! Encodes the profile that a node of this library adds to its answer to LEADER on request. [protocol 5.7]
 //!
 //! The question uses the word of LEADER that other nodes ignore. So it costs no round trip, and no node refuses it.
 

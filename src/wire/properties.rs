@@ -1,4 +1,4 @@
-//! What holds for all messages: they come back as they were sent, and no bytes make a panic.
+//! Tests that all messages survive encoding and decoding, and that no bytes cause a panic.
 
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! Everything that must be refused: bodies cut short, counts that lie, requests that kill.
+//! Tests that truncated bodies, false counts and dangerous requests are refused.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Encoding requests, and the check that the door makes of those from the network.
+//! Encodes requests, and checks those that come from the network.
 
 use super::cursor::{Cursor, Malformed, begin, finish, put_text, put_u64};
 use super::params::Params;
@@ -162,14 +162,14 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Appends the EMPTY that the door answers with.
+/// Appends the EMPTY that the listener answers with.
 pub(crate) fn encode_empty(out: &mut Vec<u8>) {
     let start = begin(EMPTY, 0, out);
     put_u64(0, out);
     finish(start, out);
 }
 
-/// Appends the FAILURE that the door answers with. A NUL ends the message, as it would on the wire.
+/// Appends the FAILURE that the listener answers with. A NUL ends the message, as it would on the wire.
 pub(crate) fn encode_failure(code: u64, message: &str, out: &mut Vec<u8>) {
     let text = message.split('\0').next().unwrap_or_default();
     let start = begin(FAILURE, 0, out);

@@ -1,4 +1,4 @@
-//! Answers of a node. [protocol 6]
+//! Decodes the answers of a node. [protocol 6]
 
 use super::Header;
 use super::cursor::{Cursor, Malformed};

@@ -1,4 +1,4 @@
-//! The rows of a result, one part after the other. [protocol 7]
+//! Decodes the rows of a result, part by part. [protocol 7]
 
 use super::cursor::{Cursor, Malformed};
 use super::value::Value;

@@ -1,6 +1,5 @@
-//! The table of requests: the one place where their types, names, schemas, fields and senders
-//! stand. The encoder, the decoder, the door's checks and the documentation of [`Request`] are
-//! made from it. [protocol 5] Other nodes know none of the types from 200 on.
+//! Defines the type, name, schema, fields and allowed senders of every request. The encoder, the decoder, the listener's checks
+//! and the documentation of [`Request`] are made from it. [protocol 5] Other nodes know none of the types from 200 on.
 
 use super::cursor::Cursor;
 use super::fields::{

@@ -1,4 +1,4 @@
-//! Every vector of the reference in both directions, and every refusal.
+//! Tests every reference vector in both directions.
 
 use super::cursor::Cursor;
 use super::vectors as v;

@@ -1,4 +1,4 @@
-//! One SQL value, as a parameter or in a row. [protocol 4.3]
+//! Encodes one SQL value, as a parameter or in a row. [protocol 4.3]
 
 use super::cursor::{Cursor, Malformed, put_blob, put_text, put_u64};
 

@@ -1,4 +1,4 @@
-//! What was sent to a live 1.18.7 node, and what it answered, byte for byte. [protocol 12]
+//! Holds requests to a live 1.18.7 node and its answers, byte for byte. [protocol 12]
 //!
 //! A group of 16 digits is a word. The first word is the message header, but for R01 and R30.
 

@@ -1,14 +1,14 @@
-//! A SQLite file into the database: the tables, their rows in transactions of bounded size, then all that would have been
-//! in their way.
+//! Loads a SQLite file into the database: first the tables, then their rows in bounded transactions, then the rest of the
+//! schema.
 
 use std::path::Path;
 
 use crate::db::backup::Task;
 use crate::db::backup::check::{Checked, check};
 use crate::db::backup::plan::{Plan, Table};
-use crate::db::failed::promising_nothing;
+use crate::db::session::failure::promising_nothing;
 use crate::db::sql::statements;
-use crate::db::value::{Owned, check_total};
+use crate::db::sql::value::{Owned, check_total};
 use crate::engine::sqlite::{Access, Cell, Cursor, SqliteFile};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
@@ -93,7 +93,7 @@ fn refuse_what_is_there(task: &mut Task<'_>, plan: &Plan) -> Result<()> {
 
 /// How far it is.
 #[derive(Clone, Default)]
-struct Stand {
+struct Position {
     rows: u64,
     tables: usize,
     rest: usize,
@@ -106,9 +106,9 @@ struct Load<'t, 'a> {
     /// A transaction is open, and so many bytes are in it.
     open: bool,
     bytes: usize,
-    done: Stand,
+    done: Position,
     /// The same as of the last commit.
-    kept: Stand,
+    kept: Position,
     /// Everything is one transaction.
     is_atomic: bool,
 }
@@ -129,8 +129,8 @@ impl<'t, 'a> Load<'t, 'a> {
             plan,
             open: false,
             bytes: 0,
-            done: Stand::default(),
-            kept: Stand::default(),
+            done: Position::default(),
+            kept: Position::default(),
             is_atomic: false,
         }
     }
@@ -305,7 +305,7 @@ impl<'t, 'a> Load<'t, 'a> {
             Kind::TransactionLost => Error::new(Kind::Retry, error.message()),
             _ => error,
         };
-        let Stand { rows, tables, rest } = self.kept;
+        let Position { rows, tables, rest } = self.kept;
         let unknown = error.kind() == Kind::Unknown;
         if tables == 0 && !unknown {
             return error.with("nothing was loaded");

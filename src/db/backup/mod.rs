@@ -19,9 +19,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use crate::client::{Broken, Conn};
-use crate::db::failed::{code, failure};
+use crate::db::handles::session::SharedSession;
+use crate::db::session::failure::{code, failure};
 use crate::db::session::{Changes, Session};
-use crate::db::shared::SharedSession;
 use crate::db::sql::statements;
 use crate::engine::sqlite::SqliteFile;
 use crate::error::{Error, Kind, Result};

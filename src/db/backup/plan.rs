@@ -1,6 +1,6 @@
-//! What there is to load in a SQLite file.
+//! Lists the objects of a SQLite file that a load creates.
 
-use crate::db::shared::quoted;
+use crate::db::handles::session::quoted;
 use crate::engine::sqlite::SqliteFile;
 use crate::error::{Error, Result};
 

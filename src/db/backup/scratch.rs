@@ -1,4 +1,4 @@
-//! A temporary file that is removed again unless it gets its final name.
+//! Creates a temporary file, and removes it unless it gets its final name.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};

@@ -1,9 +1,9 @@
-//! A script, statement by statement. Transactions that it begins are its own; around the rest there are some of ours, so
-//! that not every statement waits for the disks of a majority.
+//! Loads a script statement by statement. Statements outside the script's own transactions are grouped into transactions, so
+//! that they do not wait for the majority's disks one by one.
 
 use crate::db::backup::Task;
-use crate::db::bulk;
-use crate::db::failed::promising_nothing;
+use crate::db::session::bulk;
+use crate::db::session::failure::promising_nothing;
 use crate::db::sql::{Kind as Sql, Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;

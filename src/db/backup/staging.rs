@@ -2,7 +2,7 @@
 
 use crate::client::{Broken, Conn};
 use crate::db::backup::Task;
-use crate::db::failed::code;
+use crate::db::session::failure::code;
 use crate::error::{Error, Kind, Result};
 use crate::pages::PAGE_SIZE;
 use crate::wire::{Request, Response};

@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::client::Incoming;
 use crate::db::backup::Task;
 use crate::db::backup::scratch::{create, with_ending};
-use crate::db::failed::failure;
+use crate::db::session::failure::failure;
 use crate::engine::sqlite::{Access, SqliteFile};
 use crate::error::{Error, Result};
 use crate::wire::{Files, Malformed, Piece, Request, Response};

@@ -1,11 +1,11 @@
-//! The connection of a session: made when a statement needs it, and dropped when it is of no use any more.
+//! Connects a session when a statement needs it, and drops a connection that has become useless.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use super::{Attempt, RETRY_PAUSE, Role, Session, Token};
 use crate::client::{Broken, Conn};
-use crate::db::failed::{Failed, code, failure};
+use crate::db::session::failure::{Failed, code, failure};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::wire::{Params, Request, Response};

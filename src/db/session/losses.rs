@@ -1,11 +1,11 @@
-//! The end of a failed statement: its connection and transaction may be lost, and the caller learns what became of it.
+//! Tells the caller of a failed statement whether the connection and the transaction were lost.
 
 use std::time::Instant;
 
 use super::Session;
-use crate::db::failed::{self, Failed};
+use crate::db::session::failure::{self, Failed};
+use crate::db::session::transaction::Transaction;
 use crate::db::sql::{Statement, statements};
-use crate::db::transaction::Transaction;
 use crate::error::{Error, Kind};
 use crate::metrics::Count;
 use crate::wire::{Params, Request, Response};
@@ -19,12 +19,12 @@ impl Session {
         let kept = self.transaction.is_kept_by(&statement.kind);
         let error = match failed {
             Failed::Refused(error) => {
-                if self.transaction.is_open() && failed::may_end_transaction(&error) {
+                if self.transaction.is_open() && failure::may_end_transaction(&error) {
                     self.ask_transaction(deadline);
                 }
                 return error;
             }
-            Failed::Misreported => return failed::misreported(),
+            Failed::Misreported => return failure::misreported(),
             Failed::NotRun(error) => {
                 self.disconnect();
                 if self.in_transaction() {
@@ -42,7 +42,7 @@ impl Session {
             let reason = if is_unknown {
                 error.message()
             } else {
-                failed::cause_of(&error)
+                failure::cause_of(&error)
             };
             self.transaction.lose(reason, is_unknown);
             return error;
@@ -93,7 +93,7 @@ impl Session {
     }
 
     fn lose(&mut self, error: &Error) -> Error {
-        let cause = failed::cause_of(error);
+        let cause = failure::cause_of(error);
         self.transaction.lose(cause, false);
         Error::new(
             Kind::TransactionLost,

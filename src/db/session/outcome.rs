@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::{Attempt, Changes, Session};
 use crate::client::{Conn, Member, Role, members};
-use crate::db::attempt::numbers;
-use crate::db::failed::{Failed, failure, not_run, rows_are_lost};
+use crate::db::session::attempt::numbers;
+use crate::db::session::failure::{Failed, failure, not_run, rows_are_lost};
 use crate::db::sql::{Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::{Attempt, Changes, Session};
-use crate::db::failed::{Failed, may_change, not_run, refused};
+use crate::db::session::failure::{Failed, may_change, not_run, refused};
 use crate::db::sql::{Kind as Sql, Lifetime, Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::wire::{Params, Request, Response};

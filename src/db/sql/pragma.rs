@@ -1,4 +1,4 @@
-//! What a PRAGMA does to its connection.
+//! Classifies a PRAGMA by its effect on the connection.
 
 use std::time::Duration;
 

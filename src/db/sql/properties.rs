@@ -1,3 +1,5 @@
+//! Tests the classification of generated SQL.
+
 use super::{Kind, Name, statements};
 use proptest::prelude::*;
 

@@ -1,4 +1,4 @@
-//! SQLite's tokens, as far as it takes to tell where a statement ends and which words it has.
+//! Splits SQL into tokens, far enough to find the words and the end of a statement.
 //!
 //! Blanks and comments are skipped. Numbers, variables and operators are told apart only so that
 //! none of them hides or shows a quote, a parenthesis or a semicolon that SQLite sees differently.

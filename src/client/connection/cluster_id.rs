@@ -1,0 +1,136 @@
+//! Identifies a cluster by a random id and by the clusters that it replaced in recoveries.
+
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::time::SystemTime;
+
+use crate::error::{Error, Result};
+
+/// Bytes of the text of an identity, which has to fit into a node's profile. The oldest recoveries are dropped first.
+const LONGEST_TEXT: usize = 4000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ClusterId(u128);
+
+impl ClusterId {
+    /// Stands for a replaced cluster that had no id.
+    const UNKNOWN: Self = Self(0);
+
+    fn random() -> Self {
+        // The keys come from the operating system. A forked child has the same ones, hence the process id and the time.
+        let keys = RandomState::new();
+        let half = |n: u8| u128::from(keys.hash_one((n, std::process::id(), SystemTime::now())));
+        Self((half(0) << 64 | half(1)).max(1))
+    }
+
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let number = u128::from_str_radix(text, 16).ok().filter(|_| is_hex);
+        number.map(Self).ok_or_else(|| {
+            Error::invalid(format!(
+                "{text:?} is not a cluster id: that has 32 hexadecimal digits, and `dqlitepy status` shows it"
+            ))
+        })
+    }
+}
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Identity {
+    pub(crate) id: ClusterId,
+    /// The members of the clusters that this one was recovered from, newest first: the cluster's id and the address.
+    replaced: Vec<(ClusterId, String)>,
+}
+
+impl Identity {
+    /// The identity of a new cluster.
+    pub(crate) fn random() -> Self {
+        Self::of(ClusterId::random())
+    }
+
+    pub(crate) fn of(id: ClusterId) -> Self {
+        let replaced = Vec::new();
+        Self { id, replaced }
+    }
+
+    /// The identity of a cluster that is recovered from `former`, whose members had these addresses.
+    pub(crate) fn recovered(former: Option<Self>, addresses: Vec<String>) -> Self {
+        let former = former.unwrap_or_else(|| Self::of(ClusterId::UNKNOWN));
+        let mut identity = Self::random();
+        identity.replaced = addresses.into_iter().map(|address| (former.id, address)).collect();
+        identity.replaced.extend(former.replaced);
+        while identity.to_string().len() > LONGEST_TEXT {
+            identity.replaced.pop();
+        }
+        identity
+    }
+
+    pub(crate) fn is_recovered(&self) -> bool {
+        !self.replaced.is_empty()
+    }
+
+    /// Whether a node with this identity at `address` has taken the place of a member of the cluster `other`. A copy that
+    /// was recovered at another address has not.
+    pub(crate) fn replaces(&self, other: ClusterId, address: &str) -> bool {
+        self.replaced.iter().any(|(id, place)| *id == other && place == address)
+    }
+
+    /// Reads the text that `Display` writes. Unknown lines are ignored, so that later versions can add some.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut lines = text.lines();
+        let id = ClusterId::parse(lines.next()?).ok()?;
+        let member = |line: &str| {
+            let (id, address) = line.strip_prefix("replaces ")?.split_once(' ')?;
+            Some((ClusterId::parse(id).ok()?, address.to_owned()))
+        };
+        let replaced = lines.filter_map(member).collect();
+        (id != ClusterId::UNKNOWN && text.len() <= LONGEST_TEXT).then_some(Self { id, replaced })
+    }
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.id)?;
+        self.replaced
+            .iter()
+            .try_for_each(|(id, address)| writeln!(f, "replaces {id} {address}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recovered_cluster_replaces_its_predecessors_at_their_addresses_only() {
+        let first = Identity::random();
+        let second = Identity::recovered(Some(first.clone()), vec!["a:1".to_owned(), "b:1".to_owned()]);
+        let third = Identity::recovered(Some(second.clone()), vec!["c:1".to_owned()]);
+        assert_eq!(Identity::parse(&format!("{third}later line\n")).as_ref(), Some(&third));
+        assert!(third.replaces(first.id, "b:1") && third.replaces(second.id, "c:1"));
+        assert!(!third.replaces(first.id, "c:1") && !first.replaces(second.id, "a:1"));
+    }
+
+    #[test]
+    fn many_recoveries_keep_the_newest() {
+        let mut identity = Identity::random();
+        for _ in 0..200 {
+            let former = identity.id;
+            identity = Identity::recovered(Some(identity), vec!["a:1".to_owned()]);
+            assert!(Identity::parse(&identity.to_string()).unwrap().replaces(former, "a:1"));
+        }
+    }
+
+    #[test]
+    fn other_texts_are_no_ids() {
+        for text in ["", "abc", &"g".repeat(32), &format!("+{}", "1".repeat(31))] {
+            assert!(ClusterId::parse(text).is_err(), "{text}");
+        }
+        assert_eq!(Identity::parse(&"0".repeat(32)), None);
+    }
+}

@@ -1,0 +1,77 @@
+//! Asks one node for the members and the leader of its cluster.
+
+use std::time::{Duration, Instant};
+
+use crate::client::connection::{Broken, Conn};
+use crate::error::{Error, Result};
+use crate::net::{Address, Stream};
+use crate::tls::Tls;
+use crate::wire::{Request, Response, Role};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Member {
+    pub(crate) id: u64,
+    pub(crate) address: String,
+    pub(crate) role: Role,
+}
+
+/// The members as the node at the other end of `conn` knows them; none if it never joined a cluster.
+pub(crate) fn members(conn: &mut Conn, deadline: Instant) -> Result<Vec<Member>> {
+    let request = Request::Cluster { format: 1 };
+    match conn.call(&request, deadline).map_err(|broken| broken.into_error())? {
+        Response::Nodes(list) => list
+            .into_iter()
+            .map(|member| {
+                Ok(Member {
+                    id: member.id,
+                    address: text(member.address)?,
+                    role: member.role,
+                })
+            })
+            .collect(),
+        other => Err(unexpected("CLUSTER", &other)),
+    }
+}
+
+/// Id and address of the leader, as the node at the other end sees it; 0 and nothing if it sees none.
+pub(crate) fn who_leads(conn: &mut Conn, deadline: Instant) -> Result<(u64, String)> {
+    match conn.call(&Request::Leader, deadline).map_err(Broken::into_error)? {
+        Response::Node { id, address } => Ok((id, text(address)?)),
+        other => Err(unexpected("LEADER", &other)),
+    }
+}
+
+/// The members of the cluster that the node at `address` belongs to; none if it does not say or belongs to none.
+pub(crate) fn members_of(address: &Address, tls: Option<&Tls>, limit: Duration) -> Vec<Member> {
+    let deadline = Instant::now() + limit;
+    Stream::connect(address, tls, deadline)
+        .and_then(|stream| members(&mut Conn::new(stream), deadline))
+        .unwrap_or_default()
+}
+
+/// The leader that the node at `address` names, if that one says so too.
+pub(crate) fn leader_of(address: &Address, tls: Option<&Tls>, limit: Duration) -> Option<String> {
+    let named_by = |address: &Address| {
+        let deadline = Instant::now() + limit;
+        let stream = Stream::connect(address, tls, deadline)?;
+        who_leads(&mut Conn::new(stream), deadline).map(|(_, leader)| leader)
+    };
+    let leader = named_by(address).ok().filter(|leader| !leader.is_empty())?;
+    let itself = Address::parse_peer(&leader, "address").and_then(|address| named_by(&address));
+    (itself.ok()? == leader).then_some(leader)
+}
+
+/// The engine's texts are ASCII; anything else comes from a stranger.
+pub(crate) fn text(bytes: &[u8]) -> Result<String> {
+    String::from_utf8(bytes.to_vec()).map_err(|_| Error::internal("the node sent a text that is not UTF-8"))
+}
+
+pub(crate) fn unexpected(request: &str, response: &Response<'_>) -> Error {
+    match response {
+        Response::Failure { code, message } => Error::internal(format!(
+            "{request} was refused: {} (code {code})",
+            String::from_utf8_lossy(message)
+        )),
+        other => Error::internal(format!("{request} was answered with {}", other.name())),
+    }
+}

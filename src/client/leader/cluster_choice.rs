@@ -1,0 +1,264 @@
+//! Decides whether a leader belongs to the cluster that a client's list of addresses means.
+//!
+//! A name in the list may have passed to a node of another cluster. The client can pin the cluster's id. Otherwise the listed
+//! nodes vote, and the client stays with the cluster that it has found.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::client::connection::Conn;
+use crate::client::connection::cluster_id::{ClusterId, Identity};
+use crate::client::connection::queries::members;
+use crate::client::leader::connector::Dialer;
+use crate::client::leader::survey::{Introduction, Report, survey};
+use crate::error::{Error, Result};
+use crate::log;
+use crate::net::{Address, parse_csv};
+
+/// The entry of a list of addresses that pins the cluster.
+const PIN: &str = "cluster_id=";
+
+/// How long the listed nodes may take to vote.
+const VOTE: Duration = Duration::from_secs(1);
+
+/// How long the answers of a vote that refused a leader count for nodes that miss the next vote.
+const REMEMBER: Duration = Duration::from_secs(10);
+
+/// Splits a client's list into its addresses and the pinned id.
+pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>)> {
+    let (mut entries, mut pinned) = (Vec::new(), None);
+    for entry in csv.split(',') {
+        let Some(id) = entry.trim().strip_prefix(PIN) else {
+            entries.push(entry);
+            continue;
+        };
+        let id = ClusterId::parse(id)?;
+        if pinned.replace(id).is_some_and(|other| other != id) {
+            return Err(Error::invalid(format!("the address list {csv:?} pins two clusters")));
+        }
+        // Messages count the entries.
+        entries.push("");
+    }
+    Ok((parse_csv(&entries.join(","))?, pinned))
+}
+
+pub(super) struct ClusterChoice {
+    listed: Vec<String>,
+    pinned: Option<ClusterId>,
+    /// The cluster of the last leader that was accepted.
+    known: Mutex<Option<ClusterId>>,
+    /// The answers of votes that refused a leader. A search repeats the vote, and one late answer must not overturn it.
+    refusals: Mutex<Vec<(Instant, Report)>>,
+}
+
+impl ClusterChoice {
+    pub(crate) fn new(listed: &[Address], pinned: Option<ClusterId>) -> Self {
+        Self {
+            listed: listed.iter().map(ToString::to_string).collect(),
+            pinned,
+            known: Mutex::default(),
+            refusals: Mutex::default(),
+        }
+    }
+
+    /// Refuses any node of another cluster than the pinned one. `Kind::Misuse` tells the search not to wait for it.
+    pub(super) fn check_node(&self, node: &Introduction) -> Result<()> {
+        match (self.pinned, node.cluster_id()) {
+            (Some(pinned), Some(id)) if id != pinned => Err(Error::misuse(format!(
+                "belongs to the cluster {id}, not to the pinned cluster {pinned}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses the leader at `address` if the list means another cluster.
+    pub(super) fn check_leader(
+        &self,
+        dialer: &Dialer,
+        conn: &mut Conn,
+        address: &str,
+        leader: &Introduction,
+        deadline: Instant,
+    ) -> Result<()> {
+        match (self.pinned, &leader.identity) {
+            (Some(pinned), None) => check_followers(dialer, conn, address, pinned, deadline),
+            (None, Some(identity)) if self.listed.len() > 1 => {
+                let known = *self.known.lock();
+                if known != Some(identity.id) {
+                    self.hold_vote(dialer, conn, identity, known, deadline)?;
+                    *self.known.lock() = Some(identity.id).filter(|_| !leader.is_empty());
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn hold_vote(
+        &self,
+        dialer: &Dialer,
+        conn: &mut Conn,
+        leader: &Identity,
+        known: Option<ClusterId>,
+        deadline: Instant,
+    ) -> Result<()> {
+        let is_majority = |count: usize| count * 2 > self.listed.len();
+        // The usual case needs no vote, so that a member that is down delays nobody.
+        let its_members = members(conn, deadline)?;
+        let listed = its_members.iter().filter(|it| self.listed.contains(&it.address));
+        if is_majority(listed.count()) {
+            return Ok(());
+        }
+        let decided = |reports: &[Report]| is_majority(votes(reports, leader.id));
+        let fresh = survey(dialer, &self.listed, vote_ends(deadline), decided)?.reports;
+        let mut refusals = self.refusals.lock();
+        refusals.retain(|(at, old)| at.elapsed() < REMEMBER && fresh.iter().all(|new| new.address != old.address));
+        let mut reports = fresh.clone();
+        reports.extend(refusals.iter().map(|(_, old)| old.clone()));
+        let verdict = count_votes(leader, known, self.listed.len(), &reports);
+        if verdict.is_err() {
+            refusals.extend(fresh.into_iter().map(|report| (Instant::now(), report)));
+        }
+        verdict
+    }
+}
+
+/// Leaves half of the time to the call itself.
+fn vote_ends(deadline: Instant) -> Instant {
+    let now = Instant::now();
+    now + VOTE.min(deadline.saturating_duration_since(now) / 2)
+}
+
+/// A leader of go-dqlite or of an earlier version knows no id, so one of its followers has to confirm the pinned one.
+fn check_followers(
+    dialer: &Dialer,
+    conn: &mut Conn,
+    address: &str,
+    pinned: ClusterId,
+    deadline: Instant,
+) -> Result<()> {
+    let addresses: Vec<String> = members(conn, deadline)?.into_iter().map(|it| it.address).collect();
+    let confirms = |it: &Report| it.node.cluster_id() == Some(pinned) && it.node.leader.as_deref() == Some(address);
+    let confirmed = |reports: &[Report]| reports.iter().any(confirms);
+    if confirmed(&survey(dialer, &addresses, vote_ends(deadline), confirmed)?.reports) {
+        return Ok(());
+    }
+    Err(Error::internal(format!(
+        "leads, but neither it nor a follower confirms the pinned cluster id {pinned}"
+    )))
+}
+
+/// The nodes that vote for this cluster. Empty nodes do not vote: they wait to be added to a cluster, or have lost their data.
+fn votes(reports: &[Report], id: ClusterId) -> usize {
+    let is_for = |it: &&Report| !it.node.is_empty() && it.node.cluster_id() == Some(id);
+    reports.iter().filter(is_for).count()
+}
+
+fn count_votes(leader: &Identity, known: Option<ClusterId>, listed: usize, reports: &[Report]) -> Result<()> {
+    let id = leader.id;
+    let ours = || reports.iter().filter(|it| it.node.cluster_id() == Some(id));
+    let has_replaced = |other: ClusterId| ours().any(|it| leader.replaces(other, &it.address));
+    let mut dissent = Vec::new();
+    let mut outvoted = false;
+    for report in reports.iter().filter(|it| !it.node.is_empty()) {
+        if let Some(other) = &report.node.identity
+            && other.id != id
+            && !has_replaced(other.id)
+        {
+            outvoted |= other.replaces(id, &report.address) || votes(reports, other.id) >= votes(reports, id);
+            dissent.push(format!("{} belongs to the cluster {}", report.address, other.id));
+        }
+    }
+    let dissent = dissent.join(", ");
+    if outvoted {
+        return Err(Error::internal(format!(
+            "leads the cluster {id}, but the listed nodes disagree: {dissent}. Correct the list, or add {PIN}ID to it"
+        )));
+    }
+    if let Some(known) = known.filter(|known| !has_replaced(*known) && ours().count() * 2 <= listed) {
+        return Err(Error::internal(format!(
+            "leads the cluster {id}, but this client has used the cluster {known} so far"
+        )));
+    }
+    if !dissent.is_empty() {
+        log::warn(format_args!(
+            "a client uses the cluster {id}, like most nodes of its list, but {dissent}: correct the list"
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::Profile;
+
+    fn report(address: &str, identity: &Identity, is_empty: bool) -> Report {
+        let profile = Profile {
+            is_empty,
+            ..Profile::default()
+        };
+        Report {
+            address: address.to_owned(),
+            node: Introduction {
+                leader: None,
+                profile: Some(profile),
+                identity: Some(identity.clone()),
+            },
+            members: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn the_cluster_of_most_listed_nodes_wins_and_a_tie_has_no_winner() {
+        let (x, y) = (Identity::random(), Identity::random());
+        let reports = [report("a", &x, false), report("b", &x, false), report("c", &y, false)];
+        assert!(count_votes(&x, None, 3, &reports).is_ok());
+        assert!(count_votes(&y, None, 3, &reports).is_err());
+        assert!(count_votes(&x, None, 3, &reports[1..]).is_err());
+        assert!(count_votes(&y, None, 3, &reports[1..]).is_err());
+    }
+
+    #[test]
+    fn empty_nodes_do_not_vote() {
+        let (x, y) = (Identity::random(), Identity::random());
+        assert!(count_votes(&x, None, 2, &[report("a", &x, true), report("b", &y, true)]).is_ok());
+        let reports = [report("a", &x, true), report("b", &y, false)];
+        assert!(count_votes(&x, None, 2, &reports).is_err());
+        assert!(count_votes(&y, None, 2, &reports).is_ok());
+    }
+
+    #[test]
+    fn a_client_leaves_its_cluster_for_a_majority_or_for_the_recovered_one() {
+        let (old, other) = (Identity::random(), Identity::random());
+        let reports = [report("a", &other, false), report("b", &other, false)];
+        assert!(count_votes(&other, Some(old.id), 3, &reports[..1]).is_err());
+        assert!(count_votes(&other, Some(old.id), 3, &reports).is_ok());
+        let new = Identity::recovered(Some(old.clone()), vec!["a".to_owned()]);
+        let reports = [
+            report("a", &new, false),
+            report("b", &old, false),
+            report("c", &old, false),
+        ];
+        assert!(count_votes(&new, Some(old.id), 3, &reports).is_ok());
+        assert!(count_votes(&old, None, 3, &reports).is_err());
+        // A drill at an address that was no member's.
+        assert!(count_votes(&new, Some(old.id), 3, &[report("d", &new, false)]).is_err());
+    }
+
+    #[test]
+    fn a_list_pins_one_cluster() {
+        let id = Identity::random().id;
+        let (addresses, pinned) = parse_list(&format!("a:1, cluster_id={id} ,b:1")).unwrap();
+        assert_eq!((addresses.len(), pinned), (2, Some(id)));
+        let other = Identity::random().id;
+        for wrong in [
+            format!("cluster_id={id}"),
+            "a:1,cluster_id=1".to_owned(),
+            format!("a:1,cluster_id={id},cluster_id={other}"),
+        ] {
+            assert!(parse_list(&wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,373 @@
+//! Connects to nodes and finds the leader: it asks the local node and the last leader first, then searches. The rules are those
+//! of go-dqlite's connector, with one deadline over all of it and a list of reasons.
+
+use std::collections::VecDeque;
+use std::sync::mpsc::{self, Sender};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::client::connection::Conn;
+use crate::client::connection::FindSuccessor;
+use crate::client::connection::cluster_id::ClusterId;
+use crate::client::connection::interrupt::{Wake, WakeSlot, interrupted};
+use crate::client::connection::queries::members;
+use crate::client::leader::cluster_choice::{ClusterChoice, parse_list};
+use crate::client::leader::read_index::ReadIndex;
+use crate::client::leader::search::{Found, Search};
+use crate::client::leader::survey::{Introduction, introduce};
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::metrics::{Count, Metrics};
+use crate::net::{self, Address, Stream};
+use crate::tls::Tls;
+
+/// The node in this process, reached without its listener.
+pub(crate) trait Local: Send + Sync {
+    /// Its address in the cluster.
+    fn address(&self) -> &str;
+    fn dial(&self) -> Result<Stream>;
+    /// Whom to ask for the leader: the other members, as it knows them now, and whom it was told of.
+    fn peers(&self) -> Vec<Address>;
+    /// The other members alone.
+    fn members(&self) -> Vec<Address>;
+    /// Whether it was seen that the node at this address belongs to another cluster, although that one lists members of this
+    /// one.
+    fn is_other_cluster(&self, address: &str) -> bool;
+    /// The id of its cluster, if it knows one.
+    fn cluster_id(&self) -> Option<ClusterId>;
+    /// How new its copy of the databases is; None: it has stopped.
+    fn read_index(&self) -> Option<Arc<ReadIndex>>;
+}
+
+/// Where to look for a leader.
+pub(crate) struct Connector {
+    dialer: Dialer,
+    addresses: Arc<[Address]>,
+    /// The address of the last leader that was found.
+    remembered: Arc<Mutex<Option<String>>>,
+    /// The same, kept when later it was not found: to notice a change.
+    led_last: Arc<Mutex<String>>,
+}
+
+/// How a node is reached. A copy goes to every thread that asks one.
+#[derive(Clone)]
+pub(crate) struct Dialer {
+    local: Option<Arc<dyn Local>>,
+    metrics: Arc<Metrics>,
+    tls: Option<Arc<Tls>>,
+    choice: Arc<ClusterChoice>,
+    /// What the connections are made for, unless whoever asks for one says.
+    call: Arc<WakeSlot>,
+}
+
+/// What one node said, and the connection on which it said so.
+pub(crate) enum Answer {
+    Leads(Conn),
+    Follows(Conn, String),
+    Unknown(Conn),
+}
+
+/// How many nodes are asked one after another before all are asked at once: the node of this process, the last leader,
+/// and whom each of them names.
+const QUICK_QUESTIONS: usize = 4;
+
+impl Connector {
+    pub(crate) fn new(local: Option<Arc<dyn Local>>, addresses: Vec<Address>) -> Self {
+        Self::counted(local, addresses, Metrics::new())
+    }
+
+    /// A connector for a caller's list of addresses, which may pin the cluster's id.
+    pub(crate) fn of_list(csv: &str) -> Result<Self> {
+        let (addresses, pinned) = parse_list(csv)?;
+        Ok(Self::new(None, addresses).pinned(pinned))
+    }
+
+    /// From now on only a leader of this cluster is accepted.
+    pub(crate) fn pinned(mut self, id: Option<ClusterId>) -> Self {
+        self.dialer.choice = Arc::new(ClusterChoice::new(&self.addresses, id));
+        self
+    }
+
+    /// One that counts what is done through it where others count too.
+    pub(crate) fn counted(local: Option<Arc<dyn Local>>, addresses: Vec<Address>, metrics: Arc<Metrics>) -> Self {
+        Self {
+            dialer: Dialer {
+                local,
+                metrics,
+                tls: None,
+                choice: Arc::new(ClusterChoice::new(&addresses, None)),
+                call: Arc::default(),
+            },
+            addresses: addresses.into(),
+            remembered: Arc::default(),
+            led_last: Arc::default(),
+        }
+    }
+
+    /// From now on other nodes are reached with these settings.
+    pub(crate) fn secured(mut self, tls: Option<Arc<Tls>>) -> Self {
+        self.dialer.tls = tls;
+        self
+    }
+
+    /// The same for one call: what is done through it ends with that.
+    pub(crate) fn for_call(&self, call: &Arc<WakeSlot>) -> Self {
+        Self {
+            dialer: Dialer {
+                call: Arc::clone(call),
+                ..self.dialer.clone()
+            },
+            addresses: Arc::clone(&self.addresses),
+            remembered: Arc::clone(&self.remembered),
+            led_last: Arc::clone(&self.led_last),
+        }
+    }
+
+    /// Lets time pass, unless the call is ended meanwhile.
+    pub(crate) fn pause(&self, time: Duration) -> Result<()> {
+        self.dialer.call.pause(time)
+    }
+
+    pub(crate) fn metrics(&self) -> &Arc<Metrics> {
+        &self.dialer.metrics
+    }
+
+    /// A connection to the leader, and its address.
+    pub(crate) fn leader(&self, deadline: Instant) -> Result<(Conn, String)> {
+        self.leader_for(&self.dialer.call, deadline)
+    }
+
+    /// The same for somebody who may give up earlier.
+    pub(crate) fn leader_for(&self, waiting: &WakeSlot, deadline: Instant) -> Result<(Conn, String)> {
+        let found = match self.quickly(waiting, deadline)? {
+            Some(found) => Ok(found),
+            None => Search::new(&self.dialer, self.candidates(), deadline).run(waiting),
+        };
+        if let Ok(Found { address, .. }) = &found {
+            self.note_leader(address);
+        }
+        let sure = found.as_ref().ok().filter(|found| !found.hearsay);
+        *self.remembered.lock() = sure.map(|found| found.address.clone());
+        found.map(|Found { conn, address, .. }| (conn, address))
+    }
+
+    /// How new the databases of this process's node are; None: there is no such node.
+    pub(crate) fn read_index(&self) -> Option<Arc<ReadIndex>> {
+        self.dialer.local.as_ref()?.read_index()
+    }
+
+    /// A connection to this process's node, whatever its role, and its address.
+    pub(crate) fn here(&self) -> Result<(Conn, String)> {
+        let local = self.dialer.local.as_ref();
+        let local = local.ok_or_else(|| Error::misuse("there is no node in this process"))?;
+        let address = local.address().to_owned();
+        Ok((Conn::counted(local.dial()?, Arc::clone(&self.dialer.metrics)), address))
+    }
+
+    fn note_leader(&self, address: &str) {
+        let mut last = self.led_last.lock();
+        if *last != address {
+            let known = !std::mem::replace(&mut *last, address.to_owned()).is_empty();
+            self.metrics().add(Count::LeaderChanges, u64::from(known));
+        }
+    }
+
+    /// A connection to that very node, whatever its role. On a thread, so that whoever waits for it can give it up: a host
+    /// that swallows packets takes all of the time.
+    pub(crate) fn dial(&self, address: &str, deadline: Instant) -> Result<Conn> {
+        let (dialer, wanted) = (self.dialer.clone(), address.to_owned());
+        let (reply, replies) = mpsc::channel();
+        let waits = Arc::new(());
+        self.dialer.call.watch(Box::new(GivenUp {
+            waits: Arc::downgrade(&waits),
+            reply: reply.clone(),
+        }))?;
+        net::sys::spawn("dqlite-dial", move || {
+            // Nobody may be listening any more.
+            let _ = reply.send(Some(dialer.dial(&wanted, deadline)));
+        })
+        .map_err(|error| Error::internal(format!("no thread to connect to {address} on: {error}")))?;
+        let left = deadline.saturating_duration_since(Instant::now());
+        // The thread has the same deadline, and knows better why it failed.
+        match replies.recv_timeout(left + limits::QUICK) {
+            Ok(Some(dialled)) => {
+                let conn = dialled?;
+                self.dialer.call.watch(Box::new(conn.waker()))?;
+                Ok(conn)
+            }
+            Ok(None) => self.dialer.call.check().and(Err(interrupted())),
+            Err(_) => Err(Error::new(
+                Kind::Timeout,
+                format!("connecting to {address}: no answer before the deadline"),
+            )),
+        }
+    }
+
+    pub(crate) fn dialer(&self) -> Dialer {
+        self.dialer.clone()
+    }
+
+    /// This process's node and the last leader usually know, and asking them costs no thread.
+    fn quickly(&self, waiting: &WakeSlot, deadline: Instant) -> Result<Option<Found>> {
+        // This process's node first: it notices sooner than anybody who asks that the last leader is gone.
+        let mut next: VecDeque<String> = self
+            .dialer
+            .local
+            .iter()
+            .map(|local| local.address().to_owned())
+            .collect();
+        next.extend(self.remembered.lock().iter().cloned());
+        if let ([only], true) = (&*self.addresses, next.is_empty()) {
+            next.push_back(only.to_string());
+        }
+        let mut asked = Vec::new();
+        while let Some(address) = next.pop_front() {
+            if asked.contains(&address) || asked.len() == QUICK_QUESTIONS {
+                continue;
+            }
+            waiting.check()?;
+            match self.dialer.ask_for(waiting, &address, limits::QUICK, deadline) {
+                Ok(Answer::Leads(conn)) => {
+                    let hearsay = false;
+                    return Ok(Some(Found { conn, address, hearsay }));
+                }
+                Ok(Answer::Follows(_, leader)) => next.push_front(leader),
+                Ok(Answer::Unknown(_)) | Err(_) => {}
+            }
+            asked.push(address);
+        }
+        waiting.check()?;
+        Ok(None)
+    }
+
+    /// The last leader first, then this process's node and the members that it knows, then the list.
+    fn candidates(&self) -> Vec<String> {
+        let mut all: Vec<String> = self.remembered.lock().iter().cloned().collect();
+        if let Some(local) = &self.dialer.local {
+            all.push(local.address().to_owned());
+            all.extend(local.peers().iter().map(ToString::to_string));
+        }
+        all.extend(self.addresses.iter().map(ToString::to_string));
+        all
+    }
+}
+
+impl FindSuccessor for Connector {
+    /// Who leads in the place of the node at `address`, if somebody else knows and that one confirms it. Asks this process's
+    /// node, or those of the list if there is none, one after the other while it is `wanted`.
+    fn successor(&self, address: &str, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
+        let informants: Vec<String> = match &self.dialer.local {
+            Some(local) => vec![local.address().to_owned()],
+            None => self.addresses.iter().map(ToString::to_string).collect(),
+        };
+        let ask = |informant: &str| self.dialer.ask(informant, limits::QUICK, deadline);
+        for informant in informants.iter().filter(|informant| *informant != address) {
+            if !wanted() {
+                return None;
+            }
+            match ask(informant) {
+                Ok(Answer::Leads(_)) => return Some(informant.clone()),
+                // A node that was cut off may name one that led before.
+                Ok(Answer::Follows(_, leader)) if leader != address => {
+                    if let Ok(Answer::Leads(_)) = ask(&leader) {
+                        return Some(leader);
+                    }
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        None
+    }
+}
+
+impl Dialer {
+    pub(crate) fn call(&self) -> &WakeSlot {
+        &self.call
+    }
+
+    pub(crate) fn dial(&self, address: &str, deadline: Instant) -> Result<Conn> {
+        let stream = match &self.local {
+            Some(local) if local.address() == address => local.dial()?,
+            _ => Stream::connect(&Address::parse_peer(address, "address")?, self.tls.as_deref(), deadline)?,
+        };
+        Ok(Conn::counted(stream, Arc::clone(&self.metrics)))
+    }
+
+    /// Why the node at `address` ended a connection without a word, with `error` for an outcome: it may expect TLS.
+    pub(crate) fn expects_tls(&self, address: &str, error: &Error, deadline: Instant) -> Option<Error> {
+        let is_local = self.local.as_ref().is_some_and(|local| local.address() == address);
+        let place = Address::parse_peer(address, "address").ok()?;
+        let deadline = deadline.min(Instant::now() + limits::PROBE);
+        let found =
+            self.tls.is_none() && error.kind() == Kind::Retry && !is_local && net::expects_tls(&place, deadline);
+        found.then(|| Error::invalid("it expects TLS, and this connection was made without it: see dqlitepy_set_tls"))
+    }
+
+    /// Who leads, as the node at `address` has it; it has to answer within `limit`.
+    pub(crate) fn ask(&self, address: &str, limit: Duration, deadline: Instant) -> Result<Answer> {
+        self.ask_for(&self.call, address, limit, deadline)
+    }
+
+    fn ask_for(&self, waiting: &WakeSlot, address: &str, limit: Duration, deadline: Instant) -> Result<Answer> {
+        let deadline = deadline.min(Instant::now() + limit);
+        let conn = self.dial(address, deadline)?;
+        waiting.watch(Box::new(conn.waker()))?;
+        self.ask_on(conn, address, deadline)
+    }
+
+    /// The same on a connection to that node.
+    pub(super) fn ask_on(&self, mut conn: Conn, address: &str, deadline: Instant) -> Result<Answer> {
+        let node = introduce(&mut conn, deadline)?;
+        self.choice.check_node(&node)?;
+        match &node.leader {
+            None => Ok(Answer::Unknown(conn)),
+            Some(leader) if leader == address => {
+                self.choice.check_leader(self, &mut conn, address, &node, deadline)?;
+                self.check_ours(conn, address, &node, deadline).map(Answer::Leads)
+            }
+            Some(leader) => Ok(Answer::Follows(conn, leader.clone())),
+        }
+    }
+
+    /// A node of this process has data in one cluster only. At the address of a member that lost everything another one
+    /// may have been founded, and what is written there would be written to the wrong place. If it is this node that lost
+    /// everything, the cluster that it was in before lists it too, so one of its other members has to be known here.
+    fn check_ours(&self, mut leader: Conn, address: &str, node: &Introduction, deadline: Instant) -> Result<Conn> {
+        if let Some(local) = self.local.as_ref().filter(|local| local.address() != address) {
+            let its_members = members(&mut leader, deadline)?;
+            let lists = |address: &str| its_members.iter().any(|member| member.address == address);
+            let known = local.members();
+            let is_known = lists(local.address()) && known.iter().any(|member| lists(&member.to_string()));
+            let ids = local.cluster_id().zip(node.cluster_id());
+            if !is_known || local.is_other_cluster(address) || ids.is_some_and(|(ours, theirs)| ours != theirs) {
+                return Err(Error::internal(format!(
+                    "leads a cluster to which {} does not belong",
+                    local.address()
+                )));
+            }
+        }
+        Ok(leader)
+    }
+}
+
+/// Ends the wait for a connection that is being made.
+struct GivenUp {
+    waits: Weak<()>,
+    reply: Sender<Option<Result<Conn>>>,
+}
+
+impl Wake for GivenUp {
+    fn wake(&self) {
+        // It may be there already.
+        let _ = self.reply.send(None);
+    }
+
+    fn is_alive(&self) -> bool {
+        self.waits.strong_count() > 0
+    }
+}
+
+#[cfg(test)]
+mod tests;

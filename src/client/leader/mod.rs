@@ -1,0 +1,7 @@
+//! Finds the leader of a cluster, and asks it how much of the log is committed.
+
+pub(super) mod cluster_choice;
+pub(super) mod connector;
+pub(super) mod read_index;
+pub(super) mod search;
+pub(super) mod survey;

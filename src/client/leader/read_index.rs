@@ -1,0 +1,377 @@
+//! Determines how up to date this node's copy of the databases is.
+//!
+//! The node asks the leader how much of the log is committed. Once it has applied as much, it has every write that was acknowledged
+//! before the question. Reads that need this at the same time share one question.
+
+mod changes;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use crate::client::connection::Conn;
+use crate::client::connection::queries::unexpected;
+use crate::client::leader::connector::Connector;
+use crate::client::replica::Replica;
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::net::sys;
+use crate::wire::{Request, Response};
+use changes::{Feed, Polls};
+
+/// FAILURE codes. [protocol 8]
+const NOT_LEADER: u64 = 10250;
+const UNKNOWN_REQUEST: u64 = 1005;
+
+/// Between two questions while there is no leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
+/// Between two questions while reads go to the leader because this node's copy cannot be used.
+const RECOVERY_PAUSE: Duration = Duration::from_millis(200);
+/// Between two questions while programs wait for changes, and how long after one the leader tells this node at once what it has
+/// committed. After a change of the leader the new one does so from the next question on.
+const LISTEN_PAUSE: Duration = Duration::from_secs(1);
+const LISTEN_MS: u64 = 5000;
+/// Between two questions of the background, however new the data has to be.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
+
+/// A point in time by a clock that continues while the host sleeps. Time by a clock that stops would make old data look new.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BootTime(u64);
+
+impl BootTime {
+    pub(crate) fn now() -> Self {
+        Self(nanos(sys::since_boot()))
+    }
+
+    pub(crate) fn before(self, time: Duration) -> Self {
+        Self(self.0.saturating_sub(nanos(time)))
+    }
+
+    pub(crate) fn elapsed(self) -> Duration {
+        Duration::from_nanos(Self::now().0.saturating_sub(self.0))
+    }
+}
+
+/// A moment that only moves forward.
+#[derive(Default)]
+pub(crate) struct LatestBootTime(AtomicU64);
+
+impl LatestBootTime {
+    pub(crate) fn get(&self) -> BootTime {
+        BootTime(self.0.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn advance(&self, to: BootTime) {
+        self.0.fetch_max(to.0, Ordering::AcqRel);
+    }
+
+    fn forget(&self) {
+        self.0.store(0, Ordering::Release);
+    }
+}
+
+fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+}
+
+pub(crate) struct ReadIndex {
+    /// This node's id.
+    member: u64,
+    replica: Replica,
+    /// Finds the leader, from this node on.
+    connector: OnceLock<Connector>,
+    /// Every write that was acknowledged before this moment is applied here; 0: unknown.
+    current_at: LatestBootTime,
+    /// This node leads, as far as it was last seen: its sessions read from the leader, which is here.
+    leads: AtomicBool,
+    /// When a read was last wanted here, and the smallest age in ns that any has asked for since the background looked.
+    wanted_at: LatestBootTime,
+    wanted_age: AtomicU64,
+    /// When programs were last seen to wait for changes.
+    listened_at: LatestBootTime,
+    /// The background thread runs.
+    refreshes: AtomicBool,
+    questions: Mutex<Questions>,
+    /// Notified when a question has ended.
+    answered: Condvar,
+    polls: Polls,
+}
+
+#[derive(Default)]
+struct Questions {
+    /// One is under way.
+    asking: bool,
+    conn: Option<Conn>,
+    /// The last one: when it was asked, and the index that was committed.
+    answer: Option<(BootTime, u64)>,
+    /// When the background asked last.
+    refreshed_at: BootTime,
+    /// Why this node's copy cannot be used at present; the background tries it again.
+    unusable: Option<Error>,
+    closed: bool,
+}
+
+impl ReadIndex {
+    pub(crate) fn new(member: u64) -> Self {
+        Self {
+            member,
+            replica: Replica::default(),
+            connector: OnceLock::new(),
+            current_at: LatestBootTime::default(),
+            leads: AtomicBool::new(false),
+            wanted_at: LatestBootTime::default(),
+            wanted_age: AtomicU64::new(u64::MAX),
+            listened_at: LatestBootTime::default(),
+            refreshes: AtomicBool::new(false),
+            questions: Mutex::default(),
+            answered: Condvar::new(),
+            polls: Polls::default(),
+        }
+    }
+
+    pub(crate) fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    pub(crate) fn set_connector(&self, connector: Connector) {
+        let _ = self.connector.set(connector);
+    }
+
+    pub(crate) fn set_leads(&self, leads: bool) {
+        self.leads.store(leads, Ordering::Relaxed);
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.leads.load(Ordering::Relaxed)
+    }
+
+    /// The node begins with an empty log. What was known of the last one means nothing for it.
+    pub(crate) fn begin(&self) {
+        let mut questions = self.questions.lock();
+        (questions.answer, questions.conn) = (None, None);
+        self.current_at.forget();
+        self.replica.begin();
+    }
+
+    /// The node stops.
+    pub(crate) fn close(&self) {
+        let conn = {
+            let mut questions = self.questions.lock();
+            questions.closed = true;
+            questions.conn.take()
+        };
+        drop(conn);
+        self.answered.notify_all();
+        self.replica.close();
+        self.end_polls();
+    }
+
+    /// How old this node's copy may be; None if that is not known.
+    pub(crate) fn age(&self) -> Option<Duration> {
+        let current_at = self.current_at.get();
+        (current_at != BootTime::default()).then(|| current_at.elapsed())
+    }
+
+    /// Waits until every write is here that was acknowledged before `since`. An error says why the leader has to answer instead.
+    /// `age`: reads are content with data of this age, which the background sees to.
+    pub(crate) fn reach(self: &Arc<Self>, since: BootTime, age: Option<Duration>, deadline: Instant) -> Result<()> {
+        self.wanted_at.advance(BootTime::now());
+        if let Some(age) = age {
+            self.wanted_age.fetch_min(nanos(age), Ordering::Relaxed);
+            self.refresh();
+        }
+        if self.current_at.get() >= since {
+            return Ok(());
+        }
+        if let Some(reason) = &self.questions.lock().unusable {
+            return Err(reason.clone());
+        }
+        let reached = self.ask_and_apply(since, deadline.min(Instant::now() + limits::CATCH_UP));
+        reached.inspect_err(|reason| {
+            self.questions.lock().unusable = Some(reason.clone());
+            self.refresh();
+        })
+    }
+
+    /// A program waits for changes. The leader shall tell this node at once what it has committed, not with the next heartbeat.
+    pub(crate) fn listen(self: &Arc<Self>) {
+        let is_new = !self.listens();
+        self.listened_at.advance(BootTime::now());
+        self.start_polling();
+        if !self.has_node() {
+            return;
+        }
+        // With the lock, because the thread may be about to end.
+        let _questions = self.questions.lock();
+        self.refresh();
+        if is_new {
+            self.answered.notify_all();
+        }
+    }
+
+    fn listens(&self) -> bool {
+        self.listened_at.get().elapsed() < limits::READS_IDLE
+    }
+
+    fn ask_and_apply(&self, since: BootTime, deadline: Instant) -> Result<()> {
+        let (asked_at, index) = self.answer(since, deadline)?;
+        self.set_feed(if index == 0 { Feed::Polling } else { Feed::Log });
+        if index == 0 {
+            return Err(behind("the leader sends it no data: it is a spare, or no member"));
+        }
+        if !self.replica.wait_applied(index, deadline) {
+            return Err(behind("it has not applied yet what the leader has committed"));
+        }
+        self.current_at.advance(asked_at);
+        Ok(())
+    }
+
+    /// The answer to a question that was asked after `since`.
+    fn answer(&self, since: BootTime, deadline: Instant) -> Result<(BootTime, u64)> {
+        let mut questions = self.questions.lock();
+        loop {
+            let newest = questions.answer;
+            match newest {
+                Some(answer) if answer.0 >= since => return Ok(answer),
+                _ if questions.closed => return Err(Error::new(Kind::Stopped, "the node is stopped")),
+                _ if !questions.asking => questions = self.ask(questions, deadline)?,
+                _ if self.answered.wait_until(&mut questions, deadline).timed_out() => {
+                    return Err(behind("the leader did not say in time how much is committed"));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Asks for all who wait.
+    fn ask<'a>(
+        &'a self,
+        mut questions: MutexGuard<'a, Questions>,
+        deadline: Instant,
+    ) -> Result<MutexGuard<'a, Questions>> {
+        let asked_at = BootTime::now();
+        let conn = questions.conn.take();
+        questions.asking = true;
+        drop(questions);
+        let asked = self.ask_leader(conn, deadline);
+        let mut questions = self.questions.lock();
+        questions.asking = false;
+        self.answered.notify_all();
+        let (conn, index) = asked?;
+        questions.conn = (!questions.closed).then_some(conn);
+        questions.answer = Some((asked_at, index));
+        Ok(questions)
+    }
+
+    /// `kept`: a connection to who led when the last question was answered.
+    fn ask_leader(&self, mut kept: Option<Conn>, deadline: Instant) -> Result<(Conn, u64)> {
+        let connector = self.connector.get().ok_or_else(|| behind("it is starting"))?;
+        loop {
+            let is_new = kept.is_none();
+            let mut conn = match kept.take() {
+                Some(conn) => conn,
+                None => connector.leader(deadline).map_err(|error| behind(error.message()))?.0,
+            };
+            let request = Request::Index {
+                member: self.member,
+                applied: self.replica.applied_index(),
+                listen_ms: if self.listens() { LISTEN_MS } else { 0 },
+            };
+            let index = match conn.call(&request, deadline) {
+                Ok(Response::Index { index }) => Some(index),
+                Ok(Response::Failure { code: NOT_LEADER, .. }) => None,
+                Ok(Response::Failure {
+                    code: UNKNOWN_REQUEST, ..
+                }) => {
+                    if self.listens() {
+                        self.find_feed(&mut conn, deadline);
+                    }
+                    return Err(behind(
+                        "the leader is a node of go-dqlite or of an earlier release, which does not say how much is committed",
+                    ));
+                }
+                Ok(other) => return Err(behind(unexpected("INDEX", &other).message())),
+                Err(broken) if is_new || Instant::now() >= deadline => return Err(behind(&broken.reason)),
+                // The connection that was kept has ended.
+                Err(_) => None,
+            };
+            if let Some(index) = index {
+                return Ok((conn, index));
+            }
+            if Instant::now() + RETRY_PAUSE >= deadline {
+                return Err(behind("there is no leader"));
+            }
+            if is_new {
+                std::thread::sleep(RETRY_PAUSE);
+            }
+        }
+    }
+
+    /// Has the background ask as long as reads want it.
+    fn refresh(self: &Arc<Self>) {
+        if self.refreshes.load(Ordering::Acquire) || self.refreshes.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let index = Arc::clone(self);
+        // Without the thread each read asks for itself.
+        if sys::spawn("dqlite-reads", move || index.refresh_while_wanted()).is_err() {
+            self.refreshes.store(false, Ordering::Release);
+        }
+    }
+
+    fn refresh_while_wanted(self: &Arc<Self>) {
+        let mut age = u64::MAX;
+        loop {
+            age = age.min(self.wanted_age.load(Ordering::Relaxed));
+            if !self.replica.awaited().is_empty() {
+                self.listened_at.advance(BootTime::now());
+            }
+            let mut questions = self.questions.lock();
+            let is_read = self.wanted_at.get().elapsed() < limits::READS_IDLE;
+            let pause = match &questions.unusable {
+                Some(_) if is_read => Some(RECOVERY_PAUSE),
+                // An answer takes its time, and so does applying what it covers.
+                None if is_read && age != u64::MAX => Some((Duration::from_nanos(age) / 2).max(SHORTEST_PAUSE)),
+                _ => None,
+            };
+            let listens = self.listens().then_some(LISTEN_PAUSE);
+            let Some(pause) = pause.into_iter().chain(listens).min().filter(|_| !questions.closed) else {
+                // With the lock, so that a read that finds the copy unusable afterwards starts another thread.
+                questions.unusable = None;
+                self.refreshes.store(false, Ordering::Release);
+                return;
+            };
+            let left = pause.saturating_sub(questions.refreshed_at.elapsed());
+            if !left.is_zero() {
+                self.answered.wait_for(&mut questions, left.min(limits::READS_IDLE));
+                continue;
+            }
+            questions.refreshed_at = BootTime::now();
+            if self.leads() && !is_read {
+                // Nobody learns of changes before this node.
+                continue;
+            }
+            drop(questions);
+            // The smallest age that reads have asked for since the last question.
+            age = match self.wanted_age.swap(u64::MAX, Ordering::Relaxed) {
+                u64::MAX => age,
+                wanted => wanted,
+            };
+            let asked = self.ask_and_apply(BootTime::now(), Instant::now() + limits::CATCH_UP);
+            self.questions.lock().unusable = asked.err();
+            if self.listens() {
+                self.start_polling();
+            }
+        }
+    }
+}
+
+/// Why the leader has to answer.
+fn behind(reason: &str) -> Error {
+    Error::new(Kind::Stale, format!("this node's own copy cannot be used: {reason}"))
+}
+
+#[cfg(test)]
+mod tests;

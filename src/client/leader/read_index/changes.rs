@@ -1,0 +1,213 @@
+//! Learns of changes to databases where the log does not arrive: on a spare, on a removed member, and in a process without a node.
+//!
+//! A connection to the leader reads `PRAGMA data_version`, which differs after every commit of another connection. The version of
+//! the database is then the index that the leader has applied. It is never below the index of the change, so no change is missed.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::{BootTime, ReadIndex, UNKNOWN_REQUEST};
+use crate::client::connection::queries::members;
+use crate::client::connection::queries::unexpected;
+use crate::client::connection::{Broken, Conn};
+use crate::client::leader::connector::Connector;
+use crate::error::{Error, Kind, Result};
+use crate::net::sys;
+use crate::wire::{Params, Request, Response, Role, Value};
+
+/// Between two questions about one database.
+const POLL_PAUSE: Duration = Duration::from_millis(50);
+/// The longest time for a question, with the search for the leader.
+const QUESTION: Duration = Duration::from_secs(3);
+/// The member id in a process without a node. No node has it.
+const NO_NODE: u64 = 0;
+
+/// How this process learns of changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Feed {
+    /// The node is sent the log.
+    #[default]
+    Log,
+    /// The same, by a leader that does not say how much is committed.
+    UnconfirmedLog,
+    /// By asking the leader.
+    Polling,
+}
+
+#[derive(Default)]
+pub(super) struct Polls {
+    feed: Mutex<Feed>,
+    /// The background thread runs.
+    running: Mutex<bool>,
+    /// Kept between waits, because a new connection cannot tell whether the database has changed.
+    databases: Mutex<HashMap<String, Poll>>,
+}
+
+/// A connection to one database on the leader, and its last `data_version`.
+struct Poll {
+    conn: Conn,
+    seen: Option<i64>,
+}
+
+impl ReadIndex {
+    /// Creates the index for a session that has no node in this process.
+    pub(crate) fn without_node(connector: Connector) -> Self {
+        let index = Self::new(NO_NODE);
+        index.set_connector(connector);
+        index.set_feed(Feed::Polling);
+        index
+    }
+
+    pub(crate) fn has_node(&self) -> bool {
+        self.member != NO_NODE
+    }
+
+    pub(super) fn set_feed(&self, feed: Feed) {
+        *self.polls.feed.lock() = feed;
+    }
+
+    fn feed(&self) -> Feed {
+        *self.polls.feed.lock()
+    }
+
+    /// Looks up this node's role at a leader that does not know INDEX.
+    pub(super) fn find_feed(&self, leader: &mut Conn, deadline: Instant) {
+        if let Ok(members) = members(leader, deadline) {
+            let receives = members.iter().any(|it| it.id == self.member && it.role != Role::Spare);
+            self.set_feed(if receives { Feed::UnconfirmedLog } else { Feed::Polling });
+        }
+    }
+
+    /// Returns the version of a database. It covers every write that was acknowledged before the call.
+    pub(crate) fn confirmed_version(&self, name: &str) -> Result<u64> {
+        let deadline = Instant::now() + QUESTION;
+        let applied = match self.has_node() {
+            true => self.ask_and_apply(BootTime::now(), deadline),
+            false => Ok(()),
+        };
+        let confirmed = match self.feed() {
+            Feed::Log => applied,
+            Feed::UnconfirmedLog => Ok(()),
+            Feed::Polling => self.poll(name, deadline),
+        };
+        let version = self.replica.version(name)?;
+        confirmed.map(|()| version).map_err(|error| match error.kind() {
+            Kind::Misuse | Kind::Shutdown | Kind::Stopped => error,
+            // Above all not Timeout, which means that nothing has changed.
+            _ => {
+                Error::new(Kind::NoLeader, error.message()).at(format!("it is not known whether {name:?} has changed"))
+            }
+        })
+    }
+
+    /// Starts the thread that asks the leader, if it is needed.
+    pub(super) fn start_polling(self: &Arc<Self>) {
+        let mut running = self.polls.running.lock();
+        if !*running && self.feed() == Feed::Polling {
+            let index = Arc::clone(self);
+            // Without the thread a wait still asks at its end.
+            *running = sys::spawn("dqlite-changes", move || index.poll_while_wanted()).is_ok();
+        }
+    }
+
+    /// Closes the connections, unless the background thread uses one: then it closes them when it ends.
+    pub(super) fn end_polls(&self) {
+        if let Some(mut databases) = self.polls.databases.try_lock() {
+            databases.clear();
+        }
+    }
+
+    fn poll_while_wanted(&self) {
+        loop {
+            for name in self.replica.awaited() {
+                self.listened_at.advance(BootTime::now());
+                // Other failures pass, for example with the next leader.
+                if let Err(error) = self.poll(&name, Instant::now() + QUESTION)
+                    && error.kind() == Kind::Misuse
+                {
+                    self.replica.fail(&name, &error);
+                }
+            }
+            std::thread::sleep(POLL_PAUSE);
+            let is_over = self.questions.lock().closed || self.feed() != Feed::Polling;
+            if is_over {
+                self.end_polls();
+            }
+            let mut running = self.polls.running.lock();
+            if is_over || !self.listens() {
+                *running = false;
+                return;
+            }
+        }
+    }
+
+    /// Asks the leader once, and tells the waiters if the database may have changed.
+    fn poll(&self, name: &str, deadline: Instant) -> Result<()> {
+        let silent = || Error::new(Kind::NoLeader, "the leader did not answer in time");
+        let mut databases = self.polls.databases.try_lock_until(deadline).ok_or_else(silent)?;
+        let ask = |mut poll: Poll| poll.new_version(deadline).map(|version| (poll, version));
+        let (poll, version) = match databases.remove(name).map(ask) {
+            Some(Ok(answer)) => answer,
+            // The connection that was kept may lead to a former leader.
+            Some(Err(_)) | None => ask(Poll::open(self.connector.get().ok_or_else(silent)?, name, deadline)?)?,
+        };
+        databases.insert(name.to_owned(), poll);
+        if let Some(version) = version {
+            // Bounded reads must not miss the change in a copy that was current a moment ago.
+            self.current_at.forget();
+            self.replica.changed_at_leader(name, version);
+        }
+        Ok(())
+    }
+}
+
+impl Poll {
+    fn open(connector: &Connector, name: &str, deadline: Instant) -> Result<Self> {
+        let (mut conn, _) = connector.leader(deadline)?;
+        let request = Request::Open {
+            name: name.as_bytes(),
+            flags: 0,
+            vfs: b"volatile",
+        };
+        match conn.call(&request, deadline).map_err(Broken::into_error)? {
+            Response::Db { .. } => Ok(Self { conn, seen: None }),
+            other => Err(unexpected("OPEN", &other)),
+        }
+    }
+
+    /// Returns a new version, unless the database is as it was at the last call.
+    fn new_version(&mut self, deadline: Instant) -> Result<Option<u64>> {
+        let current = self.data_version(deadline)?;
+        if self.seen.replace(current) == Some(current) {
+            return Ok(None);
+        }
+        match self.conn.call(&Request::Status, deadline).map_err(Broken::into_error)? {
+            Response::Status(status) => Ok(Some(status.applied_index)),
+            Response::Failure {
+                code: UNKNOWN_REQUEST, ..
+            } => Err(Error::misuse(
+                "the leader is a node of go-dqlite or of an earlier release, which tells changes only to voters and stand-bys: \
+                 open the session on such a node",
+            )),
+            other => Err(unexpected("STATUS", &other)),
+        }
+    }
+
+    fn data_version(&mut self, deadline: Instant) -> Result<i64> {
+        let request = Request::QuerySql {
+            db: 0,
+            sql: b"PRAGMA data_version",
+            params: Params::NONE,
+        };
+        match self.conn.query(&request, deadline).map_err(Broken::into_error)? {
+            Response::Rows(mut rows) => match rows.next_row().map(|found| found.then(|| rows.next_value())) {
+                Ok(Some(Ok(Value::Integer(version)))) => Ok(version),
+                _ => Err(Error::internal("PRAGMA data_version returned no number")),
+            },
+            other => Err(unexpected("QUERY_SQL", &other)),
+        }
+    }
+}

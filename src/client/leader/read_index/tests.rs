@@ -1,0 +1,102 @@
+//! Tests of the questions that a member asks the leader before it answers reads itself.
+
+use std::thread;
+
+use super::*;
+use crate::client::fake::{Fake, connector, soon};
+
+/// Member 2, which has applied that much. Member 1 leads.
+fn member(fake: &Fake, applied: u64, committed: Option<u64>) -> Arc<ReadIndex> {
+    fake.world().committed = committed;
+    let index = Arc::new(ReadIndex::new(2));
+    index.set_connector(connector(&fake.addresses));
+    index.replica().applied(applied, None);
+    index
+}
+
+fn refused(index: &ReadIndex) -> String {
+    let error = index
+        .ask_and_apply(BootTime::now(), Instant::now() + Duration::from_secs(2))
+        .unwrap_err();
+    assert_eq!(error.kind(), Kind::Stale);
+    error.message().to_owned()
+}
+
+#[test]
+fn reads_at_the_same_time_share_a_question() {
+    const READS: usize = 50;
+    let fake = Fake::new("VV");
+    let index = member(&fake, 5, Some(5));
+    thread::scope(|scope| {
+        // Nobody answers until all have asked or wait.
+        let world = fake.world();
+        for _ in 0..READS {
+            scope.spawn(|| index.ask_and_apply(BootTime::now(), soon()).unwrap());
+        }
+        thread::sleep(Duration::from_millis(200));
+        drop(world);
+    });
+    // One that was asked before most of them came, one for these, and some for threads that were late.
+    assert!((1..10).contains(&fake.world().questions), "{}", fake.world().questions);
+}
+
+#[test]
+fn a_copy_is_as_new_as_the_last_question_whose_answer_is_applied() {
+    let fake = Fake::new("VV");
+    let index = member(&fake, 5, Some(9));
+    let before = BootTime::now();
+    let error = refused(&index);
+    assert!(error.contains("not applied yet"), "{error}");
+    assert_eq!(index.age(), None);
+    index.replica().applied(9, None);
+    let asked = fake.world().questions;
+    // The answer of before is enough for a read from before.
+    index.reach(before, None, soon()).unwrap();
+    assert_eq!(fake.world().questions, asked);
+    index.ask_and_apply(BootTime::now(), soon()).unwrap();
+    assert_eq!(fake.world().questions, asked + 1);
+    // The log is given up, and with it what was known.
+    index.begin();
+    assert_eq!(index.age(), None);
+}
+
+#[test]
+fn a_new_leader_is_asked_after_the_old_one() {
+    let fake = Fake::new("VVV");
+    let index = member(&fake, 9, Some(9));
+    index.ask_and_apply(BootTime::now(), soon()).unwrap();
+    fake.world().leader = 3;
+    index.ask_and_apply(BootTime::now(), soon()).unwrap();
+    assert_eq!(fake.world().questions, 2);
+}
+
+#[test]
+fn some_leaders_and_members_have_no_answer() {
+    let fake = Fake::new("VV");
+    let error = refused(&member(&fake, 5, None));
+    assert!(error.contains("go-dqlite"), "{error}");
+    let error = refused(&member(&fake, 5, Some(0)));
+    assert!(error.contains("a spare"), "{error}");
+}
+
+/// Reads that allow data of some age find it there, without a question of their own.
+#[test]
+fn the_background_asks_in_time() {
+    let fake = Fake::new("VV");
+    let index = member(&fake, 9, Some(9));
+    let age = Duration::from_millis(400);
+    let read = || index.reach(BootTime::now().before(age), Some(age), soon());
+    read().unwrap();
+    let began = Instant::now();
+    let mut reads = 0;
+    while began.elapsed() < 5 * age {
+        // On a busy machine one may give up.
+        reads += u32::from(read().is_ok());
+    }
+    let questions = fake.world().questions;
+    assert!(
+        reads > 100 && (3..20).contains(&questions),
+        "{reads} reads, {questions} questions"
+    );
+    index.close();
+}

@@ -1,0 +1,157 @@
+//! Asks several nodes at once which cluster they belong to.
+
+use std::sync::mpsc::{self, Sender};
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use crate::client::connection::cluster_id::{ClusterId, Identity};
+use crate::client::connection::interrupt::Wake;
+use crate::client::connection::queries::{Member, members};
+use crate::client::connection::queries::{text, unexpected};
+use crate::client::connection::{Broken, Conn};
+use crate::client::leader::connector::{Connector, Dialer};
+use crate::error::{Error, Kind, Result};
+use crate::net::sys;
+use crate::wire::{Profile, Response};
+
+/// A node's answer to the question who leads.
+#[derive(Clone, Debug)]
+pub(crate) struct Introduction {
+    /// The leader's address, if the node knows one.
+    pub(crate) leader: Option<String>,
+    /// None from nodes of go-dqlite and of earlier versions.
+    pub(crate) profile: Option<Profile>,
+    pub(crate) identity: Option<Identity>,
+}
+
+impl Introduction {
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        self.identity.as_ref().map(|identity| identity.id)
+    }
+
+    /// Whether the node has no data and no other member. It would leave its cluster to join another one.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.profile.as_ref().is_some_and(|profile| profile.is_empty)
+    }
+}
+
+/// Asks the node at the other end for the leader and for its profile.
+pub(crate) fn introduce(conn: &mut Conn, deadline: Instant) -> Result<Introduction> {
+    let leader = match conn.ask_for_profile(deadline).map_err(Broken::into_error)? {
+        Response::Node { id, address } => Some(text(address)?).filter(|address| id != 0 && !address.is_empty()),
+        other => return Err(unexpected("LEADER", &other)),
+    };
+    let profile = Profile::decode(conn.last_body())
+        .map_err(|fault| Error::internal(format!("the answer to LEADER makes no sense: {fault}")))?;
+    Ok(Introduction {
+        leader,
+        identity: profile.as_ref().and_then(|profile| Identity::parse(&profile.identity)),
+        profile,
+    })
+}
+
+/// What one node says about its cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct Report {
+    pub(crate) address: String,
+    pub(crate) node: Introduction,
+    pub(crate) members: Vec<Member>,
+}
+
+impl Report {
+    pub(crate) fn leads(&self) -> bool {
+        self.node.leader.as_ref() == Some(&self.address)
+    }
+
+    pub(crate) fn lists(&self, address: &str) -> bool {
+        self.members.iter().any(|member| member.address == address)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Survey {
+    pub(crate) reports: Vec<Report>,
+    /// The addresses that have not answered, with the reasons.
+    pub(crate) silent: Vec<(String, Error)>,
+}
+
+/// None: the caller has given up.
+type Reply = Option<(String, Result<Report>)>;
+
+impl Connector {
+    /// Returns when all have answered, when `enough` is true of the reports, or at the deadline. Fails only if the call is
+    /// ended.
+    pub(crate) fn survey(
+        &self,
+        addresses: &[String],
+        deadline: Instant,
+        enough: impl Fn(&[Report]) -> bool,
+    ) -> Result<Survey> {
+        survey(&self.dialer(), addresses, deadline, enough)
+    }
+}
+
+pub(crate) fn survey(
+    dialer: &Dialer,
+    addresses: &[String],
+    deadline: Instant,
+    enough: impl Fn(&[Report]) -> bool,
+) -> Result<Survey> {
+    let (reply, replies) = mpsc::channel::<Reply>();
+    let waits = Arc::new(());
+    dialer
+        .call()
+        .watch(Box::new(SurveyWaker(Arc::downgrade(&waits), reply.clone())))?;
+    for address in addresses {
+        let (dialer, asked, answer) = (dialer.clone(), address.clone(), reply.clone());
+        let started = sys::spawn("dqlite-probe", move || {
+            let report = report(&dialer, &asked, deadline);
+            // Nobody may be listening any more.
+            let _ = answer.send(Some((asked, report)));
+        });
+        if let Err(error) = started {
+            let error = Error::internal(format!("no thread to ask on: {error}"));
+            let _ = reply.send(Some((address.clone(), Err(error))));
+        }
+    }
+    let (mut found, mut awaited) = (Survey::default(), addresses.to_vec());
+    while !awaited.is_empty() && !enough(&found.reports) {
+        let Ok(Some((address, report))) = replies.recv_timeout(deadline.saturating_duration_since(Instant::now()))
+        else {
+            break;
+        };
+        awaited.retain(|other| *other != address);
+        match report {
+            Ok(report) => found.reports.push(report),
+            Err(error) => found.silent.push((address, error)),
+        }
+    }
+    dialer.call().check()?;
+    let late = |address| (address, Error::new(Kind::Timeout, "no answer in time"));
+    found.silent.extend(awaited.into_iter().map(late));
+    Ok(found)
+}
+
+fn report(dialer: &Dialer, address: &str, deadline: Instant) -> Result<Report> {
+    let mut conn = dialer.dial(address, deadline)?;
+    dialer.call().watch(Box::new(conn.waker()))?;
+    Ok(Report {
+        address: address.to_owned(),
+        node: introduce(&mut conn, deadline)?,
+        members: members(&mut conn, deadline)?,
+    })
+}
+
+/// Ends the wait for the reports.
+struct SurveyWaker(Weak<()>, Sender<Reply>);
+
+impl Wake for SurveyWaker {
+    fn wake(&self) {
+        // The survey may be over.
+        let _ = self.1.send(None);
+    }
+
+    fn is_alive(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+}

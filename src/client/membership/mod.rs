@@ -1,0 +1,9 @@
+//! Lists, adds and removes the members of a cluster, and assigns their roles.
+
+pub(super) mod change;
+pub(super) mod client;
+pub(super) mod probe;
+pub(super) mod release;
+pub(super) mod role_changes;
+pub(super) mod roles;
+pub(super) mod status;

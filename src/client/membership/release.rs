@@ -1,0 +1,47 @@
+//! Finds members that run one of the first builds of 0.2.0, which evaluate LIKE differently (`db::like_indexes`).
+
+use std::time::{Duration, Instant};
+
+use crate::client::connection::queries::members;
+use crate::client::leader::connector::Connector;
+use crate::error::Result;
+use crate::wire::{Request, Response};
+
+/// How long a member may take to answer.
+const ANSWER: Duration = Duration::from_secs(1);
+
+/// How those builds begin their refusal of a STATUS request, which it does not know. dqlite itself does not know it either, but
+/// says so without these words.
+const REFUSAL: &[u8] = b"unknown request";
+
+/// An error if a member does not answer: it may come back with either release.
+pub(crate) fn has_release_0_2_0(connector: &Connector, deadline: Instant) -> Result<bool> {
+    let (mut leader, _) = connector.leader(deadline)?;
+    for member in members(&mut leader, deadline)? {
+        let deadline = deadline.min(Instant::now() + ANSWER);
+        let mut conn = connector.dial(&member.address, deadline)?;
+        let answer = conn.call(&Request::Status, deadline);
+        let answer = answer.map_err(|broken| broken.into_error().at(&member.address))?;
+        if matches!(answer, Response::Failure { message, .. } if message.starts_with(REFUSAL)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::fake::{Fake, Fault, connector, soon};
+
+    #[test]
+    fn members_of_the_old_release_are_found_and_those_of_go_dqlite_are_not() {
+        let fake = Fake::new("VVV");
+        let asked = || has_release_0_2_0(&connector(&fake.addresses), soon());
+        assert!(!asked().unwrap());
+        fake.fault(3, Fault::Old);
+        assert!(asked().unwrap());
+        fake.fault(3, Fault::Closes);
+        assert!(asked().is_err(), "a member that is away may have any release");
+    }
+}

@@ -1,0 +1,100 @@
+//! Asks a single node for its status.
+
+use std::time::Instant;
+
+use crate::client::connection::cluster_id::ClusterId;
+use crate::client::connection::queries::{text, unexpected};
+use crate::client::connection::{Broken, Conn};
+use crate::client::leader::survey::introduce;
+use crate::client::membership::client::Client;
+use crate::client::membership::probe::{Metadata, describe};
+use crate::error::{Error, Kind, Result};
+use crate::net::Address;
+use crate::wire::{Profile, Request, Response};
+
+/// The code with which nodes refuse a request that they do not know. [protocol 8]
+const UNKNOWN_REQUEST: u64 = 1005;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Status {
+    pub(crate) metadata: Metadata,
+    /// None from nodes of go-dqlite, and of this library before 0.2.0.
+    pub(crate) more: Option<More>,
+    pub(crate) profile: Option<Profile>,
+    pub(crate) cluster_id: Option<ClusterId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct More {
+    pub(crate) id: u64,
+    /// The leader's id, 0 if the node knows none.
+    pub(crate) leader: u64,
+    pub(crate) term: u64,
+    pub(crate) last_index: u64,
+    pub(crate) applied_index: u64,
+    pub(crate) version: String,
+    /// Names and sizes in bytes.
+    pub(crate) databases: Vec<(String, u64)>,
+}
+
+impl Client {
+    /// Asks the node at `address`, whoever leads.
+    pub(crate) fn status(&self, address: &Address) -> Result<Status> {
+        let deadline = self.deadline();
+        let mut conn = self.connector.dial(&address.to_string(), deadline)?;
+        let metadata = describe(&mut conn, deadline)?;
+        let node = introduce(&mut conn, deadline)?;
+        Ok(Status {
+            metadata,
+            more: more(&mut conn, deadline)?,
+            cluster_id: node.cluster_id(),
+            profile: node.profile,
+        })
+    }
+}
+
+/// Returns the names and sizes of the databases of the node at the other end.
+pub(crate) fn own_databases(conn: &mut Conn, deadline: Instant) -> Result<Vec<(String, u64)>> {
+    Ok(more(conn, deadline)?.map(|more| more.databases).unwrap_or_default())
+}
+
+/// Asks the leader how much of the log is committed, for a member that has applied so much. None: it does not know the request.
+pub(crate) fn committed_index(leader: &mut Conn, member: u64, applied: u64, deadline: Instant) -> Result<Option<u64>> {
+    let request = Request::Index {
+        member,
+        applied,
+        listen_ms: 0,
+    };
+    match leader.call(&request, deadline).map_err(Broken::into_error)? {
+        Response::Index { index: 0 } => Err(Error::new(Kind::Stale, "the leader does not send its log to this node")),
+        Response::Index { index } => Ok(Some(index)),
+        Response::Failure { code, .. } if code == UNKNOWN_REQUEST => Ok(None),
+        Response::Failure { .. } => Err(Error::new(
+            Kind::NoLeader,
+            "the leader has lost its majority or its leadership",
+        )),
+        other => Err(Error::new(Kind::NoLeader, unexpected("INDEX", &other).message())),
+    }
+}
+
+fn more(conn: &mut Conn, deadline: Instant) -> Result<Option<More>> {
+    Ok(
+        match conn.call(&Request::Status, deadline).map_err(Broken::into_error)? {
+            Response::Status(status) => Some(More {
+                id: status.id,
+                leader: status.leader,
+                term: status.term,
+                last_index: status.last_index,
+                applied_index: status.applied_index,
+                version: text(status.version)?,
+                databases: status
+                    .databases
+                    .into_iter()
+                    .map(|(name, size)| Ok((text(name)?, size)))
+                    .collect::<Result<_>>()?,
+            }),
+            Response::Failure { code, .. } if code == UNKNOWN_REQUEST => None,
+            other => return Err(unexpected("STATUS", &other)),
+        },
+    )
+}

@@ -1,0 +1,502 @@
+//! Shares a session between threads: their calls run one after the other, and closing it wakes those that wait.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::client::{Cancel, Change, Changed, Conn, Connector, ReadIndex, WakeSlot};
+use crate::db::handles::prepared_statement::PreparedStatement;
+use crate::db::handles::rows::{ResultRows, start};
+use crate::db::session::failure::Failed;
+use crate::db::session::local_reads::{ReadMode, Reads};
+use crate::db::session::{Changes, Keep, Session};
+use crate::db::sql::{OwnedStatement, Statement, statements};
+use crate::error::{Error, Kind, Result};
+use crate::limits::{self, Timeout};
+use crate::metrics::Metrics;
+
+const SQLITE_ERROR: i32 = 1;
+const BUSY_IS_SET: u64 = u64::MAX;
+
+/// How long a call that can be cancelled waits for a lock, from which nobody can wake it, before it looks whether it was: at
+/// first, and at most, for whoever looks up goes to the end of the line.
+const CANCEL_LOOK: Duration = Duration::from_millis(50);
+const LONGEST_LOOK: Duration = Duration::from_secs(1);
+
+/// How long who ends rows waits for the session, which nobody else has for long while they are read.
+const ROWS_LOOK: Duration = Duration::from_millis(50);
+
+/// The kinds of BEGIN.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    Deferred,
+    Immediate,
+    Exclusive,
+    ReadOnly,
+}
+
+/// Somebody waits for a change of a database.
+pub(crate) struct Subscription {
+    index: Arc<ReadIndex>,
+    database: String,
+    ticket: u64,
+}
+
+impl Subscription {
+    /// Nobody waits any more. What was to be called is dropped.
+    pub(crate) fn end(&self) {
+        self.index.replica().forget(&self.database, self.ticket);
+    }
+}
+
+/// What stands behind a session's handle.
+pub(crate) struct SharedSession {
+    database: String,
+    core: Mutex<Session>,
+    metrics: Arc<Metrics>,
+    wake: Arc<WakeSlot>,
+    timeout: Timeout,
+    /// A busy timeout that the next call has to set, or BUSY_IS_SET.
+    busy_ms: AtomicU64,
+    /// Bytes of rows that one statement may give.
+    max_result: AtomicU64,
+    /// The number of the rows that the connection is lent to, as long as they are not read to their end; nothing else can run
+    /// until they are closed. 0: none.
+    streaming: AtomicU64,
+    /// What `core` says, for those who cannot wait for it.
+    in_transaction: AtomicBool,
+    closed: AtomicBool,
+    reads: Arc<Reads>,
+    /// Of the node of this process that the session was opened on.
+    local: Weak<ReadIndex>,
+    /// Takes its place in a session without a node.
+    remote: Option<Arc<ReadIndex>>,
+    /// Statements that are open; so many are kept prepared.
+    statements: AtomicUsize,
+    last_error: Mutex<Option<Error>>,
+}
+
+impl SharedSession {
+    /// Opens (and creates, where it does not exist) the database on the leader.
+    pub(crate) fn open(name: &str, connector: Arc<Connector>, wake: Arc<WakeSlot>, timeout: Timeout) -> Result<Self> {
+        crate::db::name::check_name(name)?;
+        let reads = Arc::new(Reads::of_environment()?);
+        let mut core = Session::new(connector, name.to_owned(), Arc::clone(&wake));
+        core.set_reads(&reads);
+        core.open(Instant::now() + timeout.get())?;
+        let (local, remote) = match core.connector().read_index() {
+            Some(local) => (Arc::downgrade(&local), None),
+            None => {
+                let remote = Arc::new(ReadIndex::without_node(core.connector().for_call(&wake.child()?)));
+                (Arc::downgrade(&remote), Some(remote))
+            }
+        };
+        Ok(Self {
+            database: name.to_owned(),
+            metrics: Arc::clone(core.metrics()),
+            core: Mutex::new(core),
+            wake,
+            timeout,
+            busy_ms: AtomicU64::new(millis(limits::SESSION_BUSY)),
+            max_result: AtomicU64::new(u64::MAX),
+            streaming: AtomicU64::new(0),
+            in_transaction: AtomicBool::new(false),
+            closed: AtomicBool::new(false),
+            reads,
+            local,
+            remote,
+            statements: AtomicUsize::new(0),
+            last_error: Mutex::new(None),
+        })
+    }
+
+    /// Ends the calls under way and the connection; an open transaction is rolled back with it.
+    pub(crate) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+        self.wake
+            .close(Error::new(Kind::Shutdown, "the session was closed during the call"));
+        self.remote.iter().for_each(|remote| remote.close());
+        if let Some(mut core) = self.core.try_lock_for(limits::STOP.get()) {
+            core.drop_connection("the session was closed");
+        }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
+    /// Others may have to wait for what it does next: it is inside a transaction, or its rows are being read.
+    pub(crate) fn is_engaged(&self) -> bool {
+        self.in_transaction.load(Ordering::Acquire) || self.is_streaming()
+    }
+
+    /// Ends the call under way, and rows that are being read; without them nothing happens.
+    pub(crate) fn interrupt(&self) -> Result<()> {
+        self.check_open()?;
+        self.wake.interrupt();
+        self.wake.interrupt_children();
+        Ok(())
+    }
+
+    /// How long each later call may take; 0: as the process's.
+    pub(crate) fn set_timeout(&self, ms: u32) -> Result<()> {
+        self.check_open()?;
+        self.timeout.set(ms);
+        Ok(())
+    }
+
+    /// How long each later call waits for other sessions' transactions; zero: not at all.
+    pub(crate) fn set_busy_timeout(&self, busy: Duration) -> Result<()> {
+        self.check_open()?;
+        self.busy_ms.store(millis(busy), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// How many bytes of rows each later statement may give; zero: any number.
+    pub(crate) fn set_max_result(&self, bytes: u64) -> Result<()> {
+        self.check_open()?;
+        let bytes = if bytes == 0 { u64::MAX } else { bytes };
+        self.max_result.store(bytes, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Where later reads are answered. `local_only`: one fails that this node's own copy cannot answer.
+    pub(crate) fn set_read_mode(&self, mode: ReadMode, local_only: bool) -> Result<()> {
+        self.check_open()?;
+        self.reads.set(mode, local_only);
+        Ok(())
+    }
+
+    /// The version of the database when it is above `since`, which this waits for. Other calls on the session go on meanwhile.
+    pub(crate) fn await_change(&self, since: u64) -> Result<u64> {
+        let index = self.changes()?;
+        let deadline = self.deadline();
+        let name = &self.database;
+        self.wake
+            .call(|call| match index.replica().wait_changed(name, since, call, deadline) {
+                // A node that is cut off, or was made a spare a moment ago, hears of no change either.
+                Err(unchanged) if unchanged.kind() == Kind::Timeout => {
+                    let version = index.confirmed_version(name)?;
+                    if version > since { Ok(version) } else { Err(unchanged) }
+                }
+                ended => ended,
+            })
+    }
+
+    /// Returns the version of the database, as the leader confirms it.
+    pub(crate) fn database_version(&self) -> Result<u64> {
+        self.changes()?.confirmed_version(&self.database)
+    }
+
+    /// The version of the database if it is above `since`. Otherwise it will be told to what `changed` makes, unless the
+    /// subscription ends before.
+    pub(crate) fn on_change(
+        &self,
+        since: u64,
+        changed: impl FnOnce() -> Changed,
+    ) -> Result<std::result::Result<u64, Subscription>> {
+        let index = self.changes()?;
+        match index.replica().when_changed(&self.database, since, changed)? {
+            Change::Made(version) => Ok(Ok(version)),
+            Change::Awaited(ticket) => Ok(Err(Subscription {
+                index,
+                database: self.database.clone(),
+                ticket,
+            })),
+        }
+    }
+
+    fn changes(&self) -> Result<Arc<ReadIndex>> {
+        self.check_open()?;
+        let stopped = || Error::new(Kind::Stopped, "the node is stopped");
+        let index = self.local.upgrade().ok_or_else(stopped)?;
+        index.listen();
+        Ok(index)
+    }
+
+    pub(super) fn max_result(&self) -> u64 {
+        self.max_result.load(Ordering::Relaxed)
+    }
+
+    /// Inside a transaction, or in one that is lost and waits for its ROLLBACK.
+    pub(crate) fn in_transaction(&self) -> Result<bool> {
+        self.check_open()?;
+        Ok(self.in_transaction.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn leader(&self) -> Result<String> {
+        self.call(|core, deadline| core.leader(deadline))
+    }
+
+    /// Runs all statements of `sql` and reports what the last one of them that changes rows changed.
+    pub(crate) fn exec(&self, sql: &str) -> Result<Changes> {
+        self.call(|core, deadline| core.exec_all(sql, deadline, |_, _| ()))
+    }
+
+    /// Runs the one statement in `sql` for its rows.
+    pub(crate) fn query(self: &Arc<Self>, sql: &str) -> Result<ResultRows> {
+        let mut all = statements(sql);
+        let Some(statement) = all.next() else {
+            return Ok(ResultRows::empty(Arc::clone(self)));
+        };
+        if all.next().is_some() {
+            return Err(Error::sql(
+                SQLITE_ERROR,
+                "a query is one statement, and this text holds more: use prepare with the offset of the rest for scripts",
+            ));
+        }
+        start(self, Arc::new(OwnedStatement::new(&statement)?), &[], Keep::No)
+    }
+
+    /// Prepares the first statement of `sql`; None if it holds none. The number of bytes says where the next one begins.
+    pub(crate) fn prepare(self: &Arc<Self>, sql: &str) -> Result<(Option<PreparedStatement>, usize)> {
+        let Some(statement) = statements(sql).next() else {
+            self.check_open()?;
+            return Ok((None, sql.len()));
+        };
+        let parameters = self.call(|core, deadline| core.prepare(&statement, deadline))?;
+        let end = statement.text.as_ptr() as usize - sql.as_ptr() as usize + statement.text.len();
+        let rest = &sql[end..];
+        let blanks = rest.len() - rest.trim_start().len();
+        let tail = if rest.trim_start().starts_with(';') {
+            end + blanks + 1
+        } else {
+            end
+        };
+        // Comments and blanks at the end are not worth another round.
+        let tail = if statements(&sql[tail..]).next().is_none() {
+            sql.len()
+        } else {
+            tail
+        };
+        Ok((Some(PreparedStatement::new(self, &statement, parameters)?), tail))
+    }
+
+    pub(crate) fn begin(&self, mode: Mode) -> Result<()> {
+        self.run(match mode {
+            Mode::Deferred => "BEGIN DEFERRED",
+            Mode::Immediate => "BEGIN IMMEDIATE",
+            Mode::Exclusive => "BEGIN EXCLUSIVE",
+            Mode::ReadOnly => "BEGIN READ ONLY",
+        })
+    }
+
+    pub(crate) fn commit(&self) -> Result<()> {
+        self.run("COMMIT")
+    }
+
+    pub(crate) fn rollback(&self) -> Result<()> {
+        self.run("ROLLBACK")
+    }
+
+    pub(crate) fn savepoint(&self, name: &str) -> Result<()> {
+        self.run(&format!("SAVEPOINT {}", quoted(name)))
+    }
+
+    pub(crate) fn release(&self, name: &str) -> Result<()> {
+        self.run(&format!("RELEASE {}", quoted(name)))
+    }
+
+    pub(crate) fn rollback_to(&self, name: &str) -> Result<()> {
+        self.run(&format!("ROLLBACK TO {}", quoted(name)))
+    }
+
+    fn run(&self, sql: &str) -> Result<()> {
+        self.exec(sql).map(|_| ())
+    }
+
+    /// Remembers why a call failed.
+    pub(crate) fn note(&self, error: &Error) {
+        *self.last_error.lock() = Some(error.clone());
+    }
+
+    pub(crate) fn last_error(&self) -> Option<Error> {
+        self.last_error.lock().clone()
+    }
+
+    pub(crate) fn deadline(&self) -> Instant {
+        Instant::now() + self.timeout.get()
+    }
+
+    pub(super) fn statement_opened(&self) {
+        self.statements.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn statement_closed(&self) {
+        self.statements.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// The frame around every call that needs the connection.
+    pub(crate) fn call<T>(&self, body: impl FnOnce(&mut Session, Instant) -> Result<T>) -> Result<T> {
+        self.check_free()?;
+        let deadline = self.deadline();
+        let mut core = self.turn(deadline)?;
+        self.check_free()?;
+        self.wake.enter()?;
+        // Only once, because PRAGMA busy_timeout may replace it.
+        match self.busy_ms.swap(BUSY_IS_SET, Ordering::Relaxed) {
+            BUSY_IS_SET => {}
+            ms => core.set_busy(Duration::from_millis(ms)),
+        }
+        core.set_most(self.max_result());
+        core.set_cached(limits::CACHED_STATEMENTS + self.statements.load(Ordering::Relaxed));
+        let done = body(&mut core, deadline);
+        self.leave(&mut core);
+        done
+    }
+
+    /// Waits for the calls that came before.
+    fn turn(&self, deadline: Instant) -> Result<MutexGuard<'_, Session>> {
+        let mut patience = CANCEL_LOOK;
+        loop {
+            let until = match Cancel::of_this_thread()? {
+                Some(_) => deadline.min(Instant::now() + patience),
+                None => deadline,
+            };
+            patience = LONGEST_LOOK.min(2 * patience);
+            if let Some(core) = self.core.try_lock_until(until) {
+                return Ok(core);
+            }
+            if until == deadline {
+                return Err(Error::new(
+                    Kind::Timeout,
+                    format!(
+                        "other threads kept the session on {:?} busy until the deadline",
+                        self.database
+                    ),
+                ));
+            }
+        }
+    }
+
+    /// Rows with this number begin: `start` gives the connection if there are more than the first ones.
+    pub(super) fn lend(
+        &self,
+        rows: u64,
+        start: impl FnOnce(&mut Session, Instant) -> Result<Option<Conn>>,
+    ) -> Result<Option<Conn>> {
+        self.call(|core, deadline| {
+            let conn = start(core, deadline)?;
+            self.streaming
+                .store(if conn.is_some() { rows } else { 0 }, Ordering::Release);
+            Ok(conn)
+        })
+    }
+
+    /// The rows that had the connection came to their end.
+    pub(super) fn rows_ended(&self, conn: Conn) {
+        self.take_back(|core| core.give_back(conn));
+    }
+
+    /// The rows that had the connection failed, or nobody wants the rest of them.
+    pub(crate) fn rows_failed(&self, conn: Conn, statement: &Statement<'_>, failed: Failed) -> Error {
+        let deadline = self.deadline();
+        self.take_back(|core| {
+            core.give_back(conn);
+            core.rows_failed(statement, failed, deadline)
+        })
+    }
+
+    /// Rows that only read were closed in the middle, and their rest is not worth reading.
+    pub(super) fn rows_dropped(&self, conn: Conn) {
+        self.take_back(|core| {
+            drop(conn);
+            core.drop_rows();
+        });
+    }
+
+    fn take_back<T>(&self, body: impl FnOnce(&mut Session) -> T) -> T {
+        // Nobody has it for long: who comes now is sent away, because of `streaming`.
+        let mut core = self.core.lock();
+        let done = body(&mut core);
+        self.streaming.store(0, Ordering::Release);
+        self.leave(&mut core);
+        done
+    }
+
+    /// Rows that are being read have its connection.
+    fn is_streaming(&self) -> bool {
+        self.streaming.load(Ordering::Acquire) != 0
+    }
+
+    /// Wakes who waits for the rest of these rows; nothing happens if all have come.
+    pub(super) fn interrupt_rows(&self, rows: u64) {
+        if self.streaming.load(Ordering::Acquire) != rows {
+            return;
+        }
+        // With the lock they cannot end meanwhile, and the next call is not hit in their place. Who has it for longer is their
+        // reader, which asks what became of the transaction.
+        let _core = self.core.try_lock_for(ROWS_LOOK);
+        if self.streaming.load(Ordering::Acquire) == rows {
+            self.wake.interrupt();
+        }
+    }
+
+    /// The connection may be given up without a loss.
+    pub(super) fn may_drop(&self) -> bool {
+        !self.in_transaction.load(Ordering::Acquire) && !self.core.lock().is_tainted()
+    }
+
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+
+    pub(crate) fn wake(&self) -> &WakeSlot {
+        &self.wake
+    }
+
+    fn leave(&self, core: &mut Session) {
+        if self.is_streaming() {
+            self.in_transaction.store(core.in_transaction(), Ordering::Release);
+            return;
+        }
+        if self.wake.leave() {
+            // The call may not have noticed; its connection is ended all the same.
+            core.drop_connection("the call was interrupted by another thread");
+        }
+        if self.closed.load(Ordering::Acquire) {
+            core.drop_connection("the session was closed");
+        }
+        self.in_transaction.store(core.in_transaction(), Ordering::Release);
+    }
+
+    fn check_open(&self) -> Result<()> {
+        if self.closed.load(Ordering::Acquire) {
+            return Err(Error::misuse("the session is closed"));
+        }
+        Ok(())
+    }
+
+    fn check_free(&self) -> Result<()> {
+        self.check_open()?;
+        if self.is_streaming() {
+            return Err(Error::misuse(format!(
+                "the session on {:?} is still sending rows: read them to their end or close them first, or use another \
+                 session",
+                self.database
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for SharedSession {
+    fn drop(&mut self) {
+        // A statement or rows may have kept it until now.
+        self.close();
+    }
+}
+
+/// A name as SQL writes it, whatever is in it.
+pub(crate) fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,131 @@
+//! Sends many statements of an open transaction in one request. [protocol 5.4]
+//!
+//! The leader runs the first statement and as many others as fit into some milliseconds. It stops at the first error and says how
+//! far it came, so no statement is sent again that has run.
+
+use std::time::{Duration, Instant};
+
+use crate::db::session::cache::Prepared;
+use crate::db::session::failure::{Failed, ended, refused, senseless};
+use crate::db::session::pipeline::size_of_set;
+use crate::db::session::{Attempt, Session, Sets};
+use crate::db::sql::value::check_count;
+use crate::db::sql::{Kind as Sql, Statement};
+use crate::error::Result;
+use crate::limits;
+use crate::memory;
+use crate::metrics::{Call, Count};
+use crate::wire::{Params, Request, Response, Value, When};
+
+/// The code of a FAILURE has this many bits. The bits above count the statements that were started.
+const CODE_BITS: u32 = 32;
+
+/// Whether the statement may be part of a bulk request.
+pub(crate) fn fits(statement: &Statement<'_>) -> bool {
+    matches!(statement.kind, Sql::Insert | Sql::Change) && !statement.rows && statement.text.len() <= limits::BULK_BYTES
+}
+
+impl Session {
+    /// Whether the leader knows bulk requests; other leaders would run only the first statement. Call it inside a transaction.
+    pub(super) fn knows_bulk(&mut self, deadline: Instant) -> Attempt<bool> {
+        if let Some(known) = self.bulk {
+            return Ok(known);
+        }
+        let known = self
+            .probe(When::Bulk, deadline)?
+            .is_some_and(|code| code >> CODE_BITS == 1);
+        self.bulk = Some(known);
+        Ok(known)
+    }
+
+    /// Runs a prepared statement once for each set; it must have a parameter. Returns the sum of the changed rows.
+    pub(super) fn bulk_sets(
+        &mut self,
+        statement: &Statement<'_>,
+        prepared: Prepared,
+        sets: Sets<'_, '_>,
+        deadline: Instant,
+    ) -> Attempt<i64> {
+        let (db, stmt, width) = (prepared.db, prepared.id, prepared.parameters as usize);
+        let (mut values, mut total) = (Vec::new(), 0_i64);
+        let mut sets = sets.peekable();
+        loop {
+            let mut bytes = size_of_set(&values);
+            while let Some(mut set) =
+                sets.next_if(|set| values.is_empty() || bytes + size_of_set(set) <= limits::BULK_BYTES)
+            {
+                // A set of another length would shift the values of all later sets.
+                check_count(prepared.parameters, set.len()).map_err(Failed::Refused)?;
+                bytes += size_of_set(&set);
+                memory::reserve(&mut values, width, "values").map_err(Failed::Refused)?;
+                values.append(&mut set);
+            }
+            if values.is_empty() {
+                return Ok(total);
+            }
+            let (params, mut done) = (Params::new(&values), 0);
+            let request = Request::Exec { db, stmt, params };
+            let rows = self.send_bulk(statement, &request, values.len() / width, &mut done, deadline)?;
+            total = total.saturating_add(rows);
+            values.drain(..done * width);
+        }
+    }
+
+    /// Runs `first` inside the open transaction, and some of the `others` behind it; all of them have to fit. Returns how many
+    /// statements succeeded, and the error of the next one if it failed.
+    pub(crate) fn exec_some(
+        &mut self,
+        first: &Statement<'_>,
+        others: &[Statement<'_>],
+        deadline: Instant,
+    ) -> (usize, Result<()>) {
+        let mut done = 0;
+        let result = self.run(first, deadline, |session| {
+            if !session.knows_bulk(deadline)? {
+                return session.exec_sql(first, deadline).map(|_| done = 1);
+            }
+            let texts = others.iter().map(|other| Ok(Value::Text(other.text.as_bytes())));
+            let texts = memory::collect(texts, "statements").map_err(Failed::Refused)?;
+            let (sql, params) = (first.text.as_bytes(), Params::new(&texts));
+            let request = Request::ExecSql { db: 0, sql, params };
+            session
+                .send_bulk(first, &request, 1 + others.len(), &mut done, deadline)
+                .map(drop)
+        });
+        // The metrics count statements. `run` has counted one, with the time of all.
+        for _ in usize::from(result.is_ok())..done {
+            self.metrics().call(Call::Write, Duration::ZERO, None);
+        }
+        (done, result)
+    }
+
+    /// Returns the changed rows. `done` receives how many of the `sent` statements succeeded, also after an error.
+    fn send_bulk(
+        &mut self,
+        first: &Statement<'_>,
+        request: &Request<'_>,
+        sent: usize,
+        done: &mut usize,
+        deadline: Instant,
+    ) -> Attempt<i64> {
+        let response = self.conn()?.call_when(request, When::Bulk, deadline);
+        match response.map_err(|broken| ended(first, broken))? {
+            Response::Result {
+                last_insert_id: count,
+                rows_affected,
+            } if (1..=sent as i64).contains(&count) => {
+                *done = count as usize;
+                self.metrics().add(Count::RowsChanged, rows_affected);
+                Ok(i64::try_from(rows_affected).unwrap_or(i64::MAX))
+            }
+            Response::Failure { code, message } if code >> CODE_BITS <= sent as u64 => {
+                *done = ((code >> CODE_BITS) as usize).saturating_sub(1);
+                Err(refused(first, code & u64::from(u32::MAX), message))
+            }
+            other => Err(senseless(first, request.name(), &other)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

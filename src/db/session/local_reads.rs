@@ -1,0 +1,340 @@
+//! Reads that this node's own copy of a database answers instead of the leader.
+
+use std::cell::Cell;
+use std::env;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::client::{BootTime, LatestBootTime, ReadIndex};
+use crate::db::session::failure::{self, Failed, code};
+use crate::db::session::{Attempt, Changes, Session};
+use crate::db::sql::{Statement, statements};
+use crate::error::{Error, Kind, Result};
+use crate::log;
+use crate::metrics::Count;
+use crate::wire::Params;
+
+const VARIABLE: &str = "DQLITEPY_READ_MODE";
+
+/// How often a read is tried here. It may find the index of the WAL locked while a transaction is applied.
+const TRIES: usize = 5;
+
+/// The place that answers the reads of a handle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadMode {
+    Leader,
+    /// The own copy, with every write that was acknowledged before the read.
+    Linearizable,
+    /// The own copy, if its data is no older than this.
+    Bounded(Duration),
+}
+
+/// The read mode of a handle, which its connections share.
+#[derive(Default)]
+pub(crate) struct Reads {
+    /// 0: Leader. Otherwise the mode and LOCAL_ONLY, and in the upper half the age in ms.
+    setting: AtomicU64,
+    /// When the leader answered the handle last: its own copy has to show what the handle has seen and written there.
+    leader_at: LatestBootTime,
+}
+
+const LINEARIZABLE: u64 = 1;
+const BOUNDED: u64 = 2;
+const LOCAL_ONLY: u64 = 4;
+const AGE_AT: u32 = 32;
+
+impl Reads {
+    /// `local_only`: a read fails that the own copy cannot answer.
+    pub(crate) fn set(&self, mode: ReadMode, local_only: bool) {
+        let mode = match mode {
+            ReadMode::Leader => 0,
+            ReadMode::Linearizable => LINEARIZABLE,
+            ReadMode::Bounded(age) => BOUNDED | u64::try_from(age.as_millis()).unwrap_or(u64::MAX) << AGE_AT,
+        };
+        self.leader_at.advance(BootTime::now());
+        self.setting
+            .store(mode | if local_only { LOCAL_ONLY } else { 0 }, Ordering::Release);
+    }
+
+    fn get(&self) -> (ReadMode, bool) {
+        let setting = self.setting.load(Ordering::Acquire);
+        let mode = match setting & (LINEARIZABLE | BOUNDED) {
+            0 => ReadMode::Leader,
+            LINEARIZABLE => ReadMode::Linearizable,
+            _ => ReadMode::Bounded(Duration::from_millis(setting >> AGE_AT)),
+        };
+        (mode, setting & LOCAL_ONLY != 0)
+    }
+
+    /// With the mode that the environment sets, for programs that do not: `leader`, `linearizable` or `bounded:MS`.
+    pub(crate) fn of_environment() -> Result<Self> {
+        let reads = Self::default();
+        if let Some(mode) = ReadMode::of_environment() {
+            reads.set(mode?, false);
+        }
+        Ok(reads)
+    }
+
+    /// What counts the reads that the own copy has answered.
+    pub(crate) fn count(&self) -> Count {
+        match self.get().0 {
+            ReadMode::Bounded(_) => Count::BoundedReads,
+            ReadMode::Leader | ReadMode::Linearizable => Count::LinearizableReads,
+        }
+    }
+
+    /// The leader has answered the handle.
+    pub(super) fn note_leader(&self) {
+        if self.setting.load(Ordering::Relaxed) != 0 {
+            self.leader_at.advance(BootTime::now());
+        }
+    }
+}
+
+impl ReadMode {
+    pub(crate) fn of_environment() -> Option<Result<Self>> {
+        env::var(VARIABLE).ok().map(|setting| Self::parse(&setting, VARIABLE))
+    }
+
+    /// `name` is the setting's name, for the error.
+    pub(crate) fn parse(setting: &str, name: &str) -> Result<Self> {
+        let age = |text: &str| text.parse::<u32>().ok().map(|ms| Duration::from_millis(ms.into()));
+        match setting.trim() {
+        "" | "leader" => Ok(Self::Leader),
+        "linearizable" => Ok(Self::Linearizable),
+        other => other
+            .strip_prefix("bounded:")
+            .and_then(age)
+            .map(Self::Bounded)
+            .ok_or_else(|| {
+                Error::invalid(format!(
+                    "{name}={other}: it is leader, linearizable, or bounded:MS with the greatest age in milliseconds"
+                ))
+            }),
+    }
+    }
+}
+
+/// A connection to this node's own copy of a database.
+pub(crate) struct LocalCopy {
+    index: Arc<ReadIndex>,
+    session: Session,
+}
+
+/// What became of a read that the leader could answer, too.
+pub(super) enum Answer<T> {
+    /// The own copy has answered.
+    Local(Result<T>),
+    /// It cannot answer.
+    Redirected,
+    /// It was not asked.
+    Leader,
+}
+
+impl Session {
+    /// Runs a read on this node's own copy, if the handle wants that and the copy is new enough. `taken`:
+    /// rows were handed out, and must not be given a second time.
+    pub(super) fn read_locally<T>(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+        taken: &Cell<bool>,
+        attempt: &mut impl FnMut(&mut Self) -> Attempt<T>,
+    ) -> Answer<T> {
+        let reads = Arc::clone(self.reads());
+        let (mode, local_only) = reads.get();
+        // What belongs to the session's own connection is not in the copy.
+        if mode == ReadMode::Leader || !statement.spare || self.in_transaction() || self.is_tainted() {
+            return Answer::Leader;
+        }
+        let Some(mut copy) = self.take_copy() else {
+            return Answer::Leader;
+        };
+        if copy.index.leads() {
+            self.keep_copy(copy);
+            return Answer::Leader;
+        }
+        let answer = copy.read(mode, &reads, statement, deadline, taken, attempt);
+        self.keep_copy(copy);
+        match answer {
+            Ok(done) => Answer::Local(done),
+            Err(reason) if local_only => Answer::Local(Err(reason)),
+            Err(_) => Answer::Redirected,
+        }
+    }
+
+    /// Runs a read that names its own state on this node's own copy, however old that is. Returns whether it has succeeded.
+    pub(crate) fn try_own_copy(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+        attempt: &mut impl FnMut(&mut Self) -> Attempt<()>,
+    ) -> bool {
+        let wants_copy = self.reads().get().0 != ReadMode::Leader;
+        let Some(mut copy) = wants_copy.then(|| self.take_copy()).flatten() else {
+            return false;
+        };
+        let has_read = !copy.index.leads() && copy.session.attempt_once(statement, deadline, attempt).is_ok();
+        self.keep_copy(copy);
+        has_read
+    }
+}
+
+/// Begins a transaction and fixes what it reads, which BEGIN alone leaves to the first read. They are sent one by one, because only
+/// single statements run on the caller's thread.
+const BEGIN_SNAPSHOT: &str = "BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1";
+
+/// SQLite's code for a write where only reads are allowed.
+const READ_ONLY: i32 = 8;
+
+impl Session {
+    /// Begins a transaction that only reads: on this node's own copy, if the handle reads there and the copy is new enough.
+    pub(super) fn begin_read_only(&mut self, deadline: Instant) -> Result<Changes> {
+        let mut both = statements(BEGIN_SNAPSHOT);
+        let (Some(begin), Some(read)) = (both.next(), both.next()) else {
+            return Err(Error::internal("BEGIN is no statement"));
+        };
+        let reads = Arc::clone(self.reads());
+        let (mode, local_only) = reads.get();
+        let is_free = mode != ReadMode::Leader && !self.in_transaction() && !self.is_tainted();
+        let copy = if is_free { self.take_copy() } else { None };
+        if let Some(mut copy) = copy {
+            let begun = match copy.index.leads() {
+                true => None,
+                false => Some(copy.reach(mode, &reads, deadline).and_then(|()| {
+                    let own = &mut copy.session;
+                    own.attempts(&begin, deadline, |own| own.exec_sql(&begin, deadline))?;
+                    own.attempts(&read, deadline, |own| own.exec_prepared(&read, Params::NONE, deadline))
+                        .inspect_err(|_| own.take_back(deadline))
+                })),
+            };
+            self.keep_copy(copy);
+            match begun {
+                Some(Err(error)) if !local_only => {
+                    log::info(format_args!("a read transaction begins at the leader: {error}"));
+                }
+                Some(begun) => return begun,
+                None => {}
+            }
+        }
+        let begun = self.exec(&begin, deadline)?;
+        self.read_only = true;
+        Ok(begun)
+    }
+
+    /// Refuses what a transaction that only reads must not do.
+    pub(super) fn check_read_only(&mut self, statement: &Statement<'_>) -> Result<()> {
+        self.read_only &= self.is_inside();
+        if (self.read_only || self.reads_snapshot()) && !statement.only_reads() {
+            return Err(Error::sql(
+                READ_ONLY,
+                "the transaction was begun as READ ONLY, and allows SELECT only: end it first",
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl LocalCopy {
+    /// The copy that `session` can read besides the leader's; None: there is no node in this process.
+    pub(crate) fn of(session: &Session) -> Option<Self> {
+        Some(Self {
+            index: session.connector().read_index()?,
+            session: session.on_copy(),
+        })
+    }
+
+    pub(crate) fn in_transaction(&self) -> bool {
+        self.session.in_transaction()
+    }
+
+    pub(crate) fn session(&mut self) -> &mut Session {
+        &mut self.session
+    }
+
+    /// Waits until the copy is new enough for this mode. An error says why it is not.
+    fn reach(&self, mode: ReadMode, reads: &Reads, deadline: Instant) -> Result<()> {
+        let (since, age) = match mode {
+            ReadMode::Bounded(age) => (BootTime::now().before(age).max(reads.leader_at.get()), Some(age)),
+            ReadMode::Leader | ReadMode::Linearizable => (BootTime::now(), None),
+        };
+        self.index.reach(since, age, deadline)
+    }
+
+    /// The result of the read; or why the copy has none, in which case the leader may have one.
+    fn read<T>(
+        &mut self,
+        mode: ReadMode,
+        reads: &Reads,
+        statement: &Statement<'_>,
+        deadline: Instant,
+        taken: &Cell<bool>,
+        attempt: &mut impl FnMut(&mut Session) -> Attempt<T>,
+    ) -> Result<Result<T>> {
+        self.reach(mode, reads, deadline)?;
+        let mut tries = 1..TRIES;
+        loop {
+            return match self.session.attempt_once(statement, deadline, attempt) {
+                Ok(done) => Ok(Ok(done)),
+                Err(Failed::Woken { unknown }) => Ok(Err(self.session.woken(unknown))),
+                Err(Failed::Refused(error) | Failed::Ended(error)) if taken.get() => Ok(Err(error)),
+                Err(Failed::Refused(error)) if is_passing(&error) && tries.next().is_some() => continue,
+                // The schema may be another one by now.
+                Err(Failed::Refused(error)) => Err(error),
+                Err(Failed::Misreported) => Err(failure::misreported()),
+                // The node has ended the read: a snapshot has come, or the read has lasted too long.
+                Err(Failed::Ended(error)) if error.kind() == Kind::Retry => Err(not_answered(&error)),
+                Err(Failed::NotRun(error)) => Err(not_answered(&error)),
+                Err(Failed::Ended(error) | Failed::Undecided { error, .. }) => Ok(Err(error)),
+            };
+        }
+    }
+}
+
+/// A moment later the statement may succeed.
+fn is_passing(error: &Error) -> bool {
+    let primary = u64::from(error.sqlite_code().unsigned_abs() & 0xff);
+    matches!(primary, code::BUSY | code::IO_ERROR)
+}
+
+fn not_answered(error: &Error) -> Error {
+    Error::new(
+        Kind::Stale,
+        format!("this node's own copy did not answer: {}", error.message()),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_set_is_what_holds() {
+        let reads = Reads::default();
+        assert_eq!(reads.get(), (ReadMode::Leader, false));
+        for mode in [
+            ReadMode::Linearizable,
+            ReadMode::Bounded(Duration::ZERO),
+            ReadMode::Bounded(Duration::from_millis(u32::MAX.into())),
+            ReadMode::Leader,
+        ] {
+            for local_only in [false, true] {
+                reads.set(mode, local_only);
+                assert_eq!(reads.get(), (mode, local_only));
+            }
+        }
+    }
+
+    #[test]
+    fn the_environment_names_a_mode() {
+        let parse = |text| ReadMode::parse(text, VARIABLE);
+        assert_eq!(parse("linearizable").unwrap(), ReadMode::Linearizable);
+        assert_eq!(parse(" leader\n").unwrap(), ReadMode::Leader);
+        let bounded = ReadMode::Bounded(Duration::from_millis(250));
+        assert_eq!(parse("bounded:250").unwrap(), bounded);
+        for wrong in ["bounded", "bounded:", "bounded:-1", "bounded:5000000000", "local"] {
+            assert_eq!(parse(wrong).unwrap_err().kind(), Kind::Invalid, "{wrong}");
+        }
+    }
+}

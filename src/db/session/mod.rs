@@ -1,0 +1,574 @@
+//! Runs statements on one connection to the leader, with one database open.
+//!
+//! What may be sent twice is decided here and nowhere else. Once a byte of a request was written it is not sent again,
+//! unless it changes nothing, or is known not to have been applied: from the answers 10250, 12 and 5, or from `outcome`.
+
+pub(super) mod attempt;
+pub(super) mod bulk;
+pub(super) mod busy_wait;
+pub(super) mod cache;
+pub(super) mod cascade;
+mod connect;
+pub(super) mod failure;
+pub(super) mod local_reads;
+mod losses;
+mod outcome;
+pub(super) mod part;
+pub(super) mod pipeline;
+pub(super) mod settings;
+mod state;
+pub(super) mod texts;
+pub(super) mod transaction;
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::client::{Conn, Connector, WakeSlot};
+use crate::db::session::busy_wait::BusyWait;
+use crate::db::session::cache::Cache;
+use crate::db::session::failure::{Failed, code};
+use crate::db::session::local_reads::{Answer, LocalCopy, Reads};
+use crate::db::session::part::Part;
+use crate::db::session::settings::Busy;
+use crate::db::session::transaction::Transaction;
+use crate::db::sql::value::check_text;
+use crate::db::sql::{Kind as Sql, Statement, statements};
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::metrics::{Call, Count, Metrics};
+use crate::wire::{Params, Rows, Value};
+use outcome::Token;
+use state::ConnectionState;
+
+/// Between being told "not leader" by the leader and asking again: a transfer of leadership is under way.
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
+
+/// What a statement changed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Changes {
+    pub(crate) last_insert_id: i64,
+    pub(crate) rows_affected: i64,
+}
+
+/// Takes the parts of a result as they come.
+pub(crate) type Sink<'a> = &'a mut dyn FnMut(&mut Rows<'_>) -> Result<()>;
+
+/// The parameter sets of a batch, one after the other.
+pub(super) type Sets<'a, 'b> = &'a mut dyn Iterator<Item = Vec<Value<'b>>>;
+
+/// What an attempt to run a statement gives.
+pub(super) type Attempt<T> = std::result::Result<T, Failed>;
+
+pub(crate) struct Session {
+    connector: Arc<Connector>,
+    database: String,
+    role: Role,
+    pub(super) conn: Option<Conn>,
+    /// Where the connection leads to.
+    address: String,
+    /// What is prepared on the connection.
+    pub(super) cache: Cache,
+    /// Whether the server heeds conditions; None until it was asked.
+    pub(super) conditional: Option<bool>,
+    /// The same for bulk requests.
+    pub(super) bulk: Option<bool>,
+    /// None: the leader writes no receipts.
+    token: Option<Token>,
+    pub(super) state: ConnectionState,
+    transaction: Transaction,
+    /// Of the last batch one failed, and others ran behind it in the same transaction.
+    pub(super) outlived: bool,
+    wake: Arc<WakeSlot>,
+    /// How long a statement waits for another session's transaction.
+    pub(super) busy: Busy,
+    /// The limit for it that the leader has for the connection.
+    pub(super) sent_busy_limit: Option<Duration>,
+    /// Bytes of rows that one statement may give.
+    most: u64,
+    reads: Arc<Reads>,
+    /// Where reads are answered that do not need the leader.
+    copy: Option<Box<LocalCopy>>,
+    /// The last statement was answered there.
+    copy_answered: bool,
+    /// The transaction at the leader was begun to read only.
+    pub(super) read_only: bool,
+}
+
+/// What the connections of a session are for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    /// Everything; they lead to the leader.
+    Main,
+    /// Reads on the leader while the handle's main session is busy.
+    Spare,
+    /// Reads of this node's own copy.
+    Copy,
+}
+
+/// Whether a query is worth preparing for the next time, or a text that comes once.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Keep {
+    No,
+    Yes,
+}
+
+impl Session {
+    pub(crate) fn new(connector: Arc<Connector>, database: String, wake: Arc<WakeSlot>) -> Self {
+        Self {
+            connector,
+            database,
+            conn: None,
+            address: String::new(),
+            cache: Cache::default(),
+            conditional: None,
+            bulk: None,
+            token: None,
+            state: ConnectionState::default(),
+            transaction: Transaction::None,
+            outlived: false,
+            wake,
+            busy: Busy::Retries(Duration::ZERO),
+            sent_busy_limit: None,
+            most: u64::MAX,
+            role: Role::Main,
+            reads: Arc::default(),
+            copy: None,
+            copy_answered: false,
+            read_only: false,
+        }
+    }
+
+    /// One that reads while the handle's main session is busy.
+    pub(super) fn spare(connector: Arc<Connector>, database: String, wake: Arc<WakeSlot>, reads: &Arc<Reads>) -> Self {
+        let mut spare = Self::new(connector, database, wake);
+        spare.role = Role::Spare;
+        spare.set_reads(reads);
+        spare
+    }
+
+    /// One that reads this node's own copy of the database.
+    pub(super) fn on_copy(&self) -> Self {
+        let mut copy = self.sibling();
+        copy.role = Role::Copy;
+        copy.set_busy(Duration::ZERO);
+        copy
+    }
+
+    /// Where its reads are answered.
+    pub(super) fn set_reads(&mut self, reads: &Arc<Reads>) {
+        self.reads = Arc::clone(reads);
+    }
+
+    pub(super) fn reads(&self) -> &Arc<Reads> {
+        &self.reads
+    }
+
+    pub(super) fn connector(&self) -> &Connector {
+        &self.connector
+    }
+
+    /// This node's own copy, with the limits that hold now; None: there is no node in this process.
+    pub(super) fn take_copy(&mut self) -> Option<Box<LocalCopy>> {
+        let mut copy = match self.copy.take() {
+            Some(copy) => copy,
+            None => Box::new(LocalCopy::of(self)?),
+        };
+        let session = copy.session();
+        session.most = self.most;
+        session.cache.set_limit(self.cache.limit());
+        Some(copy)
+    }
+
+    pub(super) fn keep_copy(&mut self, copy: Box<LocalCopy>) {
+        self.copy = Some(copy);
+    }
+
+    /// The session that the last statement ran on.
+    fn answering(&mut self) -> &mut Self {
+        if !self.copy_answered || self.copy.is_none() {
+            return self;
+        }
+        match &mut self.copy {
+            Some(copy) => copy.session(),
+            None => unreachable!("looked at above"),
+        }
+    }
+
+    /// A session on the same database with a connection of its own, which ends with this one's calls.
+    pub(super) fn sibling(&self) -> Self {
+        let mut sibling = Self::new(
+            Arc::clone(&self.connector),
+            self.database.clone(),
+            Arc::clone(&self.wake),
+        );
+        sibling.busy = self.busy;
+        sibling
+    }
+
+    pub(super) fn is_on_copy(&self) -> bool {
+        self.role == Role::Copy
+    }
+
+    pub(super) fn wake(&self) -> &WakeSlot {
+        &self.wake
+    }
+
+    pub(super) fn database(&self) -> &str {
+        &self.database
+    }
+
+    /// How long a statement outside a transaction is sent again while others keep the database locked.
+    pub(super) fn set_busy(&mut self, busy: Duration) {
+        self.busy = Busy::Retries(busy);
+    }
+
+    /// How many bytes of rows a statement may give.
+    pub(super) fn set_most(&mut self, bytes: u64) {
+        self.most = bytes;
+    }
+
+    /// How many prepared statements are kept.
+    pub(super) fn set_cached(&mut self, statements: usize) {
+        self.cache.set_limit(statements);
+    }
+
+    /// The connection has what a new one would not: temporary objects, settings.
+    pub(super) fn is_tainted(&self) -> bool {
+        !self.state.is_default()
+    }
+
+    pub(crate) fn in_transaction(&self) -> bool {
+        self.transaction != Transaction::None || self.reads_snapshot()
+    }
+
+    /// Inside a transaction that reads this node's own copy, also in one that is lost.
+    pub(super) fn reads_snapshot(&self) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.in_transaction())
+    }
+
+    /// In one that is not lost.
+    pub(super) fn is_inside(&self) -> bool {
+        self.transaction.is_open()
+    }
+
+    /// Connects now rather than at the first statement.
+    pub(crate) fn open(&mut self, deadline: Instant) -> Result<()> {
+        self.counted(Call::Prepare, |session| session.connect(deadline))
+    }
+
+    /// Where the leader is that the session is connected to; connects if it is not.
+    pub(super) fn leader(&mut self, deadline: Instant) -> Result<String> {
+        self.connect(deadline)?;
+        Ok(self.address.clone())
+    }
+
+    /// Runs a statement for its changes; rows that it yields are dropped.
+    pub(crate) fn exec(&mut self, statement: &Statement<'_>, deadline: Instant) -> Result<Changes> {
+        if statement.kind == Sql::BeginReadOnly {
+            return self.counted(Call::Transaction, |session| session.begin_read_only(deadline));
+        }
+        self.run(statement, deadline, |session| {
+            if statement.rows {
+                session.exec_prepared(statement, Params::NONE, deadline)
+            } else {
+                session.exec_sql(statement, deadline)
+            }
+        })
+    }
+
+    /// Runs all statements of a text and tells `ran` of each. What the last one of them that changes rows changed.
+    pub(super) fn exec_all(
+        &mut self,
+        sql: &str,
+        deadline: Instant,
+        mut ran: impl FnMut(&Self, &Statement<'_>),
+    ) -> Result<Changes> {
+        let (mut changes, mut kept) = (Changes::default(), false);
+        for statement in statements(sql) {
+            let done = self.exec(&statement, deadline);
+            ran(self, &statement);
+            let done = done.map_err(|error| if kept { self.behind_kept(error) } else { error })?;
+            kept |= failure::may_change(&statement) && !self.in_transaction();
+            if matches!(statement.kind, Sql::Insert | Sql::Change) {
+                changes = done;
+            }
+        }
+        Ok(changes)
+    }
+
+    fn behind_kept(&mut self, error: Error) -> Error {
+        // Its own code would promise that nothing was changed; the next call says it.
+        self.state.has_objects |= error.kind() == Kind::SettingsLost;
+        failure::behind_kept(error)
+    }
+
+    /// The same with parameters, for a statement that is kept.
+    pub(super) fn exec_with(
+        &mut self,
+        statement: &Statement<'_>,
+        params: Params<'_>,
+        deadline: Instant,
+    ) -> Result<Changes> {
+        if statement.controls_transaction() {
+            return self.exec(statement, deadline);
+        }
+        self.run(statement, deadline, |session| {
+            session.check_count(statement, params, deadline)?;
+            session.exec_prepared(statement, params, deadline)
+        })
+    }
+
+    /// Runs a statement for its rows.
+    pub(crate) fn query(&mut self, statement: &Statement<'_>, sink: Sink<'_>, deadline: Instant) -> Result<()> {
+        if statement.kind == Sql::BeginReadOnly {
+            return self.exec(statement, deadline).map(drop);
+        }
+        let taken = Cell::new(false);
+        let mut sink = |rows: &mut Rows<'_>| {
+            taken.set(true);
+            sink(rows)
+        };
+        self.run_until_taken(statement, deadline, &taken, |session| {
+            let fetched = match statement.kind {
+                Sql::Read => match session.fetch_direct(statement, &mut sink, deadline) {
+                    // It is one statement, so the text hides another reason; the prepared way tells.
+                    Err(Failed::Misreported) if !taken.get() => session.fetch_prepared(statement, &mut sink, deadline),
+                    fetched => fetched,
+                },
+                _ if statement.rows => session.fetch_prepared(statement, &mut sink, deadline),
+                _ => session.exec_sql(statement, deadline).map(|_| ()),
+            };
+            fetched.map_err(|failed| match taken.get() {
+                true => failure::behind_rows(statement, failed),
+                false => failed,
+            })
+        })
+    }
+
+    /// Runs a statement up to the first part of its rows. If more follow, the connection is lent out for them.
+    pub(super) fn start(
+        &mut self,
+        statement: &Statement<'_>,
+        params: Params<'_>,
+        keep: Keep,
+        part: &mut Part,
+        deadline: Instant,
+    ) -> Result<Option<Conn>> {
+        *part = Part::empty();
+        if statement.kind == Sql::BeginReadOnly {
+            return self.exec(statement, deadline).map(|_| None);
+        }
+        let started = self.run(statement, deadline, |session| {
+            if keep == Keep::Yes && !statement.controls_transaction() {
+                session.check_count(statement, params, deadline)?;
+            }
+            let most = session.most;
+            session.conn()?.take_at_most(most);
+            session.first_part(statement, params, keep, part, deadline)
+        });
+        let session = self.answering();
+        if started.is_ok() && !part.is_last() {
+            return Ok(session.conn.take());
+        }
+        // Other statements have no such limit, whatever became of this one.
+        session.conn.iter_mut().for_each(|conn| conn.take_at_most(u64::MAX));
+        started.map(|()| None)
+    }
+
+    /// Takes back a connection that was lent out: its rows ended, or failed.
+    pub(super) fn give_back(&mut self, mut conn: Conn) {
+        conn.take_at_most(u64::MAX);
+        self.answering().conn = Some(conn);
+    }
+
+    /// The rows of a statement failed after the first part.
+    pub(super) fn rows_failed(&mut self, statement: &Statement<'_>, failed: Failed, deadline: Instant) -> Error {
+        let session = self.answering();
+        let failed = match session.resolve(statement, failure::behind_rows(statement, failed), deadline) {
+            Ok(_) => Failed::Ended(failure::rows_are_lost()),
+            Err(failed) => failed,
+        };
+        let error = session.settle(statement, failed, deadline);
+        self.metrics().error(&error);
+        error
+    }
+
+    /// How many parameters a statement has; it is prepared for its first run.
+    pub(super) fn prepare(&mut self, statement: &Statement<'_>, deadline: Instant) -> Result<u64> {
+        if statement.controls_transaction() {
+            return Ok(0);
+        }
+        // What is kept from the last time would be given out even if the session has ended.
+        self.wake.check()?;
+        // To prepare is to read: it changes nothing, whatever the statement is.
+        self.counted(Call::Prepare, |session| {
+            let mut attempt = |session: &mut Self| Ok(session.prepared(statement, deadline)?.parameters);
+            match session.read_locally(statement, deadline, &Cell::new(false), &mut attempt) {
+                Answer::Local(parameters) => parameters,
+                Answer::Redirected | Answer::Leader => session.attempts(&statement.as_read(), deadline, attempt),
+            }
+        })
+    }
+
+    pub(super) fn metrics(&self) -> &Arc<Metrics> {
+        self.connector.metrics()
+    }
+
+    fn counted<T>(&mut self, call: Call, body: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let began = Instant::now();
+        let done = body(self);
+        self.metrics().call(call, began.elapsed(), done.as_ref().err());
+        done
+    }
+
+    pub(super) fn run<T: Default>(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+        attempt: impl FnMut(&mut Self) -> Attempt<T>,
+    ) -> Result<T> {
+        self.run_until_taken(statement, deadline, &Cell::new(false), attempt)
+    }
+
+    /// The same for a statement whose rows are handed out while it runs: once some are `taken`, it does not run again.
+    fn run_until_taken<T: Default>(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+        taken: &Cell<bool>,
+        mut attempt: impl FnMut(&mut Self) -> Attempt<T>,
+    ) -> Result<T> {
+        let dropping = self.before_drop(statement, deadline);
+        let done = self.counted(about(statement), |session| {
+            session.check_read_only(statement)?;
+            if let Some(copy) = session.copy.as_mut().filter(|copy| copy.in_transaction()) {
+                session.copy_answered = true;
+                return copy.session().attempts(statement, deadline, attempt);
+            }
+            let answer = session.read_locally(statement, deadline, taken, &mut attempt);
+            session.copy_answered = matches!(answer, Answer::Local(_));
+            match answer {
+                Answer::Local(done) => {
+                    session.metrics().add(session.reads.count(), u64::from(done.is_ok()));
+                    return done;
+                }
+                Answer::Redirected => session.metrics().add(Count::RedirectedReads, 1),
+                Answer::Leader => {}
+            }
+            let done = session.attempts_until_taken(statement, deadline, taken, attempt);
+            session.reads.note_leader();
+            done
+        });
+        if done.is_ok() {
+            self.after_drop(statement, dropping, deadline);
+        }
+        done
+    }
+
+    /// The frame around every statement: connection, retry, transaction.
+    pub(super) fn attempts<T: Default>(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+        attempt: impl FnMut(&mut Self) -> Attempt<T>,
+    ) -> Result<T> {
+        self.attempts_until_taken(statement, deadline, &Cell::new(false), attempt)
+    }
+
+    fn attempts_until_taken<T: Default>(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+        taken: &Cell<bool>,
+        mut attempt: impl FnMut(&mut Self) -> Attempt<T>,
+    ) -> Result<T> {
+        if let Transaction::Lost { reason, unknown } = &self.transaction {
+            if statement.kind == Sql::Rollback {
+                self.transaction = Transaction::None;
+                return Ok(T::default());
+            }
+            return Err(match unknown {
+                true => Error::new(
+                    Kind::Unknown,
+                    format!("the transaction was being committed ({reason}). Call ROLLBACK, then look what is there"),
+                ),
+                false => Error::new(
+                    Kind::TransactionLost,
+                    format!(
+                        "the transaction is gone ({reason}); nothing of it was kept. Call ROLLBACK, then begin again"
+                    ),
+                ),
+            });
+        }
+        check_text(statement.text)?;
+        let mut patience = BusyWait::new(self.busy.retries(), deadline);
+        // An attempt may lose it on the way, and what is left of the attempt must not run alone.
+        let inside = self.transaction.is_open();
+        let mut repeats = 0;
+        loop {
+            self.connect(deadline)?;
+            let failed = match self
+                .prepare_connection(statement, deadline)
+                .and_then(|()| attempt(self))
+            {
+                Ok(done) => {
+                    self.state.note(statement, inside);
+                    self.transaction.advance(&statement.kind);
+                    self.note_setting(statement);
+                    return Ok(done);
+                }
+                Err(failed) => failed,
+            };
+            let pause = match &failed {
+                // What was before it in the transaction would not be repeated. And beside this node's copy there is the leader.
+                _ if inside || self.role == Role::Copy => None,
+                Failed::NotRun(_) => {
+                    self.disconnect();
+                    (Instant::now() + RETRY_PAUSE < deadline).then_some(RETRY_PAUSE)
+                }
+                Failed::Ended(error) if error.kind() == Kind::Retry && !taken.get() && repeats < limits::REPEATS => {
+                    self.disconnect();
+                    repeats += 1;
+                    self.metrics()
+                        .add(Count::RepeatedWrites, failure::may_change(statement).into());
+                    (Instant::now() + RETRY_PAUSE < deadline).then_some(RETRY_PAUSE)
+                }
+                Failed::Refused(error) if error.sqlite_code() == code::BUSY as i32 => patience.next(),
+                _ => None,
+            };
+            match pause {
+                Some(pause) => {
+                    self.metrics().add(Count::Retries, 1);
+                    self.wake.pause(pause)?;
+                }
+                None => return Err(self.settle(statement, failed, deadline)),
+            }
+        }
+    }
+
+    /// Runs a read once. After most failures its connection is of no use any more.
+    pub(super) fn attempt_once<T>(
+        &mut self,
+        statement: &Statement<'_>,
+        deadline: Instant,
+        attempt: &mut impl FnMut(&mut Self) -> Attempt<T>,
+    ) -> Attempt<T> {
+        check_text(statement.text).map_err(Failed::Refused)?;
+        self.connect(deadline).map_err(Failed::NotRun)?;
+        let done = attempt(self);
+        if let Err(Failed::NotRun(_) | Failed::Ended(_) | Failed::Undecided { .. } | Failed::Woken { .. }) = &done {
+            self.disconnect();
+        }
+        done
+    }
+}
+
+/// What a statement is about, as it is counted.
+fn about(statement: &Statement<'_>) -> Call {
+    match statement.kind {
+        _ if statement.controls_transaction() => Call::Transaction,
+        Sql::Read => Call::Read,
+        _ => Call::Write,
+    }
+}

@@ -1,0 +1,89 @@
+//! Answers the PRAGMAs that the engine refuses: journal_mode, synchronous and busy_timeout.
+//!
+//! The leader runs a statement that returns the true value in their place, so they work with leaders of any release.
+
+use std::borrow::Cow;
+use std::time::{Duration, Instant};
+
+use crate::db::session::failure::{not_run, refused};
+use crate::db::session::{Attempt, Session};
+use crate::db::sql::{Setting, Statement};
+use crate::wire::{Params, Request, Response};
+
+/// How long a statement waits for the transactions of other sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Busy {
+    /// It is sent again for so long. Each time the leader waits as long as its own setting says.
+    Retries(Duration),
+    /// The setting of this process's node, which the leader probably has too.
+    OfNode(Duration),
+    /// PRAGMA busy_timeout: the whole wait. The leader is told.
+    Limit(Duration),
+}
+
+impl Busy {
+    /// How long a statement is sent again that found the database locked.
+    pub(super) fn retries(self) -> Duration {
+        match self {
+            Self::Retries(time) => time,
+            // A leader of ours has kept the statement waiting for all of this time; one of go-dqlite, or one with another
+            // setting, refuses it earlier. What is cut off sees to it that no second wait begins when the first one ends.
+            Self::OfNode(time) | Self::Limit(time) => time - time / 20,
+        }
+    }
+
+    fn time(self) -> Duration {
+        let (Self::Retries(time) | Self::OfNode(time) | Self::Limit(time)) = self;
+        time
+    }
+}
+
+impl Session {
+    /// Returns the text that the leader runs for a statement.
+    pub(super) fn text_for_leader<'a>(&self, statement: &Statement<'a>) -> Cow<'a, str> {
+        match statement.setting() {
+            None => statement.text.into(),
+            // SQLite, too, returns the mode that stays if it cannot change it.
+            Some(Setting::SetJournalMode) => "SELECT 'wal' AS journal_mode".into(),
+            // FULL: a commit returns when a majority has it on its disks.
+            Some(Setting::GetSynchronous) => "SELECT 2 AS synchronous".into(),
+            // SQLite ignores a PRAGMA that it does not know, and returns no rows.
+            Some(Setting::SetSynchronous) => "PRAGMA dqlitepy_nothing".into(),
+            Some(Setting::BusyTimeout(time)) => {
+                format!("SELECT {} AS timeout", time.unwrap_or(self.busy.time()).as_millis()).into()
+            }
+        }
+    }
+
+    /// Keeps the setting of a statement that has succeeded. It holds on later connections too.
+    pub(super) fn note_setting(&mut self, statement: &Statement<'_>) {
+        if let Some(Setting::BusyTimeout(Some(time))) = statement.setting() {
+            self.busy = Busy::Limit(time);
+        }
+    }
+
+    /// Tells the leader how long this connection waits, unless it knows (vendor/glue/gateway/pragmas.c). Leaders of other
+    /// releases ignore the PRAGMA.
+    pub(super) fn send_busy_limit(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
+        let limit = match self.busy {
+            Busy::Limit(time) => Some(time),
+            Busy::Retries(_) | Busy::OfNode(_) => None,
+        };
+        if limit == self.sent_busy_limit {
+            return Ok(());
+        }
+        let value = limit.map_or("-1".to_owned(), |time| time.as_millis().to_string());
+        let sql = format!("PRAGMA dqlitepy_busy_timeout = {value}");
+        let request = Request::ExecSql {
+            db: 0,
+            sql: sql.as_bytes(),
+            params: Params::NONE,
+        };
+        let response = self.conn()?.call(&request, deadline);
+        if let Response::Failure { code, message } = response.map_err(|broken| not_run(&broken))? {
+            return Err(refused(&statement.as_read(), code, message));
+        }
+        self.sent_busy_limit = limit;
+        Ok(())
+    }
+}

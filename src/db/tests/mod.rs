@@ -1,0 +1,4 @@
+//! Tests sessions against a fake engine.
+
+pub(super) mod fake;
+mod random;

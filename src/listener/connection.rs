@@ -1,0 +1,295 @@
+//! Handles one client before the engine serves it and after the engine has finished with it.
+
+use std::io;
+use std::mem;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use socket2::Socket;
+
+use crate::net::sys::{Interest, Ready};
+use crate::tls::{FIRST_BYTE, Fault, NEEDS_TLS, Reason, Tls};
+use crate::wire::{self, Refused};
+
+use super::inbound::{Greeting, PARSE, Step};
+use super::permissions::NOT_AUTHORISED;
+use super::reactor::Context;
+use super::served;
+use super::socket::{End, Read};
+
+/// How much room is made at a time for a first request: a header may announce what never comes.
+const GROWTH: usize = 4 << 10;
+
+/// The code of a JOIN that the node does not follow: SQLite's for an error without a better one.
+const REFUSED: u64 = 1;
+
+pub(super) struct Connection {
+    id: u64,
+    client: End,
+    phase: Phase,
+    /// The engine serves it, or has: it counts towards the listener's limit.
+    is_counted: bool,
+    manner: Encryption,
+    deadline: Option<Instant>,
+}
+
+/// Whether the connection is encrypted, which its first byte tells.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Encryption {
+    Unknown {
+        takes_plain: bool,
+    },
+    Accepted,
+    /// The connection is not encrypted and should be. The client learns that with the answer to its first request.
+    Unwanted,
+}
+
+enum Phase {
+    /// It has yet to say something valid.
+    Greeting(Greeting),
+    /// The engine serves it, on a descriptor of its own.
+    Served {
+        /// The client will send no more, and has perhaps gone.
+        ended: bool,
+    },
+    /// The engine has closed, or never had it; the client takes our last words, of which so many are gone.
+    Flushing { last_words: Vec<u8>, sent: usize },
+    /// The client has been told that it was all, and has time to read it.
+    Lingering,
+}
+
+/// What becomes of a connection after it was served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    /// Nothing to do until epoll says so.
+    Wait,
+    Close,
+}
+
+impl Connection {
+    pub(super) fn new(id: u64, client: Socket, cx: &Context) -> io::Result<Self> {
+        let takes_plain = cx.takes_plain(&client);
+        Ok(Self {
+            id,
+            client: End::new(client, id, &cx.epoll)?,
+            phase: Phase::Greeting(Greeting::default()),
+            is_counted: false,
+            manner: Encryption::Unknown { takes_plain },
+            deadline: Some(cx.now + cx.limits.handshake),
+        })
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// Whether it has yet to say something valid.
+    pub(super) fn in_handshake(&self) -> bool {
+        matches!(self.phase, Phase::Greeting(_))
+    }
+
+    pub(super) fn is_counted(&self) -> bool {
+        self.is_counted
+    }
+
+    /// Whether the engine serves somebody who will say no more.
+    pub(super) fn has_ended(&self) -> bool {
+        matches!(self.phase, Phase::Served { ended: true })
+    }
+
+    /// Whether the client's certificate has lost its rights since the handshake.
+    pub(super) fn is_locked_out(&self, tls: Option<&Tls>) -> bool {
+        self.client.is_locked_out(tls)
+    }
+
+    /// Does what epoll's report makes possible.
+    pub(super) fn client_ready(&mut self, ready: Ready, cx: &mut Context) -> Next {
+        if ready.broken() {
+            return Next::Close;
+        }
+        match &mut self.phase {
+            Phase::Greeting(_) => self.greet(cx),
+            Phase::Served { ended } => {
+                *ended |= ready.ended();
+                Next::Wait
+            }
+            Phase::Flushing { .. } => self.flush(cx),
+            Phase::Lingering => self.ignore(),
+        }
+    }
+
+    /// Reads exactly up to the end of the first request, and looks at it.
+    fn greet(&mut self, cx: &mut Context) -> Next {
+        while let Phase::Greeting(greeting) = &mut self.phase {
+            if let (Encryption::Unknown { takes_plain }, Some(first)) = (self.manner, greeting.buffer().first()) {
+                self.manner = match (*first == FIRST_BYTE, &cx.tls) {
+                    (true, Some(tls)) => {
+                        let came = mem::take(greeting.buffer());
+                        match tls.accept().map(|session| self.client.encrypt(session, &came)) {
+                            Ok(Ok(())) => Encryption::Accepted,
+                            Ok(Err(fault)) => return self.fail(&fault, cx),
+                            Err(_) => return Next::Close,
+                        }
+                    }
+                    (true, None) => return self.refuse(PARSE, "this node does not use TLS", cx),
+                    (false, _) if takes_plain => Encryption::Accepted,
+                    (false, _) => Encryption::Unwanted,
+                };
+                continue;
+            }
+            let step = greeting.step(cx.limits.first_request);
+            if self.manner == Encryption::Unwanted
+                && matches!(step, Step::Request | Step::Link { .. } | Step::Join { .. })
+            {
+                cx.count_handshake(Some(Reason::Plain));
+                let message =
+                    format!("{NEEDS_TLS}: give the client a certificate (DQLITEPY_TLS_CERT and DQLITEPY_TLS_KEY)");
+                return self.refuse(NOT_AUTHORISED, &message, cx);
+            }
+            if matches!(step, Step::Request | Step::Link { .. } | Step::Join { .. }) {
+                let permitted = match self.client.rights() {
+                    Ok(rights) => greeting.check_rights(rights),
+                    Err(fault) => return self.fail(&fault, cx),
+                };
+                match permitted {
+                    Err(_) if matches!(step, Step::Link { .. }) => {
+                        cx.tell_refused("a certificate for clients was used for a raft connection");
+                        return turn_away(cx);
+                    }
+                    Err(Refused { code, message }) => return self.refuse(code, &message, cx),
+                    // The pools may have changed during the handshake.
+                    Ok(()) if self.client.is_locked_out(cx.tls.as_deref()) => return turn_away(cx),
+                    Ok(()) => {}
+                }
+            }
+            match step {
+                Step::More(lacking) => {
+                    let buffer = greeting.buffer();
+                    buffer.reserve_exact(lacking.min(GROWTH));
+                    match self.client.read(buffer, lacking) {
+                        Read::Some => {}
+                        Read::Nothing => return Next::Wait,
+                        Read::End => return Next::Close,
+                        Read::Failed(fault) => return self.fail(&fault, cx),
+                    }
+                }
+                Step::Request | Step::Join { .. } | Step::Refused(_) if cx.is_full() => return turn_away(cx),
+                Step::Request => return self.hand_over(cx),
+                Step::Link { id, address } if (cx.admit)(id, &address) => {
+                    return self.hand_over(cx);
+                }
+                Step::Join { id, leader } => {
+                    let mut answer = Vec::new();
+                    match (cx.join)(id, &leader) {
+                        Ok(()) => wire::encode_empty(&mut answer),
+                        Err(refused) => wire::encode_failure(REFUSED, refused.message(), &mut answer),
+                    }
+                    return self.part(answer, cx);
+                }
+                Step::Link { .. } | Step::Stranger => return turn_away(cx),
+                Step::Refused(Refused { code, message }) => return self.refuse(code, &message, cx),
+            }
+        }
+        Next::Wait
+    }
+
+    fn refuse(&mut self, code: u64, message: &str, cx: &mut Context) -> Next {
+        cx.count_refused();
+        let mut failure = Vec::new();
+        wire::encode_failure(code, message, &mut failure);
+        self.part(failure, cx)
+    }
+
+    /// The client has been sent the reason, in TLS's own words, and needs time to read it.
+    fn fail(&mut self, fault: &Fault, cx: &mut Context) -> Next {
+        cx.count_refused();
+        cx.count_handshake(Some(fault.reason));
+        cx.tell_refused(fault);
+        self.part(Vec::new(), cx)
+    }
+
+    /// From here on the engine reads and writes. Of the client's end epoll still tells.
+    fn hand_over(&mut self, cx: &mut Context) -> Next {
+        let rights = match self.client.rights() {
+            Ok(rights) => rights,
+            Err(fault) => return self.fail(&fault, cx),
+        };
+        let Phase::Greeting(greeting) = &mut self.phase else {
+            return Next::Close;
+        };
+        let session = self.client.session().cloned();
+        if session.is_some() {
+            cx.count_handshake(None);
+        }
+        let copy = match self.client.copy() {
+            Ok(copy) if self.client.watch(Interest::END, &cx.epoll).is_ok() => copy,
+            _ => return turn_away(cx),
+        };
+        let first = mem::take(greeting.buffer());
+        let check = served::check(self.id, cx.limits.request, rights, Arc::clone(&cx.shared));
+        // Without an engine the connection is closed, which a client takes as a reason to look for another node.
+        match (cx.engine)(copy, &first, check, session) {
+            Ok(()) => {
+                self.phase = Phase::Served { ended: false };
+                self.is_counted = true;
+                cx.served += 1;
+                self.deadline = None;
+                Next::Wait
+            }
+            Err(_) => Next::Close,
+        }
+    }
+
+    /// The last words, after which the connection ends.
+    pub(super) fn part(&mut self, last_words: Vec<u8>, cx: &mut Context) -> Next {
+        self.phase = Phase::Flushing {
+            last_words: self.client.seal(last_words),
+            sent: 0,
+        };
+        self.set_deadline(cx.limits.drain, cx);
+        self.flush(cx)
+    }
+
+    fn flush(&mut self, cx: &mut Context) -> Next {
+        let Phase::Flushing { last_words, sent } = &mut self.phase else {
+            return Next::Wait;
+        };
+        while let Some(rest) = last_words.get(*sent..).filter(|rest| !rest.is_empty()) {
+            match self.client.write(rest) {
+                Ok(0) => return self.watch(Interest::WRITE_LEVEL, cx),
+                Ok(count) => *sent += count,
+                Err(_) => return Next::Close,
+            }
+        }
+        // Closed in our direction only: the client's end, which may have come already, is then the last thing.
+        self.client.end_writes();
+        self.phase = Phase::Lingering;
+        self.set_deadline(cx.limits.linger, cx);
+        self.watch(Interest::READ_LEVEL, cx)
+    }
+
+    fn watch(&self, interest: Interest, cx: &Context) -> Next {
+        match self.client.watch(interest, &cx.epoll) {
+            Ok(()) => Next::Wait,
+            Err(_) => Next::Close,
+        }
+    }
+
+    fn ignore(&self) -> Next {
+        match self.client.read_plain(&mut Vec::with_capacity(GROWTH), GROWTH) {
+            Read::Some | Read::Nothing => Next::Wait,
+            Read::End | Read::Failed(_) => Next::Close,
+        }
+    }
+
+    fn set_deadline(&mut self, after: Duration, cx: &mut Context) {
+        let deadline = cx.now + after;
+        self.deadline = Some(deadline);
+        cx.wake_at(deadline);
+    }
+}
+
+fn turn_away(cx: &Context) -> Next {
+    cx.count_refused();
+    Next::Close
+}

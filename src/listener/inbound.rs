@@ -1,0 +1,150 @@
+//! Checks the requests that a client sends, without I/O.
+//!
+//! The engine trusts its clients. A few bytes can crash it, block it or take the vote from a member. A database whose name
+//! ends in `-wal` or `-journal` is another name of the one without, so that acknowledged writes are lost.
+// Switch: checks
+// Test: wire.py test_header_of_gigabytes, test_bad_requests, test_zero_words, test_names_that_are_others_to_the_engine
+
+use super::permissions;
+use crate::tls::Rights;
+use crate::wire::{self, HEADER_LEN, Header, Refused, Request};
+
+const WORD: usize = 8;
+
+/// SQLite's code for something too big, and the engine's for a request that cannot be read.
+const TOO_BIG: u64 = 18;
+pub(super) const PARSE: u64 = 1005;
+
+/// What the bytes so far amount to.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Nothing can be said before so many bytes more are there.
+    More(usize),
+    /// A request of a client, whole and in order.
+    Request,
+    /// The connection wants to be a raft link, or to carry heartbeats.
+    Link { id: u64, address: String },
+    /// The node is asked to join the cluster of that leader.
+    Join { id: u64, leader: String },
+    /// A request that must not reach the engine.
+    Refused(Refused),
+    /// The first word is none that a client of dqlite sends.
+    Stranger,
+}
+
+/// The version word and the first request. Not a byte of what follows is taken, so that the engine can go on from there.
+#[derive(Default)]
+pub(super) struct Greeting {
+    bytes: Vec<u8>,
+}
+
+impl Greeting {
+    /// Where arriving bytes are to be appended, never more than [`Step::More`] asked for.
+    pub(super) fn buffer(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
+    }
+
+    /// Fails if the request, which is whole and in order, needs more rights.
+    pub(super) fn check_rights(&self, rights: Rights) -> Result<(), Refused> {
+        let head = self.bytes.get(WORD..).and_then(<[u8]>::first_chunk);
+        head.map_or(Ok(()), |head| permissions::check_request(rights, Header::parse(head)))
+    }
+
+    pub(super) fn step(&self, limit: u64) -> Step {
+        let missing = |end: usize| Step::More(end.saturating_sub(self.bytes.len()));
+        let Some((version, rest)) = self.bytes.split_first_chunk() else {
+            return missing(WORD);
+        };
+        if !matches!(u64::from_le_bytes(*version), wire::VERSION | wire::VERSION_LEGACY) {
+            return Step::Stranger;
+        }
+        if cfg!(without = "checks") {
+            return Step::Request;
+        }
+        let Some((head, body)) = rest.split_first_chunk() else {
+            return missing(WORD + HEADER_LEN);
+        };
+        let header = match check_header(head, limit) {
+            Ok(header) => header,
+            Err(refused) => return Step::Refused(refused),
+        };
+        let length = usize::try_from(header.body_len()).unwrap_or(usize::MAX);
+        if body.len() < length {
+            return Step::More(length - body.len());
+        }
+        match Request::decode(header, body) {
+            Err(refused) => Step::Refused(refused),
+            Ok(Request::Connect { id, address } | Request::Pulse { id, address }) => match str::from_utf8(address) {
+                Ok(address) => Step::Link {
+                    id,
+                    address: address.to_owned(),
+                },
+                Err(_) => Step::Refused(parse("the address of a member: not UTF-8")),
+            },
+            Ok(Request::Join { id, leader }) => match str::from_utf8(leader) {
+                Ok(leader) => Step::Join {
+                    id,
+                    leader: leader.to_owned(),
+                },
+                Err(_) => Step::Refused(parse("JOIN: leader: not UTF-8")),
+            },
+            Ok(_) => Step::Request,
+        }
+    }
+}
+
+/// The requests behind the first.
+#[derive(Default)]
+pub(super) struct LaterRequests {
+    header: Option<Header>,
+}
+
+impl LaterRequests {
+    /// All that a header can be refused for, before there is room for its body.
+    pub(super) fn header(&mut self, bytes: &[u8; HEADER_LEN], limit: u64, rights: Rights) -> Result<(), Refused> {
+        if cfg!(without = "checks") {
+            return Ok(());
+        }
+        let header = check_header(bytes, limit)?;
+        if header.comes_first() {
+            return Err(parse(
+                "CONNECT, JOIN and PULSE: only the first request of a connection may be one",
+            ));
+        }
+        permissions::check_request(rights, header)?;
+        self.header = Some(header);
+        Ok(())
+    }
+
+    /// The body that belongs to the last header.
+    pub(super) fn body(&mut self, body: &[u8]) -> Result<(), Refused> {
+        self.header
+            .take()
+            .map_or(Ok(()), |header| Request::decode(header, body).map(drop))
+    }
+}
+
+fn check_header(bytes: &[u8; HEADER_LEN], limit: u64) -> Result<Header, Refused> {
+    let header = Header::parse(bytes);
+    header.check_request()?;
+    if header.body_len() > limit {
+        return Err(Refused {
+            code: TOO_BIG,
+            message: format!(
+                "a request of {} bytes, where at most {limit} are taken",
+                header.body_len()
+            ),
+        });
+    }
+    Ok(header)
+}
+
+fn parse(message: &str) -> Refused {
+    Refused {
+        code: PARSE,
+        message: message.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

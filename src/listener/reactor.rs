@@ -1,0 +1,332 @@
+//! Runs the listener's thread, which waits for sockets and deadlines.
+
+use std::collections::HashMap;
+use std::io;
+use std::mem;
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use socket2::Socket;
+
+use crate::error::{Error, Result};
+use crate::log;
+use crate::net::sys::{self, Epoll, Events, Ready};
+use crate::net::{ListenSocket, tune_tcp};
+use crate::tls::{Reason, Tls};
+
+use super::accept::{Acceptor, Arrival};
+use super::connection::{Connection, Next};
+use super::{Admit, Closed, Engine, Join, Limits, ListenerState, Options};
+
+/// Reports taken from epoll at a time.
+const EVENTS: usize = 256;
+
+/// How often to look whether there still is an epoll instance to wait for.
+const LOOK: Duration = Duration::from_secs(5);
+
+/// Connections accepted before those that exist get their turn.
+const ACCEPTS: usize = 64;
+
+/// Descriptors that a connection costs the process: ours and the engine's.
+const DESCRIPTORS: u64 = 2;
+
+/// How often the log says that connections are refused.
+const TELL_AGAIN: Duration = Duration::from_secs(10);
+
+/// The user id that the kernel reports for users of another user namespace.
+const NOBODY: u32 = 65_534;
+
+/// What epoll's tokens mean that are not the number of a connection.
+const WAKE: u64 = 0;
+const LISTENERS: u64 = 1;
+
+#[derive(Default)]
+struct Told {
+    at: Option<Instant>,
+    since: u64,
+}
+
+/// Users that could read this process's key anyway.
+fn is_trusted(user: Option<u32>) -> bool {
+    user.is_some_and(|user| user == 0 || (user == sys::user() && user != NOBODY))
+}
+
+/// What the connections share.
+pub(super) struct Context {
+    pub(super) epoll: Epoll,
+    pub(super) limits: Limits,
+    pub(super) admit: Admit,
+    pub(super) join: Join,
+    pub(super) engine: Engine,
+    pub(super) tls: Option<Arc<Tls>>,
+    told: Told,
+    /// Connections that the engine serves, or has served and that are still there.
+    pub(super) served: usize,
+    /// Clients find room below so many. Those who have not said anything valid yet take none of it, however many they are.
+    most: usize,
+    /// The time of this turn of the loop.
+    pub(super) now: Instant,
+    pub(super) shared: Arc<ListenerState>,
+    wake_at: Option<Instant>,
+}
+
+impl Context {
+    pub(super) fn count_refused(&self) {
+        self.shared.refused.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// There is room only for raft links.
+    pub(super) fn is_full(&self) -> bool {
+        self.served >= self.most
+    }
+
+    /// Whether a client may do without TLS: while the cluster moves to it, and on the Unix socket beside a loopback port, where
+    /// the kernel says whose process it is.
+    pub(super) fn takes_plain(&self, client: &Socket) -> bool {
+        let Some(tls) = &self.tls else { return true };
+        let is_neighbour = || client.local_addr().is_ok_and(|address| address.is_unix());
+        tls.accepts_plain() || (is_neighbour() && is_trusted(sys::peer_user(client)))
+    }
+
+    pub(super) fn count_handshake(&self, failure: Option<Reason>) {
+        if let Some(tls) = &self.tls {
+            tls.count(failure);
+        }
+    }
+
+    /// Writes to the log why a client was refused. A stranger can cause as many refusals as it likes, so there is a line in a
+    /// while.
+    pub(super) fn tell_refused(&mut self, why: impl std::fmt::Display) {
+        if self.told.at.is_some_and(|at| self.now - at < TELL_AGAIN) {
+            self.told.since += 1;
+            return;
+        }
+        log::warn(format_args!(
+            "a connection was refused: {why} ({} more since the last line)",
+            self.told.since
+        ));
+        self.told = Told {
+            at: Some(self.now),
+            since: 0,
+        };
+    }
+
+    /// Connections are looked at for deadlines no later than this.
+    pub(super) fn wake_at(&mut self, deadline: Instant) {
+        self.wake_at = earliest(self.wake_at, Some(deadline));
+    }
+}
+
+pub(super) struct Reactor {
+    cx: Context,
+    acceptors: Vec<Acceptor>,
+    connections: HashMap<u64, Connection>,
+    /// Never used twice, so that what is told of a connection that is gone finds nothing.
+    next_id: u64,
+    /// The generation of the certificates against which the connections were last checked.
+    generation: u64,
+}
+
+impl Reactor {
+    pub(super) fn new(listener: ListenSocket, options: Options, shared: Arc<ListenerState>) -> Result<Self> {
+        let failed = |error: io::Error| Error::internal(format!("opening the listener: {error}"));
+        let epoll = Epoll::new().map_err(failed)?;
+        epoll
+            .add(&shared.wake, WAKE, sys::Interest::READ_LEVEL)
+            .map_err(failed)?;
+        let acceptors: Vec<_> = (LISTENERS..)
+            .zip(listener.into_sockets())
+            .map(|(token, socket)| Acceptor::new(socket, token, &epoll))
+            .collect::<io::Result<_>>()
+            .map_err(failed)?;
+        let affordable = sys::descriptor_limit() / 2 / DESCRIPTORS;
+        let most = usize::try_from(affordable)
+            .unwrap_or(usize::MAX)
+            .min(options.limits.connections);
+        Ok(Self {
+            cx: Context {
+                epoll,
+                now: Instant::now(),
+                limits: options.limits,
+                admit: options.admit,
+                join: options.join,
+                engine: options.engine,
+                tls: options.tls,
+                told: Told::default(),
+                served: 0,
+                most,
+                wake_at: None,
+                shared,
+            },
+            next_id: LISTENERS + acceptors.len() as u64,
+            acceptors,
+            connections: HashMap::new(),
+            generation: 0,
+        })
+    }
+
+    pub(super) fn run(mut self) {
+        let mut events = Events::with_capacity(EVENTS);
+        while !self.cx.shared.stop.load(Ordering::Acquire) {
+            // This fails only if somebody closed our descriptors; a loop without them would spin.
+            if self.cx.epoll.wait(&mut events, Some(self.timeout())).is_err() {
+                break;
+            }
+            self.cx.now = Instant::now();
+            self.lock_out();
+            for index in 0..events.len() {
+                if let Some(ready) = events.get(index) {
+                    self.handle(ready);
+                }
+            }
+            if self.cx.wake_at.is_some_and(|at| at <= self.cx.now) {
+                self.sweep();
+            }
+            for acceptor in &mut self.acceptors {
+                acceptor.resume(self.cx.now, &self.cx.epoll);
+            }
+        }
+        self.cx.shared.open.store(0, Ordering::Relaxed);
+    }
+
+    /// Closes the connections of clients whose authority has left its pool.
+    fn lock_out(&mut self) {
+        let tls = self.cx.tls.as_deref();
+        let generation = tls.map_or(0, Tls::generation);
+        if mem::replace(&mut self.generation, generation) == generation {
+            return;
+        }
+        let connections = self.connections.iter();
+        let locked_out = connections.filter(|(_, connection)| connection.is_locked_out(tls));
+        for id in locked_out.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.remove(id);
+        }
+    }
+
+    /// How long nothing is to be done unless epoll says so. It says nothing any more if the host has closed our descriptors.
+    fn timeout(&self) -> Duration {
+        let paused = self.acceptors.iter().map(Acceptor::paused_until);
+        let next = paused.fold(self.cx.wake_at, earliest);
+        next.map_or(LOOK, |next| next.saturating_duration_since(Instant::now()).min(LOOK))
+    }
+
+    fn handle(&mut self, ready: Ready) {
+        match ready.token {
+            WAKE => {
+                self.cx.shared.wake.clear();
+                let left = mem::take(&mut *self.cx.shared.left.lock());
+                for Closed { id, last_words } in left {
+                    self.serve(id, |connection, cx| connection.part(last_words, cx));
+                }
+            }
+            token => match token
+                .checked_sub(LISTENERS)
+                .and_then(|index| usize::try_from(index).ok())
+            {
+                Some(index) if index < self.acceptors.len() => self.accept(index),
+                _ => self.serve(token, |connection, cx| connection.client_ready(ready, cx)),
+            },
+        }
+    }
+
+    /// Serves one connection. A panic in there, be it of a decoder or of `admit`, costs that
+    /// connection only.
+    fn serve(&mut self, id: u64, work: impl FnOnce(&mut Connection, &mut Context) -> Next) {
+        let Some(connection) = self.connections.get_mut(&id) else {
+            return;
+        };
+        let cx = &mut self.cx;
+        match panic::catch_unwind(AssertUnwindSafe(|| work(connection, cx))) {
+            Ok(Next::Wait) => {}
+            Ok(Next::Close) | Err(_) => self.remove(id),
+        }
+    }
+
+    fn remove(&mut self, id: u64) {
+        if self.connections.remove(&id).is_some_and(|gone| gone.is_counted()) {
+            self.cx.served -= 1;
+        }
+        self.count_open();
+    }
+
+    fn count_open(&self) {
+        let open = self.connections.len() as u64;
+        self.cx.shared.open.store(open, Ordering::Relaxed);
+    }
+
+    fn accept(&mut self, index: usize) {
+        for _ in 0..ACCEPTS {
+            let Some(acceptor) = self.acceptors.get_mut(index) else {
+                return;
+            };
+            match acceptor.accept(self.cx.now, &self.cx.epoll) {
+                Arrival::Nothing => return,
+                Arrival::Vanished => {}
+                Arrival::TurnedAway => self.cx.count_refused(),
+                Arrival::Connection(stream) => self.admit(stream),
+            }
+        }
+    }
+
+    /// Takes a connection in, if there is room.
+    fn admit(&mut self, stream: Socket) {
+        if self.cx.is_full() {
+            self.evict(Connection::has_ended);
+        }
+        if self.connections.len() >= self.cx.most + self.cx.limits.links && !self.evict(Connection::in_handshake) {
+            // Left in the queue instead, it would keep out those that come when there is room.
+            return self.cx.count_refused();
+        }
+        // Settings that fail on a connection that is already dead are of no interest.
+        let _ = tune_tcp(&stream);
+        let id = self.next_id;
+        self.next_id += 1;
+        if let Ok(connection) = Connection::new(id, stream, &self.cx) {
+            self.cx.wake_at = earliest(self.cx.wake_at, connection.deadline());
+            self.connections.insert(id, connection);
+            self.cx.shared.accepted.fetch_add(1, Ordering::Relaxed);
+            self.count_open();
+        }
+    }
+
+    /// Makes room by closing the oldest connection of a kind: one whose client will say no more, though the engine has not
+    /// done what it asked for, or one that has said nothing valid yet. A real peer says it at once, so silent connections
+    /// cannot keep it out.
+    fn evict(&mut self, kind: fn(&Connection) -> bool) -> bool {
+        let candidates = self.connections.iter().filter(|(_, connection)| kind(connection));
+        let Some(oldest) = candidates.map(|(id, _)| *id).min() else {
+            return false;
+        };
+        self.cx.count_refused();
+        self.remove(oldest);
+        true
+    }
+
+    /// Closes the connections whose deadline has passed, and finds the next one.
+    fn sweep(&mut self) {
+        let now = self.cx.now;
+        let mut late = Vec::new();
+        self.cx.wake_at = None;
+        for (id, connection) in &self.connections {
+            match connection.deadline() {
+                Some(deadline) if deadline <= now => late.push((*id, connection.in_handshake())),
+                other => self.cx.wake_at = earliest(self.cx.wake_at, other),
+            }
+        }
+        for (id, silent) in late {
+            if silent {
+                self.cx.count_refused();
+            }
+            self.remove(id);
+        }
+    }
+}
+
+fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some(a.min(b)),
+        (a, b) => a.or(b),
+    }
+}

@@ -1,0 +1,74 @@
+//! Checks the requests of a connection that the engine serves, on the engine's thread.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use crate::engine::visit::{Check, Event, ReadOnly};
+use crate::tls::Rights;
+use crate::wire::{self, Refused};
+
+use super::inbound::LaterRequests;
+use super::permissions::ReaderPragmas;
+use super::{Closed, ListenerState};
+
+/// SQLite's code for running out of memory.
+const NO_MEMORY: u64 = 7;
+
+struct Served {
+    id: u64,
+    limit: u64,
+    rights: Rights,
+    later: LaterRequests,
+    last_words: Vec<u8>,
+    shared: Arc<ListenerState>,
+}
+
+/// The checks that the engine asks for on the connection of this number. Its requests may be `limit` bytes long, and its
+/// client has these rights.
+pub(super) fn check(id: u64, limit: u64, rights: Rights, shared: Arc<ListenerState>) -> Check {
+    let mut visit = Served {
+        id,
+        limit,
+        rights,
+        later: LaterRequests::default(),
+        last_words: Vec::new(),
+        shared,
+    };
+    Check {
+        ask: Box::new(move |moment| visit.ask(moment)),
+        read_only: (rights == Rights::Reader).then(ReadOnly::with::<ReaderPragmas>),
+    }
+}
+
+impl Served {
+    fn ask(&mut self, moment: Event<'_>) -> bool {
+        let checked = match moment {
+            Event::Header(bytes) => self.later.header(bytes, self.limit, self.rights),
+            Event::Body(body) => self.later.body(body),
+            Event::Flooded => Err(Refused {
+                code: NO_MEMORY,
+                message: "too much is arriving at this node at once, try again later".to_owned(),
+            }),
+            Event::Paused => {
+                self.shared.refused.fetch_add(1, Ordering::Relaxed);
+                return false;
+            }
+        };
+        if let Err(refused) = &checked {
+            self.shared.refused.fetch_add(1, Ordering::Relaxed);
+            wire::encode_failure(refused.code, &refused.message, &mut self.last_words);
+        }
+        checked.is_ok()
+    }
+}
+
+impl Drop for Served {
+    /// The engine has closed its copy of the socket; what is left to be said is the listener's.
+    fn drop(&mut self) {
+        self.shared.left.lock().push(Closed {
+            id: self.id,
+            last_words: std::mem::take(&mut self.last_words),
+        });
+        self.shared.wake.signal();
+    }
+}

@@ -1,0 +1,161 @@
+//! Reads and writes a client's socket without blocking, with or without TLS.
+
+use std::io;
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use socket2::Socket;
+
+use crate::net::sys::{self, Epoll, Interest};
+use crate::tls::{Fault, Rights, Session, SharedSession, Tls};
+
+/// Size of one read from a TLS connection before the engine has it. Handshakes are short.
+const INCOMING: usize = 4 << 10;
+
+/// A non-blocking socket, registered once.
+pub(super) struct End {
+    socket: Socket,
+    token: u64,
+    /// None: what is sent is sent as it is.
+    session: Option<SharedSession>,
+}
+
+/// What a read found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Read {
+    Some,
+    Nothing,
+    /// No more will come: an orderly end, or an error.
+    End,
+    /// The handshake failed.
+    Failed(Fault),
+}
+
+impl End {
+    pub(super) fn new(socket: Socket, token: u64, epoll: &Epoll) -> io::Result<Self> {
+        epoll.add(&socket, token, Interest::READ_LEVEL)?;
+        Ok(Self {
+            socket,
+            token,
+            session: None,
+        })
+    }
+
+    pub(super) fn watch(&self, interest: Interest, epoll: &Epoll) -> io::Result<()> {
+        epoll.modify(&self.socket, self.token, interest)
+    }
+
+    /// Another descriptor of the same socket, for the engine.
+    pub(super) fn copy(&self) -> io::Result<OwnedFd> {
+        self.socket.try_clone().map(OwnedFd::from)
+    }
+
+    /// Appends at most `most` bytes, no more than fit into the spare capacity. Neither may be zero.
+    pub(super) fn read(&self, buffer: &mut Vec<u8>, most: usize) -> Read {
+        match &self.session {
+            Some(session) => self.read_secure(&mut session.lock(), buffer, most),
+            None => self.read_plain(buffer, most),
+        }
+    }
+
+    /// From now on the connection is encrypted; `came` are the first bytes of the client's side of it.
+    pub(super) fn encrypt(&mut self, mut session: Session, came: &[u8]) -> Result<(), Fault> {
+        session.receive(came)?;
+        self.session = Some(Arc::new(Mutex::new(session)));
+        Ok(())
+    }
+
+    pub(super) fn session(&self) -> Option<&SharedSession> {
+        self.session.as_ref()
+    }
+
+    /// The client's permissions, by its certificate.
+    pub(super) fn rights(&self) -> Result<Rights, Fault> {
+        let session = self.session.as_ref();
+        session.map_or(Ok(Rights::Member), |session| session.lock().rights())
+    }
+
+    /// Whether the node's pools no longer grant the client's rights.
+    pub(super) fn is_locked_out(&self, tls: Option<&Tls>) -> bool {
+        let both = tls.zip(self.session.as_ref());
+        both.is_some_and(|(tls, session)| !tls.still_grants(&mut session.lock()))
+    }
+
+    fn read_secure(&self, session: &mut Session, buffer: &mut Vec<u8>, most: usize) -> Read {
+        loop {
+            let start = buffer.len();
+            buffer.resize(start + most.min(buffer.capacity() - start), 0);
+            let came = session.read(&mut buffer[start..]);
+            buffer.truncate(start + came);
+            if came > 0 {
+                return Read::Some;
+            }
+            if session.has_ended() {
+                return Read::End;
+            }
+            let mut incoming = [0; INCOMING];
+            let taken = match sys::receive(&self.socket, &mut incoming, false) {
+                Ok(0) => return Read::End,
+                Ok(count) => session.receive(&incoming[..count]),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Read::Nothing,
+                Err(_) => return Read::End,
+            };
+            // A fresh socket takes all of a handshake. Who does not read is no client.
+            let answer = session.take_outgoing();
+            let is_sent = answer.is_empty() || self.write(&answer).is_ok_and(|sent| sent == answer.len());
+            match taken {
+                Err(fault) => return Read::Failed(fault),
+                Ok(()) if !is_sent => return Read::End,
+                Ok(()) => {}
+            }
+        }
+    }
+
+    /// Last bytes as the socket has to take them.
+    pub(super) fn seal(&self, last_words: Vec<u8>) -> Vec<u8> {
+        let Some(session) = &self.session else {
+            return last_words;
+        };
+        let mut session = session.lock();
+        session.write(&last_words);
+        session.end();
+        session.take_outgoing()
+    }
+
+    /// Reads as `read` does, and leaves the bytes as they came.
+    pub(super) fn read_plain(&self, buffer: &mut Vec<u8>, most: usize) -> Read {
+        match sys::receive_more(&self.socket, buffer, most) {
+            Ok(0) => Read::End,
+            Ok(_) => Read::Some,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Read::Nothing,
+            Err(_) => Read::End,
+        }
+    }
+
+    /// Writes what the socket takes now; how much that was.
+    pub(super) fn write(&self, bytes: &[u8]) -> io::Result<usize> {
+        match sys::send_now(&self.socket, bytes) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
+            written => written,
+        }
+    }
+
+    /// Tells the peer that no more will come; what it sends is still read.
+    pub(super) fn end_writes(&self) {
+        let _ = self.socket.shutdown(Shutdown::Write);
+    }
+}
+
+impl Drop for End {
+    fn drop(&mut self) {
+        // The engine and a forked child may hold copies of the descriptor, and then closing ours alone would not end the
+        // connection.
+        let _ = self.socket.shutdown(Shutdown::Both);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,103 @@
+//! Holds the settings of a node.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use crate::client::{ClusterId, Targets};
+use crate::engine::Snapshots;
+use crate::limits::{self, Timeout};
+use crate::net::Address;
+use crate::tls::Tls;
+
+/// What a node is made of. The options can be set until it starts.
+#[derive(Clone)]
+pub(crate) struct Config {
+    pub(crate) id: u64,
+    pub(crate) address: Address,
+    pub(crate) dir: PathBuf,
+    /// The members of the cluster to start or to join; empty for a node that is its own cluster.
+    pub(crate) cluster: Vec<Address>,
+    /// Where to listen, if not at the address.
+    pub(crate) bind: Option<Address>,
+    pub(crate) options: Options,
+    /// None: the node does not use TLS. A start that finds none looks for it elsewhere (`secure`).
+    pub(crate) tls: Option<Arc<Tls>>,
+    /// Whether connections without TLS are accepted, too; None: nobody has decided.
+    pub(crate) accepts_plain: Option<bool>,
+    pub(crate) goal: Goal,
+}
+
+#[derive(Clone)]
+pub(crate) struct Options {
+    pub(crate) auto_recovery: bool,
+    pub(crate) busy_timeout_ms: u32,
+    pub(crate) snapshot_compression: bool,
+    pub(crate) network_latency_ms: Option<u32>,
+    pub(crate) call_timeout: Timeout,
+    /// How many members vote and stand by.
+    pub(crate) targets: Targets,
+    pub(crate) failure_domain: u64,
+    pub(crate) weight: u64,
+    pub(crate) snapshots: Option<Snapshots>,
+    pub(crate) block_size: Option<u32>,
+    /// Statements of this process may run on the thread that calls.
+    pub(crate) caller_threads: bool,
+    pub(crate) bootstrap: Bootstrap,
+    /// The only cluster that the node may belong to.
+    pub(crate) cluster_id: Option<ClusterId>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            auto_recovery: true,
+            busy_timeout_ms: limits::BUSY_TIMEOUT_MS,
+            snapshot_compression: true,
+            network_latency_ms: None,
+            call_timeout: Timeout::new(&limits::NODE_CALL),
+            targets: Targets::default(),
+            failure_domain: 0,
+            weight: 0,
+            snapshots: None,
+            block_size: None,
+            caller_threads: true,
+            bootstrap: Bootstrap::default(),
+            cluster_id: None,
+        }
+    }
+}
+
+/// The way in which a node with data starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Goal {
+    /// The member that it was.
+    Serve,
+    /// The only member of its cluster.
+    Recover,
+    /// The member that it was, at another address.
+    ChangeAddress,
+}
+
+impl Goal {
+    /// The operator's first step if the node runs.
+    pub(crate) fn advice(self) -> &'static str {
+        match self {
+            Self::Serve => "",
+            Self::Recover => ": stop it, then recover it",
+            Self::ChangeAddress => ": stop it, then change its address",
+        }
+    }
+}
+
+/// Whether a node whose directory is empty may found a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Bootstrap {
+    /// If it is alone or the first of its list.
+    #[default]
+    Auto,
+    Never,
+    /// Wherever it stands in its list.
+    Force,
+    /// If it is alone, or the first of a list whose other nodes all say that they are empty.
+    Unanimous,
+}

@@ -1,0 +1,96 @@
+//! Keeps the identity of a node's cluster in memory and in the file `cluster-id`.
+//!
+//! The identity is not in raft's log, which has to stay readable for go-dqlite. The founder creates it, and the other members
+//! copy it from their leader.
+
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+
+use crate::client::{ClusterId, Identity};
+use crate::error::Result;
+use crate::node::directory::files::{self, CLUSTER_ID};
+
+/// The last line of the file until the founder has another member. An earlier version, which does not know the file, may have
+/// let the empty node join another cluster; `cluster.yaml` then contradicts this line.
+const ALONE: &str = "alone\n";
+
+#[derive(Clone)]
+struct Stored {
+    identity: Identity,
+    alone: bool,
+}
+
+pub(crate) struct ClusterIdentity {
+    dir: PathBuf,
+    /// Never locked while the disk is written, because the engine's loop reads it.
+    stored: Mutex<Option<Stored>>,
+}
+
+impl ClusterIdentity {
+    /// Reads the file. A damaged one counts as missing, because the other members have the same.
+    pub(crate) fn load(dir: &Path) -> Self {
+        let text = files::read(&dir.join(CLUSTER_ID)).ok().flatten().unwrap_or_default();
+        let alone = text.ends_with(ALONE);
+        let identity = Identity::parse(&text).filter(|_| !alone || files::load_cluster(dir).len() <= 1);
+        Self {
+            dir: dir.to_owned(),
+            stored: Mutex::new(identity.map(|identity| Stored { identity, alone })),
+        }
+    }
+
+    pub(crate) fn get(&self) -> Option<Identity> {
+        self.stored.lock().as_ref().map(|stored| stored.identity.clone())
+    }
+
+    pub(crate) fn id(&self) -> Option<ClusterId> {
+        self.stored.lock().as_ref().map(|stored| stored.identity.id)
+    }
+
+    /// Creates the identity of a cluster that has none. `alone`: this node is its only member.
+    pub(crate) fn create(&self, alone: bool) -> Result<()> {
+        self.store(Identity::random(), alone)
+    }
+
+    pub(crate) fn set(&self, identity: Identity) -> Result<()> {
+        self.store(identity, false)
+    }
+
+    /// Call before `cluster.yaml` lists another member.
+    pub(crate) fn note_other_members(&self) -> Result<()> {
+        let stored = self.stored.lock().clone();
+        stored.filter(|it| it.alone).map_or(Ok(()), |it| self.set(it.identity))
+    }
+
+    /// Call before the node begins with an empty log.
+    pub(crate) fn forget(&self) -> Result<()> {
+        *self.stored.lock() = None;
+        files::remove(&self.dir, CLUSTER_ID)
+    }
+
+    fn store(&self, identity: Identity, alone: bool) -> Result<()> {
+        let text = format!("{identity}{}", if alone { ALONE } else { "" });
+        // In memory first: the next leader must see a new identity at once, or it would create another one.
+        let before = self.stored.lock().replace(Stored { identity, alone });
+        files::replace(&self.dir, CLUSTER_ID, &text).inspect_err(|_| *self.stored.lock() = before)
+    }
+}
+
+/// The file of a node that has found its cluster replaced: the cluster's id, and the reason. Without it, old members that restart
+/// while the recovered cluster is down would serve again, and accept writes that are lost when it returns.
+pub(super) const REPLACED: &str = "replaced";
+
+pub(crate) const REPLACED_ADVICE: &str = "to join the recovered cluster, start the node with an empty data directory, and keep this \
+    one for writes that the recovered cluster lacks. If the recovery was a mistake, stop the recovered cluster and delete the file \
+    \"replaced\" in the data directory";
+
+pub(crate) fn note_replacement(dir: &Path, id: ClusterId, reason: &str) -> Result<()> {
+    files::replace(dir, REPLACED, &format!("{id}\n{reason}\n"))
+}
+
+/// Returns why the directory's cluster counts as replaced. A recovery of this directory gives it a new id, which ends that.
+pub(crate) fn replacement(dir: &Path) -> Option<String> {
+    let text = files::read(&dir.join(REPLACED)).ok()??;
+    let (id, reason) = text.split_once('\n')?;
+    (ClusterId::parse(id).ok()? == ClusterIdentity::load(dir).id()?).then(|| reason.trim_end().to_owned())
+}

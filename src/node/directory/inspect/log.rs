@@ -1,0 +1,194 @@
+//! Reads the segments of raft's log. [C src/raft/uv_segment.c]
+//!
+//! A closed segment is named by its first and its last entry. An open one is numbered, is filled with zeros behind its last
+//! entry, and goes on where the one before it ends. Both begin with a format word, and hold batches: checksums of header and
+//! data (4 bytes each), the number of entries, for each its term, type and size, and then their data.
+
+use std::path::Path;
+
+use super::{checksum, configuration, content, word};
+use crate::error::Result;
+use crate::node::directory::files::{self, Entry};
+
+/// The type of an entry that holds the cluster's members.
+const CHANGE: u8 = 3;
+/// The size with which open segments are created.
+const PREPARED: usize = 8 << 20;
+
+#[derive(Debug, Default)]
+pub(crate) struct Log {
+    pub(crate) segments: Vec<Segment>,
+    pub(crate) last_index: u64,
+    pub(crate) last_term: u64,
+    /// The members, if an entry names them.
+    pub(crate) members: Option<Vec<Entry>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Segment {
+    pub(crate) name: String,
+    pub(crate) open: bool,
+    /// 0 in an open one without entries.
+    pub(crate) first_index: u64,
+    /// Those that can be read.
+    pub(crate) entries: u64,
+    pub(crate) bytes: u64,
+    /// Of a closed one as its name says, also if it is damaged.
+    pub(crate) last_index: u64,
+    /// The bytes up to the end of the last entry that can be read.
+    pub(crate) readable: usize,
+    pub(crate) damage: Option<String>,
+    pub(super) begins_with_members: bool,
+    /// A start removes it unread: it was only prepared, or a crash has interrupted the truncation that wrote it.
+    pub(super) is_unused: bool,
+}
+
+/// The sums over the batches of a segment.
+#[derive(Default)]
+struct Batches {
+    entries: u64,
+    last_term: u64,
+    members: Option<Vec<Entry>>,
+    begins_with_members: bool,
+    /// The offset at which reading stopped.
+    end: usize,
+}
+
+/// The position of a segment in the log. Closed ones come first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Closed { first: u64, last: u64 },
+    Open(u64),
+}
+
+fn place(name: &str) -> Option<Place> {
+    let (before, behind) = name.split_once('-').filter(|_| files::is_segment(name))?;
+    let last = behind.parse().ok()?;
+    Some(
+        before
+            .parse()
+            .map_or(Place::Open(last), |first| Place::Closed { first, last }),
+    )
+}
+
+/// None if a segment vanished meanwhile. `reach` is the last entry that the snapshot holds.
+pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> Result<Option<Log>> {
+    let mut places: Vec<_> = names.iter().filter_map(|name| Some((place(name)?, name))).collect();
+    places.sort_unstable();
+    let mut log = Log::default();
+    let mut before = reach;
+    // The open segment that ends in an incomplete write, which is damage if another one with content follows.
+    let mut torn: Option<usize> = None;
+    for (at, &(place, name)) in places.iter().enumerate() {
+        let Some(bytes) = content(dir, name)? else {
+            return Ok(None);
+        };
+        let found = batches(&bytes);
+        let has_rest = bytes[found.end..].iter().any(|byte| *byte != 0);
+        let from_here = format!("is damaged from byte {} on", found.end);
+        let (first_index, last_index, is_unused, damage) = match place {
+            Place::Closed { first, last } => {
+                let expected = (last + 1).saturating_sub(first);
+                let is_half =
+                    matches!(places.get(at + 1), Some((Place::Closed { first: next, .. }, _)) if *next == first);
+                let is_whole = found.end == bytes.len() && found.entries == expected && expected > 0;
+                let what = format!("{from_here}: {} of {expected} entries can be read", found.entries);
+                (first, last, is_half, (!is_whole).then_some(what))
+            }
+            Place::Open(_) => {
+                let is_unused = found.end == 0 && !has_rest;
+                if let Some(earlier) = torn.take_if(|_| !is_unused) {
+                    let earlier = &mut log.segments[earlier];
+                    earlier.damage = Some(format!("is damaged from byte {} on", earlier.readable));
+                }
+                let is_torn = has_rest && !running;
+                torn = is_torn.then_some(at).or(torn);
+                let damage = (is_torn && is_damage(&bytes, found.end)).then_some(from_here);
+                let first = if found.entries > 0 { before + 1 } else { 0 };
+                (first, before + found.entries, is_unused, damage)
+            }
+        };
+        if !is_unused {
+            before = last_index;
+        }
+        if found.entries > 0 && !is_unused {
+            log.last_index = (first_index + found.entries).saturating_sub(1);
+            log.last_term = found.last_term;
+            log.members = found.members.or(log.members);
+        }
+        log.segments.push(Segment {
+            name: name.clone(),
+            open: matches!(place, Place::Open(_)),
+            first_index,
+            entries: found.entries,
+            bytes: bytes.len() as u64,
+            last_index,
+            readable: found.end,
+            damage,
+            begins_with_members: found.begins_with_members,
+            is_unused,
+        });
+    }
+    Ok(Some(log))
+}
+
+fn batches(bytes: &[u8]) -> Batches {
+    let mut found = Batches::default();
+    if word(bytes, 0) == Some(1) {
+        found.end = 8;
+        while let Some(size) = batch(&bytes[found.end..], &mut found) {
+            found.end += size;
+        }
+    }
+    found
+}
+
+/// The header of a batch, if one begins here: the number of entries, and where their data begins.
+fn header(bytes: &[u8]) -> Option<(usize, usize)> {
+    let count = usize::try_from(word(bytes, 8)?).ok().filter(|count| *count > 0)?;
+    let end = count.checked_mul(16)?.checked_add(16)?;
+    let header = bytes.get(8..end)?;
+    let (sum, _) = bytes.split_first_chunk()?;
+    (checksum(header, 0) == u32::from_le_bytes(*sum)).then_some((count, end))
+}
+
+/// Takes a batch in and returns its size; None if it is not whole.
+fn batch(bytes: &[u8], found: &mut Batches) -> Option<usize> {
+    let (count, start) = header(bytes)?;
+    let entry = |n: usize| {
+        let (kind, size) = (
+            word(bytes, 24 + 16 * n)?.to_le_bytes()[0],
+            word(bytes, 24 + 16 * n)? >> 32,
+        );
+        Some((word(bytes, 16 + 16 * n)?, kind, usize::try_from(size).ok()?))
+    };
+    let mut end = start;
+    for n in 0..count {
+        end = end.checked_add(entry(n)?.2)?;
+    }
+    let data = bytes.get(start..end)?;
+    let (sum, _) = bytes.get(4..)?.split_first_chunk()?;
+    if checksum(data, 0) != u32::from_le_bytes(*sum) {
+        return None;
+    }
+    let mut rest = data;
+    for n in 0..count {
+        let (term, kind, size) = entry(n)?;
+        let (payload, behind) = rest.split_at_checked(size)?;
+        found.last_term = term;
+        if kind == CHANGE {
+            found.begins_with_members |= found.entries == 0 && n == 0;
+            found.members = configuration(payload).or(found.members.take());
+        }
+        rest = behind;
+    }
+    found.entries += count as u64;
+    Some(end)
+}
+
+/// Whether the rest of an open segment that cannot be read is damage. A crash interrupts only the last write, and leaves the
+/// file's size as it is, and its format valid or zero.
+fn is_damage(bytes: &[u8], at: usize) -> bool {
+    let mut later = (at + 8..bytes.len()).step_by(8);
+    bytes.len() < PREPARED || !matches!(word(bytes, 0), Some(0 | 1)) || later.any(|at| header(&bytes[at..]).is_some())
+}

@@ -1,0 +1,294 @@
+//! Inspects a data directory without changing it: the node's identity, its log, its snapshots and their faults. The node may be
+//! running meanwhile.
+
+mod content;
+mod damage;
+mod log;
+mod problems;
+mod repair;
+mod snapshots;
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use crate::error::{Error, Result};
+use crate::node::directory::cluster_identity;
+use crate::node::directory::files::{self, Entry};
+use log::Log;
+use problems::Findings;
+use snapshots::{Snapshot, State};
+
+/// A running node renames and removes files. Then the reading begins again, so many times at most.
+const ATTEMPTS: usize = 5;
+
+/// The contents of a data directory.
+#[derive(Debug, Default)]
+pub(crate) struct Directory {
+    /// Some process holds the lock on it.
+    pub(crate) running: bool,
+    /// The node's id, address and role in info.yaml.
+    pub(crate) node: Option<Entry>,
+    /// The members as the log has them; those of cluster.yaml where there is no log.
+    pub(crate) members: Vec<Entry>,
+    /// The term and the vote that the node remembers.
+    pub(crate) term: u64,
+    pub(crate) voted_for: u64,
+    pub(crate) log: Log,
+    /// Those that are whole.
+    pub(crate) snapshots: Vec<Snapshot>,
+    pub(crate) problems: Vec<Problem>,
+    /// The shell commands that the advice refers to.
+    pub(crate) commands: Vec<String>,
+    /// Bytes of all files.
+    pub(crate) bytes: u64,
+}
+
+/// Something that an operator should know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Problem {
+    /// The node does not start with it, or only by setting damaged files aside.
+    pub(crate) severe: bool,
+    pub(crate) file: String,
+    pub(crate) what: String,
+    pub(crate) advice: String,
+}
+
+impl Problem {
+    fn damage(file: &str, what: &str) -> Self {
+        Self {
+            severe: true,
+            file: file.to_owned(),
+            what: what.to_owned(),
+            advice: String::new(),
+        }
+    }
+
+    /// Turns the damage into a note unless a start needs the file.
+    fn needed_if(mut self, is_needed: bool) -> Self {
+        if !is_needed {
+            self.severe = false;
+            self.what.push_str(", but the node does not need it");
+        }
+        self
+    }
+}
+
+impl Directory {
+    /// The last entry that the directory holds, with its term: of two directories of a cluster the one with the higher term,
+    /// and then the higher index, has all that was acknowledged.
+    pub(crate) fn last(&self) -> (u64, u64) {
+        let snapshot = self
+            .snapshots
+            .last()
+            .map_or((0, 0), |snapshot| (snapshot.term, snapshot.index));
+        let log = (self.log.last_term, self.log.last_index);
+        if log.1 >= snapshot.1 { log } else { snapshot }
+    }
+}
+
+/// Reads a data directory, of this library or of go-dqlite. Takes as long as reading its log and its newest snapshot does.
+pub(crate) fn inspect(dir: &Path) -> Result<Directory> {
+    for _ in 1..ATTEMPTS {
+        match read(dir)? {
+            Some(directory) => return Ok(directory),
+            None => continue,
+        }
+    }
+    let changing = || {
+        Error::internal(format!(
+            "{} changes faster than it can be read; try again",
+            dir.display()
+        ))
+    };
+    read(dir)?.ok_or_else(changing)
+}
+
+/// The addresses of the members that a data directory, or a file like its cluster.yaml, names.
+pub(crate) fn addresses(path: &Path) -> Result<Vec<String>> {
+    let entries = if path.is_dir() {
+        let mut entries = files::load_cluster(path);
+        if entries.is_empty() {
+            entries.extend(files::load_info(path)?);
+        }
+        entries
+    } else {
+        let failed = |reason: String| Error::invalid(format!("{}: {reason}", path.display()));
+        let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
+        files::parse(&text).map_err(failed)?
+    };
+    let addresses: Vec<String> = entries
+        .into_iter()
+        .map(|entry| entry.address)
+        .filter(|it| !it.is_empty())
+        .collect();
+    if addresses.is_empty() {
+        return Err(Error::invalid(format!(
+            "{} names no member of a cluster: a node's data directory or its cluster.yaml is needed",
+            path.display()
+        )));
+    }
+    Ok(addresses)
+}
+
+/// None if a file vanished in between.
+fn read(dir: &Path) -> Result<Option<Directory>> {
+    let names = list(dir)?;
+    let node = files::load_info(dir);
+    if node.as_ref().is_ok_and(Option::is_none) && !files::has_raft_state(dir)? {
+        return Err(Error::invalid(format!(
+            "{} is no data directory of a node: there is neither info.yaml nor a log in it",
+            dir.display()
+        )));
+    }
+    let mut directory = Directory {
+        running: files::check_unlocked(dir).is_err(),
+        ..Directory::default()
+    };
+    for name in &names {
+        directory.bytes += std::fs::metadata(dir.join(name)).map_or(0, |found| found.len());
+    }
+    let Some(snapshots) = snapshots::read(dir, &names)? else {
+        return Ok(None);
+    };
+    let reach = snapshots.iter().rfind(|snapshot| snapshot.bytes > 0);
+    let Some(log) = log::read(
+        dir,
+        &names,
+        reach.map_or(0, |snapshot| snapshot.index),
+        directory.running,
+    )?
+    else {
+        return Ok(None);
+    };
+    let has_log = snapshots.iter().any(Snapshot::is_listed) || log.segments.iter().any(|segment| !segment.is_unused);
+    let votes = damage::votes(dir, has_log);
+    (directory.term, directory.voted_for) = (votes.term, votes.voted_for);
+    directory.node = node.as_ref().ok().cloned().flatten();
+    directory.snapshots = snapshots
+        .iter()
+        .filter(|it| it.state == State::Whole)
+        .cloned()
+        .collect();
+    directory.log = log;
+    directory.members = members(dir, &directory);
+    let findings = Findings {
+        names: &names,
+        info: node.err(),
+        votes: votes.problems,
+        snapshots: &snapshots,
+    };
+    (directory.problems, directory.commands) = problems::find(dir, &directory, findings);
+    directory
+        .problems
+        .extend(cluster_identity::replacement(dir).map(|reason| Problem {
+            advice: cluster_identity::REPLACED_ADVICE.to_owned(),
+            ..Problem::damage(cluster_identity::REPLACED, &reason)
+        }));
+    // A running node may have renamed or removed a segment while the names were listed, which looks like a gap.
+    if directory.running && directory.problems.iter().any(|problem| problem.severe) && list(dir)? != names {
+        return Ok(None);
+    }
+    Ok(Some(directory))
+}
+
+fn list(dir: &Path) -> Result<Vec<String>> {
+    match std::fs::metadata(dir) {
+        Ok(found) if found.is_dir() => {
+            let mut names = files::list(dir)?;
+            names.sort();
+            Ok(names)
+        }
+        Ok(_) => Err(Error::invalid(format!(
+            "{} is a file, not a data directory",
+            dir.display()
+        ))),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            Err(Error::invalid(format!("{} does not exist", dir.display())))
+        }
+        Err(error) => Err(Error::internal(format!("{}: {error}", dir.display()))),
+    }
+}
+
+/// The newest configuration: that of the log, else that of the snapshot, else what the node has noted beside them.
+fn members(dir: &Path, directory: &Directory) -> Vec<Entry> {
+    let snapshot = directory
+        .snapshots
+        .last()
+        .filter(|snapshot| !snapshot.members.is_empty());
+    match (&directory.log.members, snapshot) {
+        (Some(members), _) => members.clone(),
+        (None, Some(snapshot)) => snapshot.members.clone(),
+        (None, None) => files::load_cluster(dir),
+    }
+}
+
+/// Eight bytes, as all files of raft have their numbers.
+fn word(bytes: &[u8], at: usize) -> Option<u64> {
+    let (word, _) = bytes.get(at..)?.split_first_chunk()?;
+    Some(u64::from_le_bytes(*word))
+}
+
+/// Reads a configuration: a format of one byte, the number of members, and of each its id, address and role.
+/// [C src/raft/configuration.c]
+fn configuration(bytes: &[u8]) -> Option<Vec<Entry>> {
+    let (1, rest) = bytes.split_first()? else { return None };
+    let count = word(rest, 0)?;
+    let mut rest = rest.get(8..)?;
+    let mut members = Vec::new();
+    for _ in 0..count {
+        let id = word(rest, 0)?;
+        let text = rest.get(8..)?;
+        let length = memchr::memchr(0, text)?;
+        // raft numbers the roles in another way than the protocol.
+        let role = match text.get(length + 1)? {
+            0 => 1,
+            1 => 0,
+            _ => 2,
+        };
+        members.push(Entry {
+            id,
+            address: String::from_utf8_lossy(&text[..length]).into_owned(),
+            role,
+        });
+        rest = text.get(length + 2..)?;
+    }
+    Some(members)
+}
+
+/// raft's checksum: polynomial 0x04c11db7, highest bit first. `crc` is that of the bytes before.
+fn checksum(bytes: &[u8], mut crc: u32) -> u32 {
+    const TABLE: [u32; 256] = {
+        let mut table = [0; 256];
+        let mut byte = 0;
+        while byte < 256 {
+            let mut crc = (byte as u32) << 24;
+            let mut bit = 0;
+            while bit < 8 {
+                crc = (crc << 1) ^ if crc >> 31 != 0 { 0x04c1_1db7 } else { 0 };
+                bit += 1;
+            }
+            table[byte] = crc;
+            byte += 1;
+        }
+        table
+    };
+    for byte in bytes {
+        crc = (crc << 8) ^ TABLE[((crc >> 24) as u8 ^ byte) as usize];
+    }
+    crc
+}
+
+/// A file's content; None if it has vanished.
+fn content(dir: &Path, name: &str) -> Result<Option<Vec<u8>>> {
+    match std::fs::read(dir.join(name)) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Error::internal(format!(
+            "reading {}: {error}",
+            dir.join(name).display()
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,95 @@
+//! Reads snapshots: one file has the databases, and a file that ends in .meta has the members. [C src/raft/uv_snapshot.c]
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use super::{checksum, configuration, content, word};
+use crate::error::{Error, Result};
+use crate::node::directory::files::Entry;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Snapshot {
+    pub(crate) name: String,
+    pub(crate) term: u64,
+    /// The last entry of the log that it holds.
+    pub(crate) index: u64,
+    pub(crate) bytes: u64,
+    pub(crate) members: Vec<Entry>,
+    pub(crate) state: State,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    /// The content is verified only up to the newest snapshot that is whole, because no start reads older ones.
+    Whole,
+    /// The file with the databases is missing or empty.
+    NoContent,
+    NoMeta,
+    EmptyMeta,
+    DamagedMeta,
+    DamagedContent,
+}
+
+impl Snapshot {
+    pub(super) fn meta(&self) -> String {
+        format!("{}.meta", self.name)
+    }
+
+    /// Whether the engine counts it as a snapshot.
+    pub(super) fn is_listed(&self) -> bool {
+        !matches!(self.state, State::NoContent | State::NoMeta)
+    }
+}
+
+/// All snapshots of which a file exists, from the oldest to the newest; None if one vanished meanwhile.
+pub(crate) fn read(dir: &Path, names: &[String]) -> Result<Option<Vec<Snapshot>>> {
+    let stems = names.iter().map(|name| name.strip_suffix(".meta").unwrap_or(name));
+    let mut found: Vec<_> = stems.filter_map(|name| Some((parse(name)?, name))).collect();
+    found.sort_unstable();
+    found.dedup();
+    let mut snapshots: Vec<Snapshot> = Vec::new();
+    for ((term, index, _), name) in found.into_iter().rev() {
+        let path = dir.join(name);
+        let bytes = std::fs::metadata(&path).map_or(0, |found| found.len());
+        let meta = content(dir, &format!("{name}.meta"))?;
+        let members = meta.as_deref().and_then(members);
+        let state = match meta {
+            _ if bytes == 0 => State::NoContent,
+            None => State::NoMeta,
+            Some(meta) if meta.is_empty() => State::EmptyMeta,
+            _ if members.is_none() => State::DamagedMeta,
+            _ if snapshots.iter().any(|newer| newer.state == State::Whole) => State::Whole,
+            _ => match super::content::is_whole(&path) {
+                Ok(true) => State::Whole,
+                Ok(false) => State::DamagedContent,
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                Err(error) => return Err(Error::internal(format!("reading {}: {error}", path.display()))),
+            },
+        };
+        snapshots.push(Snapshot {
+            name: name.to_owned(),
+            term,
+            index,
+            bytes,
+            members: members.unwrap_or_default(),
+            state,
+        });
+    }
+    snapshots.reverse();
+    Ok(Some(snapshots))
+}
+
+/// "snapshot-TERM-INDEX-TIME"
+fn parse(name: &str) -> Option<(u64, u64, u64)> {
+    let mut numbers = name.strip_prefix("snapshot-")?.split('-').map(str::parse::<u64>);
+    let (term, index, time) = (numbers.next()?.ok()?, numbers.next()?.ok()?, numbers.next()?.ok()?);
+    numbers.next().is_none().then_some((term, index, time))
+}
+
+/// Format, checksum (in the lower half of its word), the index of the configuration, its size, and the configuration.
+fn members(meta: &[u8]) -> Option<Vec<Entry>> {
+    let size = usize::try_from(word(meta, 24)?).ok()?;
+    let described = meta.get(16..32_usize.checked_add(size)?)?;
+    let whole = word(meta, 0)? == 1 && word(meta, 8)? & 0xffff_ffff == u64::from(checksum(described, 0));
+    whole.then(|| configuration(&described[16..])).flatten()
+}

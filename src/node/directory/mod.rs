@@ -1,0 +1,9 @@
+//! Reads and writes the files of a data directory.
+
+pub(super) mod busy;
+pub(super) mod cluster_identity;
+pub(super) mod disk_probe;
+pub(super) mod files;
+pub(super) mod inspect;
+pub(super) mod node_id;
+pub(super) mod tls_settings;

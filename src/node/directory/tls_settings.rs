@@ -1,0 +1,225 @@
+//! Chooses a node's certificate: the one set on the node, else `cluster.crt` and `cluster.key` in its data directory (as
+//! MicroK8s keeps them), else the process's.
+
+use std::env;
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::error::{Error, Result};
+use crate::log;
+use crate::node::config::Config;
+use crate::node::directory::files::{self, Entry};
+use crate::tls::{self, PoolSource, Rights, Settings, Tls};
+
+/// How often the log says that members cannot be reached.
+const TELL_AGAIN: Duration = Duration::from_secs(10);
+
+pub(super) const CERTIFICATE: &str = "cluster.crt";
+pub(crate) const KEY: &str = "cluster.key";
+/// The pool of clients of a node whose certificate is in its directory.
+const CLIENTS: &str = "clients.crt";
+/// The pools of every node with TLS: the variable that names one, and its file in the directory otherwise.
+const POOLS: [(Rights, &str, &str); 2] = [
+    (Rights::Administrator, "DQLITEPY_TLS_ADMIN_CA", "admins.crt"),
+    (Rights::Reader, "DQLITEPY_TLS_READER_CA", "readers.crt"),
+];
+
+/// A directory with one of these files refuses connections without TLS unless a setting allows them. Earlier releases know only the
+/// first one.
+const TLS_ONLY: Mark = Mark {
+    name: "tls-only",
+    text: "The node on this directory takes connections with TLS only.\n",
+};
+const TLS_OPTIONAL: Mark = Mark {
+    name: "tls-optional",
+    text: "The node on this directory takes connections without TLS only as long as a setting says so.\n",
+};
+
+struct Mark {
+    name: &'static str,
+    text: &'static str,
+}
+
+impl Mark {
+    fn is_in(&self, dir: &Path) -> bool {
+        dir.join(self.name).exists()
+    }
+
+    /// Puts this mark in the place of the other one. A crash leaves at least one of them.
+    fn replace(&self, other: &Self, dir: &Path) -> io::Result<()> {
+        if !self.is_in(dir) {
+            fs::write(dir.join(self.name), self.text)?;
+            File::open(dir)?.sync_all()?;
+        }
+        match other.is_in(dir) {
+            true => fs::remove_file(dir.join(other.name)),
+            false => Ok(()),
+        }
+    }
+}
+
+/// The configuration with the TLS that the node is to use.
+pub(crate) fn decide(config: &Config) -> Result<Config> {
+    let mut config = config.clone();
+    let by_environment = config.accepts_plain.is_none();
+    if by_environment {
+        config.accepts_plain = plain_of_environment()?;
+    }
+    let (dir, plain) = (&config.dir, config.accepts_plain);
+    config.tls = if let Some(set) = &config.tls {
+        Some(set.for_node(pools(dir))?)
+    } else if let Some(tls) = of_directory(dir)? {
+        tls.set_accepts_plain(plain.is_none() && is_undecided(dir)?);
+        Some(tls)
+    } else if let Some(shared) = tls::of_process()? {
+        // The clients of this process reach the members that have no TLS yet, as the node does.
+        shared.set_accepts_plain(plain == Some(true));
+        Some(shared.for_node(pools(dir))?)
+    } else {
+        check_not_demanded(by_environment && plain == Some(false), dir)?;
+        None
+    };
+    if let (Some(tls), Some(plain)) = (&config.tls, plain) {
+        tls.set_accepts_plain(plain);
+    }
+    Ok(config)
+}
+
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn text(dir: &Path, name: &str) -> String {
+    dir.join(name).to_string_lossy().into_owned()
+}
+
+/// The names of the pools in a data directory.
+pub(super) fn pool_files() -> impl Iterator<Item = &'static str> {
+    POOLS.into_iter().map(|(_, _, file)| file).chain([CLIENTS])
+}
+
+fn pools(dir: &Path) -> Vec<PoolSource> {
+    let source = |(rights, name, file)| {
+        let named = variable(name);
+        PoolSource {
+            rights,
+            is_optional: named.is_none(),
+            pem: named.unwrap_or_else(|| text(dir, file)),
+        }
+    };
+    POOLS.map(source).into()
+}
+
+/// Fails if the environment limits who may connect, which a node without a certificate cannot do.
+fn check_not_demanded(refuses_plain: bool, dir: &Path) -> Result<()> {
+    let mut names = POOLS.iter().map(|(_, name, _)| *name);
+    let pool = names.find(|name| variable(name).is_some());
+    match pool.or(refuses_plain.then_some("DQLITEPY_TLS_PLAIN=0")) {
+        Some(setting) => Err(Error::invalid(format!(
+            "{setting} is set, but the node has no certificate and would accept everybody: put {CERTIFICATE} and {KEY} \
+             into {}, or set DQLITEPY_TLS_CERT and DQLITEPY_TLS_KEY",
+            dir.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn plain_of_environment() -> Result<Option<bool>> {
+    match env::var("DQLITEPY_TLS_PLAIN").as_deref() {
+        Ok("1") => Ok(Some(true)),
+        Ok("0") => Ok(Some(false)),
+        Err(_) | Ok("") => Ok(None),
+        Ok(other) => Err(Error::invalid(format!(
+            "DQLITEPY_TLS_PLAIN={other:?} is neither 1 (connections without TLS are accepted, too) nor 0"
+        ))),
+    }
+}
+
+/// Reads the certificates in a data directory, and changes nothing. None: it has none.
+pub(super) fn of_directory(dir: &Path) -> Result<Option<Arc<Tls>>> {
+    // A link whose target is missing counts: the node must not start without TLS because a mount has failed.
+    if [CERTIFICATE, KEY]
+        .iter()
+        .all(|name| dir.join(name).symlink_metadata().is_err())
+    {
+        return Ok(None);
+    }
+    let own = Tls::new(&Settings {
+        certificate: text(dir, CERTIFICATE),
+        key: text(dir, KEY),
+        ..Settings::default()
+    })?;
+    let mut pools = pools(dir);
+    pools.push(PoolSource {
+        rights: Rights::Client,
+        pem: text(dir, CLIENTS),
+        is_optional: true,
+    });
+    own.for_node(pools).map(Some)
+}
+
+/// Whether a directory with certificates may have been served without TLS, and so may have clients that use none.
+fn is_undecided(dir: &Path) -> Result<bool> {
+    if TLS_ONLY.is_in(dir) || TLS_OPTIONAL.is_in(dir) {
+        return Ok(false);
+    }
+    if !files::has_raft_state(dir)? {
+        // Before the engine writes anything, or a start after a crash would take the directory for one that was served.
+        remember(&TLS_ONLY, &TLS_OPTIONAL, dir);
+        return Ok(false);
+    }
+    log::warn(format_args!(
+        "{} holds {CERTIFICATE}, so the node uses TLS. It may have served without TLS before, so it accepts connections \
+         without it, too. Decide with dqlitepy_node_set_tls_plain or DQLITEPY_TLS_PLAIN: 0 refuses them",
+        dir.display()
+    ));
+    Ok(true)
+}
+
+fn remember(mark: &Mark, other: &Mark, dir: &Path) {
+    if let Err(error) = mark.replace(other, dir) {
+        log::warn(format_args!(
+            "writing {}: {error}. Set DQLITEPY_TLS_PLAIN=0, or the next start may accept connections without TLS",
+            text(dir, mark.name)
+        ));
+    }
+}
+
+/// The node serves: remembers how, and warns of what is open to everybody. `config` is the result of `decide`.
+pub(crate) fn note(config: &Config, me: &Entry) {
+    match config.tls.as_ref().map(|tls| tls.accepts_plain()) {
+        Some(false) => remember(&TLS_ONLY, &TLS_OPTIONAL, &config.dir),
+        Some(true) if config.accepts_plain.is_some() => remember(&TLS_OPTIONAL, &TLS_ONLY, &config.dir),
+        // One start without the certificates must not open the later ones.
+        None if TLS_ONLY.is_in(&config.dir) => remember(&TLS_OPTIONAL, &TLS_ONLY, &config.dir),
+        _ => {}
+    }
+    let bound = config.bind.as_ref().unwrap_or(&config.address);
+    if config.tls.is_none() && !bound.is_local() {
+        log::warn(format_args!(
+            "node {} at {} does not use TLS: everyone who reaches {bound} can read and change every database and the members \
+             (docs/operating/security.md)",
+            me.id, me.address
+        ));
+    }
+}
+
+/// Why members cannot be reached although they are there. The log gets one line in a while.
+#[derive(Default)]
+pub(crate) struct Unreached(Mutex<Option<Instant>>);
+
+impl Unreached {
+    pub(crate) fn tell(&self, me: &Entry, why: &dyn Display) {
+        let mut told = self.0.lock();
+        if told.is_none_or(|told| told.elapsed() >= TELL_AGAIN) {
+            *told = Some(Instant::now());
+            log::warn(format_args!("node {} at {}: {why}", me.id, me.address));
+        }
+    }
+}

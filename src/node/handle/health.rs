@@ -1,0 +1,144 @@
+//! Tells supervisors and load balancers whether a node works, is a member, and has caught up.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::client::{self, ClusterId, Conn, Member, Role, Targets, WakeSlot};
+use crate::error::{Error, Kind, Result};
+use crate::metrics::Metrics;
+use crate::node::handle::{Node, Phase};
+use crate::node::instance::Instance;
+
+/// How long a probe may take to reach the engine or the leader.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// How long the node may take to apply what the leader has committed, and the pause between two checks of that.
+const CATCH_UP: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Probe {
+    Live,
+    Member,
+    Ready,
+}
+
+/// What a node knows about itself without asking anybody.
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) name: &'static str,
+    /// Why it has failed.
+    pub(crate) error: Option<Error>,
+    /// Its start has created the cluster.
+    pub(crate) founded: bool,
+    pub(crate) cluster_id: Option<ClusterId>,
+}
+
+impl Node {
+    pub(crate) fn state(&self) -> State {
+        let named = |name| State {
+            name,
+            ..State::default()
+        };
+        let instance = match &*self.phase() {
+            Phase::Starting(..) => return named("starting"),
+            Phase::Running(running) if !running.instance.is_stopped() => Arc::clone(&running.instance),
+            _ => return named("stopped"),
+        };
+        let error = instance.callbacks().check().err();
+        State {
+            name: match error {
+                Some(_) => "failed",
+                None if instance.background().waits() => "joining",
+                None if instance.callbacks().is_removed() => "removed",
+                None => "running",
+            },
+            error,
+            founded: instance.callbacks().has_founded(),
+            cluster_id: instance.callbacks().identity().id(),
+        }
+    }
+
+    /// Returns the leader's address, which is empty for `Probe::Live`, or why the node does not pass.
+    pub(crate) fn probe(&self, probe: Probe) -> Result<String> {
+        if let Phase::Starting(launch, _) = &*self.phase() {
+            let starting = || Error::new(Kind::NoLeader, "the node is still starting");
+            return match probe {
+                Probe::Live => Ok(String::new()),
+                Probe::Member | Probe::Ready => Err(launch.obstacle().unwrap_or_else(starting)),
+            };
+        }
+        self.call(|running| {
+            let node = &running.instance;
+            if probe == Probe::Live {
+                return node.check_engine(PATIENCE).map(|()| String::new());
+            }
+            running.own.call(|slot| {
+                let deadline = Instant::now() + PATIENCE;
+                let (mut leader, address) = find_leader(node, slot, deadline)?;
+                if probe == Probe::Ready {
+                    check_caught_up(node, &mut leader, slot, deadline)?;
+                }
+                Ok(address)
+            })
+        })
+    }
+}
+
+/// The node's connector accepts only a leader that lists the node.
+fn find_leader(node: &Arc<Instance>, slot: &Arc<WakeSlot>, deadline: Instant) -> Result<(Conn, String)> {
+    if let Some(reason) = node.background().why_unjoined() {
+        let message = format!("the node has not joined a cluster yet: {reason}");
+        return Err(Error::new(Kind::NoLeader, message));
+    }
+    let found = node.connector(Metrics::new()).for_call(slot).leader(deadline);
+    let (conn, address) = found.map_err(|error| match node.callbacks().is_removed() {
+        true => error.at("the node was removed from its cluster"),
+        false => error,
+    })?;
+    slot.watch(Box::new(conn.waker()))?;
+    Ok((conn, address))
+}
+
+fn check_caught_up(node: &Instance, leader: &mut Conn, slot: &WakeSlot, deadline: Instant) -> Result<()> {
+    let behind = |message: String| Error::new(Kind::Stale, message);
+    let (me, members) = (node.me().id, client::members(leader, deadline)?);
+    let Some(role) = members.iter().find(|it| it.id == me).map(|it| it.role) else {
+        return Err(Error::new(Kind::NoLeader, "the node was removed from its cluster"));
+    };
+    if let Some(next) = awaited_role(role, &members, node.config().options.targets) {
+        return Err(behind(format!("the cluster lacks a {next}, and this node is none yet")));
+    }
+    if role == Role::Spare {
+        return Ok(());
+    }
+    let status = node.status()?;
+    let wanted = match client::committed_index(leader, me, status.applied_index, deadline)? {
+        Some(committed) => committed,
+        // A leader of go-dqlite does not say it. What it has sent so far has to do.
+        None if status.leader != 0 => status.last_index,
+        None => return Err(behind("the node has not heard from the leader yet".to_owned())),
+    };
+    let (mut applied, deadline) = (status.applied_index, Instant::now() + CATCH_UP);
+    while applied < wanted {
+        if Instant::now() >= deadline {
+            return Err(behind(format!(
+                "the node catches up: it has applied {applied} of {wanted} log entries"
+            )));
+        }
+        slot.pause(PAUSE)?;
+        applied = node.status()?.applied_index;
+    }
+    Ok(())
+}
+
+/// The role that the leader is about to give to a member like this one. A member that has lost its data is a spare until it
+/// has caught up, and stopping another member meanwhile would cost the majority.
+fn awaited_role(role: Role, members: &[Member], targets: Targets) -> Option<&'static str> {
+    let count = |role: Role| members.iter().filter(|member| member.role == role).count();
+    match role {
+        Role::StandBy | Role::Spare if count(Role::Voter) < targets.voters => Some("voter"),
+        Role::Spare if count(Role::StandBy) < targets.standbys => Some("stand-by"),
+        _ => None,
+    }
+}

@@ -1,0 +1,236 @@
+//! Collects the metrics of nodes: their calls, raft's state and the sizes on disk.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::client;
+use crate::limits;
+use crate::metrics::{Families, Snapshot, nodes};
+use crate::node::directory::files;
+use crate::node::handle::{Node, Phase};
+use crate::node::instance::Instance;
+use crate::tls::{Reason, Tls};
+
+/// The roles by their numbers in the protocol.
+const ROLES: [&str; 3] = ["voter", "standby", "spare"];
+
+type Labels = Vec<(&'static str, String)>;
+
+/// The counters of this handle, and the state of its node.
+pub(crate) fn figures(node: &Node, into: &mut Families) {
+    let (id, address) = node.name();
+    node.describe(&labels(id, &address), &node.metrics.snapshot(), into);
+}
+
+/// The same of all nodes behind some handles. Those of one node are one, with what handles counted that are gone.
+pub(crate) fn metrics_of_all(handles: &[Arc<Node>], into: &mut Families) {
+    let mut seen: Vec<(u64, String, &Node)> = Vec::new();
+    for node in handles {
+        let (id, address) = node.name();
+        match seen
+            .iter_mut()
+            .find(|(other, place, _)| *other == id && *place == address)
+        {
+            // One of them may not have been started.
+            Some((_, _, known)) if known.instance().is_none() => *known = node,
+            Some(_) => {}
+            None => seen.push((id, address, node)),
+        }
+    }
+    for (id, address, node) in seen {
+        node.describe(&labels(id, &address), &nodes::sum(id, &address), into);
+    }
+}
+
+fn labels(id: u64, address: &str) -> Labels {
+    vec![("id", id.to_string()), ("address", address.to_owned())]
+}
+
+impl Node {
+    fn name(&self) -> (u64, String) {
+        if let Some(instance) = self.instance() {
+            return (instance.me().id, instance.me().address.clone());
+        }
+        let config = self.config.lock();
+        let ran_as = self.ran_as.lock().clone();
+        ran_as.unwrap_or_else(|| (config.id, config.address.to_string()))
+    }
+
+    fn instance(&self) -> Option<Arc<Instance>> {
+        match &*self.phase() {
+            Phase::Running(running) if !running.instance.is_stopped() => Some(Arc::clone(&running.instance)),
+            _ => None,
+        }
+    }
+
+    fn describe(&self, labels: &Labels, counted: &Snapshot, into: &mut Families) {
+        counted.describe("dqlitepy_node", labels, into);
+        let instance = self.instance();
+        let up = u64::from(instance.is_some());
+        into.gauge("dqlitepy_node_up", "Whether the node runs.", labels.clone(), up);
+        let dir = match &instance {
+            Some(instance) => instance.dir().to_owned(),
+            None => self.config.lock().dir.clone(),
+        };
+        if let Some(Some(sizes)) = self.look.within(limits::DIRECTORY_LOOK, move || sizes(&dir)) {
+            directory(sizes, labels, into);
+        }
+        if let Some(instance) = instance {
+            raft(&instance, labels, into);
+            instance.callbacks().traffic().describe(labels, into);
+            if let Some(used) = instance.tls() {
+                tls(used, labels, into);
+            }
+        }
+    }
+}
+
+/// Handshakes, of clients and of raft connections in both directions, and how long the certificate is valid.
+fn tls(used: &Tls, labels: &Labels, into: &mut Families) {
+    let failures = Reason::ALL.map(|reason| (reason.name(), used.failures(reason)));
+    for (result, number) in [("ok", used.handshakes())].into_iter().chain(failures) {
+        into.counter(
+            "dqlitepy_node_tls_handshakes_total",
+            "TLS handshakes by what came of them.",
+            with(labels, "result", result),
+            number,
+        );
+    }
+    into.gauge(
+        "dqlitepy_node_tls_certificate_expiry_timestamp_seconds",
+        "When the node's certificate expires, in seconds since 1970.",
+        labels.clone(),
+        u64::try_from(used.not_after()).unwrap_or_default(),
+    );
+}
+
+/// How raft stands; nothing if the engine does not answer.
+fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
+    let Ok(status) = instance.status() else { return };
+    for (role, name) in ROLES.iter().enumerate() {
+        let labels = with(labels, "role", name);
+        let has_it = u64::from(status.role == Some(role as u64));
+        into.gauge(
+            "dqlitepy_node_role",
+            "1 for the role that the node has in its cluster.",
+            labels,
+            has_it,
+        );
+    }
+    let leads = u64::from(status.leads);
+    into.gauge(
+        "dqlitepy_node_leads",
+        "Whether the node leads its cluster.",
+        labels.clone(),
+        leads,
+    );
+    if status.leader != 0 {
+        let members = instance.members().unwrap_or_default();
+        let leader = members.iter().find(|member| member.id == status.leader);
+        let place = leader.map_or("", |leader| leader.address.as_str());
+        let labels = with(
+            &with(labels, "leader_id", &status.leader.to_string()),
+            "leader_address",
+            place,
+        );
+        into.gauge("dqlitepy_node_leader", "Who leads, as the node knows it.", labels, 1);
+    }
+    if let Some(age) = instance.callbacks().reads().age() {
+        into.gauge(
+            "dqlitepy_node_local_age_milliseconds",
+            "How old the node's own databases may be, as far as its last question to the leader shows; asked only while there are \
+             local reads.",
+            labels.clone(),
+            u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
+        );
+    }
+    for (name, help, number) in [
+        ("dqlitepy_node_term", "The term of raft.", status.term),
+        (
+            "dqlitepy_node_last_index",
+            "The last entry of the log.",
+            status.last_index,
+        ),
+        (
+            "dqlitepy_node_last_term",
+            "The term in which the last entry of the log was made.",
+            status.last_term,
+        ),
+        (
+            "dqlitepy_node_applied_index",
+            "The last entry that was applied.",
+            status.applied_index,
+        ),
+        (
+            "dqlitepy_node_databases",
+            "Databases that the node holds.",
+            status.databases,
+        ),
+    ] {
+        into.gauge(name, help, labels.clone(), number);
+    }
+    into.counter(
+        "dqlitepy_node_snapshot_failures_total",
+        "Attempts to take a snapshot that have failed. The log grows until one succeeds.",
+        labels.clone(),
+        status.snapshot_failures,
+    );
+    databases(instance, labels, into);
+}
+
+fn databases(instance: &Instance, labels: &Labels, into: &mut Families) {
+    let deadline = Instant::now() + limits::QUICK;
+    let found = instance
+        .dial()
+        .and_then(|mut conn| client::own_databases(&mut conn, deadline));
+    for (name, bytes) in found.unwrap_or_default() {
+        let labels = with(labels, "database", &name);
+        into.gauge("dqlitepy_node_database_bytes", "The size of a database.", labels, bytes);
+    }
+}
+
+/// The bytes and the number of the files of each kind.
+type Sizes = [(&'static str, u64, u64); 3];
+
+/// What lies in the data directory; None if it cannot be read.
+fn sizes(dir: &Path) -> Option<Sizes> {
+    let mut sizes = [("segments", 0, 0), ("snapshots", 0, 0), ("other", 0, 0)];
+    for name in files::list(dir).ok()? {
+        let kind = match name.as_str() {
+            name if name.starts_with("snapshot-") => 1,
+            name if files::is_segment(name) => 0,
+            _ => 2,
+        };
+        // What was removed meanwhile has no size.
+        let size = fs::metadata(dir.join(&name)).map_or(0, |found| found.len());
+        sizes[kind].1 += size;
+        sizes[kind].2 += 1;
+    }
+    Some(sizes)
+}
+
+fn directory(sizes: Sizes, labels: &Labels, into: &mut Families) {
+    for (kind, bytes, count) in sizes {
+        let labels = with(labels, "content", kind);
+        into.gauge(
+            "dqlitepy_node_directory_bytes",
+            "Bytes in the data directory.",
+            labels.clone(),
+            bytes,
+        );
+        into.gauge(
+            "dqlitepy_node_directory_files",
+            "Files in the data directory.",
+            labels,
+            count,
+        );
+    }
+}
+
+fn with(labels: &Labels, label: &'static str, value: &str) -> Labels {
+    let mut labels = labels.clone();
+    labels.push((label, value.to_owned()));
+    labels
+}

@@ -1,0 +1,491 @@
+//! Implements a node handle, which is configured, running or stopped. Several handles may stand for one running node.
+
+pub(super) mod health;
+pub(super) mod metrics;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard, RwLock};
+
+use crate::client::{self, Connector, WakeSlot};
+use crate::db::{self, Changes, Database, LikeIndexes, ReadMode, Reads, SharedSession};
+use crate::error::{Error, Kind, Result};
+use crate::limits::{self, Timeout};
+use crate::log;
+use crate::metrics::Metrics;
+use crate::net::Address;
+use crate::node::config::{Config, Goal, Options};
+use crate::node::directory::disk_probe::DiskProbe;
+use crate::node::directory::{files, tls_settings};
+use crate::node::instance::Instance;
+use crate::node::launch::Launch;
+
+pub(crate) struct Node {
+    pub(super) config: Mutex<Config>,
+    phase: Mutex<Phase>,
+    /// Held while a start begins and through stop and destroy, which exclude each other.
+    changing: Mutex<()>,
+    start_timeout: Timeout,
+    stop_timeout: Timeout,
+    /// The calls that wait for a start, each in a child.
+    starts: WakeSlot,
+    /// What its calls did, over all starts.
+    metrics: Arc<Metrics>,
+    /// The id and address that it ran under last, which its figures keep when it is stopped.
+    ran_as: Mutex<Option<(u64, String)>>,
+    /// At its directory, for the metrics.
+    look: DiskProbe,
+    /// Where its own reads are answered.
+    reads: Arc<Reads>,
+}
+
+enum Phase {
+    Configured,
+    /// The phase before it is what a failure leads back to.
+    Starting(Arc<Launch>, Before),
+    Running(Arc<Running>),
+    Stopped,
+    Destroyed,
+}
+
+#[derive(Clone, Copy)]
+enum Before {
+    Configured,
+    Stopped,
+}
+
+/// A handle's share of a running node.
+pub(super) struct Running {
+    pub(super) instance: Arc<Instance>,
+    connector: Arc<Connector>,
+    /// Ends all that is done through the handle, sessions included.
+    wake: Arc<WakeSlot>,
+    /// Ends what is done on the handle itself.
+    own: Arc<WakeSlot>,
+    databases: Mutex<HashMap<String, Arc<Database>>>,
+    like_indexes: Arc<LikeIndexes>,
+    current: Mutex<Option<Arc<Database>>>,
+    call_timeout: Timeout,
+    busy_timeout: Duration,
+    reads: Arc<Reads>,
+    /// A call of `start` has said so.
+    announced: AtomicBool,
+    /// Read-held by every call, so that stop and destroy can wait for the last one to leave.
+    calls: RwLock<()>,
+}
+
+impl Node {
+    /// Checks what can be checked without touching the disk or the network.
+    pub(crate) fn new(id: u64, address: &str, dir: &str, cluster: Vec<Address>) -> Result<Self> {
+        if id == 0 {
+            return Err(Error::invalid(
+                "id 0 is no node id; use dqlitepy_generate_node_id for one",
+            ));
+        }
+        if dir.is_empty() {
+            return Err(Error::invalid("data_dir is empty; name a directory"));
+        }
+        let config = Config {
+            id,
+            address: Address::parse_node(address, "address")?,
+            dir: std::path::absolute(dir).map_err(|error| Error::invalid(format!("data_dir {dir:?}: {error}")))?,
+            cluster,
+            bind: None,
+            options: Options::default(),
+            tls: None,
+            accepts_plain: None,
+            goal: Goal::Serve,
+        };
+        files::check_dir(&config.dir)?;
+        Ok(Self {
+            config: Mutex::new(config),
+            phase: Mutex::new(Phase::Configured),
+            changing: Mutex::new(()),
+            start_timeout: Timeout::new(&limits::START),
+            stop_timeout: Timeout::new(&limits::STOP),
+            starts: WakeSlot::default(),
+            metrics: Metrics::new(),
+            ran_as: Mutex::default(),
+            look: DiskProbe::default(),
+            reads: Arc::new(Reads::of_environment()?),
+        })
+    }
+
+    /// Changes the configuration of a node that does not run.
+    pub(crate) fn configure(&self, change: impl FnOnce(&mut Config) -> Result<()>) -> Result<()> {
+        // Held to the end: a start that begins meanwhile would be without it.
+        let phase = self.phase();
+        let mut config = self.config.lock();
+        if let Phase::Running(_) | Phase::Starting(..) = *phase {
+            return Err(Error::misuse(format!(
+                "the node at {} is running; its options can be set before start only",
+                config.address
+            )));
+        }
+        change(&mut config)
+    }
+
+    /// How long each later start may take; 0: as the process's.
+    pub(crate) fn set_start_timeout(&self, ms: u32) {
+        self.start_timeout.set(ms);
+    }
+
+    /// The same for stop and destroy.
+    pub(crate) fn set_stop_timeout(&self, ms: u32) {
+        self.stop_timeout.set(ms);
+    }
+
+    /// Where later reads of the handle are answered, not those of its sessions. `local_only`: one fails that the node's own copy
+    /// cannot answer.
+    pub(crate) fn set_read_mode(&self, mode: ReadMode, local_only: bool) {
+        self.reads.set(mode, local_only);
+    }
+
+    /// Ends the calls that are under way on the handle; a start goes on in the background.
+    pub(crate) fn interrupt(&self) {
+        self.starts.interrupt_children();
+        if let Phase::Running(running) = &*self.phase() {
+            running.own.interrupt_children();
+        }
+    }
+
+    /// Starts the node, or attaches to it if it runs in this process already. Returns when it belongs to a cluster.
+    pub(crate) fn start(&self) -> Result<()> {
+        self.start_to(Goal::Serve)
+    }
+
+    /// Starts the node as the only member of its cluster, with the data that it has.
+    pub(crate) fn recover(&self) -> Result<()> {
+        self.start_to(Goal::Recover)
+    }
+
+    /// Starts a member of a cluster at another address than before.
+    pub(crate) fn change_address(&self) -> Result<()> {
+        self.start_to(Goal::ChangeAddress)
+    }
+
+    fn start_to(&self, goal: Goal) -> Result<()> {
+        let deadline = Instant::now() + self.start_timeout.get();
+        self.starts.call(|call| {
+            if let Some(launch) = self.launch(goal, deadline)? {
+                launch.wait(call, deadline)?;
+                launch.outcome().transpose()?;
+            }
+            let running = self.running().map_err(stopped_meanwhile)?;
+            running.instance.check().map_err(stopped_meanwhile)?;
+            let joined = running.instance.background().wait_joined(call, deadline);
+            joined.map_err(|error| unlisted(running.instance.config(), error))?;
+            running.announced.store(true, Ordering::Release);
+            Ok(())
+        })
+    }
+
+    /// What whoever started it should know, although it runs.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let running = self.running().ok()?;
+        running.instance.warning().map(str::to_owned)
+    }
+
+    /// The start that is under way, or begins now; None if it is over and the node waits to join.
+    fn launch(&self, goal: Goal, deadline: Instant) -> Result<Option<Arc<Launch>>> {
+        let _changing = self.change(deadline)?;
+        let mut phase = self.phase();
+        let before = match &*phase {
+            Phase::Starting(launch, _) if goal == Goal::Serve => return Ok(Some(Arc::clone(launch))),
+            Phase::Starting(..) => return Err(Error::misuse(format!("the node is starting{}", goal.advice()))),
+            // Another handle has stopped it.
+            Phase::Running(running) if running.instance.is_stopped() => Before::Stopped,
+            // The start before this one ended without a result, be it while the node was still waiting to join.
+            Phase::Running(running)
+                if goal == Goal::Serve
+                    && (running.instance.background().waits() || !running.announced.load(Ordering::Acquire)) =>
+            {
+                return Ok(None);
+            }
+            Phase::Running(running) => {
+                return Err(Error::misuse(format!(
+                    "the node at {} is running already{}",
+                    running.instance.me().address,
+                    goal.advice()
+                )));
+            }
+            Phase::Destroyed => return Err(destroyed()),
+            Phase::Configured => Before::Configured,
+            Phase::Stopped => Before::Stopped,
+        };
+        let config = self.config.lock().clone();
+        let launch = Launch::begin(Config { goal, ..config })?;
+        *phase = Phase::Starting(Arc::clone(&launch), before);
+        Ok(Some(launch))
+    }
+
+    /// Nobody else starts, stops or destroys the node.
+    fn change(&self, deadline: Instant) -> Result<MutexGuard<'_, ()>> {
+        self.changing.try_lock_until(deadline).ok_or_else(|| {
+            let address = &self.config.lock().address;
+            let late = format!("another thread was still stopping the node at {address} at the deadline");
+            Error::new(Kind::Timeout, late)
+        })
+    }
+
+    /// Where the node stands now: a start that is over has made it run, or has failed.
+    fn phase(&self) -> MutexGuard<'_, Phase> {
+        let mut phase = self.phase.lock();
+        if let Phase::Starting(launch, before) = &*phase
+            && launch.outcome().is_some()
+        {
+            *phase = match (launch.take(), before) {
+                (Some(instance), _) => Phase::Running(Arc::new(self.running_with(instance))),
+                (None, Before::Configured) => Phase::Configured,
+                (None, Before::Stopped) => Phase::Stopped,
+            };
+        }
+        phase
+    }
+
+    fn running_with(&self, instance: Arc<Instance>) -> Running {
+        let options = self.config.lock().options.clone();
+        let me = instance.me();
+        crate::metrics::nodes::count_for(me.id, &me.address, &self.metrics);
+        *self.ran_as.lock() = Some((me.id, me.address.clone()));
+        let (wake, own) = (Arc::new(WakeSlot::default()), Arc::default());
+        // Whoever calls is told if it has been lost or stopped meanwhile.
+        let _ = wake.adopt(&own).and_then(|()| instance.register(&wake));
+        let uncounted = Arc::new(instance.connector(Metrics::new()));
+        Running {
+            connector: Arc::new(instance.connector(Arc::clone(&self.metrics))),
+            like_indexes: LikeIndexes::new(uncounted, Arc::clone(&wake), instance.dir()),
+            instance,
+            wake,
+            own,
+            databases: Mutex::new(HashMap::new()),
+            current: Mutex::new(None),
+            call_timeout: options.call_timeout,
+            busy_timeout: Duration::from_millis(options.busy_timeout_ms.into()),
+            reads: Arc::clone(&self.reads),
+            announced: AtomicBool::new(false),
+            calls: RwLock::new(()),
+        }
+    }
+
+    /// Gives the lead and the vote away, if there is anybody to take them.
+    pub(crate) fn handover(&self) -> Result<()> {
+        self.call(|running| {
+            let instance = &running.instance;
+            let (me, deadline) = (instance.me().id, running.deadline());
+            let Some(_given) = instance.background().give_vote_away(instance, deadline) else {
+                return Err(Error::new(
+                    Kind::Timeout,
+                    "the node was still being made a voter at the deadline; nothing was changed",
+                ));
+            };
+            running
+                .own
+                .call(|call| client::handover(&running.connector.for_call(call), me, deadline))
+        })
+    }
+
+    /// Stops the node, for all its handles. It can be started again.
+    pub(crate) fn stop(&self) -> Result<()> {
+        let deadline = Instant::now() + self.stop_timeout.get();
+        let _changing = self.change(deadline)?;
+        if let Some(launch) = self.unstarted(Phase::Stopped) {
+            return launch.give_up(deadline);
+        }
+        let running = self.running()?;
+        running.give_lead_away(deadline);
+        *self.phase.lock() = Phase::Stopped;
+        let stopped = Error::new(
+            Kind::Shutdown,
+            format!(
+                "the node at {} was stopped: start it, then open its databases and sessions anew",
+                running.instance.me().address
+            ),
+        );
+        running.end_calls(stopped, deadline);
+        running.instance.stop(deadline)
+    }
+
+    /// Ends the handle's calls; the node itself stops with its last handle.
+    pub(crate) fn destroy(&self) {
+        let deadline = Instant::now() + self.stop_timeout.get();
+        // Who is stopping it still has said so to its caller; there is nobody else left to tell.
+        let _changing = self.change(deadline);
+        if let Some(launch) = self.unstarted(Phase::Destroyed) {
+            let _ = launch.give_up(deadline);
+            return;
+        }
+        let phase = std::mem::replace(&mut *self.phase(), Phase::Destroyed);
+        if let Phase::Running(running) = phase {
+            running.end_calls(destroyed(), deadline);
+            running.instance.leave(deadline);
+        }
+    }
+
+    /// The start that is under way, which nobody waits for any more.
+    fn unstarted(&self, then: Phase) -> Option<Arc<Launch>> {
+        let mut phase = self.phase();
+        let Phase::Starting(launch, _) = &*phase else {
+            return None;
+        };
+        let launch = Arc::clone(launch);
+        *phase = then;
+        Some(launch)
+    }
+
+    /// Makes the database the one that exec and query work on.
+    pub(crate) fn open_db(&self, name: &str) -> Result<()> {
+        db::check_name(name)?;
+        self.call(|running| {
+            let known = running.databases.lock().get(name).cloned();
+            let database = match known {
+                Some(database) => database,
+                None => running.open_db(name)?,
+            };
+            *running.current.lock() = Some(database);
+            Ok(())
+        })
+    }
+
+    pub(crate) fn exec(&self, sql: &str) -> Result<Changes> {
+        self.call(|running| running.database()?.exec(sql, running.deadline()))
+    }
+
+    pub(crate) fn query(&self, sql: &str) -> Result<Vec<u8>> {
+        self.call(|running| running.database()?.query(sql, running.deadline()))
+    }
+
+    /// A session with a transaction of its own; it ends with this handle's share of the node.
+    pub(crate) fn open_session(&self, name: &str, wake: Arc<WakeSlot>) -> Result<SharedSession> {
+        self.call(|running| {
+            running.wake.adopt(&wake)?;
+            let connector = Arc::clone(&running.connector);
+            let deadline = running.deadline();
+            let session = SharedSession::open(name, connector, wake, running.call_timeout.clone())?;
+            running.like_indexes.check(name, deadline);
+            Ok(session)
+        })
+    }
+
+    /// Returns the way to the leader through this node. Fails if the node does not run.
+    pub(crate) fn connector(&self) -> Result<Arc<Connector>> {
+        self.call(|running| Ok(Arc::clone(&running.connector)))
+    }
+
+    /// Returns the way to the cluster while another process runs this node.
+    pub(crate) fn outside_connector(&self) -> Result<Connector> {
+        let config = tls_settings::decide(&self.config.lock())?;
+        let others = config.cluster.iter().filter(|other| **other != config.address);
+        let addresses = [&config.address].into_iter().chain(others).cloned().collect();
+        Ok(Connector::new(None, addresses).secured(config.tls))
+    }
+
+    /// Whether a node runs on the directory. Ask only while this one does not.
+    pub(crate) fn is_held_elsewhere(&self) -> bool {
+        files::check_unlocked(&self.config.lock().dir).is_err()
+    }
+
+    /// The frame around every call on a running node.
+    fn call<T>(&self, call: impl FnOnce(&Running) -> Result<T>) -> Result<T> {
+        let running = self.running()?;
+        let _inside = running.calls.read();
+        running.instance.check()?;
+        running.wake.check()?;
+        call(&running).map_err(|error| running.instance.explain(error))
+    }
+
+    pub(super) fn running(&self) -> Result<Arc<Running>> {
+        match &*self.phase() {
+            Phase::Running(running) => Ok(Arc::clone(running)),
+            Phase::Starting(..) => Err(Error::misuse(
+                "the node is still starting: dqlitepy_node_start waits for it",
+            )),
+            Phase::Configured => Err(Error::misuse("the node is not running: call dqlitepy_node_start first")),
+            Phase::Stopped => Err(Error::new(Kind::Stopped, "the node is stopped")),
+            Phase::Destroyed => Err(destroyed()),
+        }
+    }
+}
+
+impl Running {
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.call_timeout.get()
+    }
+
+    fn open_db(&self, name: &str) -> Result<Arc<Database>> {
+        let deadline = self.deadline();
+        let opened = Database::open(
+            name,
+            Arc::clone(&self.connector),
+            Arc::clone(&self.own),
+            &self.reads,
+            self.busy_timeout,
+            deadline,
+        )?;
+        self.like_indexes.check(name, deadline);
+        Ok(Arc::clone(
+            self.databases
+                .lock()
+                .entry(name.to_owned())
+                .or_insert_with(|| Arc::new(opened)),
+        ))
+    }
+
+    fn database(&self) -> Result<Arc<Database>> {
+        let current = self.current.lock().clone();
+        current.ok_or_else(|| Error::misuse("no database is open on this node: call dqlitepy_node_open_db first"))
+    }
+
+    /// So that the others do not have to notice that the leader is gone. Whatever comes of it, the node stops.
+    fn give_lead_away(&self, deadline: Instant) {
+        let (me, deadline) = (self.instance.me(), deadline.min(Instant::now() + limits::GIVE_LEAD));
+        let (heir, lacks) = self
+            .instance
+            .status()
+            .map_or((0, 0), |status| (status.heir, status.heir_lacks));
+        let given = if lacks > limits::HEIR_LACKS {
+            Err(Error::internal(format!("node {heir} lacks {lacks} bytes of the log")))
+        } else {
+            client::give_lead_away(&self.connector, me.id, &me.address, heir, deadline)
+        };
+        if let Err(error) = given {
+            log::info(format_args!(
+                "the node at {} stops without giving its lead away: {error}",
+                me.address
+            ));
+        }
+    }
+
+    /// Wakes the calls in flight and waits until they have left.
+    fn end_calls(&self, why: Error, deadline: Instant) {
+        self.wake.close(why);
+        drop(self.calls.try_write_until(deadline));
+    }
+}
+
+/// What a call says that has found the node starting or running before.
+fn stopped_meanwhile(error: Error) -> Error {
+    match error.kind() {
+        Kind::Stopped => Error::new(Kind::Shutdown, format!("{} since this call began", error.message())),
+        _ => error,
+    }
+}
+
+fn destroyed() -> Error {
+    Error::new(Kind::Shutdown, "the node was destroyed")
+}
+
+/// Who waits for a cluster that waits for him should know it.
+fn unlisted(config: &Config, error: Error) -> Error {
+    let me = config.address.to_string();
+    let listed = config.cluster.iter().any(|address| address.to_string() == me);
+    if listed || config.cluster.is_empty() || error.kind() != Kind::NoLeader {
+        return error;
+    }
+    error.with(format!(
+        "{me} is not in this node's own list of members, where it has to be, in the same words, if the cluster is a new one"
+    ))
+}

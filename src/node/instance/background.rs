@@ -1,0 +1,250 @@
+//! Starts, wakes and stops a node's background thread, and lets callers wait until the node has joined.
+
+use std::os::unix::thread::{JoinHandleExt, RawPthread};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use crate::client::{self, Role, Wake, WakeSlot};
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::metrics::Metrics;
+use crate::net::{self};
+use crate::node::directory::files::{self};
+use crate::node::instance::Instance;
+
+/// Between such a change and the next look. Who adds a member also gives it a role, and must not be overtaken.
+const AFTER_NEWS: Duration = Duration::from_millis(500);
+
+/// How long the leader may take to list the members.
+const ASK: Duration = Duration::from_secs(1);
+
+/// The thread that does it, and what others wait for.
+pub(crate) struct Background {
+    state: Mutex<State>,
+    changed: Condvar,
+    /// What the thread asks of other nodes ends with it.
+    calls: WakeSlot,
+    /// Whether the node gave its vote away before it was stopped, and has not asked for it again. Held while a vote is asked for
+    /// or given away.
+    returns: Mutex<bool>,
+}
+
+struct State {
+    /// None once it has ended.
+    thread: Option<RawPthread>,
+    stopping: bool,
+    /// There is something new to do: the pause is over.
+    hurry: bool,
+    /// The pause ends no later than this.
+    news_at: Option<Instant>,
+    /// How often who waits was to look whether he still does.
+    wakeups: u64,
+    /// None once the node belongs to a cluster; else why it does not yet.
+    unjoined: Option<Error>,
+}
+
+impl Background {
+    pub(crate) fn new(joins: bool) -> Self {
+        Self {
+            state: Mutex::new(State {
+                thread: None,
+                stopping: false,
+                wakeups: 0,
+                hurry: false,
+                news_at: None,
+                unjoined: joins.then(not_tried),
+            }),
+            changed: Condvar::new(),
+            calls: WakeSlot::default(),
+            returns: Mutex::default(),
+        }
+    }
+
+    /// Starts the thread, which calls `run`.
+    pub(crate) fn begin(self: &Arc<Self>, instance: &Arc<Instance>, run: fn(&Self, &Weak<Instance>)) {
+        *self.returns.lock() = files::has_handed_over(instance.dir());
+        let (background, instance) = (Arc::clone(self), Arc::downgrade(instance));
+        // Until it is set the thread waits, so that it is not set after its end.
+        let mut state = self.state.lock();
+        let thread = net::sys::spawn("dqlite-duties", move || {
+            drop(background.state.lock());
+            run(&background, &instance);
+            background.state.lock().thread = None;
+            background.changed.notify_all();
+        });
+        // Without the thread the node serves all the same; it only does not look after itself.
+        state.thread = thread.ok().map(|thread| thread.as_pthread_t());
+    }
+
+    /// The node was told to leave its cluster of one for another.
+    pub(crate) fn expect_join(&self) {
+        let mut state = self.state.lock();
+        state.unjoined = Some(not_tried());
+        state.hurry = true;
+        self.changed.notify_all();
+    }
+
+    /// The members may have changed.
+    pub(crate) fn hurry(&self) {
+        self.state.lock().hurry = true;
+        self.changed.notify_all();
+    }
+
+    /// The leader or the members have changed.
+    pub(crate) fn expect_news(&self) {
+        let mut state = self.state.lock();
+        if state.news_at.is_none() {
+            state.news_at = Some(Instant::now() + AFTER_NEWS);
+            self.changed.notify_all();
+        }
+    }
+
+    /// Waits until the node belongs to a cluster, for a call that another thread may interrupt.
+    pub(crate) fn wait_joined(self: &Arc<Self>, call: &WakeSlot, deadline: Instant) -> Result<()> {
+        call.watch(Box::new(JoinWaker(Arc::downgrade(self))))?;
+        loop {
+            let wakeups = self.state.lock().wakeups;
+            // Not with the lock held: the bell is rung with the call's.
+            call.check()?;
+            let mut state = self.state.lock();
+            let Some(reason) = &state.unjoined else { return Ok(()) };
+            if state.stopping {
+                return Err(Error::new(
+                    Kind::Shutdown,
+                    format!("the node was stopped while it waited to join: {}", reason.message()),
+                ));
+            }
+            if final_word(reason) {
+                return Err(reason.clone());
+            }
+            if state.wakeups == wakeups && self.changed.wait_until(&mut state, deadline).timed_out() {
+                let reason = state.unjoined.as_ref().map_or("", |reason| reason.message());
+                return Err(Error::new(
+                    Kind::NoLeader,
+                    format!("not joined yet: {reason}. The node goes on trying in the background; start waits again"),
+                ));
+            }
+        }
+    }
+
+    /// Ends the thread and waits for it, until the deadline: a disk that does not answer may hold it.
+    pub(crate) fn end(&self, deadline: Instant) {
+        self.calls
+            .close(Error::new(Kind::Shutdown, "the node is being stopped"));
+        let mut state = self.state.lock();
+        state.stopping = true;
+        self.changed.notify_all();
+        while state.thread.is_some_and(|thread| thread != net::sys::this_thread())
+            && !self.changed.wait_until(&mut state, deadline).timed_out()
+        {}
+    }
+
+    /// The node is being stopped.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.state.lock().stopping
+    }
+
+    /// The vote is given away as long as this is held, and not taken back before the next start. None if that takes too long.
+    pub(crate) fn give_vote_away(&self, node: &Instance, deadline: Instant) -> Option<MutexGuard<'_, bool>> {
+        let mut returns = self.returns.try_lock_until(deadline)?;
+        *returns = false;
+        // Who has no vote has none to take back.
+        let votes = node
+            .status()
+            .is_ok_and(|status| status.role == Some(Role::Voter as u64));
+        if votes && node.config().options.targets.voters > 1 {
+            // Whoever leaves a full disk leaves all the same.
+            let _ = files::note_handover(node.dir());
+        }
+        Some(returns)
+    }
+
+    /// Of two nodes that were listed together both vote, so that both have the data (`Client::enter`). A handover takes the
+    /// vote of the one that is stopped, and nobody deals out roles among two, as the leader does among more: so it asks for it
+    /// when it is back. What it knows of its role itself may be from before.
+    pub(crate) fn take_vote_back(&self, node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
+        // Who gives it away meanwhile may take long; the next look comes soon.
+        let Some(mut returns) = self.returns.try_lock().filter(|returns| **returns) else {
+            return Ok(());
+        };
+        let connector = node.connector(Metrics::new()).for_call(slot);
+        let (mut conn, _) = connector.leader(Instant::now() + ASK)?;
+        if client::members(&mut conn, Instant::now() + ASK)?.len() == 2 {
+            let deadline = Instant::now() + limits::CLIENT_CALL.get();
+            client::assign(&connector, node.me().id, Role::Voter, deadline)?;
+        }
+        *returns = false;
+        files::forget_handover(node.dir())
+    }
+
+    /// Whether the node still has to become a member.
+    pub(crate) fn waits(&self) -> bool {
+        !self.joined()
+    }
+
+    /// Why the node is not a member yet.
+    pub(crate) fn why_unjoined(&self) -> Option<Error> {
+        self.state.lock().unjoined.clone()
+    }
+
+    /// Whether the node still has to ask for the vote that it gave away.
+    pub(crate) fn waits_for_vote(&self) -> bool {
+        self.returns.try_lock().is_none_or(|returns| *returns)
+    }
+
+    /// Runs `work` so that a stop of the node interrupts it.
+    pub(crate) fn call<T>(&self, work: impl FnOnce(&Arc<WakeSlot>) -> Result<T>) -> Result<T> {
+        self.calls.call(work)
+    }
+
+    pub(crate) fn joined(&self) -> bool {
+        self.state.lock().unjoined.is_none()
+    }
+
+    pub(crate) fn set_joined(&self, outcome: Result<()>) {
+        self.state.lock().unjoined = outcome.err();
+        self.changed.notify_all();
+    }
+
+    /// False when the node stops.
+    pub(crate) fn pause(&self, time: Duration) -> bool {
+        let mut state = self.state.lock();
+        let latest = Instant::now() + time;
+        while !state.stopping && !state.hurry {
+            let until = state.news_at.map_or(latest, |news| news.min(latest));
+            if self.changed.wait_until(&mut state, until).timed_out() {
+                break;
+            }
+        }
+        state.hurry = false;
+        state.news_at = None;
+        !state.stopping
+    }
+}
+
+/// Wakes who waits for the node to join.
+struct JoinWaker(Weak<Background>);
+
+impl Wake for JoinWaker {
+    fn wake(&self) {
+        if let Some(background) = self.0.upgrade() {
+            background.state.lock().wakeups += 1;
+            background.changed.notify_all();
+        }
+    }
+
+    fn is_alive(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+}
+
+fn not_tried() -> Error {
+    Error::new(Kind::NoLeader, "no leader was asked yet")
+}
+
+/// Trying again would not change it.
+fn final_word(reason: &Error) -> bool {
+    matches!(reason.kind(), Kind::Invalid | Kind::Internal | Kind::Stopped)
+}

@@ -1,0 +1,579 @@
+//! Answers the engine's callbacks, and keeps the state that they report.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::client::{Identity, ReadIndex, WakeSlot};
+use crate::engine::cipher::Ended;
+use crate::engine::{self, Dialled, Piece, Progress, Reach, Stage, Start, Status};
+use crate::error::{Error, Kind, Result};
+use crate::log;
+use crate::net::{self, Address};
+use crate::node::config::Config;
+use crate::node::config::Goal;
+use crate::node::directory::cluster_identity::ClusterIdentity;
+use crate::node::directory::disk_probe::DiskProbe;
+use crate::node::directory::files::{self, Entry, Join};
+use crate::node::directory::tls_settings::Unreached;
+use crate::node::instance::address_check::AddressCheck;
+use crate::node::instance::background::Background;
+use crate::node::instance::newcomers::Newcomers;
+use crate::node::instance::outage::{self, News, Outage};
+use crate::node::instance::traffic::Traffic;
+use crate::node::start::plan::Plan;
+use crate::tls::Tls;
+use crate::wire::{Profile, link};
+
+/// How long the engine may take to dial a peer; its pool has a thread for each.
+const DIAL_PEER: Duration = Duration::from_secs(5);
+
+/// How often to look whether the data directory is still there, and how long the disk may take to say so.
+const LOOK_AGAIN: Duration = Duration::from_secs(3);
+const LOOK_AT_DIR: Duration = Duration::from_millis(200);
+
+/// How often the log says that members send what is not taken.
+const TELL_AGAIN: Duration = Duration::from_secs(10);
+
+pub(crate) struct EngineCallbacks {
+    dir: PathBuf,
+    me: Entry,
+    /// The contents of info.yaml when the start read it.
+    known: Option<Entry>,
+    plan: Mutex<Plan>,
+    /// The directory was empty, and whatever the members know of this node is from before.
+    is_new: AtomicBool,
+    /// The lock on the directory was ours, so what is in it now is ours as well.
+    prepared: AtomicBool,
+    lost: OnceLock<Error>,
+    wakes: Mutex<Vec<Weak<WakeSlot>>>,
+    /// The other members, as last heard.
+    others: Mutex<Vec<Address>>,
+    /// The members of another cluster that was founded of the same list, as last seen.
+    rivals: Mutex<Vec<String>>,
+    /// How often the node was told to leave its cluster for another.
+    moves: Mutex<u64>,
+    identity: ClusterIdentity,
+    /// The members' addresses at which a node of another cluster has answered.
+    foreign: Mutex<Vec<String>>,
+    /// The leader does not list this node any more.
+    removed: AtomicBool,
+    /// A database was written.
+    has_data: AtomicBool,
+    traffic: Arc<Traffic>,
+    address_check: AddressCheck,
+    newcomers: Newcomers,
+    /// Parts of the log that the last start left out.
+    damage: Mutex<Vec<String>>,
+    /// What was not taken of the members' messages.
+    refused: Mutex<Refused>,
+    /// Which directory it is that the node took over.
+    place: OnceLock<(u64, u64)>,
+    looked_at_place: Mutex<Instant>,
+    look: DiskProbe,
+    outage: Mutex<Outage>,
+    tls: Option<Arc<Tls>>,
+    unreached: Arc<Unreached>,
+    /// How new the databases are, for those who read them here.
+    reads: Arc<ReadIndex>,
+    background: Arc<Background>,
+}
+
+/// A member can send as many of them as it likes; the log gets one line in a while.
+#[derive(Default)]
+struct Refused {
+    told: Option<Instant>,
+    since: u64,
+}
+
+impl EngineCallbacks {
+    pub(crate) fn new(
+        dir: PathBuf,
+        me: Entry,
+        plan: Plan,
+        info: Option<Entry>,
+        tls: Option<Arc<Tls>>,
+        background: Arc<Background>,
+    ) -> Self {
+        let known = files::load_cluster(&dir);
+        let reads = Arc::new(ReadIndex::new(me.id));
+        let is_new = plan == Plan::Join && matches!(files::load_join(&dir), Ok(None | Some(Join::New)));
+        let callbacks = Self {
+            identity: ClusterIdentity::load(&dir),
+            foreign: Mutex::default(),
+            removed: AtomicBool::new(false),
+            has_data: AtomicBool::new(false),
+            traffic: Arc::default(),
+            dir,
+            me,
+            known: info,
+            plan: Mutex::new(plan),
+            is_new: AtomicBool::new(is_new),
+            prepared: AtomicBool::new(false),
+            lost: OnceLock::new(),
+            wakes: Mutex::new(Vec::new()),
+            others: Mutex::new(Vec::new()),
+            rivals: Mutex::default(),
+            moves: Mutex::default(),
+            address_check: AddressCheck::new(),
+            newcomers: Newcomers::default(),
+            damage: Mutex::default(),
+            refused: Mutex::default(),
+            place: OnceLock::new(),
+            looked_at_place: Mutex::new(Instant::now()),
+            look: DiskProbe::default(),
+            outage: Mutex::default(),
+            tls,
+            unreached: Arc::default(),
+            reads,
+            background,
+        };
+        callbacks.learn(&known);
+        callbacks
+    }
+
+    pub(crate) fn was_prepared(&self) -> bool {
+        self.prepared.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_new(&self) -> bool {
+        self.is_new.load(Ordering::Acquire)
+    }
+
+    /// The members know nothing of this node but what it asks them from now on. A crash does not bring the question back.
+    pub(crate) fn begin_joining(&self) -> Result<()> {
+        files::store_join(&self.dir, Join::Pending)?;
+        self.is_new.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    pub(crate) fn set_plan(&self, plan: Plan) {
+        *self.plan.lock() = plan;
+    }
+
+    /// Keeps the addresses of the other members.
+    pub(crate) fn learn(&self, members: &[Entry]) {
+        *self.others.lock() = members
+            .iter()
+            .filter(|member| member.address != self.me.address)
+            .filter_map(|member| Address::parse_peer(&member.address, "address").ok())
+            .collect();
+    }
+
+    /// They.
+    pub(crate) fn others(&self) -> Vec<Address> {
+        self.others.lock().clone()
+    }
+
+    pub(crate) fn see_rivals(&self, members: Vec<String>) {
+        *self.rivals.lock() = members;
+    }
+
+    /// Whoever has become a member here since is none.
+    pub(crate) fn is_other_cluster(&self, address: &str) -> bool {
+        self.rivals.lock().iter().any(|rival| rival == address)
+            && !self.others.lock().iter().any(|other| other.to_string() == address)
+    }
+
+    pub(crate) fn identity(&self) -> &ClusterIdentity {
+        &self.identity
+    }
+
+    pub(crate) fn has_founded(&self) -> bool {
+        *self.plan.lock() == Plan::Bootstrap
+    }
+
+    /// Gives a cluster that was just founded or recovered its identity. A recovery that fails must keep the old one, because
+    /// the new one would stop the other members.
+    pub(crate) fn name_cluster(&self, goal: Goal) -> Result<()> {
+        let plan = *self.plan.lock();
+        match plan {
+            Plan::Bootstrap if self.identity.id().is_none() => self.identity.create(true),
+            Plan::Recover if goal == Goal::Recover => {
+                let members = files::load_cluster(&self.dir).into_iter().chain(self.known.clone());
+                let mut former: Vec<String> = members.map(|member| member.address).collect();
+                former.sort();
+                former.dedup();
+                self.identity.set(Identity::recovered(self.identity.get(), former))?;
+                self.keep(std::slice::from_ref(&self.me), self.moves()).map(drop)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn foreign_members(&self) -> Vec<String> {
+        self.foreign.lock().clone()
+    }
+
+    pub(crate) fn set_foreign_members(&self, addresses: Vec<String>) {
+        *self.foreign.lock() = addresses;
+    }
+
+    pub(crate) fn has_foreign_members(&self) -> bool {
+        !self.foreign.lock().is_empty()
+    }
+
+    pub(crate) fn is_foreign_member(&self, address: &str) -> bool {
+        self.foreign.lock().iter().any(|foreign| foreign == address)
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.removed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the value before.
+    pub(crate) fn set_removed(&self, removed: bool) -> bool {
+        self.removed.swap(removed, Ordering::Relaxed)
+    }
+
+    pub(crate) fn traffic(&self) -> &Arc<Traffic> {
+        &self.traffic
+    }
+
+    pub(crate) fn reads(&self) -> &Arc<ReadIndex> {
+        &self.reads
+    }
+
+    pub(crate) fn address_check(&self) -> &AddressCheck {
+        &self.address_check
+    }
+
+    pub(crate) fn newcomers(&self) -> &Newcomers {
+        &self.newcomers
+    }
+
+    pub(crate) fn moves(&self) -> u64 {
+        *self.moves.lock()
+    }
+
+    /// Keeps the members, also for the next start; false if the node has left them since `moves` was asked for.
+    pub(crate) fn keep(&self, members: &[Entry], moves: u64) -> Result<bool> {
+        self.unless_moved(moves, || {
+            self.learn(members);
+            if members.len() > 1 {
+                self.identity.note_other_members()?;
+            }
+            files::store_cluster(&self.dir, members)
+        })
+    }
+
+    /// Stores something about the cluster; false if the node has left it since `moves` was asked for.
+    pub(crate) fn unless_moved(&self, moves: u64, store: impl FnOnce() -> Result<()>) -> Result<bool> {
+        let now = self.moves.lock();
+        if *now != moves {
+            return Ok(false);
+        }
+        store().map(|()| true)
+    }
+
+    /// From now on these are the members whom it asks to take it in.
+    pub(crate) fn leave_for(&self, members: &[Entry]) -> Result<()> {
+        let mut now = self.moves.lock();
+        *now += 1;
+        self.identity.forget()?;
+        self.learn(members);
+        files::store_cluster(&self.dir, members)
+    }
+
+    /// Whom to ask for the leader: the members as last heard, then the list that the caller gave.
+    pub(crate) fn peers(&self, config: &Config) -> Vec<Address> {
+        let mut peers = self.others();
+        let listed = config
+            .cluster
+            .iter()
+            .filter(|address| address.to_string() != self.me.address);
+        for address in listed {
+            if !peers.contains(address) {
+                peers.push(address.clone());
+            }
+        }
+        peers
+    }
+
+    pub(crate) fn register(&self, wake: &Arc<WakeSlot>) {
+        let mut wakes = self.wakes.lock();
+        wakes.retain(|slot| slot.strong_count() > 0);
+        wakes.push(Arc::downgrade(wake));
+    }
+
+    pub(crate) fn wake_all(&self, why: &Error) {
+        let slots: Vec<_> = self.wakes.lock().iter().filter_map(Weak::upgrade).collect();
+        for slot in slots {
+            slot.close(why.clone());
+        }
+    }
+
+    /// Takes the node out of service for a reason that only a person can mend.
+    pub(crate) fn lose(&self, why: Error) {
+        let why = self.lost.get_or_init(|| why);
+        log::error(format_args!("node {} at {}: {why}", self.me.id, self.me.address));
+        self.wake_all(why);
+    }
+
+    /// Tells the operator what the node cannot mend itself.
+    pub(crate) fn see(&self, status: &Status) {
+        self.reads.set_leads(status.leads);
+        let due = {
+            let mut looked = self.looked_at_place.lock();
+            let due = looked.elapsed() >= LOOK_AGAIN;
+            *looked = if due { Instant::now() } else { *looked };
+            due
+        };
+        if due && self.is_dir_gone() {
+            return self.lose(dir_gone(&self.dir));
+        }
+        let news = self.outage.lock().see(status, Instant::now());
+        match news {
+            Some(News::NoLeader(_)) if self.is_removed() => {}
+            Some(News::NoLeader(lasted)) => {
+                outage::tell_missing(
+                    self.me.clone(),
+                    files::load_cluster(&self.dir),
+                    self.tls.clone(),
+                    lasted,
+                );
+            }
+            Some(News::LeaderAgain(lasted)) => log::warn(format_args!(
+                "node {} at {}: the cluster has a leader again, node {}, after {} s",
+                self.me.id,
+                self.me.address,
+                status.leader,
+                lasted.as_secs()
+            )),
+            None => {}
+        }
+    }
+
+    /// Whether the directory was deleted, moved or replaced. What is written then goes to files that nobody finds again.
+    fn is_dir_gone(&self) -> bool {
+        let dir = self.dir.clone();
+        let now = self.look.within(LOOK_AT_DIR, move || files::identity(&dir));
+        matches!((now.flatten(), self.place.get()), (Some(now), Some(before)) if now != *before)
+    }
+
+    pub(crate) fn take_damage(&self) -> Vec<String> {
+        std::mem::take(&mut self.damage.lock())
+    }
+
+    fn refuse(&self, peer: u64, why: &str) {
+        let mut refused = self.refused.lock();
+        if refused.told.is_some_and(|told| told.elapsed() < TELL_AGAIN) {
+            refused.since += 1;
+            return;
+        }
+        log::warn(format_args!(
+            "node {} at {}: whoever speaks for node {peer} sent {why} ({} more since the last line)",
+            self.me.id, self.me.address, refused.since
+        ));
+        *refused = Refused {
+            told: Some(Instant::now()),
+            since: 0,
+        };
+    }
+
+    /// Tells why a raft connection to that address ends.
+    fn tell_ended(&self, address: &Address) -> Ended {
+        let (unreached, me, address) = (Arc::clone(&self.unreached), self.me.clone(), address.to_string());
+        Box::new(move |fault| unreached.tell(&me, &format_args!("the raft connection to {address} ended: {fault}")))
+    }
+
+    /// Its engine met an assertion, or could not go on.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.lost.get().is_some_and(|why| why.kind() == Kind::Internal)
+    }
+
+    pub(crate) fn check(&self) -> Result<()> {
+        match self.lost.get() {
+            Some(why) => Err(why.clone()),
+            None => Ok(()),
+        }
+    }
+}
+
+impl engine::Owner for EngineCallbacks {
+    fn prepare(&self) -> Result<Start> {
+        // Another process may have been here since we looked.
+        let known = files::load_info(&self.dir)?;
+        let is_me = |known: &Entry| (known.id, &known.address) == (self.me.id, &self.me.address);
+        if known.as_ref().is_some_and(|known| !is_me(known)) && known != self.known {
+            return Err(Error::internal(format!(
+                "{} was given to another node while this one started",
+                self.dir.display()
+            )));
+        }
+        self.prepared.store(true, Ordering::Release);
+        if let Some(place) = files::identity(&self.dir) {
+            let _ = self.place.set(place);
+        }
+        files::remove_drafts(&self.dir)?;
+        let plan = *self.plan.lock();
+        if self.is_new() || matches!(plan, Plan::Reset | Plan::Bootstrap) {
+            self.identity.forget()?;
+        }
+        if plan.joins() {
+            files::store_join(&self.dir, if self.is_new() { Join::New } else { Join::Pending })?;
+        }
+        if known.is_none() {
+            files::store_new(&self.dir, &self.me)?;
+        } else if known.as_ref().is_some_and(|known| !is_me(known)) {
+            files::store_info(&self.dir, &self.me)?;
+        }
+        if plan == Plan::Bootstrap && !files::has_raft_state(&self.dir)? {
+            return Ok(Start::Bootstrap);
+        }
+        if plan == Plan::Recover {
+            files::remove_join(&self.dir)?;
+            return Ok(Start::Alone);
+        }
+        Ok(Start::AsIs)
+    }
+
+    fn connect(&self, address: &str) -> Reach {
+        let Ok(address) = Address::parse_peer(address, "peer address") else {
+            return Reach::Failed;
+        };
+        match net::dial_secured(&address, self.tls.as_deref(), Instant::now() + DIAL_PEER) {
+            Ok((socket, session)) => {
+                // Without it the link is as good as others' are.
+                let _ = net::keep_little_unsent(&socket);
+                let copy = socket.try_clone().ok().map(Into::into);
+                Reach::Connected(Dialled {
+                    ended: session.is_some().then(|| self.tell_ended(&address)),
+                    session: session.map(|session| Arc::new(Mutex::new(session))),
+                    socket: socket.into(),
+                    copy,
+                })
+            }
+            Err(failed) if failed.refused => Reach::Refused,
+            Err(failed) => {
+                if self.tls.is_some() {
+                    self.unreached.tell(&self.me, &failed.error);
+                }
+                Reach::Failed
+            }
+        }
+    }
+
+    fn lost(&self, reason: &str) {
+        self.lose(if self.is_dir_gone() {
+            dir_gone(&self.dir).with(reason)
+        } else {
+            lost(reason)
+        });
+    }
+
+    fn progress(&self, progress: &Progress) {
+        log::info(format_args!(
+            "node {} at {}: {}",
+            self.me.id,
+            self.me.address,
+            told(progress)
+        ));
+    }
+
+    fn is_whole(&self, peer: u64, piece: Piece<'_>) -> bool {
+        let checked = match piece {
+            Piece::Message(kind, bytes) => link::check_message(kind, bytes),
+            Piece::Entry(kind, bytes) => link::check_entry(kind, bytes),
+            Piece::Snapshot(bytes) => link::check_snapshot(bytes),
+        };
+        if let Err(malformed) = &checked {
+            self.refuse(
+                peer,
+                &format!("a message that is not whole, which ends its link: {malformed}"),
+            );
+        }
+        checked.is_ok()
+    }
+
+    fn applied(&self, index: u64, database: Option<&str>) {
+        if database.is_some() {
+            self.has_data.store(true, Ordering::Relaxed);
+        }
+        self.reads.replica().applied(index, database);
+    }
+
+    fn restored(&self, index: u64) {
+        self.has_data.store(true, Ordering::Relaxed);
+        self.reads.replica().restored(index);
+    }
+
+    fn damaged(&self, what: &str) {
+        let mut damage = self.damage.lock();
+        // A start that has set something aside reads the rest again.
+        if !damage.iter().any(|known| known == what) {
+            damage.push(what.to_owned());
+        }
+    }
+
+    fn changed(&self) {
+        self.background.expect_news();
+    }
+
+    fn profile(&self) -> Vec<u8> {
+        let tls = self.tls.as_deref();
+        let profile = Profile {
+            is_new: self.is_new(),
+            is_empty: !self.has_data.load(Ordering::Relaxed) && self.others.lock().is_empty(),
+            certificate_expiry: tls.map(|tls| u64::try_from(tls.not_after()).unwrap_or_default()),
+            accepts_plain: tls.is_none_or(Tls::accepts_plain),
+            identity: self.identity.get().map(|it| it.to_string()).unwrap_or_default(),
+        };
+        let mut bytes = Vec::new();
+        profile.encode(&mut bytes);
+        bytes
+    }
+
+    fn answered(&self, bytes: usize, failed: bool) {
+        self.traffic.count_answer(bytes, failed);
+    }
+
+    fn left_out(&self, peer: u64, what: &str) {
+        self.refuse(
+            peer,
+            &format!("what is true of no cluster that is in order, which is left out: {what}"),
+        );
+    }
+}
+
+/// What an operator reads of a member that catches up.
+fn told(progress: &Progress) -> String {
+    /// What the engine as others have it accepts in one message.
+    const OTHERS_TAKE: u64 = 500 << 20;
+    let Progress { stage, done, total } = *progress;
+    let megabytes = |bytes: u64| (bytes + 500_000) / 1_000_000;
+    let part = format!("{} of {} MB", megabytes(done), megabytes(total));
+    match stage {
+        Stage::Sending(peer) => format!("node {peer} catches up: {part} of a snapshot are sent"),
+        Stage::Failed(peer) if total > OTHERS_TAKE => format!(
+            "node {peer} catches up: its link broke after {part} of a snapshot, it is tried again (a node of go-dqlite \
+             never takes a snapshot of more than 500 MiB)"
+        ),
+        Stage::Failed(peer) => {
+            format!("node {peer} catches up: its link broke after {part} of a snapshot, it is tried again")
+        }
+        Stage::Installing(peer) => format!("node {peer} catches up: it has all of a snapshot and installs it ({part})"),
+        Stage::Following(peer) => format!("node {peer} catches up: {done} of {total} log entries"),
+        Stage::CaughtUp(peer) => format!("node {peer} has caught up"),
+        Stage::Receiving => format!("catching up: received {part} of a snapshot"),
+        Stage::Installed => format!("catching up: a snapshot of {} MB is installed", megabytes(total)),
+    }
+}
+
+fn dir_gone(dir: &Path) -> Error {
+    Error::internal(format!(
+        "the node is lost: its data directory {} was deleted, moved or replaced while it ran, so nothing would be kept that is \
+         written now. Put the directory back, or restore it from a backup, before you start the node again: without its data it \
+         would begin as a new one. A member of a cluster can be removed from it and join anew",
+        dir.display()
+    ))
+}
+
+pub(crate) fn lost(reason: &str) -> Error {
+    Error::internal(format!(
+        "the node is lost: {reason}. Other nodes of this process go on; destroy this one and start it again"
+    ))
+}

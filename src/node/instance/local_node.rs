@@ -1,0 +1,62 @@
+//! Connects the sessions of this process to the engine without the listener.
+
+use std::os::fd::BorrowedFd;
+use std::sync::{Arc, Weak};
+
+use crate::client::{ClusterId, Local, ReadIndex};
+use crate::engine;
+use crate::error::{Error, Kind, Result};
+use crate::net::{Address, Shortcut, Stream};
+use crate::node::instance::Instance;
+
+/// Past the socket of a connection that does not leave the process.
+pub(super) struct DirectPath(pub(crate) engine::visit::Path);
+
+impl Shortcut for DirectPath {
+    fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize> {
+        self.0.ask(socket, sent, request, answer)
+    }
+}
+
+/// The way to the engine for sessions of this process. It does not keep the node running.
+pub(super) struct LocalNode(pub(crate) Weak<Instance>, pub(crate) String);
+
+impl Local for LocalNode {
+    fn address(&self) -> &str {
+        &self.1
+    }
+
+    fn dial(&self) -> Result<Stream> {
+        let stopped = || Error::new(Kind::Stopped, format!("the node at {} is stopped", self.1));
+        let instance = self.0.upgrade().ok_or_else(stopped)?;
+        instance.dial_stream()
+    }
+
+    fn peers(&self) -> Vec<Address> {
+        self.0
+            .upgrade()
+            .map(|instance| instance.callbacks.peers(&instance.config))
+            .unwrap_or_default()
+    }
+
+    fn members(&self) -> Vec<Address> {
+        self.0
+            .upgrade()
+            .map(|instance| instance.callbacks.others())
+            .unwrap_or_default()
+    }
+
+    fn is_other_cluster(&self, address: &str) -> bool {
+        self.0
+            .upgrade()
+            .is_some_and(|instance| instance.callbacks.is_other_cluster(address))
+    }
+
+    fn cluster_id(&self) -> Option<ClusterId> {
+        self.0.upgrade()?.callbacks.identity().id()
+    }
+
+    fn read_index(&self) -> Option<Arc<ReadIndex>> {
+        Some(Arc::clone(self.0.upgrade()?.callbacks.reads()))
+    }
+}

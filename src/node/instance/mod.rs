@@ -1,0 +1,543 @@
+//! Holds a running node: its engine, its listener and its background thread.
+
+pub(super) mod address_check;
+pub(super) mod background;
+pub(super) mod engine_callbacks;
+pub(super) mod local_node;
+pub(super) mod newcomers;
+pub(super) mod outage;
+mod registry;
+pub(super) mod traffic;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::node::instance::local_node::{DirectPath, LocalNode};
+
+use crate::client::{Conn, Connector, Member, WakeSlot, members};
+use crate::engine::{self, Engine, Status};
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::listener::{self, Listener};
+use crate::log;
+use crate::metrics::Metrics;
+use crate::net::{self, Address, ListenSocket, Stream};
+use crate::node::config::Config;
+use crate::node::directory::busy::DirectoryGuard;
+use crate::node::directory::files::{self, Entry};
+use crate::node::instance::background::Background;
+use crate::node::instance::engine_callbacks::EngineCallbacks;
+use crate::node::start::plan::Plan;
+use crate::tls::Tls;
+
+/// How long the engine may take to say who belongs to the cluster or how raft stands; it answers from memory.
+const ASK_ENGINE: Duration = Duration::from_millis(500);
+
+/// Makes a node join the leader at an address, under an id, when a client tells it to.
+type Follow = fn(&Arc<Instance>, u64, &str) -> Result<()>;
+
+pub(crate) struct Instance {
+    me: Entry,
+    dir: PathBuf,
+    config: Config,
+    /// Where the listener listens, with the port that it really has.
+    bound: Address,
+    callbacks: Arc<EngineCallbacks>,
+    /// None from stop on.
+    core: Mutex<Option<Arc<Core>>>,
+    /// Held by whoever takes it out, until it has ended or another one is there.
+    changing: Mutex<()>,
+    /// Another one comes: the node runs all the while.
+    rejoins: AtomicBool,
+    /// What whoever started it should know, although it runs.
+    warning: OnceLock<String>,
+    background: Arc<Background>,
+    follow: Follow,
+    /// Handles that stand for this node; it stops with the last one.
+    users: Mutex<usize>,
+}
+
+/// What is replaced when a node gives up its own history to join another one's.
+pub(crate) struct Core {
+    engine: Arc<Engine>,
+    listener: Listener,
+}
+
+impl Instance {
+    /// The part of a start that may have to be taken back; with the error comes whether the directory was ours.
+    pub(crate) fn open(
+        config: &Config,
+        me: Entry,
+        known: Option<Entry>,
+        plan: Plan,
+        foreign: Vec<String>,
+        (socket, bound): (ListenSocket, Address),
+        follow: Follow,
+    ) -> std::result::Result<Arc<Self>, (Error, bool)> {
+        let early = |error: Error| (error, false);
+        files::check_unlocked(&config.dir).map_err(early)?;
+        let dir = fs::canonicalize(&config.dir)
+            .map_err(|error| early(Error::invalid(format!("data_dir {}: {error}", config.dir.display()))))?;
+        if plan == Plan::Reset {
+            // The crash came between the decision and the removal.
+            files::remove_raft_state(&dir).map_err(early)?;
+        }
+        if plan == Plan::Bootstrap {
+            // It waited for a cluster that never took it in; raft has only made room for a log.
+            if files::load_join(&dir).map_err(early)?.is_some() {
+                files::remove_raft_state(&dir).map_err(early)?;
+                files::remove_join(&dir).map_err(early)?;
+            }
+            files::remove_lone_metadata(&dir).map_err(early)?;
+        }
+        let background = Arc::new(Background::new(plan.joins()));
+        let tls = config.tls.clone();
+        let callbacks = Arc::new(EngineCallbacks::new(
+            dir.clone(),
+            me.clone(),
+            plan,
+            known,
+            tls,
+            Arc::clone(&background),
+        ));
+        callbacks.set_foreign_members(foreign);
+        let place = me.address.clone();
+        let instance = Self {
+            background,
+            follow,
+            users: Mutex::new(1),
+            core: Mutex::new(None),
+            changing: Mutex::new(()),
+            rejoins: AtomicBool::new(false),
+            warning: OnceLock::new(),
+            config: config.clone(),
+            bound,
+            callbacks,
+            dir,
+            me,
+        };
+        instance.open_core(socket).map_err(|error| {
+            (
+                error.at(format!("starting the node at {place}")),
+                instance.callbacks.was_prepared(),
+            )
+        })?;
+        Ok(Arc::new(instance))
+    }
+
+    /// Starts the engine and opens the listener in front of it.
+    fn open_core(&self, socket: ListenSocket) -> Result<()> {
+        let set = &self.config.options;
+        let options = engine::Options {
+            id: self.me.id,
+            address: &self.me.address,
+            dir: &self.dir,
+            busy_timeout_ms: set.busy_timeout_ms,
+            network_latency_ms: set.network_latency_ms,
+            auto_recovery: set.auto_recovery,
+            snapshot_compression: set.snapshot_compression,
+            snapshots: set.snapshots,
+            block_size: set.block_size,
+            caller_threads: set.caller_threads,
+            failure_domain: set.failure_domain,
+            weight: set.weight,
+            strangers: strangers(&listener::Limits::default()),
+        };
+        self.callbacks.reads().begin();
+        let owner: Arc<dyn engine::Owner> = Arc::<EngineCallbacks>::clone(&self.callbacks);
+        let before = files::list_set_aside(&self.dir)?;
+        let started = Engine::start(&options, owner);
+        if started.is_ok() {
+            self.tell_damage(&before);
+        }
+        let engine = started.map_err(|error| files::explain_failed_start(&self.dir, error))?;
+        let engine = Arc::new(engine);
+        let named = self.callbacks.name_cluster(self.config.goal);
+        let listener = match named.and_then(|()| self.open_listener(socket, &engine)) {
+            Ok(listener) => listener,
+            Err(error) => {
+                let _ = engine.stop();
+                return Err(error);
+            }
+        };
+        *self.core.lock() = Some(Arc::new(Core { engine, listener }));
+        Ok(())
+    }
+
+    /// The engine takes what is damaged out of the way without a word. A start that fails has changed nothing.
+    fn tell_damage(&self, before: &[String]) {
+        let mut names = files::list_set_aside(&self.dir).unwrap_or_default();
+        names.retain(|name| !before.contains(name));
+        names.extend(self.callbacks.take_damage());
+        if !names.is_empty() {
+            // Without a snapshot a node starts only where nothing else is lacking (vendor/glue/storage/damaged_files.c).
+            let outcome = if names.iter().all(|name| name.contains("-snapshot-")) {
+                "Nothing is lost: the rest of the directory holds the same"
+            } else {
+                "All behind it is left out, too. A member of a cluster gets from the others what it lacks. A node that is \
+                 alone has lost it, unless the machine had crashed amid a write that nobody was told is kept, or there is a \
+                 copy of the directory"
+            };
+            let warning = format!(
+                "files in {} are damaged, and this start left out what cannot be read: {}. Whole files as they were have \
+                 corrupt- before their names. {outcome}",
+                self.dir.display(),
+                names.join(", ")
+            );
+            log::warn(format_args!("node {} at {}: {warning}", self.me.id, self.me.address));
+            let _ = self.warning.set(warning);
+        }
+    }
+
+    pub(crate) fn warning(&self) -> Option<&str> {
+        self.warning.get().map(String::as_str)
+    }
+
+    /// The listener admits only members as raft peers. Anybody else could depose the leader or fail an assertion of the engine,
+    /// and so could a client that claims to be this node itself.
+    // Switch: admission
+    // Test: rust node::tests::the_listener_admits_members_only
+    fn open_listener(&self, socket: ListenSocket, engine: &Arc<Engine>) -> Result<Listener> {
+        let (asked, server) = (Arc::downgrade(engine), Arc::downgrade(engine));
+        let (callbacks, config, me) = (Arc::clone(&self.callbacks), self.config.clone(), self.me.clone());
+        let background = Arc::clone(&self.background);
+        let admit = move |id: u64, address: &str| {
+            background.hurry();
+            if callbacks.address_check().sees(id) {
+                return false;
+            }
+            if cfg!(without = "admission") {
+                return true;
+            }
+            // No node dials itself, but a client may say that it is this one, whom every list of members names.
+            if id == me.id || address == me.address || callbacks.is_foreign_member(address) {
+                return false;
+            }
+            let deadline = Instant::now() + ASK_ENGINE;
+            let known = upgrade(&asked)
+                .and_then(|engine| engine.dial())
+                .and_then(|(stream, _)| members(&mut Conn::new(Stream::from_unix(stream)), deadline));
+            match known.as_deref() {
+                // A node that belongs to no cluster yet waits for the leader of the one that it was told to join.
+                // But what it is sent under an entry of its former life would give it back a vote with half a log.
+                Ok([]) => {
+                    !callbacks.is_new() && callbacks.peers(&config).iter().any(|peer| peer.to_string() == address)
+                }
+                Ok(members) => {
+                    let is_peer = |member: &Member| member.id == id && member.address == address;
+                    members.iter().any(is_peer) || callbacks.newcomers().admit(id, address)
+                }
+                Err(_) => false,
+            }
+        };
+        let (address, follow) = (self.me.address.clone(), self.follow);
+        let join = move |id: u64, leader: &str| {
+            let node = Self::running_at(&address);
+            let node = node.ok_or_else(|| Error::misuse(format!("the node at {address} is still starting")))?;
+            follow(&node, id, leader)
+        };
+        let traffic = Arc::clone(self.callbacks.traffic());
+        let options = listener::Options {
+            limits: listener::Limits::default(),
+            admit: Box::new(admit),
+            join: Box::new(join),
+            engine: Box::new(move |socket, first, check, session| {
+                upgrade(&server)?.take(socket, first, traffic.count(first, check), session)
+            }),
+            tls: self.config.tls.clone(),
+        };
+        Listener::open(socket, options)
+    }
+
+    pub(crate) fn me(&self) -> &Entry {
+        &self.me
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    pub(crate) fn tls(&self) -> Option<&Tls> {
+        self.config.tls.as_deref()
+    }
+
+    pub(crate) fn callbacks(&self) -> &EngineCallbacks {
+        &self.callbacks
+    }
+
+    pub(crate) fn background(&self) -> &Arc<Background> {
+        &self.background
+    }
+
+    /// One more handle stands for this node; false if the last one has just left.
+    pub(crate) fn enter(&self) -> bool {
+        let mut users = self.users.lock();
+        *users += usize::from(*users > 0);
+        *users > 0
+    }
+
+    /// A handle leaves; with the last one the node stops.
+    pub(crate) fn leave(&self, deadline: Instant) {
+        let mut users = self.users.lock();
+        *users = users.saturating_sub(1);
+        if *users == 0 {
+            drop(users);
+            // There is nobody left to tell.
+            let _ = self.stop(deadline);
+        }
+    }
+
+    /// Finds the leader, this node first; what is done through it is counted there.
+    pub(crate) fn connector(self: &Arc<Self>, metrics: Arc<Metrics>) -> Connector {
+        let inside = LocalNode(Arc::downgrade(self), self.me.address.clone());
+        Connector::counted(Some(Arc::new(inside)), Vec::new(), metrics).secured(self.config.tls.clone())
+    }
+
+    /// Calls that wait on this slot are ended when the node is lost or stopped.
+    pub(crate) fn register(&self, wake: &Arc<WakeSlot>) -> Result<()> {
+        self.callbacks.register(wake);
+        self.check()
+    }
+
+    /// Whether the node still runs, and if not, why.
+    pub(crate) fn check(&self) -> Result<()> {
+        self.callbacks.check()?;
+        if self.is_stopped() { Err(self.stopped()) } else { Ok(()) }
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        let core = self.core.lock();
+        core.is_none() && !self.rejoins.load(Ordering::Acquire)
+    }
+
+    /// What a failed call says if the node was lost meanwhile.
+    pub(crate) fn explain(&self, error: Error) -> Error {
+        let lost = match self.callbacks.check() {
+            Err(lost) if !error.message().starts_with(lost.message()) => lost,
+            _ => return error,
+        };
+        match error.kind() {
+            // What is not known of a write the loss of its node does not tell; and other answers say something of the
+            // statements before this one.
+            Kind::Unknown => Error::new(Kind::Unknown, format!("{} ({})", lost.message(), error.message())),
+            Kind::Sql | Kind::Invalid | Kind::Misuse | Kind::TransactionLost => error.with(lost.message()),
+            _ => Error::new(Kind::Internal, format!("{} ({})", lost.message(), error.message())),
+        }
+    }
+
+    /// The members as this node knows them.
+    pub(crate) fn members(&self) -> Result<Vec<Member>> {
+        let deadline = Instant::now() + ASK_ENGINE;
+        members(&mut self.dial()?, deadline)
+    }
+
+    /// How raft stands on this node. The thread of the duties asks after every change, so the watch sees it.
+    pub(crate) fn status(&self) -> Result<Status> {
+        let status = self.core()?.engine.inspect(ASK_ENGINE)?;
+        self.callbacks.see(&status);
+        Ok(status)
+    }
+
+    /// Fails if the engine's loop does not answer in time. A node that is changing its cluster has none to ask.
+    pub(crate) fn check_engine(&self, patience: Duration) -> Result<()> {
+        self.core()
+            .map_or(Ok(()), |core| core.engine.inspect(patience).map(drop))
+    }
+
+    /// Who asks this node from outside for the members is told these; none: what its log says.
+    pub(crate) fn tell(&self, members: &[Entry]) -> Result<()> {
+        let list: Vec<_> = members.iter().map(|it| (it.id, it.address.as_str(), it.role)).collect();
+        self.core()?.engine.tell(&list)
+    }
+
+    /// A connection to the engine that does not leave the process.
+    pub(crate) fn dial(&self) -> Result<Conn> {
+        Ok(Conn::new(self.dial_stream()?))
+    }
+
+    pub(super) fn dial_stream(&self) -> Result<Stream> {
+        let (stream, path) = self.core()?.engine.dial()?;
+        Ok(Stream::with_shortcut(stream, Box::new(DirectPath(path))))
+    }
+
+    /// Nobody gets in from outside any more.
+    pub(crate) fn close_listener(&self) {
+        if let Ok(core) = self.core() {
+            core.listener.close();
+        }
+    }
+
+    /// Gives up a history of its own that holds nothing, so that the node can be added to another cluster, whose members
+    /// are `peers`. A crash at any point is made good by the next start.
+    pub(crate) fn rejoin(&self, peers: &[Entry]) -> Result<()> {
+        let _changing = self.changing.lock();
+        // Somebody else may have asked it just before.
+        self.check_blank()?;
+        self.rejoins.store(true, Ordering::Release);
+        let done = self.replace_core(peers);
+        self.rejoins.store(false, Ordering::Release);
+        done
+    }
+
+    /// Refuses a node that holds data, or belongs to a cluster with others.
+    pub(crate) fn check_blank(&self) -> Result<()> {
+        let me = self.me();
+        let alone = matches!(self.members()?.as_slice(), [only] if only.id == me.id && only.address == me.address);
+        if alone && self.status()?.blank {
+            return Ok(());
+        }
+        Err(Error::misuse(format!(
+            "the node at {} {}",
+            me.address,
+            if alone {
+                "holds data, or a program has opened a database on it"
+            } else {
+                "belongs to another cluster"
+            }
+        )))
+    }
+
+    fn replace_core(&self, peers: &[Entry]) -> Result<()> {
+        // Nobody gets in any more, and nobody asks it for its members, who are this node alone.
+        let core = self.core.lock().take();
+        let core = core.ok_or_else(|| self.stopped())?;
+        core.listener.close();
+        // Somebody may have written since it was looked at, and be about to.
+        let holds_nothing = core.engine.give_up(ASK_ENGINE).map(|status| status.blank);
+        core.engine.stop()?;
+        drop(core);
+        let given_up = holds_nothing.and_then(|blank| match blank {
+            true => self.give_log_up(peers),
+            false => Err(Error::misuse(format!(
+                "the node at {} belongs to a cluster of its own and holds data by now; nothing of that was changed",
+                self.me.address
+            ))),
+        });
+        if given_up.is_err() && files::load_join(&self.dir)? == Some(files::Join::Reset) {
+            // With what is left of its log it must not go on; the next start removes that.
+            return given_up;
+        }
+        self.open_core(net::listen(&self.bound)?.0)?;
+        if self.background.is_ending() {
+            // Whoever stops the node may not have waited for this. Others ask for the core while it ends.
+            let core = self.core.lock().take();
+            return core.map_or(Ok(()), end).and(Err(self.stopped()));
+        }
+        given_up?;
+        self.background.expect_join();
+        Ok(())
+    }
+
+    fn give_log_up(&self, peers: &[Entry]) -> Result<()> {
+        // First whom to ask: a start that has to join and knows nobody could not go on.
+        self.callbacks.leave_for(peers)?;
+        files::store_join(&self.dir, files::Join::Reset)?;
+        self.callbacks.set_plan(Plan::Join);
+        files::remove_raft_state(&self.dir)?;
+        files::store_join(&self.dir, files::Join::Pending)
+    }
+
+    /// Stops for everybody who is attached. Returns at the deadline at the latest; the engine then goes on stopping.
+    pub(crate) fn stop(&self, deadline: Instant) -> Result<()> {
+        self.background.end(deadline);
+        // An engine that is about to start again would be there behind this.
+        let changing = self.changing.try_lock_until(deadline);
+        self.callbacks.wake_all(&Error::new(
+            Kind::Shutdown,
+            format!(
+                "the node at {} was stopped: start it, then open its databases and sessions anew",
+                self.me.address
+            ),
+        ));
+        let Some(_changing) = changing else {
+            return Err(self.not_stopped_yet());
+        };
+        self.callbacks.reads().close();
+        let Some(core) = self.core.lock().take() else {
+            return Ok(());
+        };
+        log::info(format_args!("node {} at {} is stopping", self.me.id, self.me.address));
+        let (done, wait) = mpsc::channel();
+        let there = Arc::clone(&core);
+        // Nobody may be waiting any more.
+        let busy = DirectoryGuard::take(&self.dir);
+        let thread = net::sys::spawn("dqlite-stop", move || {
+            let ended = end(there);
+            drop(busy);
+            drop(done.send(ended));
+        });
+        if thread.is_err() {
+            // Without the engine nobody could stop it any more: the deadline has to give way.
+            return end(core);
+        }
+        drop(core);
+        let left = deadline.saturating_duration_since(Instant::now());
+        wait.recv_timeout(left).unwrap_or_else(|_| Err(self.not_stopped_yet()))
+    }
+
+    fn not_stopped_yet(&self) -> Error {
+        let address = &self.me.address;
+        let locked = self.dir.display();
+        Error::new(
+            Kind::Timeout,
+            format!(
+                "the engine of the node at {address} did not stop before the deadline; it goes on stopping in the \
+                 background, and {locked} stays locked until it has"
+            ),
+        )
+    }
+
+    fn core(&self) -> Result<Arc<Core>> {
+        let core = self.core.lock().clone();
+        core.ok_or_else(|| self.stopped())
+    }
+
+    fn stopped(&self) -> Error {
+        Error::new(Kind::Stopped, format!("the node at {} is stopped", self.me.address))
+    }
+}
+
+/// Blocks until the engine has stopped.
+fn end(core: Arc<Core>) -> Result<()> {
+    core.listener.close();
+    let stopped = core.engine.stop();
+    // With its descriptors, which whoever waits may count.
+    drop(core);
+    stopped
+}
+
+impl Drop for Instance {
+    fn drop(&mut self) {
+        // There is nobody left to tell.
+        let _ = self.stop(Instant::now() + limits::STOP.get());
+    }
+}
+
+fn upgrade(engine: &Weak<Engine>) -> Result<Arc<Engine>> {
+    engine
+        .upgrade()
+        .ok_or_else(|| Error::new(Kind::Stopped, "the engine is stopped"))
+}
+
+/// What the engine holds them to once the listener has handed them over.
+fn strangers(limits: &listener::Limits) -> engine::visit::Limits {
+    engine::visit::Limits {
+        arriving: limits.arriving,
+        pause: limits.pause,
+        unread: limits.unread,
+        unacknowledged: net::UNACKNOWLEDGED,
+    }
+}
+
+#[cfg(test)]
+mod tests;

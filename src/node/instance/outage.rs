@@ -1,0 +1,114 @@
+//! Logs the missing members repeatedly while the cluster has no leader.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::client;
+use crate::client::Role;
+use crate::engine::Status;
+use crate::log;
+use crate::net;
+use crate::net::Address;
+use crate::node::directory::files::Entry;
+use crate::tls::Tls;
+
+/// An election takes a few seconds at most; on networks where it takes longer the first line comes too early, and says so little.
+const FIRST: Duration = Duration::from_secs(5);
+const AGAIN: Duration = Duration::from_secs(30);
+
+/// How long a member may take to answer.
+const ASK: Duration = Duration::from_millis(500);
+
+/// Since when this node knows of no leader.
+#[derive(Default)]
+pub(super) struct Outage {
+    since: Option<Instant>,
+    told: Option<Instant>,
+}
+
+/// The message that is due.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum News {
+    NoLeader(Duration),
+    LeaderAgain(Duration),
+}
+
+impl Outage {
+    /// Called about once a second.
+    pub(crate) fn see(&mut self, status: &Status, now: Instant) -> Option<News> {
+        let since = *self.since.get_or_insert(now);
+        let lasted = now.saturating_duration_since(since);
+        // A spare is sent nothing that would tell it of the leader, and who is no member waits for one.
+        let is_sent_log = status.role.is_some_and(|role| role != u64::from(Role::Spare));
+        if status.leads || status.leader != 0 || !is_sent_log {
+            self.since = None;
+            return self.told.take().map(|_| News::LeaderAgain(lasted));
+        }
+        let due = self.told.map_or(since + FIRST, |told| told + AGAIN);
+        (now >= due).then(|| {
+            self.told = Some(now);
+            News::NoLeader(lasted)
+        })
+    }
+}
+
+/// Asks the other members, on a thread of its own, and logs who is missing.
+pub(super) fn tell_missing(me: Entry, members: Vec<Entry>, tls: Option<Arc<Tls>>, lasted: Duration) {
+    // Without a thread the next line is due soon.
+    let _ = net::sys::spawn("dqlite-look", move || {
+        let voters: Vec<_> = members.iter().filter(|it| it.role == u64::from(Role::Voter)).collect();
+        let is_missing = |member: &Entry| {
+            member.id != me.id
+                && Address::parse_peer(&member.address, "address")
+                    .is_ok_and(|address| client::members_of(&address, tls.as_deref(), ASK).is_empty())
+        };
+        let missing: Vec<_> = voters.iter().filter(|member| is_missing(member)).collect();
+        let names: Vec<_> = missing
+            .iter()
+            .map(|it| format!("node {} at {}", it.id, it.address))
+            .collect();
+        let (all, needed) = (voters.len(), voters.len() / 2 + 1);
+        let advice = if all - missing.len() < needed {
+            format!(
+                "{} of {all} voters answer, and {needed} have to. Missing: {}. Statements fail until enough of them are back; \
+                 if they are lost for good, see dqlitepy_node_recover",
+                all - missing.len(),
+                names.join(", ")
+            )
+        } else {
+            "enough voters answer this node, so an election should end soon; if not, they may not reach each other"
+                .to_owned()
+        };
+        log::warn(format_args!(
+            "node {} at {}: the cluster has had no leader for {} s: {advice}",
+            me.id,
+            me.address,
+            lasted.as_secs()
+        ));
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_is_told_after_a_while_again_and_when_it_is_over() {
+        let (start, mut outage) = (Instant::now(), Outage::default());
+        let at = Duration::from_secs;
+        let mut see = |leader, seconds| {
+            let status = Status {
+                leader,
+                role: Some(0),
+                ..Status::default()
+            };
+            outage.see(&status, start + at(seconds))
+        };
+        assert_eq!((see(1, 0), see(0, 1), see(0, 5)), (None, None, None));
+        assert_eq!((see(0, 6), see(0, 7)), (Some(News::NoLeader(at(5))), None));
+        assert_eq!((see(0, 35), see(0, 36)), (None, Some(News::NoLeader(at(35)))));
+        assert_eq!((see(2, 40), see(2, 41)), (Some(News::LeaderAgain(at(39))), None));
+        // An election is no news.
+        assert_eq!((see(0, 42), see(0, 46), see(3, 47)), (None, None, None));
+    }
+}

@@ -1,0 +1,106 @@
+//! Lists the nodes that run in this process, so that a second handle attaches to a node instead of starting it again.
+
+use std::fs;
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::metrics::Metrics;
+use crate::net::Address;
+use crate::net::fork::PerProcess;
+use crate::node::config::{Config, Goal};
+use crate::node::directory::node_id;
+use crate::node::instance::Instance;
+
+/// The nodes that run in this process. A handle to a directory that runs already attaches to what runs there.
+static RUNNING: PerProcess<Mutex<Vec<Weak<Instance>>>> = PerProcess::new();
+
+impl Instance {
+    /// Makes a node that has started available to the other handles of this process.
+    pub(crate) fn publish(self: &Arc<Self>) {
+        self.callbacks.reads().set_connector(self.connector(Metrics::new()));
+        RUNNING.get().lock().push(Arc::downgrade(self));
+    }
+
+    /// The node that runs on this directory in this process, if one does.
+    pub(crate) fn running_on(dir: &Path) -> Option<Arc<Self>> {
+        let dir = fs::canonicalize(dir).ok()?;
+        Self::running().into_iter().find(|instance| instance.dir == dir)
+    }
+
+    /// The node of this process that has this address in its cluster.
+    pub(crate) fn running_at(address: &str) -> Option<Arc<Self>> {
+        Self::running()
+            .into_iter()
+            .find(|instance| instance.me.address == address)
+    }
+
+    fn running() -> Vec<Arc<Self>> {
+        let mut known = Self::known();
+        known.retain(|instance| !instance.is_stopped());
+        known
+    }
+
+    /// Those that were stopped and that a handle still stands for are among them.
+    fn known() -> Vec<Arc<Self>> {
+        let mut running = RUNNING.get().lock();
+        running.retain(|instance| instance.strong_count() > 0);
+        running.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Attaches to the node that runs in this process on the directory, if there is one.
+    pub(crate) fn attach_to_running(config: &Config) -> Result<Option<Arc<Self>>> {
+        let here = fs::canonicalize(&config.dir).ok();
+        // Who is being stopped, or gives its history up to join another cluster, is done soon.
+        for known in Self::known().iter().filter(|known| Some(&known.dir) == here.as_ref()) {
+            drop(known.changing.try_lock_for(limits::STOP.get()));
+        }
+        let running = Self::running_on(&config.dir);
+        // Who forgets a handle does not stop its node, and an engine that has failed never serves again.
+        if let Some(failed) = running.as_ref().filter(|instance| instance.callbacks.has_failed()) {
+            failed.stop(Instant::now() + limits::STOP.get())?;
+            return Ok(None);
+        }
+        match running.filter(|instance| instance.enter()) {
+            Some(instance) => instance.attach(config).map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// It is joined, not started a second time, if it is the one that was asked for.
+    fn attach(self: Arc<Self>, config: &Config) -> Result<Arc<Self>> {
+        let refusal = self.refusal(config);
+        if let Some(error) = refusal {
+            self.leave(Instant::now() + limits::STOP.get());
+            return Err(error);
+        }
+        Ok(self)
+    }
+
+    /// Why it is not the one that was asked for.
+    fn refusal(&self, config: &Config) -> Option<Error> {
+        let is_here = |mine: Address| {
+            config.address == mine || (config.address.port() == 0 && config.address.host() == mine.host())
+        };
+        let (kind, advice) = match config.goal {
+            Goal::Recover | Goal::ChangeAddress => (Kind::Misuse, config.goal.advice()),
+            Goal::Serve if Address::parse_peer(&self.me.address, "address").is_ok_and(is_here) => {
+                return node_id::decide(config, Some(&self.me)).err();
+            }
+            Goal::Serve => (Kind::Invalid, ""),
+        };
+        Some(Error::new(
+            kind,
+            format!(
+                "data_dir {} is in use by the node {} at {} of this process{advice}",
+                config.dir.display(),
+                self.me.id,
+                self.me.address
+            ),
+        ))
+    }
+}

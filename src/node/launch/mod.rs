@@ -1,0 +1,201 @@
+//! Starts a node on a separate thread, because a log may be long and a disk may hang. A caller can stop waiting. The start then
+//! continues until the next caller waits for it or cancels it.
+
+mod steps;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+use crate::client::{Wake, WakeSlot};
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::log;
+use crate::net;
+use crate::node::config::{Config, Goal};
+use crate::node::directory::busy::DirectoryGuard;
+use crate::node::instance::Instance;
+
+/// The pause between two attempts of a start that waits for a name or for other nodes.
+const RETRY: Duration = Duration::from_millis(200);
+
+pub(crate) struct Launch {
+    place: String,
+    dir: PathBuf,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    outcome: Option<Result<()>>,
+    /// Until it is taken.
+    instance: Option<Arc<Instance>>,
+    unwanted: bool,
+    /// What the start waits for.
+    obstacle: Option<Error>,
+    /// How often somebody was to look whether he still waits.
+    rung: u64,
+}
+
+impl Launch {
+    pub(crate) fn begin(config: Config) -> Result<Arc<Self>> {
+        let launch = Arc::new(Self {
+            place: config.address.to_string(),
+            dir: config.dir.clone(),
+            state: Mutex::default(),
+            changed: Condvar::new(),
+        });
+        let doing = Arc::clone(&launch);
+        net::sys::spawn("dqlite-start", move || doing.run(&config))
+            .map_err(|error| Error::internal(format!("no thread to start the node on: {error}")))?;
+        Ok(launch)
+    }
+
+    fn run(&self, config: &Config) {
+        let turn = DirectoryGuard::wait(&config.dir, || self.state.lock().unwanted);
+        let outcome = match turn {
+            None => Err(self.given_up()),
+            Some(_) => catch_unwind(AssertUnwindSafe(|| self.start(config))).unwrap_or_else(|_| {
+                Err(Error::internal(
+                    "a bug in libdqlitepy: the start panicked; please report it",
+                ))
+            }),
+        };
+        let mut state = self.state.lock();
+        let outcome = match outcome {
+            Ok(instance) if state.unwanted => {
+                drop(state);
+                instance.leave(Instant::now() + limits::STOP.get());
+                state = self.state.lock();
+                Err(self.given_up())
+            }
+            Ok(instance) => {
+                state.instance = Some(instance);
+                Ok(())
+            }
+            Err(error) => Err(error),
+        };
+        state.outcome = Some(outcome);
+        self.changed.notify_all();
+    }
+
+    /// Repeats the start while it fails with `Kind::NoLeader`: the node's name does not resolve yet, or listed nodes do not
+    /// answer. Such an attempt has changed nothing.
+    fn start(&self, config: &Config) -> Result<Arc<Instance>> {
+        loop {
+            let obstacle = match steps::start_or_attach(config) {
+                Err(error) if error.kind() == Kind::NoLeader && config.goal == Goal::Serve => error,
+                done => return done,
+            };
+            let mut state = self.state.lock();
+            if state.obstacle.is_none() {
+                log::info(format_args!("{obstacle}"));
+            }
+            state.obstacle = Some(obstacle);
+            self.changed.wait_while_for(&mut state, |state| !state.unwanted, RETRY);
+            if state.unwanted {
+                return Err(self.given_up());
+            }
+        }
+    }
+
+    /// What the start waited for last, if anything.
+    pub(crate) fn obstacle(&self) -> Option<Error> {
+        self.state.lock().obstacle.clone()
+    }
+
+    fn given_up(&self) -> Error {
+        Error::new(
+            Kind::Shutdown,
+            format!("the node at {} was stopped while it started", self.place),
+        )
+    }
+
+    /// What came of it, if it is over.
+    pub(crate) fn outcome(&self) -> Option<Result<()>> {
+        self.state.lock().outcome.clone()
+    }
+
+    /// What runs now, for the first who asks.
+    pub(crate) fn take(&self) -> Option<Arc<Instance>> {
+        self.state.lock().instance.take()
+    }
+
+    /// Waits for its end, for a call that another thread may interrupt.
+    pub(crate) fn wait(self: &Arc<Self>, call: &WakeSlot, deadline: Instant) -> Result<()> {
+        call.watch(Box::new(LaunchWaker(Arc::downgrade(self))))?;
+        loop {
+            let rung = self.state.lock().rung;
+            // Not with the lock held: the bell is rung with the call's.
+            call.check()?;
+            let mut state = self.state.lock();
+            if state.outcome.is_some() {
+                return Ok(());
+            }
+            if state.rung == rung && self.changed.wait_until(&mut state, deadline).timed_out() {
+                if let Some(obstacle) = state.obstacle.clone() {
+                    return Err(
+                        obstacle.with("the node goes on trying in the background; start waits again, stop ends it")
+                    );
+                }
+                return Err(Error::new(
+                    Kind::Timeout,
+                    format!(
+                        "the node at {} has not started before the deadline: its log in {} takes longer to load, the disk \
+                         does not answer, or the node that ran there is still stopping. It goes on in the background; start \
+                         waits again, stop ends it",
+                        self.place,
+                        self.dir.display()
+                    ),
+                ));
+            }
+        }
+    }
+
+    /// If it is not over, the node stops as soon as it has started. Waits for that until the deadline.
+    pub(crate) fn give_up(&self, deadline: Instant) -> Result<()> {
+        self.state.lock().unwanted = true;
+        self.changed.notify_all();
+        DirectoryGuard::wake_all();
+        let mut state = self.state.lock();
+        while state.outcome.is_none() {
+            if self.changed.wait_until(&mut state, deadline).timed_out() {
+                return Err(Error::new(
+                    Kind::Timeout,
+                    format!(
+                        "the node at {} is still starting; it stops as soon as it has, and {} stays locked until then",
+                        self.place,
+                        self.dir.display()
+                    ),
+                ));
+            }
+        }
+        // It may have started just before.
+        let started = state.instance.take();
+        drop(state);
+        if let Some(instance) = started {
+            instance.leave(deadline);
+        }
+        Ok(())
+    }
+}
+
+/// Wakes who waits for a start.
+struct LaunchWaker(Weak<Launch>);
+
+impl Wake for LaunchWaker {
+    fn wake(&self) {
+        if let Some(launch) = self.0.upgrade() {
+            launch.state.lock().rung += 1;
+            launch.changed.notify_all();
+        }
+    }
+
+    fn is_alive(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+}

@@ -1,0 +1,134 @@
+//! Makes this node a member, in steps that can be interrupted and repeated.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::client::{Client, Identity, Member, WakeSlot};
+use crate::client::{members, members_of};
+use crate::error::{Error, Result};
+use crate::log;
+use crate::metrics::Metrics;
+use crate::net::{self, Address};
+use crate::node::directory::files;
+use crate::node::directory::files::entry;
+use crate::node::instance::Instance;
+use crate::node::instance::address_check;
+
+/// One attempt; the duties repeat it.
+const ATTEMPT_MS: u32 = 5_000;
+
+/// How long the cluster may take to say whether a newcomer is a member.
+const ANSWER: Duration = Duration::from_secs(1);
+
+/// Asks the leader to make this node a member.
+pub(crate) fn attempt(node: &Instance, slot: &Arc<WakeSlot>) -> Result<()> {
+    let me = node.me();
+    let peers = node.callbacks().peers(node.config());
+    if peers.is_empty() {
+        return Err(Error::internal(format!(
+            "the node at {} waits to join a cluster, but knows no member of it: start it with a cluster list",
+            me.address
+        )));
+    }
+    let pinned = node.config().options.cluster_id;
+    let client = Client::new(peers)
+        .pinned(pinned)
+        .secured(node.config().tls.clone())
+        .for_call(slot);
+    client.set_timeout(ATTEMPT_MS);
+    let members = client.cluster()?;
+    // Whoever leads them will open a link to this node, and may not be in the list that it was started with.
+    node.callbacks().learn(&members.iter().map(entry).collect::<Vec<_>>());
+    address_check::check(node)?;
+    // In the list before anything of it was in the directory: this node was a member once and has lost what it
+    // acknowledged then. Going on under the same entry could undo what a majority agreed on.
+    if node.callbacks().is_new() {
+        if members.iter().any(|member| is(member, node)) {
+            client.remove(me.id)?;
+            log::info(format_args!(
+                "node {} at {} was a member once and has lost its data: it was removed and joins anew",
+                me.id, me.address
+            ));
+        }
+        node.callbacks().begin_joining()?;
+    }
+    let targets = node.config().options.targets;
+    client.enter(me.id, &Address::parse_peer(&me.address, "address")?, targets)?;
+    if let Some(identity) = client.identity()?.or(pinned.map(Identity::of)) {
+        node.callbacks().identity().set(identity)?;
+    }
+    let members = client.cluster()?;
+    let entries: Vec<_> = members.iter().map(entry).collect();
+    node.callbacks().learn(&entries);
+    files::store_cluster(node.dir(), &entries)?;
+    files::remove_join(node.dir())
+}
+
+fn is(member: &Member, node: &Instance) -> bool {
+    member.id == node.me().id && member.address == node.me().address
+}
+
+/// A leader asks this node, which must be `id`, to join its cluster. One that holds no data does, in the background. Called on the
+/// listener's thread.
+pub(crate) fn follow(node: &Arc<Instance>, id: u64, leader: &str) -> Result<()> {
+    let me = node.me();
+    if id != me.id {
+        return Err(Error::invalid(format!(
+            "the node at {} has the id {}",
+            me.address, me.id
+        )));
+    }
+    let leader = Address::parse_peer(leader, "leader")?;
+    if let Some(pinned) = node.config().options.cluster_id {
+        return Err(Error::misuse(format!(
+            "the node at {} is pinned to the cluster {pinned}",
+            me.address
+        )));
+    }
+    node.check_blank()?;
+    let doing = Arc::clone(node);
+    net::sys::spawn("dqlite-rejoin", move || {
+        if let Err(error) = leave_for(&doing, &leader) {
+            let me = doing.me();
+            log::warn(format_args!(
+                "node {} at {} was asked to join the cluster of {leader}, and does not: {error}",
+                me.id, me.address
+            ));
+        }
+    })
+    .map_err(|error| Error::internal(format!("no thread for the node to join on: {error}")))?;
+    Ok(())
+}
+
+/// The cluster has to exist and to be in reach before the node gives up its own.
+fn leave_for(node: &Instance, leader: &Address) -> Result<()> {
+    let client = Client::new(vec![leader.clone()]).secured(node.config().tls.clone());
+    let members = client.cluster()?;
+    node.rejoin(&members.iter().map(entry).collect::<Vec<_>>())
+}
+
+/// Asks the cluster about the unknown node that tried to connect, if there is one.
+pub(crate) fn confirm_newcomer(node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
+    let newcomers = node.callbacks().newcomers();
+    let Some((id, address)) = newcomers.take_waiting() else {
+        return Ok(());
+    };
+    if node.check_blank().is_ok() {
+        let me = node.me();
+        let place = Address::parse_peer(&address, "address")?;
+        let is_me = |member: &Member| member.id == me.id && member.address == me.address;
+        return match members_of(&place, node.tls(), ANSWER).iter().any(is_me) {
+            true => follow(node, me.id, &address),
+            false => Ok(()),
+        };
+    }
+    let deadline = Instant::now() + ANSWER;
+    let connector = node.connector(Metrics::new()).for_call(slot);
+    let (mut leader, _) = connector.leader(deadline)?;
+    let present = members(&mut leader, deadline)?;
+    let is_member = |member: &Member| member.id == id && member.address == address;
+    if present.iter().any(is_member) {
+        newcomers.confirm(id, address);
+    }
+    Ok(())
+}

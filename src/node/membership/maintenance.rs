@@ -1,0 +1,247 @@
+//! Runs the background thread of a node: it joins the cluster, stores the list of members, and assigns roles.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use crate::client::{self, Connector, Member, Role, Targets, WakeSlot};
+use crate::engine::Status;
+use crate::error::{Error, Kind, Result};
+use crate::limits;
+use crate::log;
+use crate::metrics::Metrics;
+use crate::net::Address;
+use crate::node::directory::files::{self, Entry, entry};
+use crate::node::instance::Instance;
+use crate::node::instance::background::Background;
+use crate::node::membership::join;
+use crate::node::membership::member_checks::MemberChecks;
+use crate::node::membership::split_cluster::{self, SplitDetector};
+
+/// Between two looks at the members while there is something to wait for; a node that waits to join tries more often.
+const PAUSE: Duration = Duration::from_secs(1);
+/// The same while this node is the only member. Another one ends the pause when it connects.
+const PAUSE_ALONE: Duration = Duration::from_secs(5);
+/// The same in a cluster at rest. The engine ends the pause when the leader or the members change.
+const PAUSE_AT_REST: Duration = Duration::from_secs(10);
+const JOIN_PAUSE: Duration = Duration::from_millis(100);
+/// How often the leader looks whether the roles fit, if the members stay the same.
+const ADJUST_EVERY: Duration = Duration::from_secs(5);
+/// How often a member that is sent no log asks the leader for the members, and how long that may take.
+const ASK_EVERY: Duration = Duration::from_secs(5);
+const ASK: Duration = Duration::from_secs(1);
+
+/// The body of the thread. Returns when the node stops.
+pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
+    let mut known = Maintenance::default();
+    loop {
+        let Some(node) = instance.upgrade() else { return };
+        if let Some(tls) = node.tls() {
+            tls.refresh();
+        }
+        let mut at_rest = false;
+        if node.callbacks().check().is_err() {
+            // Whoever is connected from outside would wait for an engine that does not answer any more.
+            node.close_listener();
+        } else if background.joined() {
+            // Once for all of it: each time the engine is asked wakes two threads.
+            known.moves = node.callbacks().moves();
+            if let Ok(status) = node.status() {
+                match background.call(|slot| Ok(known.find_split(&node, &status, slot))) {
+                    Ok(Some(rival)) => node.callbacks().lose(rival),
+                    Ok(None) => {
+                        let done = background.call(|slot| look_after(&node, &status, &mut known, slot));
+                        let checked = background.call(|slot| known.checks.run(&node, &status, slot));
+                        at_rest = done.and(checked).is_ok() && known.is_at_rest(&node, &status);
+                    }
+                    // It stops.
+                    Err(_) => {}
+                }
+            }
+        } else {
+            background.set_joined(background.call(|slot| join::attempt(&node, slot)));
+        }
+        // The node must be able to end while this thread waits.
+        drop(node);
+        let pause = match (background.joined(), known.members.len()) {
+            (false, _) => JOIN_PAUSE,
+            (true, 1) => PAUSE_ALONE,
+            (true, _) if at_rest => PAUSE_AT_REST,
+            (true, _) => PAUSE,
+        };
+        if !background.pause(pause) {
+            return;
+        }
+    }
+}
+
+/// What the thread remembers from one look to the next.
+#[derive(Default)]
+struct Maintenance {
+    members: Vec<Member>,
+    /// Before it looked: what it sees is of no use if the node has left its cluster since.
+    moves: u64,
+    /// By which the engine tells whether they are still the same.
+    configuration: Option<u64>,
+    adjusted: Option<Instant>,
+    /// The even number of voters that the operator was told of.
+    told_of_voters: usize,
+    /// On a member that is sent no log: the way to the leader, and when it was asked last.
+    leader: Option<Connector>,
+    asked: Option<Instant>,
+    lost_role: bool,
+    split_detector: SplitDetector,
+    checks: MemberChecks,
+    warned_of_split: bool,
+}
+
+impl Maintenance {
+    fn find_split(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> Option<Error> {
+        match split_cluster::find(node, status) {
+            Some(rival) if rival.is_certain => return Some(rival.verdict),
+            Some(_) if !self.warned_of_split => {
+                self.warned_of_split = true;
+                let address = &node.me().address;
+                log::warn(format_args!(
+                    "node {} at {address} is alone in its cluster, and a listed node in one of its own: add that one to this \
+                     cluster (dqlitepy_client_add, by a client of {address} only), or start one of them with an empty data \
+                     directory",
+                    node.me().id
+                ));
+            }
+            _ => {}
+        }
+        self.split_detector.look(node, status, &self.members, slot)
+    }
+
+    /// Whether there is nothing to do until the engine tells of a change. The nodes of the list that are no members may belong to
+    /// another cluster, the leader looks whether others are there who could vote instead, and without a leader the log gets a warning
+    /// in a while.
+    fn is_at_rest(&self, node: &Instance, status: &Status) -> bool {
+        let is_member = |address: &Address| self.members.iter().any(|it| it.address == address.to_string());
+        status.leader != 0
+            && self.configuration == Some(status.configuration)
+            && node.config().cluster.iter().all(is_member)
+            && !(status.leads && self.roles_may_change(node))
+            && !node.background().waits_for_vote()
+            && !self.checks.is_urgent(node)
+    }
+
+    fn roles_may_change(&self, node: &Instance) -> bool {
+        let roles = self.members.iter().map(|member| member.role);
+        client::may_change(node.config().options.targets, roles)
+    }
+
+    /// Whether the cluster has made this node a spare while it was away. Its log does not say so, and never will.
+    fn has_lost_role(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> bool {
+        let due = self.asked.is_none_or(|before| before.elapsed() >= ASK_EVERY);
+        if status.leader != 0 {
+            self.lost_role = false;
+        } else if !self.lost_role && due {
+            self.asked = Some(Instant::now());
+            let is_spare = |member: &Member| member.id == node.me().id && member.role == Role::Spare;
+            self.lost_role = members_by_leader(&node.connector(Metrics::new()), slot)
+                .is_ok_and(|members| members.iter().any(is_spare));
+            if self.lost_role {
+                self.asked = None;
+            }
+        }
+        self.lost_role
+    }
+
+    /// The members now. A spare is sent no log, and what it knows of the cluster would be of the day when it joined; so it
+    /// asks the leader, and tells others who ask it.
+    fn look(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> Result<Vec<Member>> {
+        let is_spare = status.role.is_none_or(|role| role == u64::from(Role::Spare));
+        if !is_spare && !self.has_lost_role(node, status, slot) {
+            if self.leader.take().is_some() {
+                node.tell(&[])?;
+            }
+            if self.configuration == Some(status.configuration) {
+                return Ok(self.members.clone());
+            }
+            return node.members();
+        }
+        self.configuration = None;
+        if self.leader.is_none() {
+            let last = files::load_cluster(node.dir());
+            node.tell(if last.len() > 1 { &last } else { &[] })?;
+        }
+        if self.asked.is_none_or(|before| before.elapsed() >= ASK_EVERY) {
+            self.asked = Some(Instant::now());
+            let leader = self.leader.get_or_insert_with(|| node.connector(Metrics::new()));
+            let members = members_by_leader(leader, slot)?;
+            node.tell(&members.iter().map(entry).collect::<Vec<_>>())?;
+            return Ok(members);
+        }
+        Ok(self.members.clone())
+    }
+
+    /// Says so when the roles have come to rest on a number of voters that nobody would choose.
+    fn warn_of_even_voters(&mut self, changed: bool) {
+        let voters = self.members.iter().filter(|member| member.role == Role::Voter).count();
+        if voters % 2 == 1 {
+            self.told_of_voters = 0;
+        } else if !changed && voters != self.told_of_voters {
+            self.told_of_voters = voters;
+            log::warn(format_args!(
+                "the cluster has {voters} voters and goes on while {} of them are there: {} would tolerate as many \
+                 failures, {} more of them. An odd number from 3 on is recommended (dqlitepy_node_set_voters)",
+                voters / 2 + 1,
+                voters - 1,
+                voters + 1
+            ));
+        }
+    }
+}
+
+fn members_by_leader(connector: &Connector, slot: &Arc<WakeSlot>) -> Result<Vec<Member>> {
+    let deadline = Instant::now() + ASK;
+    let (mut conn, _) = connector.for_call(slot).leader(deadline)?;
+    client::members(&mut conn, deadline)
+}
+
+/// Keeps cluster.yaml like the members, for the next start and for go-dqlite, and deals out the roles if this node leads.
+fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, slot: &Arc<WakeSlot>) -> Result<()> {
+    // A leader that is not let in cannot say who the members are.
+    let _ = join::confirm_newcomer(node, slot);
+    let members = known.look(node, status, slot)?;
+    let changed = members != known.members;
+    if !changed {
+        known.configuration = Some(status.configuration);
+    } else if !members.is_empty() {
+        let entries: Vec<Entry> = members.iter().map(entry).collect();
+        if node.callbacks().keep(&entries, known.moves).unwrap_or(false) {
+            node.callbacks().newcomers().forget();
+            known.members = members;
+        }
+    }
+    node.background().take_vote_back(node, slot)?;
+    let due = known.adjusted.is_none_or(|before| before.elapsed() >= ADJUST_EVERY);
+    // Two nodes are what somebody added with his own hands: who votes there is his decision, unless he said it here.
+    let targets = node.config().options.targets;
+    let enough = known.members.len() > 2 || targets.voters < 3;
+    if (changed || due) && status.leads {
+        known.adjusted = Some(Instant::now());
+        if enough && known.roles_may_change(node) {
+            adjust_roles(node, targets, slot);
+        }
+        known.warn_of_even_voters(changed);
+    }
+    Ok(())
+}
+
+fn adjust_roles(node: &Arc<Instance>, targets: Targets, slot: &Arc<WakeSlot>) {
+    let (me, connector) = (node.me(), node.connector(Metrics::new()).for_call(slot));
+    let deadline = Instant::now() + limits::CLIENT_CALL.get();
+    loop {
+        match client::adjust_once(&connector, me.id, &me.address, targets, deadline) {
+            Ok(true) if Instant::now() < deadline => {}
+            Ok(_) => return,
+            Err(error) if error.kind() == Kind::Shutdown => return,
+            Err(error) => {
+                log::warn(format_args!("the roles of the cluster could not be adjusted: {error}"));
+                return;
+            }
+        }
+    }
+}

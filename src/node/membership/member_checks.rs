@@ -1,0 +1,304 @@
+//! Asks the other members which cluster they belong to, and acts on their answers (docs/internals/adr/0016).
+//!
+//! The node stops if a recovery has replaced its cluster. It refuses raft connections from members of another cluster, learns
+//! or creates the cluster's identity, and logs a new leader, a lost member and its own removal.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::client::{ClusterId, Connector, Report, Role, Survey, WakeSlot};
+use crate::engine::Status;
+use crate::error::{Error, Result};
+use crate::log;
+use crate::metrics::Metrics;
+use crate::node::config::{Config, Goal};
+use crate::node::directory::cluster_identity::{self, ClusterIdentity};
+use crate::node::directory::files::{self, Entry};
+use crate::node::instance::Instance;
+
+/// How long the members may take to answer a running node, and one that starts.
+const ANSWER: Duration = Duration::from_secs(1);
+const ANSWER_AT_START: Duration = Duration::from_millis(500);
+
+/// The least time between two surveys: usually, while something is wrong, and while raft connections are refused.
+const USUAL: Duration = Duration::from_secs(5);
+const URGENT: Duration = Duration::from_millis(900);
+const REFUSING: Duration = Duration::from_millis(100);
+
+/// A member counts as lost after so many surveys without its answer.
+const LOST_AFTER: u32 = 2;
+
+/// Refuses a directory whose cluster was replaced. Otherwise returns the members' addresses at which another cluster answers.
+pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec<String>> {
+    let (Some(me), Some(id)) = (known, ClusterIdentity::load(&config.dir).id()) else {
+        return Ok(Vec::new());
+    };
+    if config.goal == Goal::Recover {
+        return Ok(Vec::new());
+    }
+    if let Some(reason) = cluster_identity::replacement(&config.dir) {
+        return Err(Error::misuse(format!(
+            "{reason}; {}",
+            cluster_identity::REPLACED_ADVICE
+        )));
+    }
+    let members = files::load_cluster(&config.dir).into_iter().map(|it| it.address);
+    let others: Vec<String> = members.filter(|address| *address != me.address).collect();
+    let connector = Connector::new(None, Vec::new()).secured(config.tls.clone());
+    let has_leader = |reports: &[Report]| own_leader(id, reports).is_some();
+    let mut survey = connector.survey(&others, Instant::now() + ANSWER_AT_START, has_leader)?;
+    if successors(id, &survey.reports).next().is_some() {
+        ask_named_leaders(&connector, me, &mut survey)?;
+    }
+    check_not_replaced(id, &survey.reports, &config.dir)?;
+    let foreign = survey.reports.iter().filter(|report| is_foreign(id, report));
+    Ok(foreign
+        .inspect(|report| warn_of_foreign(me, id, report))
+        .map(|report| report.address.clone())
+        .collect())
+}
+
+/// The state that the checks of a running node keep from one survey to the next.
+#[derive(Default)]
+pub(crate) struct MemberChecks {
+    surveyed: Option<Instant>,
+    /// The leader's id and term that were logged last.
+    leader: (u64, u64),
+    /// On the leader: how many surveys in a row each member has missed.
+    missed: HashMap<String, u32>,
+}
+
+impl MemberChecks {
+    /// Whether the next survey is needed within a second, although the cluster has a leader.
+    pub(crate) fn is_urgent(&self, node: &Instance) -> bool {
+        node.callbacks().has_foreign_members() || self.missed.values().any(|missed| *missed < LOST_AFTER)
+    }
+
+    pub(crate) fn run(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> Result<()> {
+        self.log_leader(node, status);
+        if !self.is_due(node, status) {
+            return Ok(());
+        }
+        let callbacks = node.callbacks();
+        let (moves, others) = (callbacks.moves(), callbacks.others());
+        let others: Vec<String> = others.iter().map(ToString::to_string).collect();
+        let connector = node.connector(Metrics::new()).for_call(slot);
+        let mut survey = connector.survey(&others, Instant::now() + ANSWER, |_| false)?;
+        if status.leads {
+            self.log_lost_members(node, &survey);
+        } else {
+            self.missed.clear();
+            ask_named_leaders(&connector, node.me(), &mut survey)?;
+        }
+        self.surveyed = Some(Instant::now());
+        match callbacks.identity().id() {
+            Some(id) => compare(node, id, &others, &survey.reports),
+            None => learn_identity(node, status, &survey.reports, moves)?,
+        }
+        note_removal(node, status, &survey.reports);
+        Ok(())
+    }
+
+    /// A follower leaves the survey to its leader, so that an idle cluster stays quiet.
+    fn is_due(&self, node: &Instance, status: &Status) -> bool {
+        let Some(surveyed) = self.surveyed else { return true };
+        let callbacks = node.callbacks();
+        let is_sent_log = status.role.is_some_and(|role| role != u64::from(Role::Spare)) && !callbacks.is_removed();
+        let pause = if callbacks.has_foreign_members() {
+            REFUSING
+        } else if self.is_urgent(node) || (is_sent_log && status.leader == 0) {
+            URGENT
+        } else if status.leads || !is_sent_log || callbacks.identity().id().is_none() {
+            USUAL
+        } else {
+            return false;
+        };
+        surveyed.elapsed() >= pause
+    }
+
+    fn log_leader(&mut self, node: &Instance, status: &Status) {
+        if status.leader == 0 || self.leader == (status.leader, status.term) {
+            return;
+        }
+        self.leader = (status.leader, status.term);
+        self.surveyed = None;
+        let (me, members) = (node.me(), node.members().unwrap_or_default());
+        let leader = match members.iter().find(|member| member.id == status.leader) {
+            _ if status.leads => "this node".to_owned(),
+            Some(member) => format!("node {} at {}", member.id, member.address),
+            None => format!("node {}", status.leader),
+        };
+        log::info(format_args!(
+            "node {} at {}: {leader} is the leader in term {}",
+            me.id, me.address, status.term
+        ));
+    }
+
+    fn log_lost_members(&mut self, node: &Instance, survey: &Survey) {
+        let me = node.me();
+        let before = std::mem::take(&mut self.missed);
+        for (address, why) in &survey.silent {
+            let missed = before.get(address).map_or(1, |missed| missed.saturating_add(1));
+            self.missed.insert(address.clone(), missed);
+            if missed == LOST_AFTER {
+                log::warn(format_args!(
+                    "node {} at {}: the member at {address} does not answer: {why}",
+                    me.id, me.address
+                ));
+            }
+        }
+        let was_lost = |report: &&Report| before.get(&report.address).is_some_and(|missed| *missed >= LOST_AFTER);
+        for report in survey.reports.iter().filter(was_lost) {
+            log::info(format_args!(
+                "node {} at {}: the member at {} answers again",
+                me.id, me.address, report.address
+            ));
+        }
+    }
+}
+
+/// Adds the report of a leader that joined after this node last heard of the members.
+fn ask_named_leaders(connector: &Connector, me: &Entry, survey: &mut Survey) -> Result<()> {
+    let was_asked = |address: &String| {
+        *address == me.address
+            || survey.reports.iter().any(|report| report.address == *address)
+            || survey.silent.iter().any(|(silent, _)| silent == address)
+    };
+    let named = survey.reports.iter().filter_map(|report| report.node.leader.clone());
+    let mut named: Vec<String> = named.filter(|address| !was_asked(address)).collect();
+    named.sort();
+    named.dedup();
+    let more = connector.survey(&named, Instant::now() + ANSWER, |_| false)?;
+    survey.reports.extend(more.reports.into_iter().filter(Report::leads));
+    Ok(())
+}
+
+fn compare(node: &Instance, id: ClusterId, others: &[String], reports: &[Report]) {
+    let callbacks = node.callbacks();
+    if let Err(replaced) = check_not_replaced(id, reports, node.dir()) {
+        callbacks.lose(replaced);
+        // At once, because the engine would go on serving the outdated data to other processes.
+        return node.close_listener();
+    }
+    // A member that does not answer keeps its mark.
+    let mut foreign = callbacks.foreign_members();
+    foreign.retain(|address| others.contains(address));
+    for report in reports.iter().filter(|report| others.contains(&report.address)) {
+        if !is_foreign(id, report) {
+            foreign.retain(|address| *address != report.address);
+        } else if !foreign.contains(&report.address) {
+            warn_of_foreign(node.me(), id, report);
+            foreign.push(report.address.clone());
+        }
+    }
+    callbacks.set_foreign_members(foreign);
+}
+
+/// An empty node opens no raft connections, and may be about to join.
+fn is_foreign(id: ClusterId, report: &Report) -> bool {
+    !report.node.is_empty() && report.node.cluster_id().is_some_and(|other| other != id)
+}
+
+fn warn_of_foreign(me: &Entry, id: ClusterId, report: &Report) {
+    let other = report.node.cluster_id().map(|id| id.to_string()).unwrap_or_default();
+    log::warn(format_args!(
+        "node {} at {} belongs to the cluster {id}, but the node at its member's address {} belongs to the cluster {other}. \
+         They do not replicate to each other. Start the node that has the wrong data with an empty data directory",
+        me.id, me.address, report.address
+    ));
+}
+
+fn own_leader(id: ClusterId, reports: &[Report]) -> Option<&Report> {
+    reports.iter().find(|it| it.leads() && it.node.cluster_id() == Some(id))
+}
+
+/// The nodes that belong to a cluster which was recovered from this one, at an address that a member had then.
+fn successors(id: ClusterId, reports: &[Report]) -> impl Iterator<Item = (&Report, ClusterId)> {
+    reports.iter().filter_map(move |report| {
+        let identity = report.node.identity.as_ref()?;
+        identity.replaces(id, &report.address).then_some((report, identity.id))
+    })
+}
+
+fn check_not_replaced(id: ClusterId, reports: &[Report], dir: &Path) -> Result<()> {
+    // This node's list may be outdated: the address may have left the cluster, and serve for a drill now.
+    let leader = own_leader(id, reports);
+    let is_member = |report: &Report| leader.is_none_or(|leader| leader.lists(&report.address));
+    let Some((report, successor)) = successors(id, reports).find(|(report, _)| is_member(report)) else {
+        return Ok(());
+    };
+    let reason = format!(
+        "this node's cluster {id} was replaced by a recovery: its member's address {} now belongs to the recovered cluster \
+         {successor}. This node does not serve, because its data in {} is outdated",
+        report.address,
+        dir.display()
+    );
+    if let Err(error) = cluster_identity::note_replacement(dir, id, &reason) {
+        log::warn(format_args!(
+            "the node's next start will not know of the recovery: {error}"
+        ));
+    }
+    Err(Error::misuse(format!(
+        "{reason}; {}",
+        cluster_identity::REPLACED_ADVICE
+    )))
+}
+
+/// A follower copies its leader's identity. A leader copies a member's, or creates one if all members answer and have none.
+fn learn_identity(node: &Instance, status: &Status, reports: &[Report], moves: u64) -> Result<()> {
+    let (me, callbacks) = (node.me(), node.callbacks());
+    let lists_me = |it: &&Report| it.members.iter().any(|it| (it.id, &it.address) == (me.id, &me.address));
+    let members = node.members()?;
+    if !status.leads {
+        let followed = members.iter().find(|member| member.id == status.leader);
+        // A spare follows nobody. Any other member must not trust a leader of which raft knows nothing.
+        let is_spare = status.role.is_none_or(|role| role == u64::from(Role::Spare));
+        let is_leader = |it: &&Report| it.leads() && (is_spare || followed.is_some_and(|l| l.address == it.address));
+        let leader = reports.iter().filter(is_leader).find(lists_me);
+        return match leader.and_then(|leader| leader.node.identity.clone()) {
+            Some(identity) => callbacks
+                .unless_moved(moves, || callbacks.identity().set(identity))
+                .map(drop),
+            None => Ok(()),
+        };
+    }
+    let follows = |it: &&Report| it.node.leader.as_ref().is_none_or(|leader| *leader == me.address);
+    let followers: Vec<&Report> = reports.iter().filter(follows).collect();
+    let known = followers.iter().copied().filter(lists_me);
+    if let Some(identity) = known.filter_map(|it| it.node.identity.clone()).next() {
+        return callbacks
+            .unless_moved(moves, || callbacks.identity().set(identity))
+            .map(drop);
+    }
+    let has_answered = |address: &String| *address == me.address || followers.iter().any(|it| it.address == *address);
+    if members.iter().all(|member| has_answered(&member.address))
+        && node.status().is_ok_and(|now| now.leads && now.term == status.term)
+    {
+        callbacks.unless_moved(moves, || callbacks.identity().create(members.len() == 1))?;
+    }
+    Ok(())
+}
+
+/// Raft does not tell a member that it was removed, so the leader's list decides.
+fn note_removal(node: &Instance, status: &Status, reports: &[Report]) {
+    let (me, callbacks) = (node.me(), node.callbacks());
+    let is_ours = |it: &&Report| match (callbacks.identity().id(), it.node.cluster_id()) {
+        (Some(ours), Some(theirs)) => ours == theirs,
+        _ => !it.node.is_empty(),
+    };
+    let leader = reports.iter().filter(|it| it.leads()).find(is_ours);
+    match leader {
+        Some(leader) if !status.leads && leader.members.iter().all(|member| member.id != me.id) => {
+            if !callbacks.set_removed(true) {
+                log::warn(format_args!(
+                    "node {} at {} was removed from its cluster, which {} leads. Stop it, or add it again",
+                    me.id, me.address, leader.address
+                ));
+            }
+        }
+        None if !status.leads => {}
+        _ => drop(callbacks.set_removed(false)),
+    }
+}

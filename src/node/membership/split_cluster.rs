@@ -1,0 +1,242 @@
+//! Detects that one list of addresses has produced two clusters. The first node of the list founds a cluster when no other
+//! answers. If it had lost its data while the others were only down, their cluster comes back beside it. The newer cluster has
+//! to stop and say why.
+//!
+//! While the founder is alone, another cluster will do as a proof (`find`) that is one of several nodes, or counts the founder
+//! as a member: a single node that was started by mistake, or is about to be added, must not end it. When it has company
+//! there are two (`SplitDetector`): a listed
+//! node follows a leader that is no member here, and that leader counts a node as its member that belongs to this cluster.
+//! A node can serve one cluster only, so the other one has lost it, and this one is the younger. The other one never finds
+//! the same of this one, whose founder it lists. go-dqlite's nodes answer what is asked here, too.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::client::{Conn, Member, WakeSlot, members, members_of, who_leads};
+use crate::engine::Status;
+use crate::error::{Error, Result};
+use crate::log;
+use crate::metrics::Metrics;
+use crate::node::instance::Instance;
+
+/// How long a listed node may take to say which cluster it belongs to, while this one serves already.
+const LOOK: Duration = Duration::from_millis(300);
+
+/// How long two leaders have to be there before they are of two clusters, at least. One that was paused or cut off leads on
+/// for an election timeout while another one leads already.
+const SETTLED: Duration = Duration::from_secs(2);
+
+/// Afterwards the others of this cluster may take so long to see them as well.
+const FOR_THE_OTHERS: Duration = Duration::from_secs(2);
+
+/// The engine's, and what network_latency_ms makes of it.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
+const TIMEOUT_IN_LATENCIES: u64 = 15;
+
+/// Another cluster, while this node founded its own and is still alone in it.
+pub(crate) struct OtherCluster {
+    /// Why this node must not serve.
+    pub(crate) verdict: Error,
+    /// It is no single node that may be the newer one.
+    pub(crate) is_certain: bool,
+}
+
+pub(crate) fn find(node: &Instance, status: &Status) -> Option<OtherCluster> {
+    let me = &node.me().address;
+    if !status.lone {
+        return None;
+    }
+    let others = node.config().cluster.iter().filter(|listed| listed.to_string() != *me);
+    for other in others {
+        let theirs = members_of(other, node.tls(), LOOK);
+        // It may have joined this cluster since.
+        if theirs.is_empty() || !node.status().is_ok_and(|status| status.lone) {
+            continue;
+        }
+        let is_certain = theirs.len() > 1 || lists(&theirs, me);
+        let verdict = Error::misuse(format!(
+            "this node founded a cluster of its own ({me}) while {other} belongs to another one ({}); it serves no more, so \
+             that there are not two. To join that one, start it with an empty data directory; what was written here since \
+             it was founded is in {} only",
+            list(&theirs),
+            node.dir().display()
+        ));
+        return Some(OtherCluster { verdict, is_certain });
+    }
+    None
+}
+
+/// What a node remembers of another cluster's leader from one look to the next.
+#[derive(Default)]
+pub(crate) struct SplitDetector {
+    /// Whose turn it is of the listed nodes that are no members.
+    turn: usize,
+    seen: Option<Seen>,
+}
+
+/// A leader that is not the one of this cluster.
+struct Seen {
+    leader: String,
+    its_members: Vec<Member>,
+    /// Whom it lists and we have.
+    lost: String,
+    /// Who leads here.
+    ours: u64,
+    since: Instant,
+}
+
+impl SplitDetector {
+    /// Why this node must not serve, if its cluster was founded anew although the one before it was there still. `own` are
+    /// the members of its own.
+    pub(crate) fn look(
+        &mut self,
+        node: &Arc<Instance>,
+        status: &Status,
+        own: &[Member],
+        slot: &Arc<WakeSlot>,
+    ) -> Option<Error> {
+        if node.callbacks().identity().get().is_some_and(|it| it.is_recovered()) {
+            self.warn_of_old_members(node, status, own, slot);
+            return None;
+        }
+        let settled = SETTLED.max(2 * election_timeout(node));
+        if let Some(seen) = self.seen.as_ref().filter(|seen| seen.since.elapsed() >= settled) {
+            // Who stops at once leaves the others without a leader, and then they cannot tell any more.
+            return (seen.since.elapsed() >= settled + FOR_THE_OTHERS).then(|| two_clusters(node, own, seen));
+        }
+        let before = self.seen.take();
+        let ours = own.iter().find(|member| member.id == status.leader)?;
+        let asked = match &before {
+            Some(seen) => seen.leader.clone(),
+            None => self.next_stranger(node, own)?,
+        };
+        let now = Comparison { node, slot, own, ours }.through(&asked).ok().flatten()?;
+        // Should the leader here be lost before the others see two clusters, they must not be led to that one.
+        let rivals = now.its_members.iter().map(|member| member.address.clone());
+        node.callbacks().see_rivals(rivals.collect());
+        let same = before.filter(|it| it.leader == now.leader && it.ours == now.ours);
+        self.seen = Some(Seen {
+            since: same.map_or(now.since, |it| it.since),
+            ..now
+        });
+        None
+    }
+
+    /// A recovered cluster never stops for another one: the old members have to. Those of earlier versions do not know that.
+    fn warn_of_old_members(&mut self, node: &Arc<Instance>, status: &Status, own: &[Member], slot: &Arc<WakeSlot>) {
+        let ours = own.iter().find(|member| member.id == status.leader);
+        let (false, Some(ours), Some(asked)) = (self.seen.is_some(), ours, self.next_stranger(node, own)) else {
+            return;
+        };
+        self.seen = Comparison { node, slot, own, ours }.through(&asked).ok().flatten();
+        if let Some(seen) = &self.seen {
+            log::warn(format_args!(
+                "node {} at {} belongs to a recovered cluster, while {} still leads the old one ({}). Stop the old members, \
+                 and start them with empty data directories",
+                node.me().id,
+                node.me().address,
+                seen.leader,
+                list(&seen.its_members)
+            ));
+        }
+    }
+
+    /// A listed node that is no member. One at a time: a host that does not answer takes a while.
+    fn next_stranger(&mut self, node: &Instance, own: &[Member]) -> Option<String> {
+        let listed = node.config().cluster.iter().map(ToString::to_string);
+        let strangers: Vec<String> = listed.filter(|listed| !lists(own, listed)).collect();
+        self.turn = (self.turn + 1) % strangers.len().max(1);
+        strangers.into_iter().nth(self.turn)
+    }
+}
+
+/// One look at another node, with the members of this node's cluster and who of them leads.
+struct Comparison<'a> {
+    node: &'a Arc<Instance>,
+    slot: &'a Arc<WakeSlot>,
+    own: &'a [Member],
+    ours: &'a Member,
+}
+
+impl Comparison<'_> {
+    /// The leader that the node at `asked` names, if it leads a cluster that has lost one of ours.
+    fn through(&self, asked: &str) -> Result<Option<Seen>> {
+        let (_, leader) = who_leads(&mut self.dial(asked)?, soon())?;
+        if leader.is_empty() || lists(self.own, &leader) {
+            return Ok(None);
+        }
+        let mut conn = self.dial(&leader)?;
+        if who_leads(&mut conn, soon())?.1 != leader {
+            return Ok(None);
+        }
+        let its_members = members(&mut conn, soon())?;
+        let both = its_members.iter().filter(|member| is_among(member, self.own));
+        let lost = both.into_iter().find(|member| self.is_here(member, &leader));
+        Ok(lost.map(|member| member.address.clone()).map(|lost| Seen {
+            lost,
+            ours: self.ours.id,
+            since: Instant::now(),
+            leader,
+            its_members,
+        }))
+    }
+
+    /// Whether the member belongs to this cluster and not to that of the other leader.
+    fn is_here(&self, member: &Member, leader: &str) -> bool {
+        let me = self.node.me();
+        if (member.id, &member.address) == (me.id, &me.address) {
+            return true;
+        }
+        let knows = self
+            .dial(&member.address)
+            .and_then(|mut conn| members(&mut conn, soon()));
+        knows.is_ok_and(|knows| is_among(self.ours, &knows) && !lists(&knows, leader))
+    }
+
+    fn dial(&self, address: &str) -> Result<Conn> {
+        self.node
+            .connector(Metrics::new())
+            .for_call(self.slot)
+            .dial(address, soon())
+    }
+}
+
+fn soon() -> Instant {
+    Instant::now() + LOOK
+}
+
+fn election_timeout(node: &Instance) -> Duration {
+    let latency = node.config().options.network_latency_ms;
+    latency.map_or(ELECTION_TIMEOUT, |ms| {
+        Duration::from_millis(u64::from(ms) * TIMEOUT_IN_LATENCIES)
+    })
+}
+
+fn two_clusters(node: &Instance, own: &[Member], other: &Seen) -> Error {
+    Error::misuse(format!(
+        "there are two clusters of the listed nodes: the one of this node ({}), and the one that {} leads ({}). {} belongs to \
+         this one, while the other one lists it too: it has lost its data, and was started as if for the first time. This \
+         node serves no more, so that the two do not grow apart in silence. To join the other one, start it with an empty \
+         data directory; what was written to this one is in {} and with its other members only",
+        list(own),
+        other.leader,
+        list(&other.its_members),
+        other.lost,
+        node.dir().display()
+    ))
+}
+
+fn list(members: &[Member]) -> String {
+    let addresses: Vec<&str> = members.iter().map(|member| member.address.as_str()).collect();
+    addresses.join(", ")
+}
+
+fn lists(members: &[Member], address: &str) -> bool {
+    members.iter().any(|member| member.address == address)
+}
+
+fn is_among(member: &Member, members: &[Member]) -> bool {
+    members
+        .iter()
+        .any(|it| (it.id, &it.address) == (member.id, &member.address))
+}

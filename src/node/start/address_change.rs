@@ -1,0 +1,188 @@
+//! Handles a start at another address than the data directory names, as after a new DHCP lease or in a new container.
+//!
+//! A node that is the only member of its cluster writes the new address into its log. The address of any other member
+//! stands in the logs of all of them, so a leader has to replace it, and only when the operator asks for that: the directory
+//! may be a copy, whose original still runs. The leader removes the member and adds it again without a vote, and gives it one
+//! when it has the whole log. So a copy that lacks entries which the original acknowledged, or votes that it gave, does no
+//! harm. go-dqlite's leaders do all of this too.
+
+use std::time::Duration;
+
+use crate::client;
+use crate::client::{Client, Member};
+use crate::error::{Error, Kind, Result};
+use crate::net::Address;
+use crate::node::config::Config;
+use crate::node::config::Goal;
+use crate::node::directory::files::{self, Entry, Join};
+use crate::node::inspect;
+use crate::node::start::plan::Plan;
+
+/// How long a node may take to say who the members of its cluster are.
+const ANSWER: Duration = Duration::from_secs(1);
+
+/// The entry under which the directory's node was started last, if its address was another one. `known` is info.yaml's.
+pub(crate) fn former(config: &Config, me: &Entry, known: Option<&Entry>) -> Option<Entry> {
+    let moved = |entry: &&Entry| entry.id == me.id && entry.address != me.address;
+    if let Some(known) = known.filter(moved) {
+        return Some(known.clone());
+    }
+    // info.yaml is written before the log, and cluster.yaml after it: a change that was interrupted is made again.
+    match files::load_cluster(&config.dir).as_slice() {
+        [only] => Some(only).filter(moved).cloned(),
+        _ => None,
+    }
+}
+
+/// The action of the start; None if no other node knows the former address, so that nobody needs to be told.
+pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option<Plan>> {
+    let dir = &config.dir;
+    files::check_unlocked(dir)?;
+    let has_log = files::has_raft_log(dir)?;
+    let waits_to_join = files::load_join(dir)?.is_some();
+    // go-dqlite's first cluster.yaml has no ids.
+    let is_other = |member: &Entry| member.id != me.id && member.address != former.address;
+    let knows_others = files::load_cluster(dir).iter().any(is_other);
+    if !has_log && config.goal != Goal::ChangeAddress && (waits_to_join || !knows_others) {
+        return Ok(None);
+    }
+    let in_log = if has_log { inspect(dir)?.members } else { Vec::new() };
+    if let [only] = in_log.as_slice()
+        && only.id == me.id
+        // A damaged log may have lost the others.
+        && !knows_others
+        && !is_listed_elsewhere(config, me)?
+    {
+        check_gone(config, former)?;
+        return Ok(Some(Plan::Recover));
+    }
+    if config.goal == Goal::ChangeAddress {
+        return replace_in_cluster(config, me).map(Some);
+    }
+    Err(Error::invalid(format!(
+        "data_dir {} belongs to node {} at {}, a member of a cluster, which knows it by that address. If the address has \
+         changed to {}, call dqlitepy_node_change_address once instead of dqlitepy_node_start; else start the node at {}",
+        dir.display(),
+        me.id,
+        former.address,
+        me.address,
+        former.address
+    )))
+}
+
+/// Whether a listed node counts this one as a member of its cluster. One that belongs to a cluster without this node is an
+/// error: this one would go on beside it.
+fn is_listed_elsewhere(config: &Config, me: &Entry) -> Result<bool> {
+    let others = config.cluster.iter().filter(|listed| listed.to_string() != me.address);
+    for other in others {
+        let theirs = client::members_of(other, config.tls.as_deref(), ANSWER);
+        if theirs.iter().any(|member| member.id == me.id) {
+            return Ok(true);
+        }
+        if theirs.len() > 1 {
+            return Err(Error::misuse(format!(
+                "data_dir {} holds data of a cluster whose only member is this node, and {other}, which is in its cluster \
+                 list, belongs to another cluster ({}). To join that one, start with an empty data directory",
+                config.dir.display(),
+                list(&theirs)
+            )));
+        }
+    }
+    Ok(false)
+}
+
+/// Has the leader list this member at its new address, and without a role until it has the log.
+fn replace_in_cluster(config: &Config, me: &Entry) -> Result<Plan> {
+    let (dir, doing) = (
+        &config.dir,
+        format!("changing the address of node {} to {}", me.id, me.address),
+    );
+    let client = Client::new(others(config, me)?)
+        .pinned(config.options.cluster_id)
+        .secured(config.tls.clone());
+    let members = client.cluster().map_err(|error| {
+        let error = error.at(&doing);
+        match error.kind() {
+            Kind::NoLeader => error.with(
+                "without a leader nothing was changed. If a majority of the members is lost for good, or has other addresses \
+                 too, one of them has to go on alone: see dqlitepy_node_recover",
+            ),
+            _ => error,
+        }
+    })?;
+    let began = files::load_join(dir)?.is_some();
+    match members.iter().find(|member| member.id == me.id) {
+        Some(listed) if listed.address != me.address => {
+            let listed = Entry {
+                id: listed.id,
+                address: listed.address.clone(),
+                role: 0,
+            };
+            check_gone(config, &listed)?;
+            // With this file, a node that is no member any more asks to be added again.
+            files::store_join(dir, Join::Pending)?;
+            client.remove(me.id).map_err(|error| {
+                if error.kind() != Kind::Unknown && !began {
+                    // The next start finds it as superfluous as this one.
+                    let _ = files::remove_join(dir);
+                }
+                error.at(&doing)
+            })?;
+        }
+        Some(_) => files::store_join(dir, Join::Pending)?,
+        None if began => {}
+        None => {
+            return Err(Error::misuse(format!(
+                "{doing}: it is no member of that cluster any more ({}); to join it anew, start with an empty data directory",
+                list(&members)
+            )));
+        }
+    }
+    let others = members.iter().filter(|member| member.id != me.id);
+    files::store_cluster(dir, &others.map(files::entry).collect::<Vec<_>>())?;
+    Ok(Plan::Join)
+}
+
+/// The other members' addresses, from the directory and from the caller's list.
+fn others(config: &Config, me: &Entry) -> Result<Vec<Address>> {
+    let known = files::load_cluster(&config.dir).into_iter();
+    let known = known
+        .filter(|member| member.id != me.id)
+        .filter_map(|member| Address::parse_peer(&member.address, "address").ok());
+    let mut others: Vec<Address> = known.collect();
+    let listed = config.cluster.iter().filter(|listed| listed.to_string() != me.address);
+    others.extend(listed.cloned());
+    if others.is_empty() {
+        return Err(Error::misuse(format!(
+            "node {} knows no other member that could change its address; name one in its cluster list",
+            me.id
+        )));
+    }
+    Ok(others)
+}
+
+/// Refuses to take the place of a node that still runs.
+fn check_gone(config: &Config, former: &Entry) -> Result<()> {
+    let runs = Address::parse_peer(&former.address, "address")
+        .map(|address| client::members_of(&address, config.tls.as_deref(), ANSWER))
+        .is_ok_and(|members| {
+            let is_former = |member: &Member| (member.id, &member.address) == (former.id, &former.address);
+            members.iter().any(is_former)
+        });
+    if !runs {
+        return Ok(());
+    }
+    Err(Error::misuse(format!(
+        "node {} still runs at {}, and this data directory is a copy of its. Stop that node first, or start this one with \
+         an id of its own and an empty data directory",
+        former.id, former.address
+    )))
+}
+
+fn list(members: &[Member]) -> String {
+    let all: Vec<String> = members
+        .iter()
+        .map(|member| format!("{} at {}", member.id, member.address))
+        .collect();
+    all.join(", ")
+}

@@ -1,0 +1,78 @@
+//! Binds the port and tracks the new files of a start, so that a failed start can release both. A failed start gives both back.
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use crate::error::{Error, Kind, Result};
+use crate::net::{self, Address, ListenSocket};
+use crate::node::config::{Config, Goal};
+use crate::node::directory::files::{self, Created, Entry};
+
+/// The content of the directory before the start, so that a failed start can remove what it added.
+pub(crate) struct NewFiles {
+    dir: PathBuf,
+    created: Created,
+    /// None if a node lived here before: then nothing is taken back.
+    before: Option<Vec<String>>,
+}
+
+impl NewFiles {
+    pub(crate) fn look(dir: &Path, created: Created) -> Result<Self> {
+        let before = files::list(dir)?;
+        let lived = files::has_raft_state(dir)? || files::load_info(dir)?.is_some();
+        Ok(Self {
+            dir: dir.to_owned(),
+            created,
+            before: (!lived).then_some(before),
+        })
+    }
+
+    /// `prepared`: the directory was locked by us, so what is new in it is ours.
+    pub(crate) fn undo(self, prepared: bool) {
+        if let (Some(before), true) = (self.before, prepared) {
+            for name in files::list(&self.dir).unwrap_or_default() {
+                if !before.contains(&name) {
+                    let _ = fs::remove_file(self.dir.join(name));
+                }
+            }
+        }
+        self.created.undo();
+    }
+}
+
+/// Takes the node's port before anything is written. With port 0 the one that the node had last time, or a new one.
+pub(crate) fn listen(config: &Config, known: Option<&Entry>) -> Result<(ListenSocket, Address, String)> {
+    let mut address = config.address.clone();
+    if let (0, Some(known)) = (address.port(), known) {
+        let before = Address::parse_peer(&known.address, "address in info.yaml")?;
+        if before.host() == address.host() {
+            address = before;
+        }
+    }
+    let bind = match &config.bind {
+        Some(bind) if bind.port() == 0 => bind.with_port(address.port()),
+        Some(bind) => bind.clone(),
+        None => address.clone(),
+    };
+    let (listener, bound) = net::listen(&bind).map_err(|error| await_name(config, &bind, error))?;
+    if address.port() == 0 {
+        address = address.with_port(bound.port());
+    }
+    Ok((listener, bind.with_port(bound.port()), address.to_string()))
+}
+
+/// A new container's name may not resolve yet, or still resolve to the address of its predecessor. So a node with a cluster
+/// list tries again, which `Kind::NoLeader` asks for.
+fn await_name(config: &Config, bind: &Address, error: Error) -> Error {
+    let is_name = bind.host().parse::<IpAddr>().is_err();
+    let may_wait = config.goal == Goal::Serve && !config.cluster.is_empty();
+    if !(is_name && may_wait && matches!(error.kind(), Kind::Invalid | Kind::Timeout)) {
+        return error;
+    }
+    let message = format!(
+        "the node at {} waits for its name to resolve to this host: {error}",
+        config.address
+    );
+    Error::new(Kind::NoLeader, message)
+}

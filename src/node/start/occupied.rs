@@ -1,0 +1,64 @@
+//! Detects a node that runs on a data directory without locking it, as engines before 1.16.5 do (go-dqlite of Debian 12).
+
+use std::fs::{self, File, Metadata};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::{SocketAddr, UnixStream};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use crate::client::members_of;
+use crate::client::{Conn, Member, members};
+use crate::error::Result;
+use crate::net::sys;
+use crate::net::{Address, Stream};
+use crate::node::config::Config;
+use crate::node::directory::files::{self, Entry};
+
+/// How long a node may take to say which cluster it belongs to.
+const ASK: Duration = Duration::from_millis(300);
+
+/// Fails if a node runs on the directory; `known` is what info.yaml says of it. Changes nothing.
+pub(crate) fn check(config: &Config, known: Option<&Entry>) -> Result<()> {
+    let dir = &config.dir;
+    let is_asked = !files::has_lock_file(dir);
+    if dir.exists() && (has_open_log(dir)? || known.is_some_and(|known| is_asked && answers(known, config))) {
+        return Err(files::in_use(dir));
+    }
+    Ok(())
+}
+
+/// A node that has written since its start keeps segments of its log open.
+fn has_open_log(dir: &Path) -> Result<bool> {
+    let names = files::list(dir)?;
+    let mut segments = names.iter().filter(|name| files::is_open_segment(name));
+    Ok(segments.any(|name| {
+        File::open(dir.join(name)).is_ok_and(|segment| sys::has_writer(&segment) && !is_open_here(&segment))
+    }))
+}
+
+/// A failed node of this process never closes its log, and its directory may be used again.
+fn is_open_here(segment: &File) -> bool {
+    let file_of = |found: Metadata| (found.dev(), found.ino());
+    let (Ok(wanted), Ok(own)) = (segment.metadata().map(file_of), fs::read_dir("/proc/self/fd")) else {
+        return true;
+    };
+    let files = own.flatten().filter_map(|entry| fs::metadata(entry.path()).ok());
+    // Once for `segment` itself.
+    files.map(file_of).filter(|file| *file == wanted).count() > 1
+}
+
+/// A follower that has nothing to write does not. It can be asked only as long as no newer engine was here: later the address may
+/// have become another member's. With TLS, go-dqlite's engine listens on a Unix socket named after the node.
+fn answers(known: &Entry, config: &Config) -> bool {
+    let is_known = |member: &Member| (member.id, &member.address) == (known.id, &known.address);
+    let local = SocketAddr::from_abstract_name(format!("dqlite-{}", known.id))
+        .and_then(|name| UnixStream::connect_addr(&name))
+        .is_ok_and(|stream| {
+            let listed = members(&mut Conn::new(Stream::from_unix(stream)), Instant::now() + ASK);
+            listed.is_ok_and(|members| members.iter().any(is_known))
+        });
+    local
+        || Address::parse_peer(&known.address, "address")
+            .is_ok_and(|address| members_of(&address, config.tls.as_deref(), ASK).iter().any(is_known))
+}

@@ -1,0 +1,131 @@
+//! Decides whether a start founds a cluster, joins one or continues with its data.
+
+use std::time::Duration;
+
+use crate::client;
+use crate::client::Role;
+use crate::error::{Error, Result};
+use crate::net::Address;
+use crate::node::config::Bootstrap;
+use crate::node::config::Config;
+use crate::node::config::Goal;
+use crate::node::directory::cluster_identity::ClusterIdentity;
+use crate::node::directory::files::{self, Entry, Join};
+use crate::node::start::address_change;
+use crate::node::start::founding;
+
+/// How long another member may take to say who leads, before a recovery.
+const SURVEY: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Plan {
+    /// Go on with what is on disk.
+    Restart,
+    /// Found a cluster, with this node as its only member.
+    Bootstrap,
+    /// Go on with what is on disk, as the only member from now on.
+    Recover,
+    /// Wait to be added to a cluster; never found one.
+    Join,
+    /// The same, after giving up a blank history; the start before this one crashed while it did.
+    Reset,
+}
+
+impl Plan {
+    pub(crate) fn joins(self) -> bool {
+        matches!(self, Self::Join | Self::Reset)
+    }
+
+    /// Looks at the directory, and, if it is new, at the other members. Changes nothing, unless the node's address has changed
+    /// from that in `known`, its info.yaml.
+    pub(crate) fn make(config: &Config, me: &Entry, known: Option<&Entry>) -> Result<Self> {
+        let address = me.address.as_str();
+        if config.goal == Goal::Recover {
+            return Self::for_recovery(config, address);
+        }
+        if let Some(former) = address_change::former(config, me, known)
+            && let Some(plan) = address_change::plan(config, me, &former)?
+        {
+            return Ok(plan);
+        }
+        if !config.dir.exists() {
+            return founding::decide(config, address);
+        }
+        match files::load_join(&config.dir)? {
+            Some(Join::Reset) => return Ok(Self::Reset),
+            // It has asked nobody yet to be taken in, and may still found a cluster if it is told to.
+            Some(Join::New) if matches!(config.options.bootstrap, Bootstrap::Force | Bootstrap::Unanimous) => {
+                return founding::decide(config, address);
+            }
+            Some(Join::New | Join::Pending) => return Ok(Self::Join),
+            None => {}
+        }
+        // Without a log, a node that knows other members is a spare of theirs, to which raft may never have said a word; any
+        // other one was founding when it ended.
+        let members = files::load_cluster(&config.dir);
+        let is_me = |member: &Entry| member.address == address || member.id == me.id;
+        let is_spare = |member: &Entry| is_me(member) && member.role == u64::from(Role::Spare);
+        let heard = members.iter().any(is_spare) || files::has_raft_state(&config.dir)?;
+        if (members.len() > 1 && heard) || files::has_raft_log(&config.dir)? {
+            return Ok(Self::Restart);
+        }
+        let plan = founding::decide(config, address)?;
+        // Founding writes both files first, so this is a spare that has lost the list of its cluster.
+        if plan == Self::Bootstrap && members.is_empty() && files::load_info(&config.dir)?.is_some() {
+            return Err(Error::internal(format!(
+                "a node was here before (info.yaml), and cluster.yaml, which says of what cluster, is missing or damaged in \
+                 {}; it does not found another one. Start it with a cluster list of other members, or with an empty directory",
+                config.dir.display()
+            )));
+        }
+        // Its log is gone, and the others are still there, although nobody named them now.
+        let knows_others = members.iter().any(|member| !is_me(member));
+        let names_others = config.cluster.iter().any(|member| member.to_string() != address);
+        if plan == Self::Bootstrap && knows_others && !names_others && config.options.bootstrap != Bootstrap::Force {
+            return Ok(Self::Join);
+        }
+        Ok(plan)
+    }
+
+    fn for_recovery(config: &Config, address: &str) -> Result<Self> {
+        let dir = &config.dir;
+        // One that was taken in has a log, also before it has heard so.
+        if !dir.exists() || files::load_join(dir)? == Some(Join::Reset) || !files::has_raft_log(dir)? {
+            return Err(Error::misuse(format!(
+                "{} holds no data of a cluster that could be recovered: choose the member whose log is the newest",
+                dir.display()
+            )));
+        }
+        let known = files::load_cluster(dir);
+        let known = known
+            .iter()
+            .map(|member| Address::parse_peer(&member.address, "address"));
+        let others = known.flatten().chain(config.cluster.iter().cloned());
+        let others = others.filter(|member| member.to_string() != address);
+        if let Some(leader) = others
+            .filter_map(|member| client::leader_of(&member, config.tls.as_deref(), SURVEY))
+            .next()
+        {
+            return Err(Error::misuse(format!(
+                "nothing was changed: the cluster still has a leader, {leader}, which this node finds when it is started"
+            )));
+        }
+        Ok(Self::Recover)
+    }
+}
+
+/// Refuses a directory with data that does not belong to the pinned cluster.
+pub(crate) fn check_pinned(config: &Config, plan: Plan) -> Result<()> {
+    let (Some(pinned), Plan::Restart | Plan::Recover) = (config.options.cluster_id, plan) else {
+        return Ok(());
+    };
+    let found = match ClusterIdentity::load(&config.dir).id() {
+        Some(id) if id == pinned => return Ok(()),
+        Some(id) => format!("belongs to the cluster {id}"),
+        None => "has data but no cluster id yet, which it gets at a start without a pinned id".to_owned(),
+    };
+    Err(Error::invalid(format!(
+        "the node is pinned to the cluster {pinned}, but data_dir {} {found}",
+        config.dir.display()
+    )))
+}

@@ -1,0 +1,36 @@
+//! Refuses an address that the other members cannot reach, such as the 127.0.1.1 that Debian gives a host's own name.
+
+use std::time::{Duration, Instant};
+
+use crate::error::{Error, Result};
+use crate::log;
+use crate::net::Address;
+use crate::node::config::Config;
+
+const RESOLVE: Duration = Duration::from_secs(2);
+
+/// Refuses the first start of a node that listens on the loopback device only, while another listed node is on another host.
+/// A node that `has_started` before goes on, and the log says so.
+pub(crate) fn check(config: &Config, has_started: bool) -> Result<()> {
+    let deadline = Instant::now() + RESOLVE;
+    // A name that has no address is somebody else's fault, and told elsewhere.
+    let is_local = |address: &Address| address.is_loopback(deadline);
+    if config.bind.is_some() || !is_local(&config.address).unwrap_or(false) {
+        return Ok(());
+    }
+    let is_remote = |other: &&Address| !is_local(other).unwrap_or(true);
+    let Some(other) = config.cluster.iter().find(is_remote) else {
+        return Ok(());
+    };
+    let (address, host, port) = (&config.address, config.address.host(), config.address.port());
+    let error = Error::invalid(format!(
+        "{other} could not reach this node: on this host {host} is an address of the loopback device only. Correct the entry \
+         of {host} in /etc/hosts or the address {address}, or set a bind address such as 0.0.0.0:{port} \
+         (dqlitepy_node_set_bind_address, in Python the argument bind_address= of Node)"
+    ));
+    if has_started {
+        log::warn(format_args!("node at {address}: {error}"));
+        return Ok(());
+    }
+    Err(error)
+}

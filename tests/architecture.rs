@@ -1,0 +1,292 @@
+//! Checks the rules of docs/internals/architecture.md: which module may use which, where `unsafe` is allowed, and that every
+//! exported function has a guard.
+#![allow(clippy::unwrap_used)]
+
+// Links the crate, whose link arguments (--wrap) reach every test.
+use dqlitepy as _;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Each module with the modules that it may use, besides the leaves `error`, `limits`, `log`, `memory` and `metrics`.
+const MAY_USE: &[(&str, &[&str])] = &[
+    (
+        "ffi",
+        &[
+            "handle",
+            "queue",
+            "node",
+            "client",
+            "db",
+            "engine",
+            "net",
+            "pages",
+            "render",
+            "tls",
+            "extension",
+        ],
+    ),
+    (
+        "extension",
+        &["node", "client", "db", "engine", "net", "pages", "tls", "wire"],
+    ),
+    ("handle", &["queue", "node", "client", "db"]),
+    ("queue", &["node", "client", "db", "net"]),
+    ("node", &["db", "client", "listener", "engine", "net", "wire", "tls"]),
+    (
+        "db",
+        &["client", "render", "wire", "net", "engine", "pages", "receipts"],
+    ),
+    ("client", &["wire", "net", "tls"]),
+    ("listener", &["engine", "wire", "net", "tls"]),
+    ("render", &["wire"]),
+    ("engine", &["consensus", "tls", "pages", "receipts"]),
+    ("pages", &[]),
+    ("consensus", &[]),
+    ("net", &["tls"]),
+    ("tls", &[]),
+    ("wire", &["pages", "receipts"]),
+    ("receipts", &[]),
+    ("metrics", &[]),
+];
+/// The parts of the large modules, from the bottom up. A part may use those before it.
+const PARTS: &[(&str, &[&str])] = &[
+    ("client", &["connection", "replica", "leader", "membership"]),
+    (
+        "db",
+        &[
+            "name",
+            "sql",
+            "session",
+            "handles",
+            "backup",
+            "paged",
+            "group_commit",
+            "like_indexes",
+        ],
+    ),
+    (
+        "node",
+        &[
+            "config",
+            "directory",
+            "start",
+            "instance",
+            "membership",
+            "launch",
+            "handle",
+        ],
+    ),
+];
+
+const LEAVES: &[&str] = &["error", "limits", "log", "memory", "metrics"];
+
+/// Modules and files that may hold `unsafe`.
+const UNSAFE: &[&str] = &["ffi/", "engine/", "net/sys.rs", "net/fork.rs"];
+
+fn sources() -> Vec<(String, String)> {
+    fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
+        for entry in fs::read_dir(dir).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                walk(&path, found);
+            } else if path.extension().is_some_and(|ending| ending == "rs") {
+                found.push(path);
+            }
+        }
+    }
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = Vec::new();
+    walk(&src, &mut files);
+    files
+        .iter()
+        .map(|path| {
+            let name = path.strip_prefix(&src).unwrap().to_string_lossy().into_owned();
+            (name, fs::read_to_string(path).unwrap())
+        })
+        .collect()
+}
+
+/// Returns the code without comments and without the items under `#[cfg(test)]`, which may use anything.
+fn without_tests(text: &str) -> String {
+    let mut code = String::new();
+    let mut lines = text.lines();
+    while let Some(line) = lines.next() {
+        if let Some(indent) = line.strip_suffix("#[cfg(test)]") {
+            // rustfmt ends an item at the indentation at which it began.
+            let ends_item = |line: &str| {
+                let rest = line.strip_prefix(indent).unwrap_or(" ");
+                !rest.starts_with([' ', '/', '#']) && rest.ends_with([';', '}', ','])
+            };
+            lines.find(|line| ends_item(line));
+        } else if !line.trim_start().starts_with("//") {
+            code.extend([line, "\n"]);
+        }
+    }
+    code
+}
+
+#[test]
+fn code_after_a_test_item_is_checked() {
+    let text = "#[cfg(test)]\nmod a;\nuse b;\n#[cfg(test)]\nmod c {\n    use d;\n}\nuse e;\n";
+    assert_eq!(without_tests(text), "use b;\nuse e;\n");
+}
+
+/// Returns the first name after each occurrence of `prefix`.
+fn names_after<'a>(code: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+    let name = |rest: &'a str| rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
+    code.split(prefix).skip(1).map(name)
+}
+
+#[test]
+fn parts_use_only_the_parts_below_them() {
+    for (name, text) in sources().into_iter().filter(|(name, _)| !is_test(name)) {
+        let path: Vec<&str> = name.trim_end_matches(".rs").split('/').collect();
+        let Some((module, parts)) = PARTS.iter().find(|(module, _)| *module == path[0]) else {
+            continue;
+        };
+        if path[1] == "mod" {
+            continue;
+        }
+        let level = parts.iter().position(|part| *part == path[1]);
+        let allowed = &parts[..=level.unwrap_or_else(|| panic!("src/{name} is not in PARTS"))];
+        let code = without_tests(&text);
+        for used in names_after(&code, &format!("crate::{module}::")) {
+            assert!(allowed.contains(&used), "src/{name} uses crate::{module}::{used}");
+        }
+        let depth = path.len() - 1 - usize::from(path.ends_with(&["mod"]));
+        assert!(
+            !code.contains(&"super::".repeat(depth)),
+            "src/{name} leaves its part by super"
+        );
+    }
+}
+
+#[test]
+fn every_module_begins_with_its_description() {
+    for (name, text) in sources() {
+        assert!(text.starts_with("//! "), "src/{name}");
+    }
+}
+
+fn is_test(name: &str) -> bool {
+    name.ends_with("tests.rs")
+        || name.contains("/tests/")
+        || name.ends_with("/fuzz.rs")
+        || [
+            "wire/vectors.rs",
+            "wire/refusals.rs",
+            "wire/properties.rs",
+            "db/sql/properties.rs",
+            "client/fake.rs",
+        ]
+        .contains(&name)
+}
+
+#[test]
+fn modules_use_only_the_modules_below_them() {
+    for (name, text) in sources() {
+        let Some((module, _)) = name.split_once('/') else {
+            continue;
+        };
+        if is_test(&name) {
+            continue;
+        }
+        let (_, allowed) = MAY_USE
+            .iter()
+            .find(|(known, _)| *known == module)
+            .unwrap_or_else(|| panic!("{name}: the module {module} is not in MAY_USE"));
+        for piece in without_tests(&text).split("crate::").skip(1) {
+            let used: String = piece.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+            let is_leaf = LEAVES.contains(&used.as_str()) || piece.starts_with("net::fork");
+            let fine = used == module || is_leaf || allowed.contains(&used.as_str());
+            assert!(fine || used.is_empty(), "src/{name} uses crate::{used}");
+        }
+    }
+}
+
+#[test]
+fn unsafe_stays_in_its_modules() {
+    for (name, text) in sources() {
+        let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+        let uses = code.filter(|line| line.contains("unsafe")).count();
+        assert!(
+            uses == 0 || UNSAFE.iter().any(|place| name.starts_with(place)),
+            "src/{name} holds unsafe"
+        );
+    }
+}
+
+#[test]
+fn every_export_stands_behind_the_guard() {
+    // They touch nothing that can fail.
+    let harmless = [
+        "dqlitepy_last_error",
+        "dqlitepy_free",
+        "dqlitepy_version_number",
+        "dqlitepy_version_string",
+        "dqlitepy_last_error_code",
+        "dqlitepy_last_sqlite_code",
+        // Wrong on purpose, and not in the library that is shipped.
+        "dqlitepy_wrong",
+    ];
+    let mut exports = 0;
+    // Only the glue calls the functions of these files. tests-c/elf.sh checks that they are not exported.
+    let for_glue = ["engine/consensus.rs", "engine/receipts.rs"];
+    for (name, text) in sources()
+        .into_iter()
+        .filter(|(name, _)| !for_glue.contains(&name.as_str()))
+    {
+        for item in text.split("#[unsafe(no_mangle)]").skip(1) {
+            exports += 1;
+            let function: String = item
+                .split("fn ")
+                .nth(1)
+                .unwrap()
+                .chars()
+                .take_while(|c| *c != '(')
+                .collect();
+            let body = item.split_once("{\n").unwrap().1.split("\n}\n").next().unwrap();
+            let first = body
+                .lines()
+                .map(str::trim)
+                .find(|line| !line.starts_with("//"))
+                .unwrap();
+            let guarded = ["guard(", "guard_always(", "guard_code(", "guard_value(", "configure("]
+                .iter()
+                .any(|guard| first.starts_with(guard));
+            assert!(
+                guarded || harmless.contains(&function.as_str()),
+                "src/{name}: {function} begins with {first}"
+            );
+        }
+    }
+    assert!(exports >= 25);
+}
+
+/// Cargo builds the fuzz targets by a lock of their own, and refuses to if it names other packages than Cargo.toml.
+#[test]
+fn the_fuzz_targets_lock_is_that_of_the_library() {
+    let top = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let manifest = fs::read_to_string(top.join("Cargo.toml")).unwrap();
+    let lock = fs::read_to_string(top.join("fuzz/Cargo.lock")).unwrap();
+    let section = |head: &str| {
+        let (_, rest) = manifest.split_once(&format!("\n[{head}]\n")).unwrap();
+        let lines = rest.split("\n[").next().unwrap().lines();
+        lines
+            .filter_map(|line| Some(line.split_once('=')?.0.trim().to_owned()))
+            .collect::<Vec<_>>()
+    };
+    let mut wanted = [section("dependencies"), section("build-dependencies")].concat();
+    wanted.sort();
+    let (_, block) = lock.split_once("name = \"libdqlitepy\"\n").unwrap();
+    let block = block.split("\n]").next().unwrap();
+    let named: Vec<&str> = block
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix('"')?.strip_suffix("\","))
+        .collect();
+    assert_eq!(
+        named, wanted,
+        "make it anew: cargo metadata --manifest-path fuzz/Cargo.toml"
+    );
+}
