@@ -73,6 +73,9 @@ static void finish_jobs(void *last, uint64_t number)
 	for (bool done = false; !done;) {
 		struct disk_job *job = process->first_job;
 		done = job == last;
+		if (job->kind == TRUNCATE && raft_of(here)->last_stored >= job->index) {
+			violation("node %" PRIu64 " counts entry %" PRIu64 " as stored, which its disk truncates", here->id, job->index);
+		}
 		store(&here->disk, job, job->n);
 		if (job->kind == APPEND) {
 			trace(here, "has stored up to %" PRIu64, here->disk.last);
