@@ -468,6 +468,17 @@ const char *free_address(void)
 	check_fail(__FILE__, __LINE__, "no free port");
 }
 
+int check_runs_benchmarks(void)
+{
+	return getenv("CHECK_BENCHMARKS") != NULL;
+}
+
+void check_is_benchmark(void)
+{
+	if (!check_runs_benchmarks())
+		check_skip("a benchmark: make bench-counts");
+}
+
 double now(void)
 {
 	struct timespec t;

@@ -24,6 +24,11 @@ int check_main(int argc, char **argv, const struct test *tests);
 void check_fail(const char *file, int line, const char *format, ...) __attribute__((noreturn, format(printf, 3, 4)));
 void check_skip(const char *format, ...) __attribute__((noreturn, format(printf, 1, 2)));
 
+/* Counts of system calls and wake-ups depend on the machine's load, so only `make bench-counts` checks them (CHECK_BENCHMARKS=1). */
+int check_runs_benchmarks(void);
+/* Skip this test unless it does. */
+void check_is_benchmark(void);
+
 #define CHECK(condition) ((condition) ? (void)0 : check_fail(__FILE__, __LINE__, "not so: %s", #condition))
 #define CHECK_INT(got, want) check_int(__FILE__, __LINE__, #got, (long long)(got), (long long)(want))
 #define CHECK_TEXT(got, want) check_text(__FILE__, __LINE__, #got, (got), (want))

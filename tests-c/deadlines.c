@@ -483,7 +483,11 @@ static void a_start_that_blocks_can_be_stopped(void)
 
 static int is_starting(void *node)
 {
-	CHECK_RC(dqlitepy_node_open_db(*(dqlitepy_handle *)node, "test.db"), DQLITEPY_MISUSE);
+	int code = dqlitepy_node_open_db(*(dqlitepy_handle *)node, "test.db");
+	/* The other thread has not called start yet. */
+	if (code == DQLITEPY_STOPPED)
+		return 0;
+	CHECK_RC(code, DQLITEPY_MISUSE);
 	return strstr(last_error_text(), "still starting") != NULL;
 }
 

@@ -6,13 +6,13 @@
  * The assertions are real ones, met because a system call fails that the engine takes for granted.
  */
 #include "check.h"
+#include "system_calls.h"
 
 #include <dirent.h>
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
-#include <stdarg.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -62,20 +62,11 @@ int munmap(void *address, size_t size)
 }
 
 /* The log is written; in a start the engine tries how. */
-long syscall(long number, ...)
+long on_system_call(long number, const long *a)
 {
-	static long (*_Atomic real)(long, ...);
-	long a[6];
-	va_list rest;
-	va_start(rest, number);
-	for (int i = 0; i < 6; i++)
-		a[i] = va_arg(rest, long);
-	va_end(rest);
-	if (atomic_load(&real) == NULL)
-		atomic_store(&real, (long (*)(long, ...))dlsym(RTLD_NEXT, "syscall"));
 	if (number == SYS_io_submit && strikes(WRITE, NULL))
 		return 0;
-	return atomic_load(&real)(number, a[0], a[1], a[2], a[3], a[4], a[5]);
+	return real_system_call(number, a);
 }
 
 /* A snapshot is written, 8 MB at a time: the first of them takes as long as the test likes. */

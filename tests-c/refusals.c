@@ -3,8 +3,8 @@
  * names the cause. The refusals are made here; these functions come before libc's, for the library, too.
  */
 #include "check.h"
+#include "system_calls.h"
 
-#include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <stdarg.h>
@@ -64,21 +64,12 @@ int socket(int domain, int type, int protocol)
 	return failure != 0 && domain == AF_UNIX ? refuse(failure) : (int)syscall(SYS_socket, domain, type, protocol);
 }
 
-long syscall(long number, ...)
+long on_system_call(long number, const long *a)
 {
-	static long (*_Atomic real)(long, ...);
-	long a[6];
 	int failure = atomic_load(&kernel_aio);
-	va_list rest;
-	va_start(rest, number);
-	for (int i = 0; i < 6; i++)
-		a[i] = va_arg(rest, long);
-	va_end(rest);
-	if (atomic_load(&real) == NULL)
-		atomic_store(&real, (long (*)(long, ...))dlsym(RTLD_NEXT, "syscall"));
 	if (failure != 0 && number == SYS_io_setup)
 		return refuse(failure);
-	return atomic_load(&real)(number, a[0], a[1], a[2], a[3], a[4], a[5]);
+	return real_system_call(number, a);
 }
 
 /* Starts, writes, takes snapshots, joins and stops as ever; what was acknowledged is there after each start. */

@@ -4,13 +4,13 @@
  *
  * The functions at the top come before libc's, for the library too. The main thread is the caller.
  */
+#include "system_calls.h"
 #include "three_nodes.h"
 
 #include <dlfcn.h>
 #include <errno.h>
 #include <linux/magic.h>
 #include <pthread.h>
-#include <stdarg.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
@@ -143,14 +143,8 @@ int madvise(void *start, size_t size, int advice)
 	return (int)syscall(SYS_madvise, start, size, advice);
 }
 
-long syscall(long number, ...)
+long on_system_call(long number, const long *a)
 {
-	long a[6];
-	va_list rest;
-	va_start(rest, number);
-	for (int i = 0; i < 6; i++)
-		a[i] = va_arg(rest, long);
-	va_end(rest);
 	if (number == SYS_io_submit && strikes(BUSY_DISK)) {
 		errno = EAGAIN;
 		return -1;
@@ -167,7 +161,7 @@ long syscall(long number, ...)
 	CHECK(number != SYS_io_submit || !is_caller);
 	if (number == SYS_io_submit && is_thread("dqlite-submit"))
 		sent_first += has_sent;
-	return REAL(syscall)(number, a[0], a[1], a[2], a[3], a[4], a[5]);
+	return real_system_call(number, a);
 }
 
 static long acknowledged, unknown;
@@ -244,6 +238,7 @@ static int insert_with(enum fault which)
 
 static void the_leaders_loop_sleeps_during_writes(void)
 {
+	check_is_benchmark();
 	begin();
 	check_fewer(&wakeups, WRITES * 3 / 4);
 	end();
@@ -252,6 +247,7 @@ static void the_leaders_loop_sleeps_during_writes(void)
 /* A write is four messages. In parts, the two followers alone would read eight times. */
 static void a_message_takes_one_read(void)
 {
+	check_is_benchmark();
 	begin();
 	check_fewer(&socket_reads, 5 * WRITES);
 	end();
@@ -260,6 +256,7 @@ static void a_message_takes_one_read(void)
 /* Otherwise each of the three members would read an eventfd and call io_getevents. */
 static void results_of_writes_take_no_system_call(void)
 {
+	check_is_benchmark();
 	begin();
 	check_fewer(&result_calls, 2 * WRITES);
 	end();
@@ -267,6 +264,7 @@ static void results_of_writes_take_no_system_call(void)
 
 static void an_entry_is_sent_before_it_is_written(void)
 {
+	check_is_benchmark();
 	begin();
 	for (int i = 0; i < ATTEMPTS && sent_first < WRITES / 2; i++)
 		insert_many(WRITES);

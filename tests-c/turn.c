@@ -4,16 +4,15 @@
  * caller, a thread with little stack is spared, signals and their mask stay the host's, the engine does not wait for its turn.
  */
 #include "check.h"
+#include "system_calls.h"
 
 #include <dirent.h>
-#include <dlfcn.h>
 #include <errno.h>
 #include <fenv.h>
 #include <linux/magic.h>
 #include <poll.h>
 #include <pthread.h>
 #include <signal.h>
-#include <stdarg.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -113,6 +112,7 @@ static void check_stays_here(dqlitepy_handle node, const char *sql, long most)
 
 static void nobody_is_woken(void)
 {
+	check_is_benchmark();
 	const char *dir = memory_dir();
 	dqlitepy_handle node = running_node(dir, free_address());
 	CHECK_EXEC(node, "CREATE TABLE t(a)");
@@ -135,6 +135,7 @@ static const char *disk_dir(void)
 /* On a disk, the caller waits for its write itself. */
 static void nobody_is_woken_for_a_write(void)
 {
+	check_is_benchmark();
 	dqlitepy_handle node = running_node(disk_dir(), free_address());
 	CHECK_EXEC(node, "CREATE TABLE t(a)");
 	/* A busy disk takes longer than a caller waits for it. */
@@ -186,6 +187,7 @@ static void it_can_be_turned_off(void)
 /* The threads of queues are the library's own, and do it the same way. */
 static void nor_by_queues(void)
 {
+	check_is_benchmark();
 	dqlitepy_handle node = running_node(path_in_test_dir("node"), free_address()), queue = 0, session = 0;
 	CHECK_OK(dqlitepy_queue_open(0, &queue));
 	CHECK_OK(dqlitepy_session_open(node, "test.db", &session));
@@ -314,17 +316,8 @@ static long stall(const struct timespec *timeout)
 /*
  * This function comes before libc's, for the library, too. The engine does not expect that the kernel takes no write to the log.
  */
-long syscall(long number, ...)
+long on_system_call(long number, const long *a)
 {
-	static long (*_Atomic real)(long, ...);
-	long a[6];
-	va_list rest;
-	va_start(rest, number);
-	for (int i = 0; i < 6; i++)
-		a[i] = va_arg(rest, long);
-	va_end(rest);
-	if (atomic_load(&real) == NULL)
-		atomic_store(&real, (long (*)(long, ...))dlsym(RTLD_NEXT, "syscall"));
 	if (number == SYS_io_submit && atomic_exchange(&log_fails, false)) {
 		char name[16];
 		atomic_store(&failed_here, prctl(PR_GET_NAME, name) == 0 && strcmp(name, expected_thread) == 0);
@@ -332,7 +325,7 @@ long syscall(long number, ...)
 	}
 	if (number == SYS_io_getevents && atomic_load(&log_stalls) && a[4] != 0)
 		return stall((const struct timespec *)a[4]);
-	return atomic_load(&real)(number, a[0], a[1], a[2], a[3], a[4], a[5]);
+	return real_system_call(number, a);
 }
 
 static void *answer_later(void *nothing)

@@ -2,11 +2,10 @@
  * Sessions that write at the same time. Their transactions follow each other in the log without waiting, and share its writes to the
  * disk. Each statement has its own result, whatever becomes of the others.
  */
+#include "system_calls.h"
 #include "three_nodes.h"
 
-#include <dlfcn.h>
 #include <pthread.h>
-#include <stdarg.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
@@ -20,20 +19,10 @@ enum { WRITERS = 16, WRITES = 200 };
 
 static atomic_int log_writes;
 
-/* This function comes before libc's, for the library, too. */
-long syscall(long number, ...)
+long on_system_call(long number, const long *a)
 {
-	static long (*_Atomic real)(long, ...);
-	long a[6];
-	va_list rest;
-	va_start(rest, number);
-	for (int i = 0; i < 6; i++)
-		a[i] = va_arg(rest, long);
-	va_end(rest);
-	if (atomic_load(&real) == NULL)
-		atomic_store(&real, (long (*)(long, ...))dlsym(RTLD_NEXT, "syscall"));
 	atomic_fetch_add(&log_writes, number == SYS_io_submit);
-	return atomic_load(&real)(number, a[0], a[1], a[2], a[3], a[4], a[5]);
+	return real_system_call(number, a);
 }
 
 static dqlitepy_handle new_session(void)
@@ -93,8 +82,7 @@ static void they_share_the_disk(void)
 	int before = atomic_load(&log_writes);
 	all_threads(insert_many);
 	int writes = atomic_load(&log_writes) - before;
-	/* Under a tool that slows everything down no statement is short. */
-	if (!getenv("CHECK_UNDER") && writes > WRITERS * WRITES / 2)
+	if (check_runs_benchmarks() && writes > WRITERS * WRITES / 2)
 		check_fail(__FILE__, __LINE__, "%d transactions took %d writes", WRITERS * WRITES, writes);
 	CHECK_INT(number("SELECT count(*) FROM t"), WRITERS * WRITES);
 	dqlitepy_node_destroy(node);
