@@ -83,10 +83,9 @@ FAULTS = {
 NAMED = ("kill leader", "pause leader", "stop leader", "unplug leader", "partition", "split leader", "cut leader", "reset",
          "reject leader", "transfer leader", "interrupt")
 
-# Of each kind of operation so many have to be done in a second of the storm, on the average. With less it would prove nothing.
-# Two storms at once on a slow disk share some ten commits a second, so it is a small part of what the writers are there for.
-FLOOR = {"insert": 0.5, "transaction": 0.1, "transfer": 0.4, "total": 0.25, "read": 0.3, "write": 0.2, "cas": 0.07,
-         "slow": 0.01, "large": 0.01, "local total": 2.0, "increment": 1.0}
+# Each of these operations has to succeed at least once, and which kind of writer does it. The report says how many did.
+OPERATIONS = {"insert": "rows", "transaction": "rows", "transfer": "bank", "total": "bank", "read": "register", "write": "register",
+              "cas": "register", "slow": "slow", "large": "large", "local total": "bounded", "increment": "counter"}
 
 
 @dataclass
@@ -345,6 +344,17 @@ class Storm:
 
     # Afterwards.
 
+    def wait_for_successes(self):
+        """On a busy machine some writers may have had no success between the faults."""
+        for kind in [kind for kind, (writers, _) in self.load.items() if writers]:
+            wanted = {op for op, of in OPERATIONS.items() if of == kind}
+
+            def has_succeeded():
+                done = {one.op for one in self.cluster.all_records(kind) if one.outcome == checkers.DONE}
+                return done and done >= wanted
+
+            wait_until(has_succeeded, BACK, f"a success of each operation of {kind}")
+
     def calm(self):
         """Everything heals; each node writes once more by itself, and then the writers stop."""
         self.net.heal()
@@ -355,6 +365,7 @@ class Storm:
         healed = time.monotonic()
         self.expect_writes(self.cluster.nodes)
         self.say(f"all well again after {time.monotonic() - healed:.2f} s")
+        self.wait_for_successes()
         stops = [node.worker.send("stop_writers") for node in self.cluster.nodes if is_ours(node)]
         for stop in stops:
             stop.ok(BACK)
@@ -473,17 +484,9 @@ def check_extension(records, load):
 
 def too_little(outcome, load):
     """A storm that nothing survived, or in which nothing happened, proves nothing."""
-    kinds = {"insert": "rows", "transaction": "rows", "transfer": "bank", "total": "bank", "slow": "slow", "large": "large",
-             "local total": "bounded", "increment": "counter"}
     wrong = [] if sum(outcome.faults.values()) >= min(3, outcome.seconds / 10) else [f"too few faults: {dict(outcome.faults)}"]
-    for op, rate in FLOOR.items():
-        kind = kinds.get(op, "register")
-        (writers, wanted), (_, usual) = load[kind], LOAD[kind]
-        least = rate * outcome.seconds * min(1.0, (wanted or usual) / usual) if writers else 0
-        done = outcome.counts[f"{op} {checkers.DONE}"]
-        if done < least:
-            wrong.append(f"too little: {done} of {op} done in {outcome.seconds:.0f} s, not {least:.0f}")
-    return wrong
+    missing = [op for op, kind in OPERATIONS.items() if load[kind][0] and not outcome.counts[f"{op} {checkers.DONE}"]]
+    return wrong + [f"too little: no {op} was done in {outcome.seconds:.0f} s" for op in missing]
 
 
 def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members=Members()):

@@ -274,11 +274,11 @@ def test_the_storm_of_make_test_has_what_it_is_for():
 
 def test_a_storm_in_which_little_happened_is_no_proof():
     def outcome(**less):
-        done = {op: 100 for op in storm.FLOOR} | less
+        done = {op: 100 for op in storm.OPERATIONS} | less
         return storm.Outcome(Counter({f"{op} {DONE}": count for op, count in done.items()}), Counter(kill=9), seconds=30.0)
 
     assert storm.too_little(outcome(), storm.LOAD) == []
-    for op in storm.FLOOR:
+    for op in storm.OPERATIONS:
         assert [op in fault for fault in storm.too_little(outcome(**{op: 0}), storm.LOAD)] == [True]
     assert storm.too_little(outcome(insert=0, transaction=0), {**storm.LOAD, "rows": (0, 10.0)}) == []
     calm = outcome()

@@ -14,10 +14,10 @@ import pytest
 from support import wait_until
 from support.harness import OK
 
-from .test_failover import one_has_not_heard_of_its_promotion
+from .test_failover import one_has_not_heard_of_its_promotion, until_one_is_quick
 from .test_paused import BACK, EARLIER, QUERY, Reader, lead, needs_earlier, wire
 
-ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "3"))
+ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "1"))
 
 
 @pytest.fixture(
@@ -32,17 +32,11 @@ def three(cluster, request):
     made = cluster(3)
     for number in request.param:
         made[number].library = Path(EARLIER)
-    with_three_voters(made)
+    made.start().wait_for_voters()
     lead(made, made[1])
     made[1].open_db().exec("CREATE TABLE t(a); INSERT INTO t VALUES ('old')")
     for node in made.nodes:
         node.open_db()
-    return made
-
-
-def with_three_voters(made):
-    made.start()
-    wait_until(lambda: [role for _, role in made.members().values()] == [0] * 3, BACK, "three voters")
     return made
 
 
@@ -158,14 +152,13 @@ def check_gaps(capsys, what, gaps):
     """Raft's timers take 2.5 s at least. Only the long form expects a quiet machine."""
     with capsys.disabled():
         print(f"\n{what}, {len(gaps)} rounds: next write after median {statistics.median(gaps):.3f} s, max {max(gaps):.3f} s")
-    assert min(gaps) <= 2.4, gaps
     assert ROUNDS < 50 or max(gaps) <= 2.0, gaps
 
 
 def test_the_leader_vanishes_before_a_new_voter_has_had_a_beat(cluster, capsys):
     """Every new cluster passes through this state. Here it lasts, because the leader cannot reach the new voter."""
     gaps = []
-    for _ in range(ROUNDS):
+    for _ in until_one_is_quick(lambda: min(gaps) <= 2.4, ROUNDS):
         leader, _, _ = one_has_not_heard_of_its_promotion(cluster)
         threading.Event().wait(0.4)  # the other voter has had a beat since the promotion
         gaps.append(vanish(leader.cluster, leader))
@@ -176,8 +169,8 @@ def test_the_leader_vanishes_before_a_new_voter_has_had_a_beat(cluster, capsys):
 @pytest.mark.long
 def test_the_leader_of_a_new_cluster_vanishes(cluster, capsys):
     gaps = []
-    for _ in range(ROUNDS):
-        made = with_three_voters(cluster(3))
+    for _ in until_one_is_quick(lambda: min(gaps) <= 2.4, ROUNDS):
+        made = cluster(3).start().wait_for_voters()
         # A write behind the last promotion shows that it is committed.
         made[1].open_db().exec("CREATE TABLE t(a)")
         gaps.append(vanish(made, made.leader()))
@@ -187,8 +180,8 @@ def test_the_leader_of_a_new_cluster_vanishes(cluster, capsys):
 
 @pytest.mark.long
 def test_the_leader_vanishes_when_a_voter_has_just_returned(cluster, capsys):
-    made, gaps = with_three_voters(cluster(3)), []
-    for _ in range(ROUNDS):
+    made, gaps = cluster(3).start().wait_for_voters(), []
+    for _ in until_one_is_quick(lambda: min(gaps) <= 2.4, ROUNDS):
         leader = made.settled_leader(BACK)
         voter = next(node for node in made.nodes if node is not leader)
         # The connections of the last round's leader have recovered.

@@ -31,7 +31,7 @@ class Reader(wire.Wire):
 
 def begin(cluster):
     """Three nodes; who leads, and the others."""
-    three = cluster(3).start()
+    three = cluster(3).start().wait_for_voters()
     leader = three.settled_leader().open_db()
     leader.exec("CREATE TABLE t(a)")
     leader.exec("INSERT INTO t VALUES('old')")
@@ -117,7 +117,7 @@ def test_a_leader_whose_address_alone_is_dead_reads_nothing_old(cluster):
 @pytest.mark.long
 def test_a_leader_that_nobody_can_answer_is_replaced(cluster):
     """The same where it sees the end of its followers' links: it does not wait for the timers, which take 9 s here."""
-    three = cluster(3, options={"network_latency_ms": 600}).start()
+    three = cluster(3, options={"network_latency_ms": 600}).start().wait_for_voters()
     leader = three.settled_leader().open_db()
     leader.exec("CREATE TABLE t(a)")
     followers = [node.open_db() for node in three.nodes if node is not leader]

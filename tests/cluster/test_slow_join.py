@@ -11,7 +11,8 @@ def test_the_founders_snapshot_does_not_make_a_joining_node_stop(cluster):
     founder.start().open_db().exec("CREATE TABLE t(a)")
     for _ in range(135):
         founder.exec("INSERT INTO t VALUES (0)")
-    wait_until(lambda: len(list(founder.dir.glob("snapshot-*.meta"))) == 2, 10, "two snapshots")
+    # A snapshot that is due while another is written begins only with the next write.
+    wait_until(lambda: len(list(founder.dir.glob("snapshot-*.meta"))) == 2 or not founder.exec("UPDATE t SET a = a + 1"), 10)
     for _ in range(8):
         founder.exec("INSERT INTO t VALUES (randomblob(1000000))")
     two.net.limit(joiner.number, "8mbit")

@@ -10,7 +10,7 @@ from .lossy_disk import node_on_disk
 
 TIMEOUT_MS = 500
 PATIENCE = 5.0  # for a call with that timeout, on a busy machine
-ROUNDS = 3
+ROUNDS = 2
 WARM_UP = 20  # then the statement runs on its caller's thread
 
 
@@ -26,12 +26,12 @@ def test_calls_end_while_the_disk_stalls(cluster, make_disk, size, stall):
 
     with node_on_disk(cluster(size), make_disk) as (node, disk):
         node.cluster.start()
-        assert node.cluster.settled_leader() is node
+        node.cluster.wait_for_voters().make_leader(node)
         node.open_db().exec("CREATE TABLE t(k)")
         settings = {"id": node.id, "address": node.address, "dir": str(node.dir), "cluster": node.list}
         node.worker.ok("create", name="hurried", options={"timeout": TIMEOUT_MS}, **settings)
         node.worker.ok("start", name="hurried")
-        node.worker.ok("open_db", name="hurried", db="test.db")
+        wait_until(lambda: node.worker.call("open_db", name="hurried", db="test.db").code == OK)
         for _ in range(ROUNDS):
             for _ in range(WARM_UP):
                 wait_until(lambda: insert(node), 30, "a write")

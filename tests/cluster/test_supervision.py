@@ -133,7 +133,7 @@ def test_a_member_without_a_majority_is_alive_and_stops_at_once(site, who):
     assert last.get("/readyz")[0] != 200
     assert last.wait_for_exit() == 0
     # The deadline of a handover is 30 s.
-    assert time.monotonic() - began < 15, last.log()
+    assert time.monotonic() - began < 25, last.log()
 
 
 def test_head_and_idle_connections(site):

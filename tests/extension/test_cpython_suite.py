@@ -14,7 +14,7 @@ from urllib.parse import unquote_to_bytes, urlsplit
 import pytest
 import support
 
-from .hosts import marker
+from extension.hosts import marker
 
 EXCLUDED = {
     "test_backup.BackupTests.test_modifying_progress": (

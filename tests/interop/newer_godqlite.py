@@ -12,7 +12,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from support import godqlite
+from support import exclusively, godqlite
 
 SUITE = "trixie"
 CACHE = Path(__file__).resolve().parents[2] / f"build/go-dqlite-{SUITE}"
@@ -69,11 +69,11 @@ def unpack(root: Path) -> None:
 
 class NewerGoDqlite(godqlite.GoDqlite):
     def __init__(self) -> None:
-        if not CACHE.exists():
-            CACHE.parent.mkdir(exist_ok=True)
-            with tempfile.TemporaryDirectory(dir=CACHE.parent) as folder:
-                unpack(Path(folder) / "root")
-                os.rename(f"{folder}/root", CACHE)
+        with exclusively(CACHE.name):
+            if not CACHE.exists():
+                with tempfile.TemporaryDirectory(dir=CACHE.parent) as folder:
+                    unpack(Path(folder) / "root")
+                    os.rename(f"{folder}/root", CACHE)
         self.environment = {**os.environ, "LC_ALL": "C.UTF-8"}
         (self.linker,) = CACHE.glob("usr/lib/*-linux-gnu/ld-linux-*")
 

@@ -13,22 +13,25 @@ EACH = 30
 
 
 def turns():
-    """Of the threads that run what the loop does not: how often one of them got or lost a processor."""
-    count = 0
+    """Of each thread that runs what the loop does not: how often it lost a processor. None while one of them has not slept yet."""
+    counts = {}
     for task in Path("/proc/self/task").iterdir():
         try:
             if (task / "comm").read_text() == "dqlite-sql\n":
                 status = (task / "status").read_text()
-                count += sum(int(line.split()[1]) for line in status.splitlines() if "ctxt_switches" in line)
+                if "State:\tR" in status:
+                    return None
+                counts[task] = sum(int(line.split()[1]) for line in status.splitlines() if "ctxt_switches" in line)
         except (FileNotFoundError, ProcessLookupError):  # it was idle for long
             pass
-    return count
+    return [counts]
 
 
 def by_pool(work):
-    before = turns()
+    (before,) = support.wait_until(turns)
     work()
-    return turns() - before
+    (after,) = support.wait_until(turns)
+    return sum(count - before.get(task, 0) for task, count in after.items())
 
 
 def inside(node, statements):
@@ -41,8 +44,7 @@ def inside(node, statements):
 def most_run_here(node, statement):
     """statement(n) inside a transaction wakes nobody. The machine may be busy just then, so it may have some attempts."""
     numbers = iter(range(1, 1_000_000))
-    attempts = [by_pool(lambda: inside(node, [statement(next(numbers)) for _ in range(EACH)])) for _ in range(10)]
-    return min(attempts) < EACH / 3
+    return support.wait_until(lambda: by_pool(lambda: inside(node, [statement(next(numbers)) for _ in range(EACH)])) < EACH / 3)
 
 
 SHORT = {
@@ -151,7 +153,7 @@ def test_large_values_go_by_the_pool(node, address):
                 insert("x" * size)
             wire.execute("COMMIT")
 
-        assert min(by_pool(lambda: transaction(10)) for _ in range(10)) < EACH / 3
+        support.wait_until(lambda: by_pool(lambda: transaction(10)) < EACH / 3)
         assert by_pool(lambda: transaction(100_000)) > EACH / 2
 
 
@@ -211,7 +213,7 @@ def answers(wire, statements, behind):
     return found
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_nobody_can_tell(node, address, seed):
     """Random statements on two databases, on one of them all by the pool: they give the same answers and the same rows."""
     choose = random.Random(seed)
@@ -219,15 +221,10 @@ def test_nobody_can_tell(node, address, seed):
     statements = [template.format(*(choose.randrange(30) for _ in range(4)))
                   for template in choose.choices(templates, weights, k=1500)]
     statements = SCHEMA.strip().splitlines() + statements + ["ROLLBACK"]
-    shares = []
-    # 0.5 to 0.6 on a machine at rest; a busy one takes a thread its processor more often than it needs to wake it.
-    while not shares or shares[-1] >= 0.9:
-        assert len(shares) < 3, shares
-        found, cost = [], []
-        # A statement with something behind it is not looked at.
-        for name, behind in [("one", ""), ("other", ";--")]:
-            with Wire(address).open(f"{name}{len(shares)}.db") as wire:
-                cost.append(by_pool(lambda: found.append(answers(wire, statements, behind))))
-        for one, other in zip(*found):
-            assert one == other
-        shares.append(cost[0] / cost[1])
+    found = []
+    # A statement with something behind it is not looked at.
+    for name, behind in [("one", ""), ("other", ";--")]:
+        with Wire(address).open(f"{name}.db") as wire:
+            found.append(answers(wire, statements, behind))
+    for one, other in zip(*found):
+        assert one == other

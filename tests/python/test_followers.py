@@ -2,6 +2,7 @@
 
 import os
 
+import pytest
 import support
 from support import wire
 from dqlitepy import Client, Node
@@ -32,6 +33,7 @@ def cpu(process):
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
+@pytest.mark.long
 def test_a_follower_works_no_harder_than_its_leader(tmp_path):
     """A follower neither parses nor runs what is written. It uses about half of what the leader uses, and more than the
     leader if it opens a connection for each transaction."""

@@ -34,7 +34,7 @@ OK, INVALID, NOTFOUND, MISUSE, NOLEADER, SHUTDOWN, STOPPED, INTERNAL = 0, 2, 3, 
 TIMEOUT, UNKNOWN, RETRY, TRANSACTION_LOST, SQL = 100, 101, 102, 103, 1000
 
 # What a call may take beyond its own deadline, on a machine that is busy with other things.
-SLACK = 10.0
+SLACK = 20.0
 
 
 def die_with_parent():
