@@ -14,6 +14,13 @@ from support.harness import Cluster
 from support.program import servers
 
 
+def pytest_itemcollected(item: pytest.Function) -> None:
+    """Gives the tests of buckets to one worker, so that only one SeaweedFS runs."""
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    if "bucket" in item.fixturenames or parameters.get("store") == "bucket":
+        item.add_marker(pytest.mark.xdist_group("seaweed"))
+
+
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes for all tests of a module."""

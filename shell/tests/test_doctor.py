@@ -15,6 +15,7 @@ import signal
 import struct
 import subprocess
 import sys
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -38,8 +39,21 @@ def write(directory: Path, address: str, compression: int, size: int) -> None:
     assert run("--create", address, "app.db", "CREATE TABLE t (a)").returncode == 0
     for snapshots, rows in ((1, 16), (2, 16), (2, ROWS - 32)):
         assert run(address, "app.db", insert * rows).returncode == 0
-        wait_until(lambda wanted=snapshots: len(list(directory.glob("snapshot-*[0-9]"))) == wanted, what="a snapshot")
+        wait_for_snapshots(directory, address, snapshots)
     os._exit(0)
+
+
+def wait_for_snapshots(directory: Path, address: str, count: int) -> None:
+    """A snapshot that is due while another is written begins only with the next write, which adds no row here."""
+    began = time.monotonic()
+
+    def are_there() -> bool:
+        if (waited := int(time.monotonic() - began) // 5) > 0:
+            run(address, "app.db", f"PRAGMA user_version = {waited}")
+            time.sleep(1)
+        return len(list(directory.glob("snapshot-*[0-9]"))) == count
+
+    wait_until(are_there, 20, f"{count} snapshots")
 
 
 @dataclass
@@ -61,12 +75,15 @@ class Node:
         log = self.directory.with_name("log")
         # Each further arena of malloc would take 64 MB of the limit.
         limit = ["env", "MALLOC_ARENA_MAX=1", "prlimit", f"--as={memory}"] if memory else []
+        aside = self.files("corrupt-*")
         with log.open("wb") as output:
             process = subprocess.Popen([*limit, PROGRAM, "serve", self.directory, *options], stderr=output)
         try:
             said = lambda: log.read_text(errors="replace")  # noqa: E731
             wait_until(lambda: process.poll() is not None or " serves " in said(), 120, "the end of the start")
             assert process.poll() in (None, 1), said()
+            if process.poll() is None and self.files("corrupt-*") != aside:
+                wait_until(lambda: "are damaged" in said(), what=said)  # another thread writes the node's log
             if process.poll() or memory:
                 return said(), None if process.poll() else 0
             return said(), int(run(self.directory, "app.db", "SELECT count(*) FROM t").stdout or 0)

@@ -57,7 +57,7 @@ def at_rest(node):
 
 
 def applied(node):
-    return node.worker.ok("metrics")["dqlitepy_node_applied_index"]["samples"][0]["value"]
+    return node.metric("applied_index")
 
 
 def rows_under(cluster, node):

@@ -193,7 +193,7 @@ def test_host_of_the_leader_disappears(cluster, capsys, monkeypatch, tmp_path, e
 
 
 def last_index(node):
-    return node.worker.ok("metrics")["dqlitepy_node_last_index"]["samples"][0]["value"]
+    return node.metric("last_index")
 
 
 def can_write(node):
@@ -275,9 +275,7 @@ def test_a_forwarder_of_a_dead_member_is_dialled_with_pauses(cluster):
 
 
 def term_of(node):
-    """Not told while the node's loop is busy."""
-    told = wait_until(lambda: node.worker.ok("metrics").get("dqlitepy_node_term"), BACK, "the node tells its term")
-    return told["samples"][0]["value"]
+    return node.metric("term")
 
 
 @pytest.mark.long
@@ -431,8 +429,8 @@ def test_large_transactions_on_a_slow_link_depose_nobody(cluster):
 @pytest.mark.long
 def test_members_that_store_slowly_depose_nobody(cluster):
     """The followers get a hundredth of a processor while they store 64 MB, and answer long after they have received it."""
-    three = cluster(3).start()
-    leader = three[1].open_db()
+    three = cluster(3, options={"timeout": 600_000}).start().wait_for_voters()
+    leader = three.settled_leader().open_db()
     leader.exec("CREATE TABLE large(a)")
     term, stored = term_of(leader), threading.Event()
     followers = [node.worker.process for node in three.nodes if node is not leader]
@@ -516,7 +514,7 @@ def test_leader_stopped_amid_large_transactions(cluster, capsys):
 
 
 def applied(node):
-    return node.worker.ok("metrics")["dqlitepy_node_applied_index"]["samples"][0]["value"]
+    return node.metric("applied_index")
 
 
 @pytest.mark.long

@@ -125,7 +125,7 @@ def test_a_leader_whose_last_follower_restarts_reads_nothing_old(three):
 
 
 def last_index(node):
-    return node.worker.ok("metrics")["dqlitepy_node_last_index"]["samples"][0]["value"]
+    return node.metric("last_index")
 
 
 @pytest.mark.long

@@ -34,21 +34,21 @@ class Ours:
         self.worker.ok("start")
         self.worker.ok("open_db", db="demo")
         if not join:
-            self.make_model()
+            self.insist("exec", MODEL)
 
-    def make_model(self):
+    def insist(self, op, sql):
         """The cluster may be changing its leader just then, and to do this twice is no harm."""
         for _ in range(5):
-            reply = self.worker.call("exec", sql=MODEL)
-            if reply.code != harness.UNKNOWN:
+            reply = self.worker.call(op, sql=sql)
+            if reply.code not in (harness.UNKNOWN, harness.RETRY):
                 break
-        reply.ok()
+        return reply.ok()
 
     def put(self, key, value):
-        return self.worker.ok("exec", sql=f"INSERT OR REPLACE INTO model VALUES ('{key}', '{value}')")[1] == 1
+        return self.insist("exec", f"INSERT OR REPLACE INTO model VALUES ('{key}', '{value}')")[1] == 1
 
     def get(self, key):
-        rows = self.worker.ok("query", sql=f"SELECT value FROM model WHERE key = '{key}'")
+        rows = self.insist("query", f"SELECT value FROM model WHERE key = '{key}'")
         return rows[0]["value"] if rows else None
 
     def stop(self):
@@ -66,7 +66,17 @@ class Theirs:
         self.kind, self.address = "theirs", address
         self.demo = godqlite.Demo(place.programs, place.path, address, ",".join(join) if join else None)
         place.demos.append(self.demo)
-        self.put, self.get = self.demo.put, self.demo.get
+
+    def put(self, key, value):
+        """It does not repeat what met a change of the leader."""
+        return any(self.demo.put(key, value) for _ in range(5))
+
+    def get(self, key):
+        for _ in range(5):
+            value = self.demo.get(key)
+            if not value.startswith("Error"):
+                break
+        return value
 
     def stop(self):
         """It hands over first."""

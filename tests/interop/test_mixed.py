@@ -18,7 +18,8 @@ from .mixed import SPARE, VOTER
 BUSY = 5
 LINEARIZABLE, LOCAL_ONLY, STALE = 1, 256, 107
 
-ORDERS = ["theirs ours ours", "ours theirs theirs", "theirs ours theirs", "ours theirs ours", "theirs theirs ours"]
+ORDERS = ["theirs ours ours", "ours theirs theirs"]
+ORDERS += [pytest.param(order, marks=pytest.mark.long) for order in ("theirs ours theirs", "ours theirs ours", "theirs theirs ours")]
 # A round of go-dqlite's looking after roles, and a bit.
 ROUND = 33.0
 

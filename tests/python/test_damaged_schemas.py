@@ -81,6 +81,4 @@ def test_a_snapshot_that_fails_is_logged_and_counted(tmp_path):
         # Log segments have 8 MiB and still fit.
         resource.prlimit(members[1].worker.process.pid, resource.RLIMIT_FSIZE, (10 << 20, 10 << 20))
         support.wait_until(lambda: write(members, 8) and "could not take a snapshot" in members[1].log())
-        support.wait_until(
-            lambda: members[1].worker.ok("metrics")["dqlitepy_node_snapshot_failures_total"]["samples"][0]["value"]
-        )
+        support.wait_until(lambda: members[1].metric("snapshot_failures_total"))

@@ -1,10 +1,11 @@
 """A leader that stops gives its lead away first, in processes of their own."""
 
 from dqlitepy import Client
+from support import wait_until
 
 
 def term(worker):
-    return worker.ok("metrics")["dqlitepy_node_term"]["samples"][0]["value"]
+    return wait_until(lambda: worker.ok("metrics").get("dqlitepy_node_term"))["samples"][0]["value"]
 
 
 def leader(address):
@@ -15,7 +16,7 @@ def leader(address):
 def test_stop_gives_the_lead_away(three):
     """With the third paused, the other one can be elected as long as the leader is there to vote for it, and not afterwards."""
     three = {node.address: node.worker for node in three.nodes}
-    for _ in range(6):
+    for _ in range(20):
         first = leader(next(iter(three)))
         heir, paused = (address for address in three if address != first)
         three[paused].pause()

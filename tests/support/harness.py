@@ -246,6 +246,11 @@ class Node:
     def kill(self):
         self.worker.kill()
 
+    def metric(self, name):
+        """The first value of dqlitepy_node_NAME. Those of raft are not told while the node's loop is busy."""
+        told = wait_until(lambda: self.worker.ok("metrics").get(f"dqlitepy_node_{name}"), 30, f"{self} tells its {name}")
+        return told["samples"][0]["value"]
+
     def log(self):
         """The log of its present process."""
         return self.worker.log.read_bytes()[self.worker.log_start :].decode(errors="replace")

@@ -57,6 +57,8 @@ def is_test_of_a_fix(item: pytest.Item, named: set[str]) -> bool:
 
 def group_of(item: pytest.Item) -> str:
     """Tests that share a module's cluster stay together, so that it is started once."""
+    if named := item.get_closest_marker("xdist_group"):
+        return str(named.args[0])
     definitions = getattr(item, "_fixtureinfo", None)
     shares = definitions and any(found[-1].scope == "module" for found in definitions.name2fixturedefs.values())
     return item.nodeid.partition("::")[0] if shares else item.nodeid
@@ -72,7 +74,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     is_worker = hasattr(config, "workerinput")
     groups = {item: group_of(item) for item in items}
     for item, group in groups.items():
-        if is_worker and group != item.nodeid:
+        if is_worker and group != item.nodeid and not item.get_closest_marker("xdist_group"):
             item.add_marker(pytest.mark.xdist_group(group.replace("/", ".")))
     yield
     has_budget = config.getoption("budget") is not None
