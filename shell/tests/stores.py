@@ -20,7 +20,7 @@ from urllib.parse import quote
 from uuid import uuid4
 
 from support import PROGRAM, ROOT, free_address, host_and_port, wait_until
-from support.harness import Cluster
+from support.harness import Cluster, die_with_parent
 from support.program import run
 
 WEED = shutil.which("weed", path=f"{ROOT}/build/seaweedfs/bin:{os.environ['PATH']}")
@@ -84,7 +84,7 @@ class Seaweed:
             *(f"-{name}={port}" for name, port in ports.items()),
         ]
         with (root / "weed.log").open("wb") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log, cwd=root)
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, cwd=root, preexec_fn=die_with_parent)
 
     def is_ready(self) -> bool:
         """Creates the bucket, as soon as the server lets it."""

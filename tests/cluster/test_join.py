@@ -178,7 +178,7 @@ def test_stop_ends_a_start_that_waits(cluster):
     three[2].worker.ok("stop")
     reply = waiting.wait(10)
     assert reply.code in (SHUTDOWN, STOPPED), str(reply)
-    assert time.monotonic() - began < 3
+    assert time.monotonic() - began < SLACK
     # And nothing of it stands in the way of the next start.
     replies = [three[1].begin(), three[3].begin(), three[2].worker.send("start")]
     for reply in replies:
@@ -195,7 +195,7 @@ def test_destroy_ends_a_start_that_waits(cluster):
     three[2].worker.ok("destroy")
     reply = waiting.wait(10)
     assert reply.code in (SHUTDOWN, STOPPED, NOTFOUND), str(reply)
-    assert time.monotonic() - began < 3
+    assert time.monotonic() - began < SLACK
 
 
 @pytest.mark.long

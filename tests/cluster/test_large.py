@@ -12,21 +12,14 @@ import pytest
 from support import wait_until
 from support.harness import OK, SQL
 
+# One after another: each takes gigabytes of memory and disk.
+pytestmark = pytest.mark.xdist_group("large")
+
 MB = int(os.environ.get("CLUSTER_LARGE_MB", "600"))
 PIECE = 2_000_000
 KEPT = 1000  # log entries behind a snapshot
 # A write may wait while the leader reads or writes a snapshot.
 OPTIONS = {"timeout": 60000}
-
-
-@pytest.fixture(autouse=True)
-def time_limit():
-    """In place of the shorter one of conftest.py."""
-    import faulthandler
-
-    faulthandler.dump_traceback_later(900, exit=True)
-    yield
-    faulthandler.cancel_dump_traceback_later()
 
 
 def memory(node, what="VmHWM"):

@@ -8,10 +8,6 @@ from support import wait_until
 BACK = 30.0
 
 
-def figure(node, name):
-    return node.worker.ok("metrics")[f"dqlitepy_node_{name}"]["samples"][0]["value"]
-
-
 def keys(node):
     return [row["k"] for row in node.query("SELECT k FROM rows ORDER BY rowid")]
 
@@ -31,7 +27,7 @@ def wait_for_write(node, key):
 def test_a_leader_that_was_cut_off_gives_up_what_it_alone_has(cluster):
     """The next leader sends it the log in pieces, and the first one holds nothing that it lacks. It has that much, and not
     what stands behind it in its own log: neither may the leader count that as its entry, nor may it be applied."""
-    three = cluster(3, options={"timeout": 3000}).start()
+    three = cluster(3, options={"timeout": 3000}).start().wait_for_voters()
     leader = three.leader().open_db()
     leader.exec("CREATE TABLE rows(k TEXT UNIQUE, filling BLOB)")
     # More than one message holds.
@@ -40,9 +36,9 @@ def test_a_leader_that_was_cut_off_gives_up_what_it_alone_has(cluster):
     others = [node for node in three.nodes if node is not leader]
     for node in others:
         node.kill()
-    last = figure(leader, "last_index")
+    last = leader.metric("last_index")
     leftover = leader.worker.send("exec", sql="INSERT INTO rows(k) VALUES('leftover')")
-    wait_until(lambda: figure(leader, "last_index") > last, BACK, "the write is in the leader's log")
+    wait_until(lambda: leader.metric("last_index") > last, BACK, "the write is in the leader's log")
     leader.kill()
     assert leftover.wait().code != 0
     for reply in [node.begin() for node in others]:
@@ -54,8 +50,8 @@ def test_a_leader_that_was_cut_off_gives_up_what_it_alone_has(cluster):
     threading.Event().wait(4)
     leader.start(BACK)
     wait_for_write(first, "after")
-    applied = figure(three.leader(), "applied_index")
-    wait_until(lambda: figure(leader, "applied_index") >= applied, BACK, "it has caught up")
+    applied = three.leader().metric("applied_index")
+    wait_until(lambda: leader.metric("applied_index") >= applied, BACK, "it has caught up")
 
     # Now the majority needs it.
     three.leader().kill()

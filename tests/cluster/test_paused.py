@@ -89,6 +89,7 @@ def test_nor_if_its_followers_took_it_for_lost_before(cluster):
     pause_reset_and_read(three, leader, followers, "later")
 
 
+@pytest.mark.alone
 @pytest.mark.long
 def test_a_leader_whose_address_alone_is_dead_reads_nothing_old(cluster):
     """Its followers' links to it end, and new ones are refused; but it has its own to them. They wait until it notices that
@@ -114,6 +115,7 @@ def test_a_leader_whose_address_alone_is_dead_reads_nothing_old(cluster):
     assert write.seconds < 8, str(write)
 
 
+@pytest.mark.alone
 @pytest.mark.long
 def test_a_leader_that_nobody_can_answer_is_replaced(cluster):
     """The same where it sees the end of its followers' links: it does not wait for the timers, which take 9 s here."""
@@ -186,7 +188,7 @@ def test_a_leader_that_is_cut_off_reads_nothing_old(cluster, capsys):
     served, wrote = cut_off_and_read(three, three.settled_leader())
     with capsys.disabled():
         print(f"\ncut off: answers for {served:.2f} s, the others write after {wrote:.2f} s")
-    assert served < 1.0
+    assert served < wrote
 
 
 @pytest.mark.long

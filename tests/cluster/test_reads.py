@@ -17,7 +17,7 @@ READ = "SELECT a FROM t"
 def begin(cluster, size=3, **settings):
     """A cluster with a row; who leads, and the others."""
     nodes = cluster(size, **settings).start()
-    leader = nodes.settled_leader().open_db()
+    leader = nodes.wait_for_voters(3).settled_leader().open_db()
     leader.exec("CREATE TABLE t(a)")
     leader.exec("INSERT INTO t VALUES(0)")
     return nodes, leader, [node.open_db() for node in nodes.nodes if node is not leader]
@@ -88,6 +88,7 @@ def test_a_paused_member_reads_nothing_older_than_allowed(cluster):
         do(follower, "query", READ)
 
 
+@pytest.mark.alone
 @pytest.mark.long
 def test_a_member_that_is_cut_off_says_so(cluster):
     three, leader, (bounded, linearizable) = begin(cluster)

@@ -141,7 +141,10 @@ class Place:
     def client(self, op, **arguments):
         addresses = ",".join(self.addresses)
         self.observer.ok("client", addresses=addresses, name=addresses)
-        reply = self.observer.call(op, name=addresses, **arguments)
+        for _ in range(6):  # on a busy machine an election may take longer than one call
+            reply = self.observer.call(op, name=addresses, **arguments)
+            if reply.code != harness.NOLEADER:
+                break
         self.observer.ok("client_close", name=addresses)
         return reply
 

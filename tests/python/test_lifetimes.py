@@ -103,7 +103,7 @@ node = Node(sys.argv[1], sys.argv[2], node_id=1)
 os.chmod(sys.argv[2], 0o777)
 if os.geteuid() == 0:
     os.setresuid(54321, 54321, 0)  # root has no limit
-node.worker.ok("start")
+node.start()
 node.open_db("a.db")
 node.exec("CREATE TABLE t (a)")
 limit(0)
@@ -113,7 +113,7 @@ while left() and time.monotonic() < until:  # the system takes a moment to forge
     time.sleep(0.01)
 print(json.dumps(left()))
 limit(resource.getrlimit(resource.RLIMIT_NPROC)[1])
-node.worker.ok("start")
+node.start()
 node.open_db("a.db")
 node.exec("INSERT INTO t VALUES (1)")
 node.stop()
