@@ -2,7 +2,7 @@
 
 They need root and iproute2, and skip with the reason where these are missing. Without root a user namespace does as well;
 storm.py enters one by itself, for pytest it is
-`unshare --map-root-user --net --mount sh -c "mount -t tmpfs none /run && make cluster-test"`.
+`unshare --map-root-user --net --mount sh -c "mount -t tmpfs none /run && ip link set lo up && make cluster-test"`.
 """
 
 import pytest

@@ -825,6 +825,7 @@ def test_a_list_that_names_a_member_of_another_cluster(cluster):
         assert node.query("SELECT a FROM theirs") == []
 
 
+@pytest.mark.smoke
 def test_nodes_that_were_started_alone_are_added_from_another_process(cluster):
     """As dqlitepy's guide does it: nodes without a list, each in a process of its own, and one call of the client for each."""
     three = cluster(3, listed=False)

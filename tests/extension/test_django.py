@@ -39,6 +39,7 @@ def test_options_alone_name_a_database(node, tmp_path):
     assert not list(folder.iterdir())
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(("options", "locks"), [({}, True), ({"transaction_mode": "DEFERRED"}, False)])
 def test_transactions_begin_with_the_write_lock(path, options, locks):
     with opened(database(path, **options)) as connection, closing(connect(path, timeout=0)) as other:

@@ -66,6 +66,7 @@ def test_connections_and_sessions_share_a_database(path, db, session, setting):
     assert [one(each, "PRAGMA integrity_check") for each in (db, second, session)] == ["ok"] * 3
 
 
+@pytest.mark.smoke
 def test_functions_and_collations_of_the_program_work_in_a_schema(db, session):
     db.create_function("twice", 1, lambda value: 2 * value, deterministic=True)
     db.create_collation("backwards", lambda a, b: (a < b) - (a > b))

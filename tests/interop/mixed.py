@@ -5,6 +5,7 @@ test may put one in the other's place. Writers reach whoever leads over the wire
 """
 
 import re
+import subprocess
 import threading
 import time
 
@@ -79,8 +80,12 @@ class Theirs:
         return value
 
     def stop(self):
-        """It hands over first."""
-        self.demo.end()
+        """It hands over first, for which it may wait for ever."""
+        self.demo.process.terminate()
+        try:
+            self.demo.process.wait(60)
+        except subprocess.TimeoutExpired:
+            self.kill()
 
     def kill(self):
         self.demo.process.kill()

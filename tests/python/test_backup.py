@@ -128,6 +128,7 @@ def without_statistics(found):
     return found
 
 
+@pytest.mark.smoke
 def test_everything_in_a_file_survives_the_way_in_and_out(empty, fresh, tmp_path):
     make_source(tmp_path / "source")
     seen = []

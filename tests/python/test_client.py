@@ -6,6 +6,7 @@ from dqlitepy import Client, ClientClosedError, ClientConnectionError, ClientErr
 import support
 
 
+@pytest.mark.smoke
 def test_leader_and_cluster(node):
     with Client([node.address]) as client:
         assert client.leader() == node.address

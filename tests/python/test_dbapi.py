@@ -14,6 +14,7 @@ def connection(node):
     return connection
 
 
+@pytest.mark.smoke
 def test_rows_and_description(connection):
     cursor = connection.cursor()
     cursor.execute("INSERT INTO t (name, size) VALUES (?, ?)", ("it's", 1.5))

@@ -8,6 +8,7 @@ import pytest
 import support
 
 
+@pytest.mark.smoke
 def test_a_killed_leader(three):
     plain, inner, reader = three.connect(), three.connect(autocommit=False), three.connect()
     plain.execute("CREATE TABLE t (a, b)")

@@ -50,6 +50,7 @@ def test_same_types_as_dqlitepy_declares(ffi):
         assert described(ours[name]) == described(kind), name
 
 
+@pytest.mark.smoke
 def test_every_function_can_be_loaded(ffi):
     lib = ffi.dlopen(str(LIBRARY))
     names = functions(ffi)

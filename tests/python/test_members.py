@@ -39,6 +39,7 @@ def roles(client):
     return {member.id: member.role for member in client.cluster()}
 
 
+@pytest.mark.smoke
 def test_roles_and_lead(ours, cluster):
     ffi, lib = ours
     nodes, client = cluster

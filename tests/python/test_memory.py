@@ -49,7 +49,7 @@ def commit(client):
         assert "no transaction is active" in failure.text
 
 
-@pytest.mark.parametrize("in_transaction", [False, True])
+@pytest.mark.parametrize("in_transaction", [pytest.param(False, marks=pytest.mark.long), True])
 def test_an_answer_without_memory(tmp_path, address, in_transaction):
     process = support.python(NODE, address, tmp_path / "node")
     assert process.stdout.readline() == "ready\n", process.stderr.read()
@@ -174,6 +174,7 @@ support.end(node)
 """
 
 
+@pytest.mark.long
 def test_a_result_without_memory_ends_its_call_and_not_the_process(tmp_path, address):
     code, out, err = support.run_python(HOST, address, tmp_path / "node", seconds=70)
     assert code == 0, (out, err[-2000:])

@@ -64,6 +64,7 @@ def change(node, action):
     return moved(before, node_figures(node))
 
 
+@pytest.mark.smoke
 def test_calls_rows_and_bytes(started):
     session = db.connect(node=started, database="a.db", autocommit=True)
     figures = change(started, lambda: session.execute("CREATE TABLE t (a)"))

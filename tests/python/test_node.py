@@ -25,6 +25,7 @@ def test_version():
     assert number == major * 10000 + minor * 100 + patch > 0
 
 
+@pytest.mark.smoke
 def test_main_job(node):
     assert node.exec("CREATE TABLE users (id INTEGER PRIMARY KEY, name TEXT)") == (0, 0)
     assert node.exec("INSERT INTO users (name) VALUES ('Alice'), ('Bob')") == (2, 2)

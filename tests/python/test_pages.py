@@ -91,6 +91,7 @@ def test_changed_pages_keep_a_copy_current(three, db, tmp_path):
         assert copy.update()[1] and copy.is_current()
 
 
+@pytest.mark.smoke
 def test_writes_during_a_snapshot_are_not_in_it(three, db, request):
     before, copy = Copy(db), Copy(db)
     before.update()

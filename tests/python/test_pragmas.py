@@ -27,6 +27,7 @@ def analysed(node):
     return node.query("SELECT count(*) AS n FROM sqlite_schema WHERE name = 'sqlite_stat1'") == [{"n": 1}]
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("sql", ["PRAGMA optimize", ANALYSE, " ;/* a */ pragma -- b\n main . [OPTIMIZE] = 0x10002", 'PRAGMA"optimize"(0x10002)', "\ufeffPRAGMA optimize(0x10002)", " \x0bPRAGMA \ufeffoptimize(0x10002)"])
 def test_optimize_writes(filled, sql):
     filled.query("SELECT * FROM t WHERE b = 3")  # so that it finds something to do without being told

@@ -70,6 +70,7 @@ def test_keyboard_interrupt(tmp_path, address):
     assert (process.returncode, out, err) == (0, "stopped\n", "")
 
 
+@pytest.mark.smoke
 def test_killed(tmp_path, address):
     """What was acknowledged is there after kill -9, three times in a row."""
     insert = "while True:\n    print(node.exec(\"INSERT INTO t (a) VALUES ('x')\")[0], flush=True)"

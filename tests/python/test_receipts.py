@@ -141,6 +141,7 @@ def metric(name):
 lost = pytest.mark.parametrize("what", ["request", "answer"])
 
 
+@pytest.mark.smoke
 @lost
 def test_a_statement_returns_its_own_result(db, proxy, what):
     counted = {"request": "repeated", "answer": "resolved"}[what]

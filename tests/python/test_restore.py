@@ -88,6 +88,7 @@ ANALYZE;
     "setting",
     ["", "page_size = 512", "page_size = 65536", "encoding = 'UTF-16be'", "auto_vacuum = FULL", "journal_mode = WAL"],
 )
+@pytest.mark.smoke
 def test_a_file_arrives_with_all_that_it_contains(db, connect, tmp_path, setting):
     source = make_file(tmp_path / "it's.db", f"PRAGMA {setting or 'cache_size = 9'}; {EVERYTHING}")
     before = source.read_bytes()

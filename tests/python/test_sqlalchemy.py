@@ -56,6 +56,7 @@ def test_core(engine):
         metadata.drop_all(c)
 
 
+@pytest.mark.smoke
 def test_orm(engine):
     Base.metadata.create_all(engine)
     with orm.Session(engine) as session:

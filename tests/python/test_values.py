@@ -111,6 +111,7 @@ def test_text_that_is_not_utf8(node):
     assert node.query("SELECT CAST(X'61ff62' AS TEXT) AS a")[0]["a"].encode("utf-8", "surrogateescape") == b"a\xffb"
 
 
+@pytest.mark.smoke
 def test_text_with_nul(node):
     node.exec("CREATE TABLE t (a TEXT, d DATETIME)")
     node.exec("INSERT INTO t VALUES ('a' || char(0) || 'b', 'x' || char(0) || 'y')")

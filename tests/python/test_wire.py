@@ -71,6 +71,7 @@ PAIRS = [
 ]
 
 
+@pytest.mark.smoke
 def test_vectors(node):
     with Wire(node.address, VECTORS["R01"]) as w:
         for request, want in PAIRS:

@@ -13,6 +13,7 @@ from .paths import ROOT
 
 DURATIONS = Path(__file__).with_name("durations.txt")
 SHORTEST_LISTED = 3.0
+UNKNOWN_LONG = 120.0  # the estimate for a long test that is not listed
 BEGAN = time.monotonic()
 measured: dict[str, float] = {}
 
@@ -37,7 +38,7 @@ def function_of(node_id: str) -> str:
 
 
 def seconds_of(item: pytest.Item) -> float:
-    return durations.get(function_of(item.nodeid), 10.0 if item.get_closest_marker("long") else 0.0)
+    return durations.get(function_of(item.nodeid), UNKNOWN_LONG if item.get_closest_marker("long") else 0.0)
 
 
 def tests_of_fixes() -> set[str]:

@@ -28,6 +28,7 @@ def within(node, database):
     return within
 
 
+@pytest.mark.smoke
 def test_statements_and_rows(within):
     async def test(connection):
         await connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, a)")

@@ -33,6 +33,7 @@ def follows_changes(watcher, writer):
     assert watcher.wait_for_change(version, timeout=0) > version
 
 
+@pytest.mark.smoke
 def test_on_the_leader(node, database, connection):
     follows_changes(db.connect(node, database), connection)
 

@@ -42,6 +42,7 @@ def random_value(choose):
     )
 
 
+@pytest.mark.smoke
 def test_values_are_those_of_the_module_sqlite3(connection):
     choose = random.Random(19)
     types = ["", "INTEGER", "REAL", "TEXT", "BLOB", "NUMERIC", "BOOLEAN", "DATE", "DATETIME", "TIMESTAMP"]

@@ -39,6 +39,7 @@ def engine(node, database):
     engine.dispose()
 
 
+@pytest.mark.smoke
 def test_the_orm(engine):
     with Session(engine) as session:
         ada = Person(name="Ada", notes={"born": 1815}, friends=[Friend(), Friend()])

@@ -29,6 +29,7 @@ def certificate(tmp_path):
     return db.Tls(*files)
 
 
+@pytest.mark.smoke
 def test_a_node_speaks_tls(certificate, tmp_path):
     address = free_address()
     context = ssl.create_default_context(cafile=certificate.certificate)
