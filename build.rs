@@ -13,7 +13,7 @@ use std::env;
 use std::error::Error;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 /// Macros that the engine's own build would define: properties of this system, and build options.
 const DEFINED: &[&str] = &[
@@ -70,7 +70,7 @@ fn build() -> Result<()> {
         engine.join("include"),
         root.join("vendor"),
         PathBuf::from(env::var("DEP_SQLITE_AMALGAMATION_INCLUDE")?),
-        libuv_include()?,
+        libuv_include(&root)?,
         PathBuf::from(env::var("DEP_LZ4_INCLUDE")?),
     ];
     let flags: Vec<String> = DEFINED
@@ -83,7 +83,7 @@ fn build() -> Result<()> {
     fs::write(out.join("flags"), flags.join("\n"))?;
     fs::write(out.join("engine"), engine.to_string_lossy().as_bytes())?;
 
-    compile(&engine, &root.join("vendor/glue"), &flags)?;
+    compile(&root, &engine, &flags)?;
     bind(&root, &engine, &out, &flags)?;
     header::write(&root, &out)?;
     linker::configure(&without);
@@ -122,34 +122,18 @@ fn engine_source(root: &Path, out: &Path, without: &[String]) -> Result<PathBuf>
 }
 
 /// libuv-sys2 tells its dependants only a relative path, so cargo is asked for the crate's folder.
-fn libuv_include() -> Result<PathBuf> {
-    let output = Command::new(env::var("CARGO")?)
-        .args([
-            "metadata",
-            "--format-version=1",
-            "--offline",
-            "--locked",
-            "--filter-platform",
-        ])
-        .arg(env::var("TARGET")?)
-        .current_dir(env::var("CARGO_MANIFEST_DIR")?)
+fn libuv_include(root: &Path) -> Result<PathBuf> {
+    let output = Command::new(root.join("scripts/crate-folder"))
+        .arg("libuv-sys2")
+        .stderr(Stdio::inherit())
         .output()?;
-    let text = String::from_utf8(output.stdout)?;
-    let manifest = text
-        .split("\"manifest_path\":\"")
-        .skip(1)
-        .filter_map(|rest| rest.split('"').next())
-        .find(|path| {
-            Path::new(path)
-                .parent()
-                .and_then(Path::file_name)
-                .is_some_and(|name| name.to_string_lossy().starts_with("libuv-sys2"))
-        })
-        .ok_or("cargo metadata does not name the crate libuv-sys2, whose headers the engine needs")?;
-    Ok(Path::new(manifest).with_file_name("libuv").join("include"))
+    if !output.status.success() {
+        return Err("cargo does not find the crate libuv-sys2, whose headers the engine needs (see above)".into());
+    }
+    Ok(Path::new(String::from_utf8(output.stdout)?.trim_end()).join("libuv/include"))
 }
 
-fn compile(engine: &Path, glue: &Path, flags: &[String]) -> Result<()> {
+fn compile(root: &Path, engine: &Path, flags: &[String]) -> Result<()> {
     let compiler = |extra_warnings: bool| {
         let mut cc = cc::Build::new();
         // Without any warnings GCC would not report the error below either.
@@ -159,6 +143,8 @@ fn compile(engine: &Path, glue: &Path, flags: &[String]) -> Result<()> {
             .flag("-std=gnu11")
             .flag("-fno-strict-aliasing")
             .flag("-fvisibility=hidden")
+            // Assertions name their file, and a distributed library must not contain paths of this machine.
+            .flag(format!("-ffile-prefix-map={}/=", root.display()))
             // Its result would be cut to an int.
             .flag("-Werror=implicit-function-declaration");
         if env::var_os("CARGO_CFG_SANITIZED").is_some() {
@@ -173,7 +159,8 @@ fn compile(engine: &Path, glue: &Path, flags: &[String]) -> Result<()> {
             .filter(|file| !file.ends_with(LEFT_OUT)),
     );
     let mut ours = compiler(true);
-    ours.flag("-Wno-unused-parameter").files(sources(glue)?);
+    ours.flag("-Wno-unused-parameter")
+        .files(sources(&root.join("vendor/glue"))?);
     // One archive, because engine and glue need each other and GNU ld reads every archive only once.
     let mut library = cc::Build::new();
     library

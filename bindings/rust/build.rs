@@ -1,4 +1,4 @@
-//! Links libdqlitepy: the installed one if pkg-config finds it, else one that is built from this repository.
+//! Links libdqlitepy: the file in `DQLITEPY_STATIC_LIBRARY`, else the one that pkg-config finds, else one that it builds.
 //!
 //! The library cannot simply be a dependency. Its linker options redirect calls of the engine, and cargo does not pass such
 //! options on to the programs of others. So it is built on its own and becomes a single object, in which they are applied.
@@ -13,8 +13,15 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// Folders of results, which the copy does not need.
 const LEFT_OUT: [&str; 3] = [".git", "build", "target"];
 
+/// Names a finished libdqlitepy.a. Inside this repository .cargo/config.toml sets it.
+const STATIC_LIBRARY: &str = "DQLITEPY_STATIC_LIBRARY";
+
 fn main() -> Result<()> {
     println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rerun-if-env-changed={STATIC_LIBRARY}");
+    if let Some(archive) = env::var_os(STATIC_LIBRARY).filter(|path| !path.is_empty()) {
+        return link_finished(Path::new(&archive));
+    }
     if pkg_config::Config::new()
         .atleast_version(env!("CARGO_PKG_VERSION"))
         .probe("dqlitepy")
@@ -30,12 +37,32 @@ fn main() -> Result<()> {
     }
     let out = PathBuf::from(env::var("OUT_DIR")?);
     build(&top, &out)?;
-    println!("cargo::rustc-link-search=native={}", out.display());
-    println!("cargo::rustc-link-lib=static=dqlitepy");
+    link(&out, "static");
+    Ok(())
+}
+
+fn link_finished(archive: &Path) -> Result<()> {
+    println!("cargo::rerun-if-changed={}", archive.display());
+    match archive.parent() {
+        Some(folder) if archive.is_absolute() && archive.ends_with("libdqlitepy.a") && archive.is_file() => {
+            // Without a copy of the archive inside the crate's own file.
+            link(folder, "static:-bundle");
+            Ok(())
+        }
+        _ => Err(format!(
+            "{STATIC_LIBRARY} must be the absolute path of an existing libdqlitepy.a, and is {}. What to do: run make static",
+            archive.display()
+        )
+        .into()),
+    }
+}
+
+fn link(folder: &Path, kind: &str) {
+    println!("cargo::rustc-link-search=native={}", folder.display());
+    println!("cargo::rustc-link-lib={kind}=dqlitepy");
     for library in ["pthread", "dl", "m"] {
         println!("cargo::rustc-link-lib={library}");
     }
-    Ok(())
 }
 
 /// Builds libdqlitepy.a in a copy, because cargo's checkouts of git repositories are not to be changed.
@@ -45,12 +72,6 @@ fn build(top: &Path, out: &Path) -> Result<()> {
         fs::remove_dir_all(&copy)?;
     }
     copy_folder(top, &copy)?;
-    // The copy may lie in a workspace, to which it does not belong.
-    let manifest = copy.join("Cargo.toml");
-    let text = fs::read_to_string(&manifest)?;
-    if !text.contains("[workspace]") {
-        fs::write(&manifest, text + "\n[workspace]\n")?;
-    }
 
     let mut command = Command::new("packaging/static-library");
     command

@@ -13,7 +13,7 @@ use rcgen::{
 };
 use time::{Duration, OffsetDateTime};
 
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::report;
 
 #[derive(Args, Debug)]

@@ -2,9 +2,12 @@
 
 use std::env;
 use std::path::Path;
+use std::time::Duration;
+
+use dqlitepy::{Client, Connection as Session, DefaultTimeout, Tls};
 
 use crate::certs::{CERTIFICATE, KEY};
-use crate::library::{self, Client, Failure, Result, Session};
+use crate::failure::{Failure, Result};
 use crate::marker::Marker;
 use crate::options::Connect;
 use crate::shell::Connection;
@@ -23,7 +26,7 @@ pub(crate) fn prepare(cluster: &str, options: &Connect) -> Result<String> {
     let path = Path::new(cluster);
     let (addresses, dir) = if path.exists() {
         let dir = if path.is_dir() { Some(path) } else { path.parent() };
-        (library::addresses(cluster)?, dir)
+        (dqlitepy::directory_addresses(cluster)?.join(","), dir)
     } else if cluster.contains('/') {
         return Err(Failure::new(format!("there is no file or directory {cluster}")));
     } else {
@@ -36,7 +39,7 @@ pub(crate) fn prepare(cluster: &str, options: &Connect) -> Result<String> {
 /// Uses the certificate of the options, or else of the environment, or else of the data directory `dir` if it has one.
 pub(crate) fn choose_certificate(options: &Connect, dir: Option<&Path>, addresses: &str) -> Result<()> {
     if let (Some(certificate), Some(key)) = (&options.cert, &options.key) {
-        return library::set_tls(certificate, key, options.ca.as_deref());
+        return set_tls(certificate, key, options.ca.as_deref());
     }
     let Some(dir) = dir.filter(|_| env::var_os("DQLITEPY_TLS_CERT").is_none_or(|value| value.is_empty())) else {
         return Ok(());
@@ -47,22 +50,54 @@ pub(crate) fn choose_certificate(options: &Connect, dir: Option<&Path>, addresse
     }
     // While a cluster moves to TLS, some members do not speak it yet, and all accept connections without it.
     if !dir.join("tls-only").exists() {
-        let plain = Client::new(addresses, PROBE_MS)?.leader();
-        if !plain.is_err_and(|failure| failure.message.contains("TLS")) {
+        let plain = client(addresses, PROBE_MS)?.leader();
+        if !plain.is_err_and(|error| error.to_string().contains("TLS")) {
             return Ok(());
         }
     }
-    library::set_tls(&certificate.to_string_lossy(), &key.to_string_lossy(), None).map_err(|failure| {
+    set_tls(&certificate.to_string_lossy(), &key.to_string_lossy(), None).map_err(|failure| {
         Failure::new(format!(
             "{failure}. What to do: run this as the node's user, or name another certificate with --cert and --key"
         ))
     })
 }
 
+/// Sets the certificate that all later connections use.
+pub(crate) fn set_tls(certificate: &str, key: &str, pool: Option<&str>) -> Result<()> {
+    Ok(dqlitepy::set_default_tls(Some(&Tls::new(certificate, key, pool)?))?)
+}
+
+pub(crate) fn milliseconds(count: u32) -> Duration {
+    Duration::from_millis(count.into())
+}
+
+/// Returns a client whose calls take `timeout_ms` at most. `addresses` are separated by commas.
+pub(crate) fn client(addresses: &str, timeout_ms: u32) -> Result<Client> {
+    let client = Client::new(&[addresses])?;
+    client.set_timeout(milliseconds(timeout_ms))?;
+    Ok(client)
+}
+
+/// Opens a database within `timeout_ms`, and creates it if it does not exist.
+pub(crate) fn session(addresses: &str, database: &str, timeout_ms: u32) -> Result<Session> {
+    dqlitepy::set_default_timeout(DefaultTimeout::Calls, milliseconds(timeout_ms))?;
+    Ok(Session::open(&[addresses], database)?)
+}
+
+/// Returns all rows of a short result as texts. NULL is empty.
+pub(crate) fn text_rows(session: &Session, sql: &str) -> Result<Vec<Vec<String>>> {
+    let (mut rows, mut table) = (session.query(sql, &[])?, Vec::new());
+    while let Some(row) = rows.next_row()? {
+        table.push(row.values().iter().map(ToString::to_string).collect());
+    }
+    rows.close()?;
+    Ok(table)
+}
+
 /// Opens a database. One that does not exist is an error unless `create` is set: a mistyped name would look empty.
 pub(crate) fn open(connection: &Connection, database: &str, create: bool) -> Result<Session> {
-    let session = Session::open(&connection.addresses, database, PATIENCE_MS.min(connection.timeout_ms))?;
-    session.set_timeout(connection.timeout_ms)?;
+    let session = session(&connection.addresses, database, PATIENCE_MS.min(connection.timeout_ms))?;
+    session.set_timeout(milliseconds(connection.timeout_ms))?;
     if !create && !exists(&session)? {
         let names = names(&session).unwrap_or_default();
         let names: Vec<String> = names.into_iter().filter(|name| name != database).collect();
@@ -81,7 +116,7 @@ pub(crate) fn open(connection: &Connection, database: &str, create: bool) -> Res
 /// The databases that the leader has, if it says so.
 fn names(session: &Session) -> Result<Vec<String>> {
     let leader = session.leader()?;
-    let status = Client::new(&leader, 5000)?.status(&leader)?;
+    let status = client(&leader, 5000)?.status(&leader)?;
     let databases = status["databases"].as_array().into_iter().flatten();
     Ok(databases
         .filter_map(|database| Some(database["name"].as_str()?.to_owned()))
@@ -91,7 +126,7 @@ fn names(session: &Session) -> Result<Vec<String>> {
 /// Opening a name is enough for the engine to have a database of it. One that was ever written to has one of these numbers.
 fn exists(session: &Session) -> Result<bool> {
     for pragma in ["schema_version", "user_version", "application_id"] {
-        if session.table(&format!("PRAGMA {pragma}"))?.concat().concat() != "0" {
+        if text_rows(session, &format!("PRAGMA {pragma}"))?.concat().concat() != "0" {
             return Ok(true);
         }
     }

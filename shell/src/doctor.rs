@@ -1,8 +1,9 @@
 //! `dqlitepy doctor`: what is in a data directory, what is wrong with it, and what to do.
 
+use dqlitepy::{Role, inspect_directory};
 use serde_json::{Value, json};
 
-use crate::library::{Failure, Result, Role, inspect};
+use crate::failure::{Failure, Result};
 use crate::report;
 
 /// Room that a node needs beside its next snapshot: three segments that are written ahead, and one that grows.
@@ -36,7 +37,7 @@ pub(crate) fn is_damaged(found: &Value) -> bool {
 
 /// The library's report on the directory, with the free space of the disk.
 pub(crate) fn examine(directory: &str) -> Result<Value> {
-    let mut found = inspect(directory)?;
+    let mut found = inspect_directory(directory)?;
     found["directory"] = directory.into();
     let disk = rustix::fs::statvfs(directory);
     let disk = disk.map_err(|error| Failure::new(format!("{directory}: the free space is not known: {error}")))?;

@@ -7,7 +7,7 @@ use std::path::Path;
 use clap::error::ContextKind;
 use clap::{Command, CommandFactory, Parser};
 
-use crate::library::{self, Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::options::Options;
 
 /// These names are commands even where a data directory has the same name. Any other command yields to such a directory, so that a
@@ -52,7 +52,7 @@ fn is_bare_word(word: &str) -> bool {
 }
 
 fn is_cluster(path: &str) -> bool {
-    Path::new(path).exists() && library::addresses(path).is_ok()
+    Path::new(path).exists() && dqlitepy::directory_addresses(path).is_ok()
 }
 
 /// The index of the first argument that is neither an option nor the value of one.

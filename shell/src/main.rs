@@ -2,7 +2,7 @@
 //!
 //! | module | holds |
 //! | --- | --- |
-//! | `library` | the public C functions, with owners and errors; the only place that is `unsafe` |
+//! | `failure` | errors and exit codes |
 //! | `output` | rows as text, in the modes of sqlite3 |
 //! | `terminal` | signals, progress, questions, pager, files that appear when they are complete |
 //! | `sql` | where a statement ends; files of text |
@@ -11,6 +11,8 @@
 //! | `connect` | reaching a cluster |
 //! | `backup`, `cluster`, `doctor`, `marker`, `recover`, `serve` | the subcommands |
 
+#![forbid(unsafe_code)]
+
 mod applied;
 mod backup;
 mod certs;
@@ -18,8 +20,8 @@ mod cluster;
 mod connect;
 mod doctor;
 mod dot;
+mod failure;
 mod invocation;
-mod library;
 mod manual;
 mod marker;
 mod options;
@@ -34,7 +36,7 @@ mod sql;
 mod terminal;
 
 use dot::Flow;
-use library::{Failure, Result};
+use failure::{Failure, Result};
 use options::{Command, Options, Sql};
 use output::{Mode, for_terminal};
 use shell::{Connection, Shell};

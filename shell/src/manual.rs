@@ -5,7 +5,7 @@ use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
 use crate::dot;
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::options::Options;
 use crate::report;
 

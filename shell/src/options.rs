@@ -1,10 +1,10 @@
 //! The command line.
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use dqlitepy::Role;
 
 use crate::certs::Certs;
 use crate::cluster::Status;
-use crate::library::Role;
 use crate::marker::MarkerOptions;
 use crate::recover::Recover;
 use crate::serve::Serve;

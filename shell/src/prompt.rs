@@ -19,7 +19,7 @@ use rustyline::{
 };
 
 use crate::dot::{self, Flow};
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
 use crate::shell::Shell;
 use crate::sql::{Splitter, Statement};

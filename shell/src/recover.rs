@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use dqlitepy::{Node, inspect_directory};
 use serde_json::{Value, json};
 
 use crate::connect;
 use crate::doctor;
-use crate::library::{Client, Failure, Node, Result, inspect};
+use crate::failure::{Failure, Result};
 use crate::options::{Confirm, Connect};
 use crate::report;
 use crate::terminal::{Bar, Unit, confirm};
@@ -99,11 +100,11 @@ fn leader_of_others(directory: &str) -> Result<Option<String>> {
     }
     // For the directory's certificate.
     connect::prepare(directory, &Connect::default())?;
-    Ok(Client::new(&addresses.join(","), LEADER_MS)?.leader().ok())
+    Ok(connect::client(&addresses.join(","), LEADER_MS)?.leader().ok())
 }
 
 fn move_to(address: &str, directory: &str, leader: &str, options: &Recover) -> Result<i32> {
-    let found = inspect(directory)?;
+    let found = inspect_directory(directory)?;
     let (id, before) = (
         found["node"]["id"].as_u64().unwrap_or(0),
         text(&found["node"]["address"]),
@@ -114,7 +115,7 @@ fn move_to(address: &str, directory: &str, leader: &str, options: &Recover) -> R
     let done = !options.dry_run;
     if done {
         confirm(&explanation, options.confirm.yes)?;
-        let node = Node::new(id, address, directory, "")?;
+        let node = Node::new(id, address, directory, &[])?;
         node.change_address()?;
         node.stop()?;
     }
@@ -313,7 +314,7 @@ impl Plan {
             .base
             .to_str()
             .ok_or_else(|| Failure::new("the directory's name is not UTF-8"))?;
-        let node = Node::new(self.id, &self.address, name, "")?;
+        let node = Node::new(self.id, &self.address, name, &[])?;
         if self.address == self.before
             && let Some(loopback) = loopback_instead_of(&self.address)
         {

@@ -2,7 +2,9 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use crate::library::{Result, Value};
+use dqlitepy::ValueRef;
+
+use crate::failure::Result;
 use crate::output::{Format, Mode, Printer, for_terminal};
 use crate::shell::output_failed;
 
@@ -16,7 +18,7 @@ pub(crate) fn table(names: &[&str], rows: &[Vec<String>]) -> Result<()> {
         let mut out = io::stdout().lock();
         let mut printer = Printer::new(&format, &mut out, &names);
         for row in rows {
-            let values: Vec<Value<'_>> = row.iter().map(|cell| Value::Text(cell.as_bytes())).collect();
+            let values: Vec<ValueRef<'_>> = row.iter().map(|cell| ValueRef::Text(cell.as_bytes())).collect();
             printer.row(&values)?;
         }
         printer.finish()

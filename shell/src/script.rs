@@ -1,7 +1,7 @@
 //! Runs SQL and dot commands from files, pipes and arguments, and reports the place of an error and what was kept.
 
 use crate::dot::{self, Flow};
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::shell::{Shell, only_changes_rows};
 use crate::sql::{self, Source, Splitter, Statement};
 use crate::terminal::{Running, is_interrupted, warn};
@@ -45,7 +45,7 @@ fn enter(shell: &mut Shell, run: impl FnOnce(&mut Shell) -> Result<Flow>) -> Res
     }
     let mut applied = std::mem::take(&mut shell.applied);
     if applied.open_transaction().is_some() {
-        let _ = shell.session.exec("ROLLBACK");
+        let _ = shell.session.execute_batch("ROLLBACK");
     }
     let failure = match (done, applied.open_transaction().cloned()) {
         (Err(failure), _) => failure,
@@ -151,7 +151,7 @@ impl<'a> Script<'a> {
         self.check_interrupt(*first_line)?;
         let running = Running::session(&self.shell.session);
         let mut end = 0;
-        let result = self.shell.session.exec_script(&batch, &mut |done, _| {
+        let result = self.shell.session.execute_script(&batch, |done, _| {
             end = done as usize;
             true
         });
@@ -159,7 +159,10 @@ impl<'a> Script<'a> {
         let succeeded = batched.partition_point(|(offset, _)| *offset < end);
         self.shell.applied.count_changes(succeeded);
         let Err(failure) = result else { return Ok(()) };
-        self.fail(failure, batched.get(succeeded).map_or(*first_line, |(_, line)| *line))?;
+        self.fail(
+            failure.into(),
+            batched.get(succeeded).map_or(*first_line, |(_, line)| *line),
+        )?;
         // With `.bail off`. The error may have ended the transaction.
         for (n, (offset, line)) in batched.iter().enumerate().skip(succeeded + 1) {
             let end = batched.get(n + 1).map_or(batch.len(), |(next, _)| *next);
@@ -214,7 +217,7 @@ impl<'a> Script<'a> {
     fn fail(&mut self, mut failure: Failure, line: usize) -> Result<()> {
         // The library reports an interruption inside a transaction as the loss of that transaction.
         if is_interrupted() && failure.exit_code() == 1 {
-            failure.code = Failure::interrupted().code;
+            failure.kind = Failure::interrupted().kind;
         }
         let message = format!("{}{failure}", self.place(line));
         if self.shell.bail || failure.is_interrupt() || failure.is_closed() {

@@ -3,8 +3,11 @@
 use std::io;
 use std::time::Instant;
 
+use dqlitepy::{Connection as Session, InterruptHandle, Rows};
+
 use crate::applied::Applied;
-use crate::library::{Failure, Result, Rows, Session};
+use crate::connect::text_rows;
+use crate::failure::{Failure, Result};
 use crate::output::{Format, Mode, Printer};
 use crate::sql::words;
 use crate::terminal::{Running, Sink, is_interactive, is_interrupted};
@@ -37,7 +40,7 @@ pub(crate) struct Shell {
     pub(crate) applied: Applied,
     pub(crate) readonly: bool,
     /// The session of the last .await, and the version of the database that it saw.
-    pub(crate) awaited: Option<(u64, u64)>,
+    pub(crate) awaited: Option<(InterruptHandle, u64)>,
 }
 
 impl Shell {
@@ -76,11 +79,11 @@ impl Shell {
         self.write(|session, format, sink| {
             let _running = Running::session(session);
             if !may_have_rows(sql) {
-                return session.exec(sql);
+                return Ok(session.execute_batch(sql)?);
             }
-            let mut rows = session.query(sql)?;
+            let mut rows = session.query(sql, &[])?;
             print(&mut rows, format, sink)?;
-            rows.close()
+            Ok(rows.close()?)
         })?;
         if self.changes {
             self.report_changes()?;
@@ -102,7 +105,7 @@ impl Shell {
             return Ok(());
         }
         let _running = Running::session(&self.session);
-        self.session.exec("PRAGMA query_only = ON")
+        Ok(self.session.execute_batch("PRAGMA query_only = ON")?)
     }
 
     /// Refuses a command that changes something, if the program was started with --readonly.
@@ -142,7 +145,7 @@ impl Shell {
 
     /// The first column of a short result, as texts.
     pub(crate) fn texts(&self, sql: &str) -> Result<Vec<String>> {
-        let rows = self.session.table(sql)?;
+        let rows = text_rows(&self.session, sql)?;
         Ok(rows.into_iter().filter_map(|row| row.into_iter().next()).collect())
     }
 }
@@ -165,10 +168,10 @@ fn begins_with(sql: &str, verbs: &[&str]) -> bool {
 
 /// Writes all rows. Where there are no columns they are only read to their end, which makes a change certain.
 fn print(rows: &mut Rows<'_>, format: &Format, sink: &mut Sink) -> Result<()> {
-    let names = rows.columns().to_vec();
+    let names = rows.column_names().to_vec();
     let mut printer = Printer::new(format, sink, &names);
-    while let Some(row) = rows.next()? {
-        printer.row(&row).map_err(|error| output_failed(&error))?;
+    while let Some(row) = rows.next_row()? {
+        printer.row(row.values()).map_err(|error| output_failed(&error))?;
         if is_interrupted() {
             return Err(Failure::interrupted());
         }

@@ -78,6 +78,7 @@ class Checkout:
             urls = f"urls={address}/missing {address}/{name}-VERSION.tar.gz?r=1"
             (self.vendor / f"{name}.lock").write_text(re.sub(r"(?m)^urls=.*", urls, (ROOT / f"vendor/{name}.lock").read_text()))
         cargo = f'#!/bin/sh\ncd {shlex.quote(str(ROOT))} && exec scripts/cargo "$@" --offline\n'
+        (top / "scripts/crate-folder").symlink_to(ROOT / "scripts/crate-folder")
         for name, text in {"bin/apt-get": APT_GET, "bin/apt-cache": APT_CACHE, "scripts/cargo": cargo}.items():
             (top / name).write_text(text)
             (top / name).chmod(0o755)

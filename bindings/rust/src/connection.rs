@@ -1,176 +1,203 @@
-//! A connection to one database, and its transactions.
+//! Opens a database, runs statements on it, and waits for its changes.
 
-use std::ops::Deref;
 use std::ptr::null_mut;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::error::{Result, c_string, check};
-use crate::ffi::{self, RawValue};
-use crate::rows::Rows;
+use crate::call::{c_database, c_members, check, milliseconds, output, size, text_output};
+use crate::callback::with_progress;
+use crate::error::{ErrorKind, Result};
+use crate::ffi;
+use crate::interrupt::{InterruptHandle, Target};
+use crate::rows::{Row, Rows};
+use crate::statement::{Statement, count};
+use crate::tls::Tls;
 use crate::value::Value;
-
-/// The limits of `run_transaction`. The transaction itself may be what ends its connection.
-const MOST_ATTEMPTS: u32 = 10;
-const REPEAT_TIME: Duration = Duration::from_secs(30);
 
 /// A connection to the leader with one database open. It follows the leadership when that changes.
 #[derive(Debug)]
 pub struct Connection {
+    /// 0 after a queue has taken it for closing.
     pub(crate) session: u64,
+}
+
+/// Says who answers a connection's reads (docs/using/reads.md). Without a node in this process it is always the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReadMode {
+    /// The leader. This is the default.
+    Leader,
+    /// The node's own copy, with every write that was acknowledged before the read; the leader if the copy cannot.
+    Linearizable,
+    /// The node's own copy, with data of at most this age; the leader if the copy cannot.
+    Bounded(Duration),
+    /// As `Linearizable`, but fails with [`ErrorKind::Stale`] instead of asking the leader.
+    LinearizableLocalOnly,
+    /// As `Bounded`, but fails with [`ErrorKind::Stale`] instead of asking the leader.
+    BoundedLocalOnly(Duration),
 }
 
 impl Connection {
     /// Connects to a cluster without a node in this process. `members` are the addresses of some members.
     pub fn open(members: &[&str], database: &str) -> Result<Self> {
-        let members = c_string(&members.join(","), "the list of members")?;
-        let database = c_string(database, "the name of the database")?;
-        let mut session = 0;
-        // SAFETY: the strings and the place for the handle live through the call.
-        check(unsafe { ffi::dqlitepy_session_open_addresses(members.as_ptr(), database.as_ptr(), &raw mut session) })?;
-        Ok(Self::new(session))
+        let (members, database) = (c_members(members)?, c_database(database)?);
+        // SAFETY: the strings live through the call, and `output` passes a writable place.
+        output(|out| unsafe { ffi::dqlitepy_session_open_addresses(members.as_ptr(), database.as_ptr(), out) })
+            .map(Self::new)
+    }
+
+    /// Connects as [`open`](Self::open) does, with a certificate of its own.
+    pub fn open_with_tls(members: &[&str], database: &str, tls: &Tls) -> Result<Self> {
+        let (members, database) = (c_members(members)?, c_database(database)?);
+        let [certificate, key, pool] = tls.pointers();
+        // SAFETY: the strings live through the call, the pool may be NULL, and `output` passes a writable place.
+        output(|out| unsafe {
+            ffi::dqlitepy_session_open_tls(members.as_ptr(), database.as_ptr(), certificate, key, pool, out)
+        })
+        .map(Self::new)
     }
 
     pub(crate) fn new(session: u64) -> Self {
         Self { session }
     }
 
-    /// Sets how long each later call may take.
-    pub fn set_timeout(&self, timeout: Duration) -> Result<()> {
-        let milliseconds = timeout.as_millis().try_into().unwrap_or(u32::MAX);
-        // SAFETY: the function takes any numbers.
-        check(unsafe { ffi::dqlitepy_session_set_timeout(self.session, milliseconds) })
-    }
-
     /// Runs a statement and returns the number of changed rows. Without parameters it may be several statements.
     pub fn execute(&self, sql: &str, parameters: &[Value]) -> Result<u64> {
-        let mut rows = 0;
-        if parameters.is_empty() {
-            // SAFETY: the text has the given size, and the place for the number lives through the call.
-            check(unsafe {
-                ffi::dqlitepy_session_exec(self.session, sql.as_ptr().cast(), size(sql), null_mut(), &raw mut rows)
-            })?;
-        } else {
-            let statement = self.prepare(sql, parameters)?;
-            // SAFETY: the place for the number lives through the call.
-            check(unsafe { ffi::dqlitepy_statement_exec(statement.0, null_mut(), &raw mut rows) })?;
+        if !parameters.is_empty() {
+            return self.prepare(sql)?.execute(parameters);
         }
-        Ok(rows.try_into().unwrap_or(0))
+        // SAFETY: the text has the given size, the first place may be NULL, and `output` passes a writable one.
+        output(|out| unsafe {
+            ffi::dqlitepy_session_exec(self.session, sql.as_ptr().cast(), size(sql), null_mut(), out)
+        })
+        .map(count)
+    }
+
+    /// Runs several statements. Outside a transaction each is committed on its own, so those before an error stay.
+    pub fn execute_batch(&self, sql: &str) -> Result<()> {
+        self.execute(sql, &[]).map(drop)
+    }
+
+    /// Runs a long script as [`execute_batch`](Self::execute_batch) does, but with fewer requests inside a transaction.
+    ///
+    /// `progress` gets the bytes that are done and their total, and cancels with false. After a failed statement it is called
+    /// once more, with the offset at which the last successful one ends.
+    pub fn execute_script(&self, sql: &str, progress: impl FnMut(u64, u64) -> bool) -> Result<()> {
+        // SAFETY: the text has the given size, and the callback and its data live through the call.
+        with_progress(progress, |report, data| unsafe {
+            ffi::dqlitepy_session_exec_script(self.session, sql.as_ptr().cast(), size(sql), report, data)
+        })
+    }
+
+    /// Runs a statement for each set of parameters, all or none, and returns the number of changed rows.
+    pub fn execute_many(&self, sql: &str, sets: impl IntoIterator<Item: AsRef<[Value]>>) -> Result<u64> {
+        let mut statement = self.prepare(sql)?;
+        for set in sets {
+            statement.bind_all(set.as_ref())?;
+            statement.add_batch()?;
+        }
+        statement.run_batch()
     }
 
     /// Runs one statement for its rows. The connection does nothing else until they are read or dropped.
     pub fn query(&self, sql: &str, parameters: &[Value]) -> Result<Rows<'_>> {
-        let mut rows = 0;
-        if parameters.is_empty() {
-            // SAFETY: the text has the given size, and the place for the handle lives through the call.
-            check(unsafe { ffi::dqlitepy_session_query(self.session, sql.as_ptr().cast(), size(sql), &raw mut rows) })?;
-        } else {
-            let statement = self.prepare(sql, parameters)?;
-            // SAFETY: the place for the handle lives through the call. The rows outlive the statement.
-            check(unsafe { ffi::dqlitepy_statement_query(statement.0, &raw mut rows) })?;
+        if !parameters.is_empty() {
+            return self.prepare(sql)?.query(parameters);
         }
-        Rows::new(rows)
+        // SAFETY: the text has the given size, and `output` passes a writable place.
+        output(|out| unsafe { ffi::dqlitepy_session_query(self.session, sql.as_ptr().cast(), size(sql), out) })
+            .and_then(Rows::new)
     }
 
-    /// Begins a transaction, in which no other connection writes. Dropping it rolls back.
-    pub fn transaction(&mut self) -> Result<Transaction<'_>> {
-        // SAFETY: the function takes any numbers.
-        check(unsafe { ffi::dqlitepy_session_begin(self.session, ffi::IMMEDIATE) })?;
-        Ok(Transaction {
-            connection: self,
-            open: true,
-        })
+    /// Runs one statement and maps its first row. Without a row the error is [`ErrorKind::NoRows`].
+    pub fn query_row<T>(&self, sql: &str, parameters: &[Value], map: impl FnOnce(&Row<'_>) -> Result<T>) -> Result<T> {
+        self.query(sql, parameters)?.first(map)
     }
 
-    /// Runs `function` in a transaction, commits, and returns the function's result.
-    ///
-    /// If the transaction is lost with its leader, the function runs again, for 30 s and ten times at most. So it must have no
-    /// other effects that may not happen twice. Any other error rolls back and is returned.
-    pub fn run_transaction<T>(&mut self, mut function: impl FnMut(&Transaction<'_>) -> Result<T>) -> Result<T> {
-        let (began, mut attempts) = (Instant::now(), 1);
-        loop {
-            let done = self.transaction().and_then(|transaction| {
-                let result = function(&transaction)?;
-                transaction.commit().map(|()| result)
-            });
-            let is_lost = done.as_ref().is_err_and(|error| error.code() == ffi::TRANSACTION_LOST);
-            if !is_lost || attempts == MOST_ATTEMPTS || began.elapsed() > REPEAT_TIME {
-                return done;
-            }
-            attempts += 1;
-        }
-    }
-
-    fn prepare(&self, sql: &str, parameters: &[Value]) -> Result<Statement> {
-        let mut statement = Statement(0);
-        // SAFETY: the text has the given size, and the place for the handle lives through the call.
-        check(unsafe {
-            ffi::dqlitepy_session_prepare(
-                self.session,
-                sql.as_ptr().cast(),
-                size(sql),
-                &raw mut statement.0,
-                null_mut(),
-            )
+    /// Prepares exactly one statement. The library keeps the last ones, so preparing a text again needs no round trip.
+    pub fn prepare(&self, sql: &str) -> Result<Statement<'_>> {
+        let mut used = 0;
+        // SAFETY: the text has the given size, and both places live through the call.
+        let handle = output(|out| unsafe {
+            ffi::dqlitepy_session_prepare(self.session, sql.as_ptr().cast(), size(sql), out, &raw mut used)
         })?;
-        let values: Vec<RawValue> = parameters.iter().map(Value::to_raw).collect();
-        // SAFETY: the values and the bytes that they point to live through the call, which copies them.
-        check(unsafe { ffi::dqlitepy_statement_bind_values(statement.0, values.as_ptr(), values.len() as u64) })?;
-        Ok(statement)
+        Statement::new(handle, sql, used)
+    }
+
+    /// Whether a transaction is open, including one that was lost and waits for its rollback.
+    #[must_use]
+    pub fn in_transaction(&self) -> bool {
+        // SAFETY: `output` passes a writable place. Only a handle from before a fork fails, and it has no transaction.
+        output(|out| unsafe { ffi::dqlitepy_session_in_transaction(self.session, out) }).is_ok_and(|inside| inside != 0)
+    }
+
+    /// Returns the address of the leader that the connection uses.
+    pub fn leader(&self) -> Result<String> {
+        // SAFETY: the function writes a string for us to free.
+        unsafe { text_output(|out| ffi::dqlitepy_session_leader(self.session, out)) }
+    }
+
+    /// Returns the version of the database, which grows with every change.
+    pub fn database_version(&self) -> Result<u64> {
+        // SAFETY: `output` passes a writable place.
+        output(|out| unsafe { ffi::dqlitepy_session_database_version(self.session, out) })
+    }
+
+    /// Waits until the database's version is above `since` and returns it, or `None` after the connection's timeout.
+    ///
+    /// Pass each version to the next call, and no change is missed. A call may return without a change.
+    pub fn await_change(&self, since: u64) -> Result<Option<u64>> {
+        // SAFETY: `output` passes a writable place.
+        match output(|out| unsafe { ffi::dqlitepy_session_await_change(self.session, since, out) }) {
+            Err(error) if error.kind() == ErrorKind::Timeout => Ok(None),
+            other => other.map(Some),
+        }
+    }
+
+    /// Returns a handle with which other threads end this connection's calls.
+    #[must_use]
+    pub fn get_interrupt_handle(&self) -> InterruptHandle {
+        InterruptHandle(Target::Connection(self.session))
+    }
+
+    /// Sets how long each later call may take. Zero restores the default.
+    pub fn set_timeout(&self, timeout: Duration) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_session_set_timeout(self.session, milliseconds(timeout)) })
+    }
+
+    /// Sets how long a statement is retried while other connections lock the database (default: 10 s).
+    pub fn set_busy_timeout(&self, timeout: Duration) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_session_set_busy_timeout(self.session, milliseconds(timeout)) })
+    }
+
+    /// Limits the bytes of one statement's rows; 0, the default, means no limit. A larger result fails with SQLite's code 18.
+    pub fn set_max_result(&self, bytes: u64) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_session_set_max_result(self.session, bytes) })
+    }
+
+    /// Sets who answers later reads.
+    pub fn set_read_mode(&self, mode: ReadMode) -> Result<()> {
+        let (mode, age) = match mode {
+            ReadMode::Leader => (ffi::READ_LEADER, Duration::ZERO),
+            ReadMode::Linearizable => (ffi::READ_LINEARIZABLE, Duration::ZERO),
+            ReadMode::Bounded(age) => (ffi::READ_BOUNDED, age),
+            ReadMode::LinearizableLocalOnly => (ffi::READ_LINEARIZABLE | ffi::READ_LOCAL_ONLY, Duration::ZERO),
+            ReadMode::BoundedLocalOnly(age) => (ffi::READ_BOUNDED | ffi::READ_LOCAL_ONLY, age),
+        };
+        // Rounded down, because the age is an upper bound.
+        let age = age.as_millis().try_into().unwrap_or(u32::MAX);
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_session_set_read_mode(self.session, mode, age) })
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        // SAFETY: the handle belongs to this value and is not used afterwards.
-        unsafe { ffi::dqlitepy_session_close(self.session) };
-    }
-}
-
-/// A prepared statement. Texts that are prepared again cost no round trip, because the library keeps the last ones.
-struct Statement(u64);
-
-impl Drop for Statement {
-    fn drop(&mut self) {
-        // SAFETY: the handle belongs to this value and is not used afterwards; the function refuses 0.
-        unsafe { ffi::dqlitepy_statement_finalize(self.0) };
-    }
-}
-
-/// A transaction. It is used like its connection, and rolled back when it is dropped.
-#[derive(Debug)]
-pub struct Transaction<'a> {
-    connection: &'a mut Connection,
-    open: bool,
-}
-
-impl Transaction<'_> {
-    /// Commits. After an error whose outcome is unknown, the changes may have been kept.
-    pub fn commit(mut self) -> Result<()> {
-        // SAFETY: the function takes any number.
-        check(unsafe { ffi::dqlitepy_session_commit(self.connection.session) })?;
-        self.open = false;
-        Ok(())
-    }
-}
-
-impl Deref for Transaction<'_> {
-    type Target = Connection;
-
-    fn deref(&self) -> &Connection {
-        self.connection
-    }
-}
-
-impl Drop for Transaction<'_> {
-    fn drop(&mut self) {
-        if self.open {
-            // SAFETY: the function takes any number. If it fails, the transaction is lost with its connection anyway.
-            unsafe { ffi::dqlitepy_session_rollback(self.connection.session) };
+        if self.session != 0 {
+            // SAFETY: the handle belongs to this value and is not used afterwards.
+            unsafe { ffi::dqlitepy_session_close(self.session) };
         }
     }
-}
-
-/// The size of a text. Slices have no more than `isize::MAX` bytes.
-fn size(sql: &str) -> i64 {
-    sql.len() as i64
 }

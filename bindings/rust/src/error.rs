@@ -1,6 +1,6 @@
-//! Codes of the library as errors.
+//! Describes calls that failed.
 
-use std::ffi::{CStr, CString, c_int};
+use std::ffi::c_int;
 use std::fmt;
 
 use crate::ffi;
@@ -11,21 +11,97 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// A call that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
+    kind: ErrorKind,
     code: i32,
     sqlite_code: i32,
     message: String,
 }
 
+/// Why a call failed. docs/reference/errors.md says what to do in each case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// SQLite refused the statement with this primary code, such as 19 for a constraint.
+    Sqlite(i32),
+    /// A query that had to return a row returned none.
+    NoRows,
+    /// A row has no such column, or its value does not fit the requested type.
+    Column,
+    /// There is no memory for the call or its result.
+    NoMemory,
+    /// An argument, a file or a configuration is not valid.
+    Invalid,
+    /// The member, parameter or request does not exist.
+    NotFound,
+    /// The call is not allowed in the present state.
+    Misuse,
+    /// No leader was found in time.
+    NoLeader,
+    /// The connection, queue or node was closed before the call was done.
+    Shutdown,
+    /// The node is stopped.
+    Stopped,
+    /// The operating system, the engine or the library failed.
+    Internal,
+    /// The deadline passed. A retry is safe.
+    Timeout,
+    /// The change may or may not have been applied.
+    Unknown,
+    /// The connection was lost. A retry is safe.
+    Retry,
+    /// The transaction is gone, and nothing of it was kept.
+    TransactionLost,
+    /// The call was interrupted or cancelled.
+    Interrupted,
+    /// The queue is full: poll it, then submit again.
+    Full,
+    /// The connection was lost, together with its temporary tables or settings.
+    SettingsLost,
+    /// The node's own copy of the database is not recent enough.
+    Stale,
+}
+
+impl ErrorKind {
+    fn of(code: c_int) -> Self {
+        match code {
+            ffi::NOMEM => Self::NoMemory,
+            ffi::INVALID => Self::Invalid,
+            ffi::NOTFOUND => Self::NotFound,
+            ffi::MISUSE => Self::Misuse,
+            ffi::NOLEADER => Self::NoLeader,
+            ffi::SHUTDOWN => Self::Shutdown,
+            ffi::STOPPED => Self::Stopped,
+            ffi::TIMEOUT => Self::Timeout,
+            ffi::UNKNOWN => Self::Unknown,
+            ffi::RETRY => Self::Retry,
+            ffi::TRANSACTION_LOST => Self::TransactionLost,
+            ffi::INTERRUPTED => Self::Interrupted,
+            ffi::FULL => Self::Full,
+            ffi::SETTINGS_LOST => Self::SettingsLost,
+            ffi::STALE => Self::Stale,
+            ffi::SQL.. => Self::Sqlite(code - ffi::SQL),
+            _ => Self::Internal,
+        }
+    }
+}
+
 /// The effect of a failed call on the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The statement was not applied.
+    /// The statement was not applied. Earlier statements of the same text stay, as do the rows before the one at which
+    /// `INSERT OR FAIL` failed.
     NotApplied,
     /// The statement may or may not have been applied: look before you repeat it.
     Unknown,
 }
 
 impl Error {
+    /// Returns why the call failed.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
     /// The code, as in `dqlitepy.h`: 1000 plus SQLite's primary code if SQLite refused the statement.
     #[must_use]
     pub fn code(&self) -> i32 {
@@ -41,39 +117,41 @@ impl Error {
     /// The effect of the failed call on the database.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
-        if self.code == ffi::UNKNOWN {
-            Outcome::Unknown
-        } else {
-            Outcome::NotApplied
+        match self.kind {
+            // The last two are found after the statement has run, and it may have been a write.
+            ErrorKind::Unknown | ErrorKind::NoRows | ErrorKind::Column => Outcome::Unknown,
+            _ => Outcome::NotApplied,
         }
     }
 
-    pub(crate) fn invalid(message: String) -> Self {
+    pub(crate) fn new(code: c_int, sqlite_code: c_int, message: Option<String>) -> Self {
         Self {
-            code: ffi::INVALID,
-            sqlite_code: 0,
-            message,
-        }
-    }
-
-    /// The last error of this thread, which the library keeps.
-    pub(crate) fn last(code: c_int) -> Self {
-        // SAFETY: the function has no arguments and returns a string that we free, or NULL.
-        let text = unsafe { ffi::dqlitepy_last_error() };
-        let message = if text.is_null() {
-            format!("the library reports code {code}")
-        } else {
-            // SAFETY: the string is NUL-terminated, and freed only after it was copied.
-            let copy = unsafe { CStr::from_ptr(text) }.to_string_lossy().into_owned();
-            // SAFETY: the string belongs to us and is not used afterwards.
-            unsafe { ffi::dqlitepy_free(text.cast()) };
-            copy
-        };
-        Self {
+            kind: ErrorKind::of(code),
             code,
-            // SAFETY: the function has no arguments.
-            sqlite_code: unsafe { ffi::dqlitepy_last_sqlite_code() },
-            message,
+            sqlite_code,
+            message: message.unwrap_or_else(|| format!("the library reports code {code}")),
+        }
+    }
+
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(ffi::INVALID, 0, Some(message.into()))
+    }
+
+    pub(crate) fn internal(message: String) -> Self {
+        Self::new(ffi::INTERNAL, 0, Some(message))
+    }
+
+    pub(crate) fn column(message: String) -> Self {
+        Self {
+            kind: ErrorKind::Column,
+            ..Self::invalid(message)
+        }
+    }
+
+    pub(crate) fn no_rows() -> Self {
+        Self {
+            kind: ErrorKind::NoRows,
+            ..Self::new(ffi::NOTFOUND, 0, Some("the query returned no rows".to_owned()))
         }
     }
 }
@@ -86,14 +164,17 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-pub(crate) fn check(code: c_int) -> Result<()> {
-    if code == ffi::OK {
-        Ok(())
-    } else {
-        Err(Error::last(code))
-    }
+/// Adds [`optional`](Self::optional) to the result of `query_row`.
+pub trait OptionalExtension<T> {
+    /// Turns the error [`ErrorKind::NoRows`] into `None`.
+    fn optional(self) -> Result<Option<T>>;
 }
 
-pub(crate) fn c_string(text: &str, what: &str) -> Result<CString> {
-    CString::new(text).map_err(|_| Error::invalid(format!("{what} contains a NUL byte")))
+impl<T> OptionalExtension<T> for Result<T> {
+    fn optional(self) -> Result<Option<T>> {
+        match self {
+            Err(error) if error.kind == ErrorKind::NoRows => Ok(None),
+            other => other.map(Some),
+        }
+    }
 }

@@ -1,32 +1,63 @@
 //! Replicated SQLite in your process: a node of a cluster, and connections to its databases.
 //!
 //! ```no_run
-//! use dqlitepy::{Node, Value};
+//! use dqlitepy::{Node, params};
 //!
 //! # fn main() -> dqlitepy::Result<()> {
 //! let node = Node::start(1, "127.0.0.1:9001", "/var/lib/app")?;
 //! let db = node.open("app.db")?;
 //! db.execute("CREATE TABLE IF NOT EXISTS greeting (text TEXT)", &[])?;
-//! db.execute("INSERT INTO greeting VALUES (?)", &["hello".into()])?;
-//! for row in db.query("SELECT text FROM greeting", &[])? {
-//!     assert_eq!(row?, [Value::from("hello")]);
-//! }
+//! db.execute("INSERT INTO greeting VALUES (?)", params!["hello"])?;
+//! let text: String = db.query_row("SELECT text FROM greeting", &[], |row| row.get(0))?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! All calls block, for 30 s at most unless a timeout is set. Any thread may make them.
+//! Calls block, for 30 s at most unless a timeout is set; those of a [`Queue`] do not. Any thread may make them.
+//! docs/using/rust.md is the guide, and include/dqlitepy.h has the details of each call.
+
+#![warn(missing_docs)]
 
 mod backup;
+mod call;
+mod callback;
+mod client;
 mod connection;
+mod convert;
+mod directory;
 mod error;
 mod ffi;
+mod interrupt;
 mod node;
+mod node_options;
+mod pages;
+mod process;
+mod queue;
 mod rows;
+mod statement;
+mod tls;
+mod transaction;
 mod value;
 
-pub use connection::{Connection, Transaction};
-pub use error::{Error, Outcome, Result};
-pub use node::Node;
-pub use rows::Rows;
-pub use value::Value;
+pub use backup::RestoreMode;
+pub use client::{Client, Member, Placement, Role};
+pub use connection::{Connection, ReadMode};
+pub use convert::{FromSql, ToSql};
+pub use directory::{directory_addresses, inspect_directory};
+pub use error::{Error, ErrorKind, OptionalExtension, Outcome, Result};
+pub use interrupt::InterruptHandle;
+pub use node::{Node, NodeState, NodeStatus, Probe, generate_node_id};
+pub use node_options::{Bootstrap, Trailing};
+pub use pages::{PAGE_SIZE, PageRun, Snapshot, Version};
+pub use process::{
+    DefaultTimeout, LogLevel, MetricsFormat, engine_version, metrics, remove_log_callback, set_default_timeout,
+    set_log_callback, version, version_number,
+};
+pub use queue::{Completion, Queue, QueuedRows, Reply, Token};
+pub use rows::{Row, RowIndex, Rows, Step};
+/// The crate of the JSON reports that [`Client::status`] and [`inspect_directory`] return.
+pub use serde_json;
+pub use statement::{ParameterIndex, Statement};
+pub use tls::{Tls, set_default_tls};
+pub use transaction::{Savepoint, Transaction, TransactionBehavior};
+pub use value::{Value, ValueRef};

@@ -1,15 +1,71 @@
-//! A node that runs in this process.
+//! Starts, observes and stops a node in this process.
 
+use std::ffi::c_int;
 use std::path::Path;
 
+use crate::call::{c_address, c_database, c_members, c_path, check, output, parse_json, text_output, unreadable};
 use crate::connection::Connection;
-use crate::error::{Error, Result, c_string, check};
+use crate::error::Result;
 use crate::ffi;
+use crate::interrupt::{InterruptHandle, Target};
+use crate::process::MetricsFormat;
 
 /// A node that runs in this process, until it is dropped.
 #[derive(Debug)]
 pub struct Node {
-    handle: u64,
+    pub(crate) handle: u64,
+}
+
+/// The state of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NodeState {
+    /// It was not started yet, or has stopped.
+    Stopped,
+    /// It loads its data.
+    Starting,
+    /// It waits to become a member.
+    Joining,
+    /// It runs as a member.
+    Running,
+    /// Its cluster has removed it.
+    Removed,
+    /// It does not serve until it is stopped and started again.
+    Failed,
+}
+
+/// What a node knows about itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeStatus {
+    /// Its state.
+    pub state: NodeState,
+    /// Why it has failed.
+    pub error: Option<String>,
+    /// Whether its present start has created the cluster.
+    pub founded: bool,
+    /// The id of its cluster, once it knows it.
+    pub cluster_id: Option<String>,
+}
+
+/// A health check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[repr(i32)]
+pub enum Probe {
+    /// The node starts or its engine answers, with or without a majority.
+    Live = ffi::PROBE_LIVE,
+    /// The node reaches a leader that lists it as a member.
+    Member = ffi::PROBE_MEMBER,
+    /// As `Member`, and the node has its role and has applied what the leader has committed.
+    Ready = ffi::PROBE_READY,
+}
+
+/// Derives a node's id from its address. The same text always gives the same id.
+pub fn generate_node_id(address: &str) -> Result<u64> {
+    let address = c_address(address)?;
+    // SAFETY: the string lives through the call. It is UTF-8, so the call cannot fail.
+    Ok(unsafe { ffi::dqlitepy_generate_node_id(address.as_ptr()) })
 }
 
 impl Node {
@@ -23,35 +79,91 @@ impl Node {
 
     /// Starts a member of a cluster. `members` are the addresses of all members, the same list for each of them.
     pub fn start_member(id: u64, address: &str, directory: impl AsRef<Path>, members: &[&str]) -> Result<Self> {
-        let directory = directory.as_ref();
-        let path = directory
-            .to_str()
-            .ok_or_else(|| Error::invalid(format!("{} is not UTF-8", directory.display())))?;
-        let path = c_string(path, "the directory's name")?;
-        let members = c_string(&members.join(","), "the list of members")?;
-        let address = c_string(address, "the address")?;
-        let mut node = Self { handle: 0 };
-        let (address, path, out) = (address.as_ptr(), path.as_ptr(), &raw mut node.handle);
-        // SAFETY: the strings and the place for the handle live through the call.
-        check(unsafe {
+        let node = Self::new(id, address, directory, members)?;
+        node.launch()?;
+        Ok(node)
+    }
+
+    /// Creates a node that does not run yet, so that options can be set before [`launch`](Self::launch). The arguments are
+    /// those of [`start_member`](Self::start_member); without `members` the node is a cluster of its own.
+    pub fn new(id: u64, address: &str, directory: impl AsRef<Path>, members: &[&str]) -> Result<Self> {
+        let (address, directory, members) = (c_address(address)?, c_path(directory.as_ref())?, c_members(members)?);
+        // SAFETY: the strings live through the call, and `output` passes a writable place.
+        let handle = output(|out| unsafe {
             if members.is_empty() {
-                ffi::dqlitepy_node_create(id, address, path, out)
+                ffi::dqlitepy_node_create(id, address.as_ptr(), directory.as_ptr(), out)
             } else {
-                ffi::dqlitepy_node_create_with_cluster(id, address, path, members.as_ptr(), out)
+                ffi::dqlitepy_node_create_with_cluster(id, address.as_ptr(), directory.as_ptr(), members.as_ptr(), out)
             }
         })?;
-        // SAFETY: the function takes any number. If it fails, dropping `node` gives the handle back.
-        check(unsafe { ffi::dqlitepy_node_start(node.handle) })?;
-        Ok(node)
+        Ok(Self { handle })
+    }
+
+    /// Starts the node and waits until it serves. After a timeout, an interrupt or without a leader the start continues in
+    /// the background: call this again to wait for it.
+    pub fn launch(&self) -> Result<()> {
+        // SAFETY: the function takes any number.
+        check(unsafe { ffi::dqlitepy_node_start(self.handle) })
+    }
+
+    /// Starts the node as the only member of its cluster, after a majority of the voters is lost for good. Writes that only
+    /// the lost members had are gone; read `dqlitepy_node_recover` in dqlitepy.h first.
+    pub fn recover(&self) -> Result<()> {
+        // SAFETY: the function takes any number.
+        check(unsafe { ffi::dqlitepy_node_recover(self.handle) })
+    }
+
+    /// Starts a member at an address that its cluster does not know yet. The leader replaces the old one.
+    pub fn change_address(&self) -> Result<()> {
+        // SAFETY: the function takes any number.
+        check(unsafe { ffi::dqlitepy_node_change_address(self.handle) })
     }
 
     /// Opens a database, which is created if it does not exist.
     pub fn open(&self, database: &str) -> Result<Connection> {
-        let database = c_string(database, "the name of the database")?;
-        let mut session = 0;
-        // SAFETY: the string and the place for the handle live through the call.
-        check(unsafe { ffi::dqlitepy_session_open(self.handle, database.as_ptr(), &raw mut session) })?;
-        Ok(Connection::new(session))
+        let database = c_database(database)?;
+        // SAFETY: the string lives through the call, and `output` passes a writable place.
+        output(|out| unsafe { ffi::dqlitepy_session_open(self.handle, database.as_ptr(), out) }).map(Connection::new)
+    }
+
+    /// Returns what the node knows about itself. Does not block.
+    pub fn status(&self) -> Result<NodeStatus> {
+        // SAFETY: the function writes a string for us to free.
+        let json = unsafe { text_output(|out| ffi::dqlitepy_node_state(self.handle, out)) }?;
+        let status = parse_json(&json)?;
+        Ok(NodeStatus {
+            state: match status["state"].as_str() {
+                Some("stopped") => NodeState::Stopped,
+                Some("starting") => NodeState::Starting,
+                Some("joining") => NodeState::Joining,
+                Some("running") => NodeState::Running,
+                Some("removed") => NodeState::Removed,
+                Some("failed") => NodeState::Failed,
+                _ => return Err(unreadable(&json)),
+            },
+            error: status["error"].as_str().map(str::to_owned),
+            founded: status["founded"] == true,
+            cluster_id: status["cluster_id"].as_str().map(str::to_owned),
+        })
+    }
+
+    /// Checks the node within about 3 s. Returns the leader's address, which is empty for [`Probe::Live`], or the reason why
+    /// the node does not pass.
+    pub fn probe(&self, probe: Probe) -> Result<String> {
+        // SAFETY: the function writes a string for us to free.
+        unsafe { text_output(|out| ffi::dqlitepy_node_probe(self.handle, probe as c_int, out)) }
+    }
+
+    /// Returns the metrics of the node and of its connections.
+    pub fn metrics(&self, format: MetricsFormat) -> Result<String> {
+        // SAFETY: the function writes a string for us to free.
+        unsafe { text_output(|out| ffi::dqlitepy_node_metrics(self.handle, format as c_int, out)) }
+    }
+
+    /// Returns a handle with which other threads end a start, a handover or a probe. Connections have handles of their own.
+    #[must_use]
+    pub fn get_interrupt_handle(&self) -> InterruptHandle {
+        InterruptHandle(Target::Node(self.handle))
     }
 
     /// Hands leadership and the vote over to other members, as a node should before it stops for long.
@@ -60,16 +172,21 @@ impl Node {
         check(unsafe { ffi::dqlitepy_node_handover(self.handle) })
     }
 
-    /// Stops the node and reports whether it stopped in time; dropping it does the same without a report.
-    pub fn stop(self) -> Result<()> {
+    /// Stops the node and ends its connections. It can be launched again.
+    pub fn shut_down(&self) -> Result<()> {
         // SAFETY: the function takes any number.
         check(unsafe { ffi::dqlitepy_node_stop(self.handle) })
+    }
+
+    /// Stops the node and reports whether it stopped in time; dropping it does the same without a report.
+    pub fn stop(self) -> Result<()> {
+        self.shut_down()
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // SAFETY: the handle belongs to this value and is not used afterwards; the function ignores 0.
+        // SAFETY: the handle belongs to this value and is not used afterwards.
         unsafe { ffi::dqlitepy_node_destroy(self.handle) };
     }
 }

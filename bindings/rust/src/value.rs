@@ -1,7 +1,7 @@
 //! Values of SQL.
 
 use std::ptr::null;
-use std::slice;
+use std::{fmt, slice};
 
 use crate::ffi::{self, RawValue};
 
@@ -20,36 +20,43 @@ pub enum Value {
     Blob(Vec<u8>),
 }
 
-impl Value {
-    /// Borrows the bytes of `self`.
-    pub(crate) fn to_raw(&self) -> RawValue {
-        let bytes = |kind, bytes: &[u8]| RawValue {
-            kind,
-            data: bytes.as_ptr().cast(),
-            size: bytes.len() as u64,
-            ..RawValue::default()
-        };
+/// A value of SQL that borrows its bytes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum ValueRef<'a> {
+    /// NULL
+    Null,
+    /// An integer, also of a BOOLEAN column, or seconds since 1970 of a DATETIME column.
+    Integer(i64),
+    /// A floating-point number.
+    Real(f64),
+    /// A text. It is UTF-8 unless somebody stored other bytes.
+    Text(&'a [u8]),
+    /// A blob, or a text that contains a NUL.
+    Blob(&'a [u8]),
+}
+
+impl ValueRef<'_> {
+    /// The result points to the bytes that `self` borrows.
+    pub(crate) fn to_raw(self) -> RawValue {
+        let mut raw = RawValue::default();
         match self {
-            Self::Null => RawValue::default(),
-            Self::Integer(integer) => RawValue {
-                kind: ffi::INTEGER,
-                integer: *integer,
-                ..RawValue::default()
-            },
-            Self::Real(real) => RawValue {
-                kind: ffi::FLOAT,
-                real: *real,
-                ..RawValue::default()
-            },
-            Self::Text(text) => bytes(ffi::TEXT, text.as_bytes()),
-            Self::Blob(blob) => bytes(ffi::BLOB, blob),
+            Self::Null => {}
+            Self::Integer(integer) => (raw.kind, raw.integer) = (ffi::INTEGER, integer),
+            Self::Real(real) => (raw.kind, raw.real) = (ffi::FLOAT, real),
+            Self::Text(bytes) => {
+                (raw.kind, raw.data, raw.size) = (ffi::TEXT, bytes.as_ptr().cast(), bytes.len() as u64)
+            }
+            Self::Blob(bytes) => {
+                (raw.kind, raw.data, raw.size) = (ffi::BLOB, bytes.as_ptr().cast(), bytes.len() as u64)
+            }
         }
+        raw
     }
 
-    /// Copies a value of the library.
+    /// Borrows a value of the library.
     ///
     /// # Safety
-    /// `data` points to `size` readable bytes, or one of them is 0.
+    /// `data` points to `size` bytes that stay unchanged while the result lives, or one of the two is 0.
     pub(crate) unsafe fn from_raw(raw: &RawValue) -> Self {
         let bytes = if raw.data.is_null() || raw.size == 0 {
             &[]
@@ -60,12 +67,21 @@ impl Value {
         match raw.kind {
             ffi::INTEGER | ffi::UNIXTIME | ffi::BOOLEAN => Self::Integer(raw.integer),
             ffi::FLOAT => Self::Real(raw.real),
-            ffi::TEXT | ffi::ISO8601 => match str::from_utf8(bytes) {
-                Ok(text) => Self::Text(text.to_owned()),
-                Err(_) => Self::Blob(bytes.to_owned()),
-            },
-            ffi::BLOB => Self::Blob(bytes.to_owned()),
+            ffi::TEXT | ffi::ISO8601 => Self::Text(bytes),
+            ffi::BLOB => Self::Blob(bytes),
             _ => Self::Null,
+        }
+    }
+}
+
+/// Writes nothing for NULL, and replacement characters for bytes that are not UTF-8.
+impl fmt::Display for ValueRef<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Null => Ok(()),
+            Self::Integer(number) => write!(f, "{number}"),
+            Self::Real(number) => write!(f, "{number}"),
+            Self::Text(bytes) | Self::Blob(bytes) => f.write_str(&String::from_utf8_lossy(bytes)),
         }
     }
 }
@@ -82,6 +98,19 @@ impl Default for RawValue {
     }
 }
 
+impl From<ValueRef<'_>> for Value {
+    fn from(value: ValueRef<'_>) -> Self {
+        match value {
+            ValueRef::Null => Self::Null,
+            ValueRef::Integer(integer) => Self::Integer(integer),
+            ValueRef::Real(real) => Self::Real(real),
+            ValueRef::Text(bytes) => str::from_utf8(bytes).map_or_else(|_| Self::Blob(bytes.to_owned()), Self::from),
+            ValueRef::Blob(bytes) => Self::Blob(bytes.to_owned()),
+        }
+    }
+}
+
+// With a second type of integer here, `5_000_000_000.into()` would no longer compile. `params!` takes the other types.
 impl From<i64> for Value {
     fn from(value: i64) -> Self {
         Self::Integer(value)

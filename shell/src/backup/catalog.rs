@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::clock::Time;
 use super::format::{CONTINUED, HistoryId, Kind, Mark, Step, VERSION, database_folder, database_name};
 use super::store::{Store, in_parallel};
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 
 /// A restore to a time has every write acknowledged this long before it. Anything longer is a gap.
 pub(super) const PRECISION: Duration = Duration::from_secs(2);

@@ -10,7 +10,7 @@ use twox_hash::XxHash3_64;
 
 use super::format::{HistoryId, Step};
 use super::store::{Store, Upload};
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 
 /// The public keys that files are encrypted to; none for no encryption.
 pub(super) struct Recipients(Vec<Box<dyn Recipient + Send + Sync>>);

@@ -18,7 +18,7 @@ use super::source::Source;
 use super::task::{RetryLog, Stop, Task, spawn};
 use super::writer::{Target, Writer};
 use super::{FULL_EVERY, databases, inspect, print, retention, store};
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::options::Connect;
 use crate::output::for_terminal;
 use crate::report;

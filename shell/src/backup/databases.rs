@@ -1,10 +1,12 @@
 //! The databases of a cluster: listing, opening and deleting them.
 
 use clap::Args;
+use dqlitepy::{Client, Connection as Session};
 use serde_json::json;
 
 use super::format::PAGE;
-use crate::library::{Client, Failure, Result, Session};
+use crate::connect::text_rows;
+use crate::failure::{Failure, Result};
 use crate::options::{Cluster, Confirm};
 use crate::shell::Connection;
 use crate::terminal::confirm;
@@ -58,7 +60,7 @@ pub(super) fn cannot_list() -> Failure {
 }
 
 pub(super) fn client(connection: &Connection) -> Result<Client> {
-    Client::new(&connection.addresses, connection.timeout_ms.min(10_000))
+    connect::client(&connection.addresses, connection.timeout_ms.min(10_000))
 }
 
 /// Returns the databases that have any content.
@@ -78,7 +80,7 @@ pub(super) fn open(connection: &Connection, database: &str) -> Result<Session> {
 }
 
 fn is_zero(session: &Session, query: &str) -> Result<bool> {
-    Ok(session.table(query)?.concat().concat() == "0")
+    Ok(text_rows(session, query)?.concat().concat() == "0")
 }
 
 /// The schema's version is no evidence: a deleted database keeps it while a session is open.
@@ -96,7 +98,7 @@ pub(super) fn has_content(session: &Session) -> Result<bool> {
 }
 
 pub(super) fn remove(session: &Session) -> Result<()> {
-    session.exec("BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT")
+    Ok(session.execute_batch("BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT")?)
 }
 
 /// `dqlitepy databases`
@@ -128,8 +130,7 @@ pub(super) fn delete(options: &Delete) -> Result<i32> {
             "there is no database {database} in this cluster. What to do: see `dqlitepy databases`"
         )));
     }
-    let tables = session
-        .table("SELECT count(*) FROM sqlite_schema WHERE type = 'table'")?
+    let tables = text_rows(&session, "SELECT count(*) FROM sqlite_schema WHERE type = 'table'")?
         .concat()
         .concat();
     let explanation =

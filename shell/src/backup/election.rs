@@ -7,13 +7,15 @@ use std::io::Read;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dqlitepy::Client;
 use serde_json::{Value, json};
 
 use super::clock::Time;
 use super::follow::{self, Job};
 use super::format::VERSION;
 use super::task::{RetryLog, Stop, Task};
-use crate::library::{Client, Failure, Result};
+use crate::connect;
+use crate::failure::{Failure, Result};
 use crate::serve::say;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -73,7 +75,7 @@ impl Candidate {
     }
 
     fn client(&self) -> Result<Client> {
-        Client::new(&self.address, ANSWER_MS)
+        connect::client(&self.address, ANSWER_MS)
     }
 
     /// Only an address from the cluster's own list is contacted, not whatever the store names.

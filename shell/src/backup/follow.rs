@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use dqlitepy::Client;
+
 use super::clock::Time;
 use super::databases::{self, cannot_list};
 use super::follower::Follower;
@@ -12,7 +14,7 @@ use super::founding::CLAIM_DATABASE;
 use super::metrics::Metrics;
 use super::task::{RetryLog, Stop, Task};
 use super::writer::Target;
-use crate::library::{Client, Result};
+use crate::failure::Result;
 use crate::serve::say;
 use crate::shell::Connection;
 

@@ -12,7 +12,7 @@ use super::retention;
 use super::source::Source;
 use super::task::{RetryLog, Stop, spawn};
 use super::writer::{Outcome, Writer};
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::report;
 use crate::serve::say;
 

@@ -10,12 +10,15 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy::{Connection as Session, RestoreMode};
+
 use super::codec::Identities;
 use super::plan::{Choice, Plan};
 use super::store::{self, Store};
 use super::temporary::TemporaryFile;
 use super::{catalog, databases};
-use crate::library::{self, Failure, Result, Session};
+use crate::connect::text_rows;
+use crate::failure::{Failure, Result};
 use crate::serve::say;
 use crate::shell::Connection;
 
@@ -51,7 +54,7 @@ impl FirstStart {
     pub(super) fn detect(directory: &str, store: Option<&str>, identity: Option<&str>) -> Result<Option<Self>> {
         let file = Path::new(directory).join(PENDING_FILE);
         let is_resumed = file.exists();
-        let is_new = || !library::inspect(directory).is_ok_and(|found| found["node"]["address"].is_string());
+        let is_new = || !dqlitepy::inspect_directory(directory).is_ok_and(|found| found["node"]["address"].is_string());
         if !(is_resumed || (store.is_some() && is_new())) {
             return Ok(None);
         }
@@ -103,7 +106,7 @@ impl FirstStart {
                          CREATE TABLE IF NOT EXISTS begun (name TEXT PRIMARY KEY); COMMIT",
                         literal(address)
                     );
-                    databases::open(member.connection, CLAIM_DATABASE)?.exec(&sql)?;
+                    databases::open(member.connection, CLAIM_DATABASE)?.execute_batch(&sql)?;
                     continue;
                 }
                 (Claim::None { is_empty }, Some((store, _))) => {
@@ -150,7 +153,10 @@ fn read_claim(connection: &Connection) -> Result<Claim> {
         });
     }
     // The owner may delete the database at this moment.
-    let owner = databases::open(connection, CLAIM_DATABASE)?.table("SELECT address FROM owner");
+    let owner = text_rows(
+        &databases::open(connection, CLAIM_DATABASE)?,
+        "SELECT address FROM owner",
+    );
     Ok(owner.map_or(Claim::Unknown, |rows| Claim::By(rows.concat().concat())))
 }
 
@@ -182,7 +188,7 @@ fn restore(store: &dyn Store, identities: &Identities, member: &Member<'_>, clai
             "the backup is encrypted, and --restore-identity is missing",
         ));
     }
-    let begun = claim.table("SELECT name FROM begun")?.concat();
+    let begun = text_rows(claim, "SELECT name FROM begun")?.concat();
     for choice in &plan.choices {
         let database = &choice.database;
         let session = databases::open(member.connection, database)?;
@@ -197,11 +203,12 @@ fn restore(store: &dyn Store, identities: &Identities, member: &Member<'_>, clai
                 "a client has written to {database} before the cluster was ready, and its writes are not overwritten"
             )));
         }
-        claim.exec(&format!("INSERT OR IGNORE INTO begun VALUES ({})", literal(database)))?;
-        if let Err(failure) = session.restore(file.path(), &mut |_, _| (member.proceed)()) {
+        claim.execute_batch(&format!("INSERT OR IGNORE INTO begun VALUES ({})", literal(database)))?;
+        let restored = session.restore_with(file.path(), RestoreMode::IntoEmpty, |_, _| (member.proceed)());
+        if let Err(failure) = restored.map_err(Failure::from) {
             // Unless the outcome is unknown, later content can only come from a client.
             if failure.exit_code() != 4 {
-                let _ = claim.exec(&format!("DELETE FROM begun WHERE name = {}", literal(database)));
+                let _ = claim.execute_batch(&format!("DELETE FROM begun WHERE name = {}", literal(database)));
             }
             return Err(failure);
         }

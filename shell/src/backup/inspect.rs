@@ -8,7 +8,7 @@ use super::codec::Identities;
 use super::print;
 use super::rebuild::Chain;
 use super::store::Store;
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
 use crate::report;
 use crate::terminal::{Bar, Unit};

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::clock::Time;
 use super::temporary::TemporaryFile;
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 
 pub(super) struct Metrics {
     began: Time,

@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
-use crate::library::Result;
+use crate::failure::Result;
 use crate::options::{Cluster, Connect};
 use crate::output::for_terminal;
 use crate::shell::Connection;

@@ -16,7 +16,7 @@ use super::task::Task;
 use super::writer::Target;
 use super::{FULL_EVERY, election, store};
 use crate::connect;
-use crate::library::Result;
+use crate::failure::Result;
 use crate::options::Connect;
 use crate::serve::say;
 use crate::shell::Connection;

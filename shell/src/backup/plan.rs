@@ -9,8 +9,9 @@ use super::format::{HistoryId, Step};
 use super::rebuild::Chain;
 use super::store::Store;
 use super::temporary::TemporaryFile;
-use crate::library::{Failure, Progress, Result};
+use crate::failure::{Failure, Result};
 use crate::report;
+use crate::terminal::Progress;
 
 /// The state that is restored of one database.
 pub(super) struct Choice {

@@ -7,7 +7,8 @@ use std::os::unix::fs::FileExt;
 use super::codec::{Decoded, Identities, StoredFile};
 use super::format::{HistoryId, Kind, PAGE, PageHashes, Step};
 use super::store::{PARALLEL, Store, in_parallel};
-use crate::library::{Failure, Progress, Result};
+use crate::failure::{Failure, Result};
+use crate::terminal::Progress;
 
 /// Files up to this size are fetched ahead, `AHEAD` at a time.
 const SMALL: u64 = 256 << 10;

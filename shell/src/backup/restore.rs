@@ -11,7 +11,7 @@ use super::plan::{Choice, Plan};
 use super::store::{self, Store};
 use super::temporary::TemporaryFile;
 use super::{databases, print};
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::options::{Confirm, Connect};
 use crate::output::for_terminal;
 use crate::shell::Connection;

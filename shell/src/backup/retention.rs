@@ -7,7 +7,7 @@ use super::format::{HistoryId, Mark, Step};
 use super::rebuild::Chain;
 use super::store::{PARALLEL, Store, in_parallel};
 use super::writer::Target;
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 
 /// Deletes the histories of a database that ended before the retention period, provided that a newer one, which has been
 /// read back without error, reaches to its beginning. Returns how many it deleted.

@@ -3,12 +3,18 @@
 use std::fs::File;
 use std::io::Read;
 
+use dqlitepy::{Client, Connection as Session, ErrorKind, Version};
+
 use super::clock::Time;
 use super::databases;
 use super::format::PAGE;
 use super::temporary::TemporaryFile;
-use crate::library::{Client, Failure, Progress, Result, Session, Version};
+use crate::failure::{Failure, Result};
 use crate::shell::Connection;
+use crate::terminal::Progress;
+
+/// The error of a leader that cannot send pages.
+const NO_PAGES: ErrorKind = ErrorKind::Sqlite(12);
 
 /// What a read found.
 #[derive(Clone, Copy)]
@@ -57,20 +63,21 @@ impl Source {
             has_empty_header: false,
         };
         let (mut answered, mut failure) = (None, None);
-        let snapshot = self.session.read_pages(since, &mut |snapshot, first, run| {
+        let snapshot = self.session.read_pages(since, |run| {
             answered.get_or_insert_with(Time::now);
-            failure = pages.pass(first, run).err();
-            failure.is_none() && progress(bytes(pages.last), bytes(snapshot.pages))
+            failure = pages.pass(run.first_page, run.bytes).err();
+            failure.is_none() && progress(bytes(pages.last), bytes(run.snapshot.pages))
         });
         if let Some(failure) = failure {
             return Err(failure);
         }
-        let (version, size, is_complete) = match snapshot? {
-            Some(snapshot) => (Some(snapshot.version), snapshot.pages, snapshot.is_complete),
-            None => {
+        let (version, size, is_complete) = match snapshot {
+            Ok(snapshot) => (Some(snapshot.version), snapshot.pages, snapshot.is_complete),
+            Err(error) if error.kind() == NO_PAGES => {
                 answered = Some(self.read_dump(&mut pages, progress)?);
                 (None, pages.last, true)
             }
+            Err(error) => return Err(error.into()),
         };
         if pages.last > size || (is_complete && pages.count != size) {
             return Err(Failure::new(format!(
@@ -91,7 +98,7 @@ impl Source {
     /// Returns the time at which the dump had arrived.
     fn read_dump(&self, pages: &mut Pages<'_>, progress: Progress<'_>) -> Result<Time> {
         let dump = TemporaryFile::new()?;
-        self.session.backup(dump.path(), progress)?;
+        self.session.dump_with(dump.path(), progress)?;
         let answered = Time::now();
         let failed = |error| Failure::new(format!("cannot read {}: {error}", dump.path()));
         let mut file = File::open(dump.path()).map_err(failed)?;

@@ -5,7 +5,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::metrics::Metrics;
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::serve::say;
 
 /// A request to stop that wakes those who wait.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::terminal;
 
 pub(super) struct TemporaryFile {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dqlitepy::Version;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::catalog::PRECISION;
@@ -10,7 +11,8 @@ use super::codec::{Encoder, Recipients};
 use super::format::{HistoryId, Kind, Mark, PageHashes, Step};
 use super::source::{Reading, Source};
 use super::store::Store;
-use crate::library::{Failure, Progress, Result, Version};
+use crate::failure::{Failure, Result};
+use crate::terminal::Progress;
 
 /// Where and how backups are stored.
 pub(super) struct Target {

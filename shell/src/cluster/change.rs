@@ -1,9 +1,10 @@
 //! Changes of the members: explained first, made when the user agrees.
 
+use dqlitepy::{Client, Member, Role, generate_node_id};
 use serde_json::json;
 
 use crate::connect;
-use crate::library::{Client, Failure, Member, Result, Role, generate_id};
+use crate::failure::{Failure, Result};
 use crate::options::{Cluster, Confirm};
 use crate::report;
 use crate::terminal::{Running, confirm};
@@ -19,7 +20,7 @@ struct Now {
 
 impl Now {
     fn new(cluster: &Cluster) -> Result<Self> {
-        let client = Client::new(
+        let client = connect::client(
             &connect::prepare(&cluster.addresses, &cluster.connect)?,
             cluster.connect.timeout_ms(10),
         )?;
@@ -34,10 +35,10 @@ impl Now {
     }
 
     /// Makes the change that the user has agreed to. Ctrl-C ends the wait for it.
-    fn change(&self, change: impl FnOnce(&Client) -> Result<()>) -> Result<()> {
+    fn change(&self, change: impl FnOnce(&Client) -> dqlitepy::Result<()>) -> Result<()> {
         let _running = Running::client(&self.client);
-        self.client.set_timeout(self.timeout_ms)?;
-        change(&self.client)
+        self.client.set_timeout(connect::milliseconds(self.timeout_ms))?;
+        Ok(change(&self.client)?)
     }
 
     /// The member with this id or address.
@@ -60,15 +61,12 @@ impl Now {
     }
 
     fn voters(&self) -> usize {
-        self.members
-            .iter()
-            .filter(|member| member.role == Some(Role::Voter))
-            .count()
+        self.members.iter().filter(|member| member.role == Role::Voter).count()
     }
 
     fn show(&self, cluster: &Cluster) -> Result<i32> {
         let (members, leader) = (self.client.members()?, self.client.leader()?);
-        let role = |member: &Member| member.role.map_or("unknown", Role::name);
+        let role = |member: &Member| member.role.name();
         if cluster.json {
             let members = members
                 .iter()
@@ -110,7 +108,7 @@ pub(crate) fn add(cluster: &Cluster, address: &str, id: Option<u64>, yes: &Confi
             .and_then(|status| status["id"].as_u64())
             .filter(|id| *id != 0)
     };
-    let id = id.or_else(said).map_or_else(|| generate_id(address), Ok)?;
+    let id = id.or_else(said).map_or_else(|| generate_node_id(address), Ok)?;
     let explanation = format!(
         "Node {id} at {address} becomes a member of the cluster that {} leads, which has {} members now. \
          It gets a copy of all databases and a vote if it answers; else it becomes a spare.",
@@ -125,7 +123,7 @@ pub(crate) fn add(cluster: &Cluster, address: &str, id: Option<u64>, yes: &Confi
 pub(crate) fn remove(cluster: &Cluster, member: &str, yes: &Confirm) -> Result<i32> {
     let now = Now::new(cluster)?;
     let member = now.find(member)?;
-    let votes = usize::from(member.role == Some(Role::Voter));
+    let votes = usize::from(member.role == Role::Voter);
     let explanation = format!(
         "Node {} at {} leaves the cluster. {} Stop the node afterwards; to join again it needs an empty data directory.",
         member.id,
@@ -141,7 +139,7 @@ pub(crate) fn assign(cluster: &Cluster, member: &str, role: Role, yes: &Confirm)
     let now = Now::new(cluster)?;
     let member = now.find(member)?;
     let (before, after) = (
-        usize::from(member.role == Some(Role::Voter)),
+        usize::from(member.role == Role::Voter),
         usize::from(role == Role::Voter),
     );
     let explanation = format!(
@@ -167,6 +165,6 @@ pub(crate) fn transfer(cluster: &Cluster, member: Option<&str>, yes: &Confirm) -
         now.leader
     );
     confirm(&explanation, yes.yes)?;
-    now.change(|client| client.transfer(member.map_or(0, |member| member.id)))?;
+    now.change(|client| client.transfer(member.map(|member| member.id)))?;
     now.show(cluster)
 }

@@ -5,11 +5,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use dqlitepy::{Client, Role};
 use serde_json::{Value, json};
 
 use super::verdict;
 use crate::connect;
-use crate::library::{Client, Failure, Member, Result};
+use crate::failure::{Failure, Result};
 use crate::options::Cluster;
 use crate::output::for_terminal;
 use crate::report;
@@ -30,10 +31,27 @@ pub(crate) struct Status {
     check: bool,
 }
 
+/// A node to ask. Without a leader only its address is known.
+struct Member {
+    id: Option<u64>,
+    address: String,
+    role: Option<Role>,
+}
+
+impl From<dqlitepy::Member> for Member {
+    fn from(member: dqlitepy::Member) -> Self {
+        Self {
+            id: Some(member.id),
+            address: member.address,
+            role: Some(member.role),
+        }
+    }
+}
+
 pub(crate) fn status(options: Status) -> Result<i32> {
     let Status { cluster, watch, check } = options;
     let addresses = connect::prepare(&cluster.addresses, &cluster.connect)?;
-    let client = Client::new(&addresses, cluster.connect.timeout_ms(10))?;
+    let client = connect::client(&addresses, cluster.connect.timeout_ms(10))?;
     let _running = Running::client(&client);
     loop {
         let found = look(&client, &addresses)?;
@@ -71,8 +89,8 @@ fn exit_code(found: &Value, check: bool) -> i32 {
 /// Asks the leader for the members, and each of them how it is. Without a leader the given addresses have to do.
 fn look(client: &Client, addresses: &str) -> Result<Value> {
     let listed = client.members().and_then(|members| Ok((members, client.leader()?)));
-    let (members, leader, problem) = match listed {
-        Ok((members, leader)) => (members, Some(leader), None),
+    let (members, leader, problem) = match listed.map_err(Failure::from) {
+        Ok((members, leader)) => (members.into_iter().map(Member::from).collect(), Some(leader), None),
         Err(failure) if failure.is_interrupt() => return Err(failure),
         Err(failure) => (given(addresses), None, Some(failure.message)),
     };
@@ -117,7 +135,7 @@ fn given(addresses: &str) -> Vec<Member> {
         .map(str::trim)
         .filter(|address| !address.is_empty() && !address.starts_with("cluster_id="));
     let member = |address: &str| Member {
-        id: 0,
+        id: None,
         address: address.to_owned(),
         role: None,
     };
@@ -126,13 +144,12 @@ fn given(addresses: &str) -> Vec<Member> {
 
 fn ask(member: &Member) -> Value {
     let began = Instant::now();
-    let answer = Client::new(&member.address, PATIENCE_MS).and_then(|client| client.status(&member.address));
+    let answer = connect::client(&member.address, PATIENCE_MS).and_then(|client| Ok(client.status(&member.address)?));
     let elapsed = began.elapsed().as_secs_f64() * 1000.0;
-    let id = if member.id == 0 { Value::Null } else { member.id.into() };
     let mut described = json!({
-        "id": id,
+        "id": member.id,
         "address": member.address,
-        "role": member.role.map(crate::library::Role::name),
+        "role": member.role.map(Role::name),
         "reachable": answer.is_ok(),
     });
     match answer {

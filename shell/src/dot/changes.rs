@@ -2,8 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use dqlitepy::Connection as Session;
+
 use super::arguments::Arguments;
-use crate::library::{Failure, Result, Session};
+use crate::connect::milliseconds;
+use crate::failure::{Failure, Result};
 use crate::shell::Shell;
 use crate::terminal::{Running, is_interrupted};
 
@@ -30,12 +33,15 @@ pub(super) fn await_change(shell: &mut Shell, words: &[String]) -> Result<()> {
     let _running = Running::session(session);
     // A change between two waits is not missed. Versions of different sessions cannot be compared.
     let since = match shell.awaited {
-        Some((handle, version)) if handle == session.handle() => version,
+        Some((handle, version)) if handle == session.get_interrupt_handle() => version,
         _ => session.database_version()?,
     };
     let changed = wait(session, since, deadline);
-    session.set_timeout(shell.connection.timeout_ms)?;
-    shell.awaited = Some((session.handle(), changed.clone().ok().flatten().unwrap_or(since)));
+    session.set_timeout(milliseconds(shell.connection.timeout_ms))?;
+    shell.awaited = Some((
+        session.get_interrupt_handle(),
+        changed.clone().ok().flatten().unwrap_or(since),
+    ));
     match changed? {
         Some(_) => Ok(()),
         None => Err(Failure::new(format!(
@@ -53,8 +59,8 @@ fn wait(session: &Session, since: u64, deadline: Option<Instant>) -> Result<Opti
         let left = deadline.map_or(Duration::MAX, |deadline| {
             deadline.saturating_duration_since(Instant::now())
         });
-        session.set_timeout(left.min(STEP).as_millis().max(1) as u32)?;
-        match session.await_change(since) {
+        session.set_timeout(left.clamp(Duration::from_millis(1), STEP))?;
+        match session.await_change(since).map_err(Failure::from) {
             Ok(None) if left > STEP => had_leader = true,
             Err(failure) if left > STEP && failure.is_temporary() && had_leader => had_leader = false,
             done => return done,

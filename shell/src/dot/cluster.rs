@@ -1,8 +1,10 @@
 //! The cluster, for users of go-dqlite's and rqlite's shells.
 
+use dqlitepy::ValueRef;
+
 use super::arguments::Arguments;
-use crate::library::Value;
-use crate::library::{Client, Result, Role};
+use crate::connect;
+use crate::failure::Result;
 use crate::output::{Format, Printer};
 use crate::shell::{Shell, output_failed};
 
@@ -10,17 +12,17 @@ use crate::shell::{Shell, output_failed};
 const TIMEOUT_MS: u32 = 10_000;
 
 pub(super) fn leader(shell: &mut Shell, _: &[String]) -> Result<()> {
-    let leader = Client::new(&shell.connection.addresses, TIMEOUT_MS)?.leader()?;
+    let leader = connect::client(&shell.connection.addresses, TIMEOUT_MS)?.leader()?;
     shell.write_text(&format!("{leader}\n"))
 }
 
 pub(super) fn members(shell: &mut Shell, _: &[String]) -> Result<()> {
-    let members = Client::new(&shell.connection.addresses, TIMEOUT_MS)?.members()?;
+    let members = connect::client(&shell.connection.addresses, TIMEOUT_MS)?.members()?;
     let rows = members.iter().map(|member| {
         [
             member.id.to_string(),
             member.address.clone(),
-            member.role.map_or("", Role::name).to_owned(),
+            member.role.name().to_owned(),
         ]
     });
     table(shell, ["id", "address", "role"], &rows.collect::<Vec<_>>())
@@ -29,8 +31,12 @@ pub(super) fn members(shell: &mut Shell, _: &[String]) -> Result<()> {
 pub(super) fn describe(shell: &mut Shell, words: &[String]) -> Result<()> {
     let words = Arguments::new(words).rest(1, 1, ".describe ADDRESS")?;
     let address = &words[0];
-    let (domain, weight) = Client::new(&shell.connection.addresses, TIMEOUT_MS)?.describe(address)?;
-    let row = [address.clone(), domain.to_string(), weight.to_string()];
+    let node = connect::client(&shell.connection.addresses, TIMEOUT_MS)?.describe(address)?;
+    let row = [
+        address.clone(),
+        node.failure_domain.to_string(),
+        node.weight.to_string(),
+    ];
     table(shell, ["address", "failure domain", "weight"], &[row])
 }
 
@@ -39,7 +45,7 @@ fn table(shell: &mut Shell, names: [&str; 3], rows: &[[String; 3]]) -> Result<()
     shell.write(|_, format: &Format, sink| {
         let mut printer = Printer::new(format, sink, &names);
         for row in rows {
-            let values = row.each_ref().map(|cell| Value::Text(cell.as_bytes()));
+            let values = row.each_ref().map(|cell| ValueRef::Text(cell.as_bytes()));
             printer.row(&values).map_err(|error| output_failed(&error))?;
         }
         printer.finish().map_err(|error| output_failed(&error))

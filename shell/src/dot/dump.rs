@@ -2,8 +2,11 @@
 
 use std::io::Write;
 
+use dqlitepy::{Connection as Session, ValueRef};
+
 use super::schema::{end, matches, repeatable, text};
-use crate::library::{Failure, Result, Session, Value};
+use crate::connect::text_rows;
+use crate::failure::{Failure, Result};
 use crate::output::{identifier, quoted_identifier, values_of};
 use crate::shell::{Shell, output_failed};
 use crate::terminal::{Bar, Running, Sink, Unit};
@@ -20,11 +23,11 @@ pub(super) fn dump(shell: &mut Shell, words: &[String]) -> Result<()> {
         // All of it as it was at one moment.
         let begun = !session.in_transaction();
         if begun {
-            session.exec("BEGIN")?;
+            session.execute_batch("BEGIN")?;
         }
         let written = write(session, &wanted, sink);
         if begun {
-            let _ = session.exec("ROLLBACK");
+            let _ = session.execute_batch("ROLLBACK");
         }
         written
     })
@@ -89,15 +92,16 @@ fn write(session: &Session, wanted: &str, sink: &mut Sink) -> Result<()> {
 
 /// Rows of sqlite_schema, in which strings that are not UTF-8 keep their bytes.
 fn schema_rows(session: &Session, query: &str) -> Result<Vec<Vec<String>>> {
-    let (mut rows, mut table) = (session.query(query)?, Vec::new());
-    while let Some(row) = rows.next()? {
-        let text = |value: &Value<'_>| match value {
-            Value::Text(bytes) | Value::Blob(bytes) => crate::sql::to_utf8(bytes.to_vec()),
+    let (mut rows, mut table) = (session.query(query, &[])?, Vec::new());
+    while let Some(row) = rows.next_row()? {
+        let text = |value: &ValueRef<'_>| match value {
+            ValueRef::Text(bytes) | ValueRef::Blob(bytes) => crate::sql::to_utf8(bytes.to_vec()),
             other => Ok(other.to_string()),
         };
-        table.push(row.iter().map(text).collect::<Result<_>>()?);
+        table.push(row.values().iter().map(text).collect::<Result<_>>()?);
     }
-    rows.close().map(|()| table)
+    rows.close()?;
+    Ok(table)
 }
 
 struct Progress {
@@ -113,7 +117,7 @@ impl Progress {
             .filter_map(|row| row.first())
             .filter(|name| !name.starts_with("sqlite_"))
         {
-            let count = session.table(&format!("SELECT count(*) FROM {}", quoted_identifier(name)));
+            let count = text_rows(session, &format!("SELECT count(*) FROM {}", quoted_identifier(name)));
             // A virtual table whose module is missing cannot be counted.
             total += count.map_or(0, |rows| rows.concat().concat().parse().unwrap_or(0));
         }
@@ -136,7 +140,7 @@ fn write_rows(
     progress: &mut dyn FnMut(u64) -> bool,
 ) -> Result<()> {
     const STEP: u64 = 256;
-    let columns = session.table(&format!("SELECT name FROM pragma_table_info({})", text(name)))?;
+    let columns = text_rows(session, &format!("SELECT name FROM pragma_table_info({})", text(name)))?;
     if columns.is_empty() {
         return Err(Failure::new(format!(
             "the name of table {name} is not UTF-8. What to do: copy the database with .backup"
@@ -145,18 +149,16 @@ fn write_rows(
     // With its table's name, a column that is not found is an error instead of a string.
     let qualified = |column: &String| format!("t.{}", quoted_identifier(column));
     let columns: Vec<String> = columns.iter().flatten().map(qualified).collect();
-    let mut rows = session.query(&format!(
-        "SELECT {} FROM {} AS t",
-        select_list(&columns),
-        quoted_identifier(name)
-    ))?;
+    let query = format!("SELECT {} FROM {} AS t", select_list(&columns), quoted_identifier(name));
+    let mut rows = session.query(&query, &[])?;
     let start = format!("INSERT INTO {} VALUES(", identifier(name)).into_bytes();
     let mut count = 0;
-    while let Some(mut row) = rows.next()? {
-        if let Some(Value::Text(is_text)) = row.split_off(columns.len()).first() {
+    while let Some(row) = rows.next_row()? {
+        let mut row = row.values().to_vec();
+        if let Some(ValueRef::Text(is_text)) = row.split_off(columns.len()).first() {
             for (value, is_text) in row.iter_mut().zip(*is_text) {
-                if let (Value::Blob(bytes), b'1') = (*value, is_text) {
-                    *value = Value::Text(bytes);
+                if let (ValueRef::Blob(bytes), b'1') = (*value, is_text) {
+                    *value = ValueRef::Text(bytes);
                 }
             }
         }
@@ -167,7 +169,7 @@ fn write_rows(
         }
     }
     progress(count % STEP);
-    rows.close()
+    Ok(rows.close()?)
 }
 
 /// The columns, and one more with a 1 for each value that is a text: the protocol sends a text that contains a NUL as a blob.

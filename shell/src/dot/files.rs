@@ -3,7 +3,7 @@
 use super::Flow;
 use super::arguments::Arguments;
 use crate::connect;
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::script;
 use crate::shell::Shell;
 use crate::sql::Source;

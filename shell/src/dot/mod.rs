@@ -10,7 +10,7 @@ mod restore;
 mod schema;
 mod settings;
 
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::shell::Shell;
 
 pub(crate) use restore::replace;

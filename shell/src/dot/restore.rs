@@ -4,10 +4,12 @@ use std::fs;
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
+use dqlitepy::RestoreMode;
+
 use super::arguments::Arguments;
 use super::schema::check_main;
 use crate::connect;
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
 use crate::shell::{Connection, Shell};
 use crate::terminal::{Bar, Running, Unit, confirm, is_interactive};
@@ -28,9 +30,8 @@ pub(super) fn backup(shell: &mut Shell, words: &[String]) -> Result<()> {
     let words = Arguments::new(words).rest(1, 2, ".backup ?DB? FILE")?;
     let _running = Running::session(&shell.session);
     let bar = Bar::new("backup", Unit::Bytes);
-    shell
-        .session
-        .backup(file(&words)?, &mut |done, total| bar.update(done, total))
+    let progress = |done, total| bar.update(done, total);
+    Ok(shell.session.dump_with(file(&words)?, progress)?)
 }
 
 pub(super) fn restore(shell: &mut Shell, words: &[String]) -> Result<()> {
@@ -55,7 +56,8 @@ pub(super) fn restore(shell: &mut Shell, words: &[String]) -> Result<()> {
         {
             let _running = Running::session(&shell.session);
             let bar = Bar::new("restore", Unit::Bytes);
-            return shell.session.restore(path, &mut |done, total| bar.update(done, total));
+            let progress = |done, total| bar.update(done, total);
+            return Ok(shell.session.restore_with(path, RestoreMode::IntoEmpty, progress)?);
         }
         if !io::stdin().is_terminal() {
             return Err(Failure::new(format!(
@@ -85,7 +87,10 @@ pub(crate) fn replace(connection: &Connection, database: &str, path: &str) -> Re
     }
     let _running = Running::session(&session);
     let bar = Bar::new("restore", Unit::Bytes);
-    session.replace(path, &copy, &mut |done, total| bar.update(done, total))?;
+    let mode = RestoreMode::ReplaceAnySize {
+        safety_copy: Path::new(&copy),
+    };
+    session.restore_with(path, mode, |done, total| bar.update(done, total))?;
     Ok(Path::new(&copy).exists().then_some(copy))
 }
 

@@ -1,7 +1,8 @@
 //! Commands that list the tables, indexes and statements of a schema.
 
 use super::arguments::Arguments;
-use crate::library::{Failure, Result};
+use crate::connect::text_rows;
+use crate::failure::{Failure, Result};
 use crate::shell::Shell;
 use crate::sql::Splitter;
 
@@ -57,9 +58,10 @@ fn in_columns(names: &[String]) -> String {
 }
 
 pub(super) fn databases(shell: &mut Shell, _: &[String]) -> Result<()> {
-    let attached = shell
-        .session
-        .table("SELECT name FROM pragma_database_list WHERE name NOT IN ('main', 'temp')")?;
+    let attached = text_rows(
+        &shell.session,
+        "SELECT name FROM pragma_database_list WHERE name NOT IN ('main', 'temp')",
+    )?;
     let attached: String = attached
         .iter()
         .flatten()
@@ -78,10 +80,13 @@ pub(super) fn schema(shell: &mut Shell, words: &[String]) -> Result<()> {
     };
     let words = arguments.rest(0, 1, ".schema ?--nosys? ?PATTERN?")?;
     let pattern = words.first().map_or("%", String::as_str);
-    let found = shell.session.table(&format!(
-        "SELECT type, name, sql FROM sqlite_schema WHERE sql NOT NULL AND {system} AND {} ORDER BY rowid",
-        matches("tbl_name", pattern)
-    ))?;
+    let found = text_rows(
+        &shell.session,
+        &format!(
+            "SELECT type, name, sql FROM sqlite_schema WHERE sql NOT NULL AND {system} AND {} ORDER BY rowid",
+            matches("tbl_name", pattern)
+        ),
+    )?;
     let mut text = String::new();
     for row in &found {
         let [kind, name, sql] = row.as_slice() else { continue };

@@ -1,7 +1,8 @@
 //! Settings of the output and of the shell.
 
 use super::arguments::{Arguments, switch};
-use crate::library::{Failure, Result};
+use crate::connect;
+use crate::failure::{Failure, Result};
 use crate::output::Mode;
 use crate::shell::Shell;
 
@@ -41,10 +42,11 @@ pub(super) fn timeout(shell: &mut Shell, words: &[String]) -> Result<()> {
     let usage = || Failure::new("Usage: .timeout MS");
     let [word] = words else { return Err(usage()) };
     let milliseconds: u32 = word.parse().map_err(|_| usage())?;
-    shell.session.set_busy_timeout(milliseconds)?;
+    shell.session.set_busy_timeout(connect::milliseconds(milliseconds))?;
     // Only the PRAGMA also shortens the leader's own wait.
     let milliseconds = milliseconds.min(i32::MAX.unsigned_abs());
-    shell.session.exec(&format!("PRAGMA busy_timeout = {milliseconds}"))
+    let pragma = format!("PRAGMA busy_timeout = {milliseconds}");
+    Ok(shell.session.execute_batch(&pragma)?)
 }
 
 pub(super) fn mode(shell: &mut Shell, words: &[String]) -> Result<()> {

@@ -7,11 +7,12 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
+use dqlitepy::{Node, RestoreMode, Role};
 use tempfile::NamedTempFile;
 
-use super::options::utf8;
 use super::{Marker, MarkerOptions, failed, say, users, with_suffix};
-use crate::library::{self, Client, Failure, Node, Result, Role, Session};
+use crate::connect::{self, text_rows};
+use crate::failure::{Failure, Result};
 use crate::options::Connect;
 use crate::terminal::{self, Bar, Running, Unit};
 
@@ -105,18 +106,18 @@ fn start_node(marker: &Marker, wait_ms: u32) -> Result<Option<(Node, File)>> {
     let lock = created.and_then(|()| File::open(&dir));
     let lock = lock.map_err(failed(Path::new(&dir)))?;
     if matches!(lock.try_lock(), Err(TryLockError::WouldBlock))
-        || library::inspect(&dir).is_ok_and(|report| report["running"] == true)
+        || dqlitepy::inspect_directory(&dir).is_ok_and(|report| report["running"] == true)
     {
         return Ok(None);
     }
     if let (Some(certificate), Some(key)) = (marker.file("tls_cert"), marker.file("tls_key")) {
-        library::set_tls(&certificate, &key, marker.file("tls_ca").as_deref())?;
+        connect::set_tls(&certificate, &key, marker.file("tls_ca").as_deref())?;
     }
     let Some(node) = marker.node()? else {
         return Ok(None);
     };
-    node.set_start_timeout(wait_ms)?;
-    node.start()?;
+    node.set_start_timeout(connect::milliseconds(wait_ms))?;
+    node.launch()?;
     Ok(Some((node, lock)))
 }
 
@@ -131,11 +132,11 @@ fn await_members(marker: &Marker, wait_ms: u32) -> Result<()> {
     if wanted < USUAL_VOTERS {
         return Ok(());
     }
-    let client = Client::new(&marker.prepare(&Connect::default())?, wait_ms)?;
+    let client = connect::client(&marker.prepare(&Connect::default())?, wait_ms)?;
     let deadline = Instant::now() + Duration::from_millis(wait_ms.into());
     loop {
         let members = client.members()?;
-        let voters = members.iter().filter(|member| member.role == Some(Role::Voter)).count();
+        let voters = members.iter().filter(|member| member.role == Role::Voter).count();
         if voters >= wanted {
             return Ok(());
         }
@@ -149,7 +150,7 @@ fn await_members(marker: &Marker, wait_ms: u32) -> Result<()> {
 }
 
 fn restore(marker: &Marker, wait_ms: u32) -> Result<()> {
-    let session = Session::open(&marker.prepare(&Connect::default())?, marker.database(), wait_ms)?;
+    let session = connect::session(&marker.prepare(&Connect::default())?, marker.database(), wait_ms)?;
     let _running = Running::session(&session);
     // The restore itself refuses a database with tables, also if they appear after this look.
     for sql in [
@@ -157,7 +158,7 @@ fn restore(marker: &Marker, wait_ms: u32) -> Result<()> {
         "PRAGMA user_version",
         "PRAGMA application_id",
     ] {
-        if session.table(sql)?.concat().concat() != "0" {
+        if text_rows(&session, sql)?.concat().concat() != "0" {
             return Err(Failure::new(format!(
                 "the cluster's database {} has content. What to do: choose another name with --database, or move the file away \
                  and use dqlitepy marker",
@@ -165,9 +166,10 @@ fn restore(marker: &Marker, wait_ms: u32) -> Result<()> {
             )));
         }
     }
-    session.set_timeout(RESTORE_STEP_MS)?;
+    session.set_timeout(connect::milliseconds(RESTORE_STEP_MS))?;
     let bar = Bar::new("convert", Unit::Bytes);
-    session.restore(&utf8(&marker.path)?, &mut |done, total| bar.update(done, total))
+    let progress = |done, total| bar.update(done, total);
+    Ok(session.restore_with(&marker.path, RestoreMode::IntoEmpty, progress)?)
 }
 
 /// Gives the files a second name. Renaming them would leave a moment in which a program creates an empty database.

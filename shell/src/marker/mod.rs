@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::options::Connect;
 use crate::output::for_terminal;
 use crate::{connect, report};

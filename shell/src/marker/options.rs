@@ -4,9 +4,11 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
+use dqlitepy::{Bootstrap, Node};
 
 use super::{Marker, failed};
-use crate::library::{self, Bootstrap, Client, Failure, Node, Result};
+use crate::connect;
+use crate::failure::{Failure, Result};
 
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("nodes").args(["address", "cluster"]).required(true).multiple(true))]
@@ -81,7 +83,7 @@ impl MarkerOptions {
         let marker = Marker { path, settings };
         check_name(marker.database())?;
         for addresses in [&self.address, &self.cluster].into_iter().flatten() {
-            Client::new(addresses, 1)?;
+            connect::client(addresses, 1)?;
         }
         marker.node()?;
         Ok(marker)
@@ -95,7 +97,7 @@ impl Marker {
             return Ok(None);
         };
         let cluster = self.get("cluster").unwrap_or_default();
-        let node = Node::new(library::generate_id(address)?, address, &dir, cluster)?;
+        let node = Node::new(dqlitepy::generate_node_id(address)?, address, &dir, &[cluster])?;
         if let Some(bind) = self.get("bind") {
             node.set_bind_address(bind)?;
         }
@@ -146,7 +148,7 @@ fn seen_from(folder: &Path, given: &Path) -> Result<String> {
     }
 }
 
-pub(super) fn utf8(path: &Path) -> Result<String> {
+fn utf8(path: &Path) -> Result<String> {
     let text = path.to_str().map(str::to_owned);
     text.ok_or_else(|| Failure::new(format!("{} is not UTF-8", path.display())))
 }

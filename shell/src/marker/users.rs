@@ -9,7 +9,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 
 use super::failed;
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 
 /// Sees the descriptors of processes that this user may inspect, and everybody's locks. SQLite holds a lock during a transaction, and
 /// in WAL mode as long as it is connected.

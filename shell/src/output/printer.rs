@@ -2,10 +2,11 @@
 
 use std::io::{self, Write};
 
+use dqlitepy::ValueRef;
+
 use super::columns::Columns;
 use super::format::{Format, Mode};
 use super::{number, text};
-use crate::library::Value;
 
 pub(crate) struct Printer<'a> {
     format: &'a Format,
@@ -26,7 +27,7 @@ impl<'a> Printer<'a> {
         }
     }
 
-    pub(crate) fn row(&mut self, values: &[Value<'_>]) -> io::Result<()> {
+    pub(crate) fn row(&mut self, values: &[ValueRef<'_>]) -> io::Result<()> {
         if self.rows == 0 {
             self.write_head()?;
         }
@@ -60,13 +61,13 @@ impl<'a> Printer<'a> {
             return Ok(());
         }
         let names = std::mem::take(&mut self.names);
-        let cells: Vec<Value<'_>> = names.iter().map(|name| Value::Text(name.as_bytes())).collect();
+        let cells: Vec<ValueRef<'_>> = names.iter().map(|name| ValueRef::Text(name.as_bytes())).collect();
         self.write_separated(&cells)?;
         self.names = names;
         Ok(())
     }
 
-    fn write_separated(&mut self, values: &[Value<'_>]) -> io::Result<()> {
+    fn write_separated(&mut self, values: &[ValueRef<'_>]) -> io::Result<()> {
         let (between, end) = &self.format.separators;
         let mut line = Vec::new();
         for (column, value) in values.iter().enumerate() {
@@ -83,7 +84,7 @@ impl<'a> Printer<'a> {
         self.out.write_all(&line)
     }
 
-    fn write_lines(&mut self, values: &[Value<'_>]) -> io::Result<()> {
+    fn write_lines(&mut self, values: &[ValueRef<'_>]) -> io::Result<()> {
         let width = self
             .names
             .iter()
@@ -105,7 +106,7 @@ impl<'a> Printer<'a> {
         self.out.write_all(&record)
     }
 
-    fn write_insert(&mut self, values: &[Value<'_>]) -> io::Result<()> {
+    fn write_insert(&mut self, values: &[ValueRef<'_>]) -> io::Result<()> {
         let names = match self.format.headers {
             Some(true) => {
                 let names: Vec<String> = self.names.iter().map(|name| text::identifier(name)).collect();
@@ -120,7 +121,7 @@ impl<'a> Printer<'a> {
         self.out.write_all(&statement)
     }
 
-    fn write_object(&mut self, values: &[Value<'_>]) -> io::Result<()> {
+    fn write_object(&mut self, values: &[ValueRef<'_>]) -> io::Result<()> {
         let mut object = Vec::from(if self.rows == 1 { "[{" } else { ",\n{" });
         for (column, (name, value)) in self.names.iter().zip(values).enumerate() {
             if column > 0 {
@@ -129,10 +130,10 @@ impl<'a> Printer<'a> {
             object.extend(json_text(name.as_bytes()));
             object.push(b':');
             match value {
-                Value::Null => object.extend_from_slice(b"null"),
-                Value::Integer(number) => object.extend(number.to_string().into_bytes()),
-                Value::Real(real) => object.extend(number::exact(*real).into_bytes()),
-                Value::Text(bytes) | Value::Blob(bytes) => object.extend(json_text(bytes)),
+                ValueRef::Null => object.extend_from_slice(b"null"),
+                ValueRef::Integer(number) => object.extend(number.to_string().into_bytes()),
+                ValueRef::Real(real) => object.extend(number::exact(*real).into_bytes()),
+                ValueRef::Text(bytes) | ValueRef::Blob(bytes) => object.extend(json_text(bytes)),
             }
         }
         object.push(b'}');
@@ -141,22 +142,22 @@ impl<'a> Printer<'a> {
 }
 
 /// The value as SQLite makes a text of it.
-fn plain(value: &Value<'_>, null: &str) -> Vec<u8> {
+fn plain(value: &ValueRef<'_>, null: &str) -> Vec<u8> {
     match value {
-        Value::Null => null.as_bytes().to_vec(),
-        Value::Integer(number) => number.to_string().into_bytes(),
-        Value::Real(real) => number::display(*real).into_bytes(),
-        Value::Text(bytes) | Value::Blob(bytes) => bytes.to_vec(),
+        ValueRef::Null => null.as_bytes().to_vec(),
+        ValueRef::Integer(number) => number.to_string().into_bytes(),
+        ValueRef::Real(real) => number::display(*real).into_bytes(),
+        ValueRef::Text(bytes) | ValueRef::Blob(bytes) => bytes.to_vec(),
     }
 }
 
-fn lossy(value: &Value<'_>, null: &str) -> String {
+fn lossy(value: &ValueRef<'_>, null: &str) -> String {
     String::from_utf8_lossy(&plain(value, null)).into_owned()
 }
 
 /// The same, in quotes where a reader of CSV needs them.
-fn csv(value: &Value<'_>, null: &str, separator: &str) -> Vec<u8> {
-    let (Value::Text(bytes) | Value::Blob(bytes)) = value else {
+fn csv(value: &ValueRef<'_>, null: &str, separator: &str) -> Vec<u8> {
+    let (ValueRef::Text(bytes) | ValueRef::Blob(bytes)) = value else {
         return plain(value, null);
     };
     let special = |byte: &u8| !(b'!'..=b'~').contains(byte) || matches!(byte, b'"' | b'\'');
@@ -176,13 +177,13 @@ fn csv(value: &Value<'_>, null: &str, separator: &str) -> Vec<u8> {
     quoted
 }
 
-fn sql(value: &Value<'_>, literal: fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
+fn sql(value: &ValueRef<'_>, literal: fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
     match value {
-        Value::Null => b"NULL".to_vec(),
-        Value::Integer(number) => number.to_string().into_bytes(),
-        Value::Real(real) => number::exact(*real).into_bytes(),
-        Value::Text(bytes) => literal(bytes),
-        Value::Blob(bytes) => {
+        ValueRef::Null => b"NULL".to_vec(),
+        ValueRef::Integer(number) => number.to_string().into_bytes(),
+        ValueRef::Real(real) => number::exact(*real).into_bytes(),
+        ValueRef::Text(bytes) => literal(bytes),
+        ValueRef::Blob(bytes) => {
             let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
             format!("X'{hex}'").into_bytes()
         }
@@ -190,7 +191,7 @@ fn sql(value: &Value<'_>, literal: fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
 }
 
 /// The values of an INSERT statement, on one line.
-pub(crate) fn values_of(values: &[Value<'_>]) -> Vec<u8> {
+pub(crate) fn values_of(values: &[ValueRef<'_>]) -> Vec<u8> {
     let literals: Vec<Vec<u8>> = values.iter().map(|value| sql(value, text::one_line_literal)).collect();
     literals.join(&b","[..])
 }
@@ -226,7 +227,7 @@ fn json_text(bytes: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn written(mode: Mode, rows: &[[Value<'_>; 2]]) -> String {
+    fn written(mode: Mode, rows: &[[ValueRef<'_>; 2]]) -> String {
         let mut format = Format::new();
         format.set_mode(mode);
         let mut out = Vec::new();
@@ -241,9 +242,9 @@ mod tests {
     #[test]
     fn columns_are_as_wide_as_their_characters_look() {
         let rows = [
-            [Value::Text("日本".as_bytes()), Value::Integer(1)],
-            [Value::Text("e\u{301}".as_bytes()), Value::Null],
-            [Value::Text(b"\x1b[2J"), Value::Text(b"a|b")],
+            [ValueRef::Text("日本".as_bytes()), ValueRef::Integer(1)],
+            [ValueRef::Text("e\u{301}".as_bytes()), ValueRef::Null],
+            [ValueRef::Text(b"\x1b[2J"), ValueRef::Text(b"a|b")],
         ];
         let lines = [
             "|   a   |  b   |",
@@ -257,7 +258,7 @@ mod tests {
 
     #[test]
     fn json_keeps_bytes_that_are_no_text() {
-        let rows = [[Value::Text(b"a\xffb\"\n"), Value::Real(f64::NEG_INFINITY)]];
+        let rows = [[ValueRef::Text(b"a\xffb\"\n"), ValueRef::Real(f64::NEG_INFINITY)]];
         assert_eq!(
             written(Mode::Json, &rows),
             "[{\"a\":\"a\\udcffb\\\"\\n\",\"b\":-9.0e+999}]\n"

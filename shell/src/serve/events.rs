@@ -1,25 +1,30 @@
 //! Wakes the main thread of `serve` when a signal comes or the library logs an error.
 
-use std::sync::mpsc::{self, Receiver, Sender};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver};
 use std::thread;
 
+use dqlitepy::{LogLevel, set_log_callback};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::{Service, say};
-use crate::library::{Failure, Result, set_log};
-
-/// The library's log callback has no other way to the channel.
-static WAKE: OnceLock<Sender<()>> = OnceLock::new();
+use crate::failure::{Failure, Result};
 
 /// The first signal asks the service to stop. The second one ends the process, whatever it is doing.
 pub(super) fn listen(service: Arc<Service>) -> Result<Receiver<()>> {
     let failed = |error: std::io::Error| Failure::new(format!("listening for signals: {error}"));
     let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(failed)?;
     let (sender, events) = mpsc::channel();
-    let _ = WAKE.set(sender);
-    set_log(log)?;
+    // The main thread may have stopped listening.
+    let wake = move || sender.send(()).unwrap_or_default();
+    let wake_after_error = wake.clone();
+    set_log_callback(move |level, message| {
+        say(name(level), message);
+        if level == LogLevel::Error {
+            wake_after_error();
+        }
+    })?;
     let listener = move || {
         for (n, signal) in signals.forever().enumerate() {
             if n > 0 {
@@ -36,14 +41,11 @@ pub(super) fn listen(service: Arc<Service>) -> Result<Receiver<()>> {
     Ok(events)
 }
 
-fn log(level: &str, message: &str) {
-    say(level, message);
-    if level == "error" {
-        wake();
+fn name(level: LogLevel) -> &'static str {
+    match level {
+        LogLevel::Debug => "debug",
+        LogLevel::Info => "info",
+        LogLevel::Warn => "warning",
+        LogLevel::Error => "error",
     }
-}
-
-fn wake() {
-    // The main thread may have stopped listening.
-    let _ = WAKE.get().map(|sender| sender.send(()));
 }

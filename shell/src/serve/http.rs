@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::service::{Service, lock};
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 
 /// Connections that may wait for their request. A further one closes the oldest, so that idle ones cannot block a probe.
 const WAITING: usize = 64;

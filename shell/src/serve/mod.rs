@@ -11,16 +11,18 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy::{Node, NodeState, Probe, generate_node_id};
 use sd_notify::NotifyState;
 
 use crate::backup::NodeBackup;
-use crate::library::{Failure, Node, Probe, Result, generate_id};
+use crate::failure::{Failure, Result};
 pub(crate) use log::say;
 pub(crate) use options::Serve;
 pub(crate) use service::Service;
+use service::{failure_of, is_in};
 
 /// After so long a start reports what it waits for.
-const START_MS: u32 = 2000;
+const START: Duration = Duration::from_secs(2);
 /// How often the log repeats that.
 const REPEAT: Duration = Duration::from_secs(30);
 /// How much more time systemd is asked for while a log is loaded.
@@ -45,10 +47,14 @@ pub(crate) fn serve(options: &Serve) -> Result<i32> {
         let pages = format!("HTTP: http://{at}/metrics, /livez, /healthz and /readyz");
         say("info", &pages);
     }
-    if start(&node, &service)? && backup.start(node.founded()?, &|| service.is_stopping())? {
+    if start(&node, &service)? && backup.start(node.status()?.founded, &|| service.is_stopping())? {
         drop(starting);
         notify(&[NotifyState::Ready, NotifyState::Status("the node serves")]);
-        let cluster = if node.founded()? { ", in a new cluster" } else { "" };
+        let cluster = if node.status()?.founded {
+            ", in a new cluster"
+        } else {
+            ""
+        };
         let serves = format!("the node at {address} serves {}{cluster}", options.directory);
         say("info", &serves);
         supervise(&service, &events);
@@ -62,8 +68,8 @@ fn address(options: &Serve) -> Result<String> {
     if let Some(address) = &options.address {
         return Ok(address.clone());
     }
-    let known = crate::library::addresses(&format!("{}/info.yaml", options.directory)).ok();
-    known.ok_or_else(|| {
+    let known = dqlitepy::directory_addresses(format!("{}/info.yaml", options.directory)).ok();
+    known.map(|addresses| addresses.join(",")).ok_or_else(|| {
         Failure::new(format!(
             "{} belongs to no node yet. What to do: say --address HOST:PORT, where other members and clients reach this node",
             options.directory
@@ -72,13 +78,13 @@ fn address(options: &Serve) -> Result<String> {
 }
 
 fn create(options: &Serve, address: &str) -> Result<Node> {
-    let id = options.id.map_or_else(|| generate_id(address), Ok)?;
+    let id = options.id.map_or_else(|| generate_node_id(address), Ok)?;
     // Only a node with a list waits for its name to resolve. A list of the node alone changes nothing else.
     let lists_itself =
         options.cluster.is_empty() && !address.ends_with(":0") && address.starts_with(char::is_alphabetic);
     let cluster = if lists_itself { address } else { &options.cluster };
-    let node = Node::new(id, address, &options.directory, cluster)?;
-    node.set_start_timeout(START_MS)?;
+    let node = Node::new(id, address, &options.directory, &[cluster])?;
+    node.set_start_timeout(START)?;
     node.set_bootstrap(options.bootstrap.into())?;
     if let Some(id) = &options.cluster_id {
         node.set_cluster_id(id)?;
@@ -103,7 +109,7 @@ fn start(node: &Node, service: &Service) -> Result<bool> {
     let mut logged: Option<Instant> = None;
     loop {
         // The start goes on in the background; starting again waits for it.
-        let waiting = match call_unless(node, Node::start, || service.is_stopping()) {
+        let waiting = match call_unless(node, Node::launch, || service.is_stopping()) {
             _ if service.is_stopping() => return Ok(false),
             Err(failure) if failure.is_temporary() => failure,
             done => return done.map(|()| true),
@@ -133,7 +139,7 @@ fn supervise(service: &Service, events: &Receiver<()>) {
 /// Stops the node. The result is an error if the node has failed, so that the supervisor starts it again.
 fn stop(node: &Node) -> Result<i32> {
     notify(&[NotifyState::Stopping, NotifyState::Status("handing over")]);
-    if node.is_running() {
+    if is_in(node, NodeState::Running) {
         say("info", "stopping: another member takes over first, if there is one");
         // A handover would wait for a leader until its deadline, and the others may be stopping too.
         match call_unless(node, Node::handover, || node.probe(Probe::Member).is_err()) {
@@ -142,15 +148,19 @@ fn stop(node: &Node) -> Result<i32> {
             Ok(()) => {}
         }
     }
-    let failure = node.failure();
-    let stopped = if node.is_stopped() { Ok(()) } else { node.stop() };
-    failure.map_or(stopped, Err)?;
+    let failure = failure_of(node);
+    let stopped = if is_in(node, NodeState::Stopped) {
+        Ok(())
+    } else {
+        node.shut_down()
+    };
+    failure.map_or_else(|| Ok(stopped?), Err)?;
     say("info", "stopped");
     Ok(0)
 }
 
 /// Makes a call on another thread, and interrupts it once `give_up` returns true.
-fn call_unless(node: &Node, call: fn(&Node) -> Result<()>, give_up: impl Fn() -> bool) -> Result<()> {
+fn call_unless(node: &Node, call: fn(&Node) -> dqlitepy::Result<()>, give_up: impl Fn() -> bool) -> Result<()> {
     thread::scope(|scope| {
         let (done, outcome) = mpsc::channel();
         let thread = thread::Builder::new().spawn_scoped(scope, move || drop(done.send(call(node))));
@@ -158,13 +168,13 @@ fn call_unless(node: &Node, call: fn(&Node) -> Result<()>, give_up: impl Fn() ->
         let mut given_up = false;
         loop {
             match outcome.recv_timeout(POLL) {
-                Ok(outcome) => return outcome,
+                Ok(outcome) => return Ok(outcome?),
                 Err(RecvTimeoutError::Disconnected) => return Err(Failure::new("the call ended without a result")),
                 Err(RecvTimeoutError::Timeout) => given_up = given_up || give_up(),
             }
             // Repeatedly, because an interrupt ends only a call that has begun.
             if given_up {
-                node.interrupt();
+                node.get_interrupt_handle().interrupt();
             }
         }
     })

@@ -1,8 +1,7 @@
 //! The options of `dqlitepy serve`.
 
 use clap::{Args, ValueEnum};
-
-use crate::library::Bootstrap;
+use dqlitepy::Bootstrap;
 
 #[derive(Args, Debug)]
 pub(crate) struct Serve {

@@ -3,7 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use crate::library::{self, Failure, Node, Probe, Result};
+use dqlitepy::{MetricsFormat, Node, NodeState, Probe};
+
+use crate::failure::{Failure, Result};
 
 type Metrics = Box<dyn Fn() -> String + Send + Sync>;
 
@@ -56,14 +58,14 @@ impl Service {
 
     /// Why the node has failed, if it has.
     pub(super) fn failure(&self) -> Option<Failure> {
-        self.node.upgrade()?.failure()
+        failure_of(&*self.node.upgrade()?)
     }
 
     /// Passes before the start and during the stop, too: a supervisor must not kill a process that does either.
     pub(super) fn live(&self) -> Result<()> {
         match self.node.upgrade() {
-            Some(node) if !node.is_stopped() && !self.stopping.load(Ordering::Acquire) => {
-                node.probe(Probe::Live).map(drop)
+            Some(node) if !is_in(&node, NodeState::Stopped) && !self.stopping.load(Ordering::Acquire) => {
+                Ok(node.probe(Probe::Live).map(drop)?)
             }
             _ => Ok(()),
         }
@@ -71,7 +73,7 @@ impl Service {
 
     /// Returns the leader's address.
     pub(super) fn member(&self) -> Result<String> {
-        self.node.upgrade().ok_or_else(stopping)?.probe(Probe::Member)
+        Ok(self.node.upgrade().ok_or_else(stopping)?.probe(Probe::Member)?)
     }
 
     /// Returns the leader's address.
@@ -86,7 +88,7 @@ impl Service {
     }
 
     pub(super) fn metrics(&self) -> Result<String> {
-        let mut text = library::metrics()?;
+        let mut text = dqlitepy::metrics(MetricsFormat::Prometheus)?;
         text.extend(lock(&self.metrics).iter().map(|source| source()));
         Ok(text)
     }
@@ -99,6 +101,15 @@ impl Drop for Hold {
             holds.remove(at);
         }
     }
+}
+
+pub(super) fn is_in(node: &Node, state: NodeState) -> bool {
+    node.status().is_ok_and(|status| status.state == state)
+}
+
+/// Why the node does not serve any more, if it has failed.
+pub(super) fn failure_of(node: &Node) -> Option<Failure> {
+    node.status().ok()?.error.map(Failure::new)
 }
 
 fn stopping() -> Failure {

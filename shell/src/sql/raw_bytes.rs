@@ -3,7 +3,7 @@
 use encoding_rs::WINDOWS_1252;
 
 use super::tokens::{Token, tokens, unquoted};
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 
 /// After these words SQLite takes '...' for a name, and an expression is a syntax error.
 const BEFORE_NAME: [&str; 8] = ["AS", "EXISTS", "INDEX", "INTO", "JOIN", "TABLE", "UPDATE", "VIEW"];

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 
 /// Bytes of one read.
 const BLOCK: usize = 64 << 10;

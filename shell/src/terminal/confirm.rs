@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
 
 /// Explains a change and asks whether to make it. `yes` answers for the user, and so is needed where nobody can be asked.

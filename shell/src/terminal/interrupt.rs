@@ -3,18 +3,17 @@
 use std::io;
 use std::path::PathBuf;
 use std::process;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
+use dqlitepy::{Client, Connection as Session, InterruptHandle};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::library::{Client, Session};
-
-/// The handle of the session, or of the client, whose call can be ended; 0: none.
-static SESSION: AtomicU64 = AtomicU64::new(0);
-static CLIENT: AtomicU64 = AtomicU64::new(0);
+/// The last session and the last client that began an operation.
+static SESSION: Mutex<Option<InterruptHandle>> = Mutex::new(None);
+static CLIENT: Mutex<Option<InterruptHandle>> = Mutex::new(None);
 /// Some operation runs that looks at `PRESSED`.
 static RUNNING: AtomicBool = AtomicBool::new(false);
 static PRESSED: AtomicBool = AtomicBool::new(false);
@@ -33,8 +32,11 @@ pub(crate) fn listen() -> io::Result<()> {
             if signal != SIGINT || ends {
                 exit(128 + signal);
             }
-            Session::interrupt(SESSION.load(Ordering::SeqCst));
-            Client::interrupt(CLIENT.load(Ordering::SeqCst));
+            for target in [&SESSION, &CLIENT] {
+                if let Some(handle) = *target.lock().unwrap_or_else(PoisonError::into_inner) {
+                    handle.interrupt();
+                }
+            }
         }
     })?;
     Ok(())
@@ -76,12 +78,12 @@ pub(crate) struct Running {
 
 impl Running {
     pub(crate) fn session(session: &Session) -> Self {
-        SESSION.store(session.handle(), Ordering::SeqCst);
+        *SESSION.lock().unwrap_or_else(PoisonError::into_inner) = Some(session.get_interrupt_handle());
         Self::begin()
     }
 
     pub(crate) fn client(client: &Client) -> Self {
-        CLIENT.store(client.handle(), Ordering::SeqCst);
+        *CLIENT.lock().unwrap_or_else(PoisonError::into_inner) = Some(client.get_interrupt_handle());
         Self::begin()
     }
 

@@ -11,7 +11,7 @@ use std::io::IsTerminal;
 
 pub(crate) use confirm::confirm;
 pub(crate) use interrupt::{Running, exit, forget, is_interrupted, listen, remember, stay};
-pub(crate) use progress::{Bar, Unit};
+pub(crate) use progress::{Bar, Progress, Unit};
 pub(crate) use sink::Sink;
 
 /// Whether a person types and reads here.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tempfile::NamedTempFile;
 
 use super::{Listing, Store, Upload};
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 
 /// Files are written here and then renamed.
 const UNFINISHED: &str = "unfinished";

@@ -7,7 +7,7 @@ mod signature;
 use std::io::{Read, Write};
 use std::thread;
 
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 
 /// How many requests `in_parallel` makes at a time.
 pub(super) const PARALLEL: usize = 8;

@@ -14,7 +14,7 @@ use ureq::{Agent, Body};
 use super::signature::{Credentials, Request, encode};
 use super::{Listing, PARALLEL, Store, Upload};
 use crate::backup::clock::Time;
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 
 /// Larger files are uploaded in parts of this size, or in `MOST_PARTS` larger ones.
 const PART: u64 = 16 << 20;

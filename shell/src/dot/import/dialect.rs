@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use super::Request;
 use super::input::Input;
 use super::records::{Dialect, Record, Records};
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::terminal::{Bar, Unit};
 
 const SEPARATORS: [char; 4] = ['\t', ',', ';', '|'];

@@ -5,7 +5,7 @@ use std::io::BufRead;
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::terminal::is_interrupted;
 
 /// Bytes of lines that are not UTF-8, from which the encoding is guessed.

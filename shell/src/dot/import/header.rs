@@ -3,7 +3,7 @@
 use super::Request;
 use super::dialect::{MOST_TITLES, Survey, name, usual};
 use super::records::Record;
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 
 /// SQLite's limit.
 const MOST_COLUMNS: usize = 2000;

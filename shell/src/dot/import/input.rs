@@ -9,7 +9,7 @@ use encoding_rs::{Encoding, UTF_8};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
 use super::encoding;
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::sql;
 use crate::terminal::is_interrupted;
 

@@ -1,8 +1,10 @@
 //! Inserts the records of a file in batches, and reports the rows that the table refuses.
 
+use dqlitepy::{Connection as Session, ErrorKind};
+
 use super::header::Layout;
 use super::records::{Record, Records};
-use crate::library::{Result, Session};
+use crate::failure::Result;
 use crate::output::quoted_identifier;
 use crate::terminal::{Bar, Unit, warn};
 
@@ -106,38 +108,42 @@ impl<'a> Inserter<'a> {
         }
         let places = format!("({})", vec!["?"; self.width].join(","));
         let sql = format!("{} {}", self.insert, vec![places.as_str(); several].join(","));
-        let statement = self.session.prepare(&sql)?;
+        let mut statement = self.session.prepare(&sql)?;
         for some in rows.chunks(several) {
             let values: Vec<Option<&str>> = some.iter().flat_map(|row| &row.1).map(Option::as_deref).collect();
-            statement.bind(&values)?;
+            statement.bind_all(&values)?;
             statement.add_batch()?;
         }
-        match statement.exec_batch() {
-            Ok(()) => {
+        match statement.run_batch() {
+            Ok(_) => {
                 self.kept += rows.len() as u64;
                 self.last_line = end;
                 Ok(())
             }
-            Err(failure) if failure.is_refusal() => self.insert_each(rows, &format!("{} {places}", self.insert), end),
-            Err(failure) => Err(failure),
+            Err(failure) if is_refusal(&failure) => self.insert_each(rows, &format!("{} {places}", self.insert), end),
+            Err(failure) => Err(failure.into()),
         }
     }
 
     fn insert_each(&mut self, rows: &[Row], sql: &str, end: u64) -> Result<()> {
-        let statement = self.session.prepare(sql)?;
+        let mut statement = self.session.prepare(sql)?;
         for (n, (line, values)) in rows.iter().enumerate() {
-            let values: Vec<Option<&str>> = values.iter().map(Option::as_deref).collect();
-            statement.bind(&values)?;
-            match statement.exec() {
-                Ok(()) => self.kept += 1,
-                Err(failure) if failure.is_refusal() => {
+            statement.bind_all(values)?;
+            match statement.raw_execute() {
+                Ok(_) => self.kept += 1,
+                Err(failure) if is_refusal(&failure) => {
                     self.refused += 1;
                     warn(&format!("{}:{line}: INSERT failed: {failure}", self.path));
                 }
-                Err(failure) => return Err(failure),
+                Err(failure) => return Err(failure.into()),
             }
             self.last_line = rows.get(n + 1).map_or(end, |next| next.0 - 1);
         }
         Ok(())
     }
+}
+
+/// The table does not take this row: a constraint (19) or a value of the wrong type (20).
+fn is_refusal(error: &dqlitepy::Error) -> bool {
+    matches!(error.kind(), ErrorKind::Sqlite(19 | 20))
 }

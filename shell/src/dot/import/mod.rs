@@ -11,7 +11,7 @@ use encoding_rs::Encoding;
 
 use super::arguments::Arguments;
 use super::schema::text;
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 use crate::output::quoted_identifier;
 use crate::shell::Shell;
 use crate::terminal::{Running, warn};
@@ -107,7 +107,7 @@ pub(super) fn import(shell: &mut Shell, words: &[String]) -> Result<()> {
     if existing.is_empty() {
         let names = layout.columns.iter().flatten();
         let list: Vec<String> = names.map(|name| format!("{} TEXT", quoted_identifier(name))).collect();
-        session.exec(&format!(
+        session.execute_batch(&format!(
             "CREATE TABLE {}(\n{})",
             quoted_identifier(table),
             list.join(", ")

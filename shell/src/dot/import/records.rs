@@ -1,7 +1,7 @@
 //! Reads records of separated values. Unlike most CSV readers it reports a misplaced quote, which would merge rows.
 
 use super::input::{Input, LONGEST_ROW, Lines};
-use crate::library::{Failure, Result};
+use crate::failure::{Failure, Result};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Dialect {

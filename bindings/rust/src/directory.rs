@@ -1,0 +1,22 @@
+//! Reads data directories without changing them.
+
+use std::path::Path;
+
+use crate::call::{c_path, parse_json, text_output};
+use crate::error::Result;
+use crate::ffi;
+
+/// Examines a node's data directory, also while the node runs. `dqlitepy_directory_inspect` in dqlitepy.h describes the report.
+pub fn inspect_directory(path: impl AsRef<Path>) -> Result<serde_json::Value> {
+    let path = c_path(path.as_ref())?;
+    // SAFETY: the path lives through the call, which writes a string for us to free.
+    parse_json(&unsafe { text_output(|out| ffi::dqlitepy_directory_inspect(path.as_ptr(), out)) }?)
+}
+
+/// Returns the members' addresses from a data directory, or from a file in the format of its cluster.yaml.
+pub fn directory_addresses(path: impl AsRef<Path>) -> Result<Vec<String>> {
+    let path = c_path(path.as_ref())?;
+    // SAFETY: the path lives through the call, which writes a string for us to free.
+    let addresses = unsafe { text_output(|out| ffi::dqlitepy_directory_addresses(path.as_ptr(), out)) }?;
+    Ok(addresses.split(',').map(str::to_owned).collect())
+}

@@ -1,0 +1,160 @@
+//! Sets the options of a node.
+
+use std::ffi::c_int;
+use std::time::Duration;
+
+use crate::call::{c_address, c_string, check, milliseconds, or_null};
+use crate::error::Result;
+use crate::ffi;
+use crate::node::Node;
+use crate::tls::Tls;
+
+/// Says when a node with an empty directory creates a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[repr(i32)]
+pub enum Bootstrap {
+    /// If it has no list of members, or is the first of its list and finds no cluster. This is the default.
+    Auto = ffi::BOOTSTRAP_AUTO,
+    /// If it is the first of its list, and all others have said that they are empty. Use this on several hosts.
+    Unanimous = ffi::BOOTSTRAP_UNANIMOUS,
+    /// Never: it waits until it is a member of an existing cluster.
+    Never = ffi::BOOTSTRAP_NEVER,
+    /// Wherever it stands in its list. Use this on one node only.
+    Force = ffi::BOOTSTRAP_FORCE,
+}
+
+/// Says how many log entries a node keeps after a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trailing {
+    /// Always this number.
+    Static(u32),
+    /// At most this number, and fewer where they are larger than the snapshot.
+    Dynamic(u32),
+}
+
+/// Options are set between [`Node::new`] and [`Node::launch`]. A running node refuses all but the timeouts of start and stop.
+impl Node {
+    /// Sets when the node creates a cluster.
+    pub fn set_bootstrap(&self, mode: Bootstrap) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_bootstrap(self.handle, mode as c_int) })
+    }
+
+    /// Sets how many members vote (default: 3). Use the same number on every member.
+    pub fn set_voters(&self, voters: u32) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_voters(self.handle, voters) })
+    }
+
+    /// Sets how many members hold the databases without voting (default: 3). Use the same number on every member.
+    pub fn set_standbys(&self, standbys: u32) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_standbys(self.handle, standbys) })
+    }
+
+    /// Sets the number that nodes share if they can fail together (default: 0).
+    pub fn set_failure_domain(&self, domain: u64) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_failure_domain(self.handle, domain) })
+    }
+
+    /// Sets the weight (default: 0). Lighter nodes are promoted first.
+    pub fn set_weight(&self, weight: u64) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_weight(self.handle, weight) })
+    }
+
+    /// Sets the one-way latency from which raft's timers are derived. Use the same value on every member.
+    pub fn set_network_latency(&self, latency: Duration) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_network_latency_ms(self.handle, milliseconds(latency)) })
+    }
+
+    /// Sets how long calls on the node and on its connections may take. Zero restores the default.
+    pub fn set_timeout(&self, timeout: Duration) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_timeout(self.handle, milliseconds(timeout)) })
+    }
+
+    /// Sets how long each later start may take. Zero restores the default.
+    pub fn set_start_timeout(&self, timeout: Duration) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_start_timeout(self.handle, milliseconds(timeout)) })
+    }
+
+    /// Sets how long each later stop may take. Zero restores the default.
+    pub fn set_stop_timeout(&self, timeout: Duration) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_stop_timeout(self.handle, milliseconds(timeout)) })
+    }
+
+    /// Sets how long a write on this node waits for another connection's transaction (default: 5 s).
+    pub fn set_busy_timeout(&self, timeout: Duration) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_busy_timeout(self.handle, milliseconds(timeout)) })
+    }
+
+    /// Sets whether a start sets damaged log files aside (default) or fails and names them.
+    pub fn set_auto_recovery(&self, enabled: bool) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_auto_recovery(self.handle, enabled.into()) })
+    }
+
+    /// Sets whether snapshots are compressed (default: true).
+    pub fn set_snapshot_compression(&self, enabled: bool) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_snapshot_compression(self.handle, enabled.into()) })
+    }
+
+    /// Sets the unit in which the log is written: a power of 2 from 512 to 262144.
+    pub fn set_block_size(&self, bytes: u32) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_block_size(self.handle, bytes) })
+    }
+
+    /// Sets whether short statements run on the thread that calls them (default: true).
+    pub fn set_caller_threads(&self, enabled: bool) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_caller_threads(self.handle, enabled.into()) })
+    }
+
+    /// Sets whether a node with TLS also accepts connections without it, while its cluster moves to TLS (default: false).
+    pub fn set_tls_plain(&self, accepted: bool) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_tls_plain(self.handle, accepted.into()) })
+    }
+
+    /// Sets the node's certificate. `clients` are trusted certificates, as a path or PEM text, of clients that may use the
+    /// databases but not change the members.
+    pub fn set_tls(&self, tls: &Tls, clients: Option<&str>) -> Result<()> {
+        let clients = clients.map(|pem| c_string(pem, "the pool of clients")).transpose()?;
+        let [certificate, key, pool] = tls.pointers();
+        // SAFETY: the strings live through the call, and the last two may be NULL.
+        check(unsafe { ffi::dqlitepy_node_set_tls(self.handle, certificate, key, pool, or_null(clients.as_ref())) })
+    }
+
+    /// Sets where the node listens, if not at its own address, such as "0.0.0.0:9001".
+    pub fn set_bind_address(&self, address: &str) -> Result<()> {
+        let address = c_address(address)?;
+        // SAFETY: the string lives through the call.
+        check(unsafe { ffi::dqlitepy_node_set_bind_address(self.handle, address.as_ptr()) })
+    }
+
+    /// Pins the node to the cluster with this id. It then joins no other one and never creates one.
+    pub fn set_cluster_id(&self, id: &str) -> Result<()> {
+        let id = c_string(id, "the cluster's id")?;
+        // SAFETY: the string lives through the call.
+        check(unsafe { ffi::dqlitepy_node_set_cluster_id(self.handle, id.as_ptr()) })
+    }
+
+    /// Sets the number of log entries between two snapshots, and how many are kept after one. By default sizes decide.
+    pub fn set_snapshot_params(&self, threshold: u32, trailing: Trailing) -> Result<()> {
+        let (entries, strategy) = match trailing {
+            Trailing::Static(entries) => (entries, ffi::TRAILING_STATIC),
+            Trailing::Dynamic(entries) => (entries, ffi::TRAILING_DYNAMIC),
+        };
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_snapshot_params(self.handle, threshold, entries, strategy) })
+    }
+}

@@ -1,0 +1,179 @@
+//! Begins and ends transactions and savepoints.
+
+use std::ffi::CStr;
+use std::mem;
+use std::ops::Deref;
+use std::time::{Duration, Instant};
+
+use crate::call::check;
+use crate::connection::Connection;
+use crate::error::{ErrorKind, Result};
+use crate::ffi;
+
+/// The limits of `run_transaction`. The transaction itself may be what ends its connection.
+const MOST_ATTEMPTS: u32 = 10;
+const REPEAT_TIME: Duration = Duration::from_secs(30);
+
+/// One name serves nested savepoints, because SQLite takes the innermost one with it.
+const SAVEPOINT: &CStr = c"dqlitepy_savepoint";
+
+/// Says when a transaction takes the write lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(i32)]
+pub enum TransactionBehavior {
+    /// At its first write, which fails if another connection has written since its first read.
+    Deferred = ffi::DEFERRED,
+    /// At its beginning.
+    Immediate = ffi::IMMEDIATE,
+    /// The same as `Immediate`, because readers never wait for writers.
+    Exclusive = ffi::EXCLUSIVE,
+    /// Never: it reads one state of the database, from the node's own copy if the read mode allows it.
+    ReadOnly = ffi::READ_ONLY,
+}
+
+impl Connection {
+    /// Begins a transaction, in which no other connection writes. Dropping it rolls back.
+    pub fn transaction(&mut self) -> Result<Transaction<'_>> {
+        self.transaction_with_behavior(TransactionBehavior::Immediate)
+    }
+
+    /// Begins a transaction of the given kind. Dropping it rolls back.
+    pub fn transaction_with_behavior(&mut self, behavior: TransactionBehavior) -> Result<Transaction<'_>> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_session_begin(self.session, behavior as i32) })?;
+        Ok(Transaction {
+            connection: self,
+            open: true,
+        })
+    }
+
+    /// Runs `function` in a transaction, commits, and returns the function's result.
+    ///
+    /// If the transaction is lost with its leader, the function runs again, for 30 s and ten times at most. So it must have no
+    /// other effects that may not happen twice. Any other error rolls back and is returned.
+    pub fn run_transaction<T>(&mut self, mut function: impl FnMut(&Transaction<'_>) -> Result<T>) -> Result<T> {
+        let (began, mut attempts) = (Instant::now(), 1);
+        loop {
+            let done = self.transaction().and_then(|transaction| {
+                let result = function(&transaction)?;
+                transaction.commit().map(|()| result)
+            });
+            let is_lost = matches!(&done, Err(error) if error.kind() == ErrorKind::TransactionLost);
+            if !is_lost || attempts == MOST_ATTEMPTS || began.elapsed() > REPEAT_TIME {
+                return done;
+            }
+            attempts += 1;
+        }
+    }
+}
+
+/// A transaction. It is used like its connection, and rolled back when it is dropped.
+#[derive(Debug)]
+pub struct Transaction<'a> {
+    connection: &'a mut Connection,
+    open: bool,
+}
+
+impl Transaction<'_> {
+    /// Commits. After an error whose outcome is unknown, the changes may have been kept.
+    pub fn commit(mut self) -> Result<()> {
+        // SAFETY: the function takes any number.
+        check(unsafe { ffi::dqlitepy_session_commit(self.connection.session) })?;
+        self.open = false;
+        Ok(())
+    }
+
+    /// Rolls back. Unlike dropping the transaction, it reports an error.
+    pub fn rollback(mut self) -> Result<()> {
+        self.undo()
+    }
+
+    /// Sets a savepoint. Dropping it undoes the changes since then.
+    pub fn savepoint(&mut self) -> Result<Savepoint<'_>> {
+        Savepoint::new(self.connection)
+    }
+
+    fn undo(&mut self) -> Result<()> {
+        if !mem::take(&mut self.open) {
+            return Ok(());
+        }
+        // SAFETY: the function takes any number.
+        check(unsafe { ffi::dqlitepy_session_rollback(self.connection.session) })
+    }
+}
+
+impl Deref for Transaction<'_> {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        self.connection
+    }
+}
+
+impl Drop for Transaction<'_> {
+    fn drop(&mut self) {
+        // If it fails, the transaction is lost with its connection anyway.
+        let _ = self.undo();
+    }
+}
+
+/// A part of a transaction. It is used like its connection, and undone when it is dropped.
+#[derive(Debug)]
+pub struct Savepoint<'a> {
+    connection: &'a Connection,
+    open: bool,
+}
+
+impl<'a> Savepoint<'a> {
+    fn new(connection: &'a Connection) -> Result<Self> {
+        // SAFETY: the string is static.
+        check(unsafe { ffi::dqlitepy_session_savepoint(connection.session, SAVEPOINT.as_ptr()) })?;
+        Ok(Self { connection, open: true })
+    }
+
+    /// Keeps the changes as a part of the transaction.
+    pub fn commit(mut self) -> Result<()> {
+        self.release()?;
+        self.open = false;
+        Ok(())
+    }
+
+    /// Undoes the changes. Unlike dropping the savepoint, it reports an error.
+    pub fn rollback(mut self) -> Result<()> {
+        self.undo()
+    }
+
+    /// Sets a savepoint inside this one.
+    pub fn savepoint(&mut self) -> Result<Savepoint<'_>> {
+        Savepoint::new(self.connection)
+    }
+
+    fn release(&self) -> Result<()> {
+        // SAFETY: the string is static.
+        check(unsafe { ffi::dqlitepy_session_release(self.connection.session, SAVEPOINT.as_ptr()) })
+    }
+
+    fn undo(&mut self) -> Result<()> {
+        if !mem::take(&mut self.open) {
+            return Ok(());
+        }
+        // SAFETY: the string is static.
+        check(unsafe { ffi::dqlitepy_session_rollback_to(self.connection.session, SAVEPOINT.as_ptr()) })?;
+        self.release()
+    }
+}
+
+impl Deref for Savepoint<'_> {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        self.connection
+    }
+}
+
+impl Drop for Savepoint<'_> {
+    fn drop(&mut self) {
+        // If it fails, the transaction is lost with its connection anyway.
+        let _ = self.undo();
+    }
+}

@@ -1,0 +1,88 @@
+//! Describes why a command failed, and chooses the program's exit code.
+
+use std::fmt;
+
+use dqlitepy::ErrorKind;
+
+/// An error of the library, or one that this program has found.
+#[derive(Clone, Debug)]
+pub(crate) struct Failure {
+    /// None: nobody reads the output any more.
+    pub(crate) kind: Option<ErrorKind>,
+    pub(crate) message: String,
+}
+
+pub(crate) type Result<T> = std::result::Result<T, Failure>;
+
+impl Failure {
+    /// An error that this program found itself.
+    pub(crate) fn new(message: impl Into<String>) -> Self {
+        Self {
+            kind: Some(ErrorKind::Invalid),
+            message: message.into(),
+        }
+    }
+
+    /// The user pressed Ctrl-C, or a progress callback ended the operation.
+    pub(crate) fn interrupted() -> Self {
+        Self {
+            kind: Some(ErrorKind::Interrupted),
+            message: "interrupted".to_owned(),
+        }
+    }
+
+    /// Nobody reads the output any more.
+    pub(crate) fn closed() -> Self {
+        Self {
+            kind: None,
+            message: "the output was closed".to_owned(),
+        }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.kind.is_none()
+    }
+
+    /// The program's exit code for this failure, as docs/using/shell.md lists them.
+    pub(crate) fn exit_code(&self) -> i32 {
+        match self.kind {
+            Some(ErrorKind::NoLeader | ErrorKind::Timeout | ErrorKind::Retry) => 3,
+            Some(ErrorKind::Unknown) => 4,
+            Some(ErrorKind::Interrupted) => 130,
+            Some(_) => 1,
+            // As if the signal that a closed pipe sends had ended the program.
+            None => 141,
+        }
+    }
+
+    pub(crate) fn is_interrupt(&self) -> bool {
+        self.kind == Some(ErrorKind::Interrupted)
+    }
+
+    /// A start that goes on in the background: it waits for other members, or has a long log to read.
+    pub(crate) fn is_temporary(&self) -> bool {
+        matches!(self.kind, Some(ErrorKind::NoLeader | ErrorKind::Timeout))
+    }
+
+    /// A start that waits for other nodes or for a name, and not for its own disk.
+    pub(crate) fn lacks_other_nodes(&self) -> bool {
+        self.kind == Some(ErrorKind::NoLeader)
+    }
+}
+
+impl From<dqlitepy::Error> for Failure {
+    fn from(error: dqlitepy::Error) -> Self {
+        Self {
+            kind: Some(error.kind()),
+            message: error.to_string(),
+        }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Failure {}
