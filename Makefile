@@ -3,8 +3,8 @@ CARGO := scripts/cargo
 
 # Recipes of one run share target/ and ports, so they follow one another; cargo and cc use all processors by themselves.
 .NOTPARALLEL:
-.PHONY: all lib static header demo test asan cluster-test simulate storm power-loss peer-test setup fmt clean distclean help
-.PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls hot-functions
+.PHONY: all lib static header demo check test test-long asan cluster-test simulate storm power-loss peer-test setup fmt clean distclean help
+.PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-counts hot-functions
 .PHONY: cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
 .PHONY: shell wheel dist python-test install uninstall deb arm64 check-install upgrade lint
 
@@ -49,8 +49,14 @@ header: setup ## write include/dqlitepy.h anew from the sources
 demo: lib ## the main job on real data: load, query, kill -9, and everything is there again; a cluster that loses its leader
 	examples/demo/run
 
-test: setup ## everything that must hold: Rust, C, Python
+check: setup ## format, lints, unit tests and a short test of each area
+	scripts/test check
+
+test: setup ## a test of every feature: Rust, C, Python
 	scripts/test
+
+test-long: setup ## what `make test` leaves out: the other cluster tests, public suites, longer storms (root only)
+	scripts/test long
 
 python-test: lib ## the Python package, with SQLAlchemy's own test suite
 	bindings/python/test --all
@@ -82,7 +88,7 @@ kill9: lib ## kill -9 of one node, a thousand times, with a count of what it kep
 	scripts/kill9 $(KILL9)
 
 cluster-test: shell ## clusters in network namespaces: joins, failover, faults, 600 MB (root only, some twenty minutes)
-	build/venv/bin/python -m pytest -q tests/cluster
+	build/venv/bin/python -m pytest -q -n 3 tests/cluster
 
 storm: lib ## writers under kills, pauses and partitions, with checkers; STORM="--seconds 3600 --seed 7"
 	build/venv/bin/python tests/cluster/storm.py $(STORM)
@@ -121,6 +127,10 @@ bench-extension: lib ## the SQLite extension against a plain file
 bench-tls: shell ## what TLS costs against plain TCP, also when the leader is lost
 	build/venv/bin/python benches/tls.py
 	build/venv/bin/python benches/tls.py --failovers 40
+
+bench-counts: lib ## system calls and wake-ups of statements, writes and idle nodes, on a quiet machine
+	CHECK_BENCHMARKS=1 JOBS=1 tests-c/run replication turn writers
+	build/venv/bin/python benches/idle.py
 
 bench-instructions: lib ## instructions per call against benches/instructions.json; WRITE=--write renews it
 	build/venv/bin/python benches/instructions.py $(WRITE) || [ $$? = 77 ]
