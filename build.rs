@@ -101,13 +101,11 @@ fn engine_source(root: &Path, out: &Path, without: &[String]) -> Result<PathBuf>
     {
         return Err("the engine's source is not as it should be (see above)".into());
     }
-    println!("cargo:rustc-check-cfg=cfg(without, values(any()))");
     if without.is_empty() {
         return Ok(engine);
     }
     for name in without {
         println!("cargo:warning=this library is built without the fix {name}: only for the test that needs it");
-        println!("cargo:rustc-cfg=without=\"{name}\"");
     }
     let copy = out.join("engine-without");
     let status = Command::new(root.join("vendor/apply"))

@@ -1,8 +1,8 @@
 """Builds the library again without some fixes of the engine, in seconds instead of a minute.
 
 A full build runs with the commands of `recording`, which keep what the compiler and the linker were asked for. `build` then
-repeats only the compilations whose source or headers differ, and links again. The Rust code is not compiled again, so this
-does not work for fixes that src contains.
+repeats only the compilations whose source or headers differ, and links again. The Rust code is not compiled again:
+it has no switches.
 """
 
 from __future__ import annotations

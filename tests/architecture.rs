@@ -40,7 +40,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("client", &["wire", "net", "tls"]),
     ("listener", &["engine", "wire", "net", "tls"]),
     ("render", &["wire"]),
-    ("engine", &["consensus", "tls", "pages", "receipts"]),
+    ("engine", &["consensus", "tls", "pages", "receipts", "statements"]),
+    ("statements", &[]),
     ("pages", &[]),
     ("consensus", &[]),
     ("net", &["tls"]),
@@ -232,7 +233,7 @@ fn every_export_stands_behind_the_guard() {
     ];
     let mut exports = 0;
     // Only the glue calls the functions of these files. tests-c/elf.sh checks that they are not exported.
-    let for_glue = ["engine/consensus.rs", "engine/receipts.rs"];
+    let for_glue = ["engine/consensus.rs", "engine/receipts.rs", "engine/statements.rs"];
     for (name, text) in sources()
         .into_iter()
         .filter(|(name, _)| !for_glue.contains(&name.as_str()))

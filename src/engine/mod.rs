@@ -11,7 +11,9 @@ mod receipts;
 mod regexp;
 pub(crate) mod reserve;
 mod snapshots;
+mod sql_functions;
 pub(crate) mod sqlite;
+mod statements;
 mod sys;
 mod temporary_files;
 mod undo;
@@ -316,7 +318,6 @@ impl Engine {
             left: Some(visit::left),
         };
         sqlite::make_ready()?;
-        regexp::provide();
         let failures = reserve::failures();
         let mut node = ptr::null_mut();
         let mut reason = [0 as c_char; sys::GLUE_ERRMSG_SIZE as usize];

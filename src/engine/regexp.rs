@@ -55,20 +55,14 @@ impl Patterns {
     }
 }
 
-/// Lets the engine's connections define the function (vendor/glue/gateway/regexp.c).
-pub(super) fn provide() {
-    // SAFETY: the function stays valid for the life of the process.
-    unsafe { sys::glue_regexp_provide(Some(define)) }
-}
-
 /// Defines the function on a connection, or removes it. Returns SQLite's code.
 ///
 /// # Safety
 /// `conn` is an open connection of the engine.
-unsafe extern "C" fn define(conn: *mut c_void, defined: bool) -> c_int {
+pub(super) unsafe fn define(conn: *mut ffi::sqlite3, defined: bool) -> c_int {
     // Members of other releases lack the function, so nothing that is stored may depend on it.
     let flags = ffi::SQLITE_UTF8 | ffi::SQLITE_DIRECTONLY;
-    let (conn, name) = (conn.cast(), c"regexp".as_ptr());
+    let name = c"regexp".as_ptr();
     if !defined {
         // SAFETY: the caller's promise.
         return unsafe {

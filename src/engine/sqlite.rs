@@ -360,12 +360,7 @@ mod tests {
     use proptest::test_runner::Config;
 
     use super::*;
-
-    // SAFETY: vendor/glue/gateway/gateway_glue.h says the same.
-    unsafe extern "C" {
-        /// vendor/glue/gateway/sql_functions.c
-        fn glue_functions_open(conn: *mut ffi::sqlite3) -> c_int;
-    }
+    use crate::engine::sql_functions;
 
     /// A value as SQL has it. Of few bytes, so that one occurs in the other; most of them are no UTF-8.
     fn value() -> impl Strategy<Value = String> {
@@ -391,7 +386,7 @@ mod tests {
         let open = || SqliteFile::open(Path::new(":memory:"), Access::Own).unwrap();
         let (theirs, ours) = (open(), open());
         // SAFETY: the connection is open.
-        assert_eq!(unsafe { glue_functions_open(ours.raw.as_ptr()) }, ffi::SQLITE_OK);
+        assert_eq!(unsafe { sql_functions::define(ours.raw.as_ptr()) }, ffi::SQLITE_OK);
         let config = Config {
             cases: 3_000,
             failure_persistence: None,

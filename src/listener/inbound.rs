@@ -2,8 +2,6 @@
 //!
 //! The engine trusts its clients. A few bytes can crash it, block it or take the vote from a member. A database whose name
 //! ends in `-wal` or `-journal` is another name of the one without, so that acknowledged writes are lost.
-// Switch: checks
-// Test: wire.py test_header_of_gigabytes, test_bad_requests, test_zero_words, test_names_that_are_others_to_the_engine
 
 use super::permissions;
 use crate::tls::Rights;
@@ -58,9 +56,6 @@ impl Greeting {
         if !matches!(u64::from_le_bytes(*version), wire::VERSION | wire::VERSION_LEGACY) {
             return Step::Stranger;
         }
-        if cfg!(without = "checks") {
-            return Step::Request;
-        }
         let Some((head, body)) = rest.split_first_chunk() else {
             return missing(WORD + HEADER_LEN);
         };
@@ -102,9 +97,6 @@ pub(super) struct LaterRequests {
 impl LaterRequests {
     /// All that a header can be refused for, before there is room for its body.
     pub(super) fn header(&mut self, bytes: &[u8; HEADER_LEN], limit: u64, rights: Rights) -> Result<(), Refused> {
-        if cfg!(without = "checks") {
-            return Ok(());
-        }
         let header = check_header(bytes, limit)?;
         if header.comes_first() {
             return Err(parse(

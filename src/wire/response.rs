@@ -235,13 +235,8 @@ impl<'a> Response<'a> {
 
     /// Decodes an answer to QUERY or QUERY_SQL. There the server appends a FAILURE to whatever it
     /// has written of the rows, and only the message type changes. [protocol 11.1]
-    // Switch: prefix
-    // Test: rust wire::properties::failures_behind_rows
     pub(crate) fn decode_query(header: Header, body: &'a [u8]) -> Result<Self, Malformed> {
         let decoded = Self::decode(header, body);
-        if cfg!(without = "prefix") {
-            return decoded;
-        }
         if header.kind == kind::FAILURE && header.schema == 0 && decoded.is_err() {
             return failure_behind_rows(header, body);
         }

@@ -16,7 +16,7 @@ const OPEN_LOCAL: u64 = 1;
 const OPEN_WRITER: u64 = 2;
 
 /// Marks a connection as a spare. Our leaders then refuse views that use last_insert_rowid() or changes(), which tell of the
-/// handle's own connection (vendor/glue/gateway/pragmas.c); others ignore a PRAGMA that they do not know.
+/// handle's own connection (src/statements/authorizer.rs); others ignore a PRAGMA that they do not know.
 const SPARE: &[u8] = b"PRAGMA dqlitepy_spare = 1";
 
 impl Session {

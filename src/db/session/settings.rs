@@ -62,7 +62,7 @@ impl Session {
         }
     }
 
-    /// Tells the leader how long this connection waits, unless it knows (vendor/glue/gateway/pragmas.c). Leaders of other
+    /// Tells the leader how long this connection waits, unless it knows (src/statements/authorizer.rs). Leaders of other
     /// releases ignore the PRAGMA.
     pub(super) fn send_busy_limit(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
         let limit = match self.busy {

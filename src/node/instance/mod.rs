@@ -201,8 +201,6 @@ impl Instance {
 
     /// The listener admits only members as raft peers. Anybody else could depose the leader or fail an assertion of the engine,
     /// and so could a client that claims to be this node itself.
-    // Switch: admission
-    // Test: rust node::tests::the_listener_admits_members_only
     fn open_listener(&self, socket: ListenSocket, engine: &Arc<Engine>) -> Result<Listener> {
         let (asked, server) = (Arc::downgrade(engine), Arc::downgrade(engine));
         let (callbacks, config, me) = (Arc::clone(&self.callbacks), self.config.clone(), self.me.clone());
@@ -211,9 +209,6 @@ impl Instance {
             background.hurry();
             if callbacks.address_check().sees(id) {
                 return false;
-            }
-            if cfg!(without = "admission") {
-                return true;
             }
             // No node dials itself, but a client may say that it is this one, whom every list of members names.
             if id == me.id || address == me.address || callbacks.is_foreign_member(address) {

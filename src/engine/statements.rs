@@ -1,0 +1,416 @@
+//! Lets the glue call `statements`. vendor/glue/leader/statements.h declares and documents these functions.
+//!
+//! That header declares them as hidden, so the library does not export them. None of them can panic. The glue passes only
+//! pointers that are valid for the call, and uses a connection's state with the loop lock, which makes the references in the
+//! signatures sound.
+//!
+//! A failed assertion of the engine's VFS leaves a call of SQLite by longjmp (vendor/glue/node/assertions.c). So no value with a
+//! destructor may be alive here or in `statements` while SQLite runs.
+
+use std::cell::Cell;
+use std::ffi::{CStr, c_char, c_int};
+use std::ptr::{self, NonNull};
+use std::slice;
+
+use libsqlite3_sys as ffi;
+
+use super::{regexp, sql_functions};
+use crate::statements::authorizer::{self, Action, Verdict};
+use crate::statements::bounds::Bounds;
+use crate::statements::cache::{self, Cache};
+use crate::statements::program::{self, Connection, Extent, Instruction, Listing};
+use crate::statements::{hash, text};
+
+/// SQLite's bit for the use of the statistics of ANALYZE.
+const USE_OF_STATISTICS: c_int = 0x800;
+
+type Statement = *mut ffi::sqlite3_stmt;
+
+/// `struct glue_statements`.
+struct Statements {
+    conn: Sqlite,
+    bounds: Bounds,
+    cache: Cache<Statement>,
+    has_regexp: bool,
+}
+
+/// A connection that stays open as long as this value exists.
+struct Sqlite {
+    raw: *mut ffi::sqlite3,
+    /// Reads the version of the schema; NULL before its first use.
+    version_query: Cell<Statement>,
+}
+
+/// Returns the text; an empty one for NULL.
+///
+/// # Safety
+/// `text` is NULL, or ends with a NUL and stays as it is while the result is used.
+unsafe fn c_str<'a>(text: *const c_char) -> &'a CStr {
+    // SAFETY: the caller's promise.
+    if text.is_null() {
+        c""
+    } else {
+        unsafe { CStr::from_ptr(text) }
+    }
+}
+
+/// Returns at most `most` bytes of a text, which may continue with many other statements.
+///
+/// # Safety
+/// As for `c_str`, but not NULL.
+unsafe fn head<'a>(text: *const c_char, most: usize) -> &'a [u8] {
+    // SAFETY: the caller's promise.
+    unsafe { slice::from_raw_parts(text.cast(), libc::strnlen(text, most)) }
+}
+
+/// # Safety
+/// `stmt` is NULL, or is not finalized while the result is used.
+unsafe fn text_of<'a>(stmt: Statement) -> &'a CStr {
+    // SAFETY: the caller's promise. SQLite keeps the text as long as the statement.
+    unsafe { c_str(ffi::sqlite3_sql(stmt)) }
+}
+
+impl Sqlite {
+    /// Returns NULL after an error. SQLite's functions that reset and finalize accept that.
+    fn prepare(&self, sql: &CStr, flags: u32) -> Statement {
+        let mut stmt = ptr::null_mut();
+        // SAFETY: the connection is open.
+        unsafe { ffi::sqlite3_prepare_v3(self.raw, sql.as_ptr(), -1, flags, &raw mut stmt, ptr::null_mut()) };
+        stmt
+    }
+
+    fn error_message(&mut self) -> &[u8] {
+        // SAFETY: the connection is open, and the message stays until its next call.
+        unsafe { c_str(ffi::sqlite3_errmsg(self.raw)) }.to_bytes()
+    }
+
+    fn pattern_was_long(&mut self) -> bool {
+        // SAFETY: the connection is open.
+        (unsafe { ffi::sqlite3_errcode(self.raw) }) == ffi::SQLITE_ERROR
+            && self.error_message() == b"LIKE or GLOB pattern too complex"
+    }
+
+    fn disable_optimizations(&self, bits: c_int) {
+        // SAFETY: this operation takes a connection and a mask.
+        unsafe { ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_OPTIMIZATIONS, self.raw, bits) };
+    }
+}
+
+/// # Safety
+/// `stmt` is NULL or valid.
+unsafe fn step_to_number(stmt: Statement) -> Option<i64> {
+    // SAFETY: the caller's promise.
+    unsafe {
+        (!stmt.is_null() && ffi::sqlite3_step(stmt) == ffi::SQLITE_ROW).then(|| ffi::sqlite3_column_int64(stmt, 0))
+    }
+}
+
+/// # Safety
+/// `listing` is at a row of EXPLAIN, and stays there while the result is used.
+unsafe fn instruction<'a>(listing: Statement) -> Instruction<'a> {
+    // SAFETY: the caller's promise.
+    let number = |column| unsafe { ffi::sqlite3_column_int(listing, column) };
+    // SAFETY: the caller's promise.
+    let text = |column| unsafe { c_str(ffi::sqlite3_column_text(listing, column).cast()) }.to_bytes();
+    Instruction {
+        address: number(0),
+        opcode: text(1),
+        p1: number(2),
+        p2: number(3),
+        p3: number(4),
+        p4: text(5),
+        p5: number(6),
+    }
+}
+
+impl Connection for Sqlite {
+    fn explain(&self, sql: &CStr, visit: &mut dyn FnMut(&Instruction<'_>) -> bool) -> Listing {
+        // SAFETY: the format takes one text. The new text and the statement are freed here, after their last use.
+        unsafe {
+            let explain = ffi::sqlite3_mprintf(c"EXPLAIN %s".as_ptr(), sql.as_ptr());
+            let listing = self.prepare(c_str(explain), 0);
+            ffi::sqlite3_free(explain.cast());
+            if listing.is_null() {
+                return Listing::NotCompiled;
+            }
+            let end = loop {
+                match ffi::sqlite3_step(listing) {
+                    ffi::SQLITE_ROW if visit(&instruction(listing)) => {}
+                    ffi::SQLITE_DONE => break Listing::Complete,
+                    _ => break Listing::Incomplete,
+                }
+            };
+            ffi::sqlite3_finalize(listing);
+            end
+        }
+    }
+
+    fn first_number(&self, sql: &CStr) -> Option<i64> {
+        let stmt = self.prepare(sql, 0);
+        // SAFETY: the statement is NULL or valid, and is not used afterwards.
+        unsafe {
+            let number = step_to_number(stmt);
+            ffi::sqlite3_finalize(stmt);
+            number
+        }
+    }
+
+    fn schema_version(&self) -> Option<i64> {
+        if self.version_query.get().is_null() {
+            let query = self.prepare(c"PRAGMA main.schema_version", ffi::SQLITE_PREPARE_PERSISTENT);
+            self.version_query.set(query);
+        }
+        // SAFETY: the statement is NULL, or valid until glue_statements_free.
+        unsafe {
+            let version = step_to_number(self.version_query.get());
+            ffi::sqlite3_reset(self.version_query.get());
+            version
+        }
+    }
+
+    fn in_transaction(&self) -> bool {
+        // SAFETY: the connection is open.
+        unsafe { ffi::sqlite3_get_autocommit(self.raw) == 0 }
+    }
+
+    fn has_attached_databases(&self) -> bool {
+        // SAFETY: the connection is open. Databases 0 and 1 are main and temp.
+        !unsafe { ffi::sqlite3_db_name(self.raw, 2) }.is_null()
+    }
+}
+
+impl Statements {
+    /// Defines or removes the function behind REGEXP. Returns whether that has changed anything.
+    fn set_regexp(&mut self, defined: bool) -> bool {
+        // SAFETY: the connection is open and the engine's.
+        let changed = self.has_regexp != defined && unsafe { regexp::define(self.conn.raw, defined) } == ffi::SQLITE_OK;
+        self.has_regexp ^= changed;
+        changed
+    }
+
+    /// Calls `prepare`, and defines REGEXP when a statement needs it. Returns SQLite's code.
+    ///
+    /// The function is marked as not usable in schemas. With such a function defined, SQLite calls a schema corrupt that names it
+    /// in a check or an index, as one from another program may. Without the function it loads the schema.
+    fn prepare_with_regexp(&mut self, prepare: &mut impl FnMut() -> c_int) -> c_int {
+        let mut code = prepare();
+        if code == ffi::SQLITE_CORRUPT && self.set_regexp(false) {
+            code = prepare();
+        }
+        if code == ffi::SQLITE_ERROR
+            && self
+                .conn
+                .error_message()
+                .eq_ignore_ascii_case(b"no such function: regexp")
+        {
+            self.set_regexp(true);
+            code = prepare();
+        }
+        code
+    }
+}
+
+// SAFETY: no other symbol begins with glue_statement.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statements_new(conn: *mut ffi::sqlite3) -> Option<NonNull<Statements>> {
+    // SAFETY: malloc aligns a block for any type. Box::new would abort if memory is short.
+    unsafe {
+        let place = NonNull::new(libc::malloc(size_of::<Statements>()).cast::<Statements>())?;
+        place.write(Statements {
+            conn: Sqlite {
+                raw: conn,
+                version_query: Cell::new(ptr::null_mut()),
+            },
+            bounds: Bounds::default(),
+            cache: Cache::default(),
+            has_regexp: false,
+        });
+        Some(place)
+    }
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statements_free(state: *mut Statements) {
+    // SAFETY: glue_statements_new has made the state, which owns these statements. The glue does not use it afterwards.
+    unsafe {
+        for stmt in (*state).cache.drain().chain([(*state).conn.version_query.get()]) {
+            ffi::sqlite3_finalize(stmt);
+        }
+        libc::free(state.cast());
+    }
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statements_define_functions(state: &Statements) -> c_int {
+    // SAFETY: the connection is open.
+    unsafe { sql_functions::define(state.conn.raw) }
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statements_take(
+    state: &mut Statements,
+    sql: *const c_char,
+    tail: *mut *const c_char,
+) -> Statement {
+    // SAFETY: the glue passes a text and a place for its end. The cache owns the statements in it.
+    unsafe {
+        let text = head(sql, cache::LONGEST + 1);
+        let kept = state.cache.take(text, |kept| text_of(*kept).to_bytes() == text);
+        kept.inspect(|_| *tail = sql.add(text.len())).unwrap_or(ptr::null_mut())
+    }
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statements_compile(
+    state: &mut Statements,
+    sql: *const c_char,
+    size: c_int,
+    stmt: *mut Statement,
+    tail: *mut *const c_char,
+) -> c_int {
+    let conn = state.conn.raw;
+    // SAFETY: the glue passes the arguments of sqlite3_prepare_v2.
+    let mut prepare = || unsafe { ffi::sqlite3_prepare_v2(conn, sql, size, stmt, tail) };
+    let mut code = state.prepare_with_regexp(&mut prepare);
+    if code == ffi::SQLITE_ERROR && state.conn.pattern_was_long() {
+        // With statistics SQLite evaluates a constant pattern while it compiles. Without them it does not need to.
+        state.conn.disable_optimizations(USE_OF_STATISTICS);
+        code = state.prepare_with_regexp(&mut prepare);
+        state.conn.disable_optimizations(0);
+    }
+    // SAFETY: SQLite has written NULL or a statement there.
+    let compiled = unsafe { (code == ffi::SQLITE_OK && !(*stmt).is_null()).then(|| text_of(*stmt).to_bytes()) };
+    if let Some(sql) = compiled {
+        // ALTER TABLE checks a new column only while it runs, and accepts functions that it does not know.
+        if text::alters_with_regexp(sql) {
+            state.set_regexp(true);
+        }
+        state.bounds.compiled(sql);
+    }
+    code
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statements_release(state: &mut Statements, stmt: Statement) -> c_int {
+    // SAFETY: the glue hands over a statement of this connection, and the cache owns the one that it replaces.
+    unsafe {
+        let Some(place) = state.cache.place_for(text_of(stmt).to_bytes()) else {
+            return ffi::sqlite3_finalize(stmt);
+        };
+        let code = ffi::sqlite3_reset(stmt);
+        ffi::sqlite3_clear_bindings(stmt);
+        ffi::sqlite3_finalize(place.replace(stmt).unwrap_or(ptr::null_mut()));
+        code
+    }
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statements_enter(state: &mut Statements, stmt: Statement) {
+    // SAFETY: the glue passes a statement of this connection.
+    state.bounds.enter(&state.conn, unsafe { text_of(stmt) }.to_bytes());
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_statements_spent(state: &mut Statements, ns: u64) {
+    state.bounds.spent(ns);
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statements_is_bounded(state: &mut Statements, stmt: Statement) -> bool {
+    // SAFETY: the glue passes a statement of this connection.
+    state.bounds.is_bounded(&state.conn, unsafe { text_of(stmt) })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statements_extent(state: &Statements, stmt: Statement) -> Extent {
+    // SAFETY: the glue passes a statement of this connection.
+    program::extent(&state.conn, unsafe { text_of(stmt) })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_statements_has_own_objects(state: &Statements) -> bool {
+    state.bounds.has_own_objects()
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_statements_has_small_database(state: &Statements) -> bool {
+    program::is_small_database(&state.conn)
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_statements_pattern_was_long(state: &mut Statements) -> bool {
+    state.conn.pattern_was_long()
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statement_kind(stmt: Statement, database: *const c_char) -> u32 {
+    // SAFETY: the glue passes a statement and a text.
+    unsafe { hash::kind(text_of(stmt).to_bytes(), c_str(database).to_bytes()) }
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statement_is_one_step(stmt: Statement) -> bool {
+    // SAFETY: the glue passes a statement.
+    text::is_one_step(unsafe { text_of(stmt) }.to_bytes())
+}
+
+// SAFETY: the C code defines none of the following names.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_begins_with(stmt: Statement, word: *const c_char) -> bool {
+    // SAFETY: the glue passes a statement and a text.
+    unsafe { text::begins_with(text_of(stmt).to_bytes(), c_str(word).to_bytes()) }
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_is_pragma(stmt: Statement, name: *const c_char) -> bool {
+    // SAFETY: the glue passes a statement and a text.
+    unsafe { text::is_pragma(text_of(stmt).to_bytes(), c_str(name).to_bytes()) }
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_stmt_readonly(stmt: Statement) -> bool {
+    // SAFETY: the glue passes a statement.
+    unsafe { ffi::sqlite3_stmt_readonly(stmt) != 0 && !authorizer::writes_unannounced(text_of(stmt).to_bytes()) }
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_works_on_rows(sql: *const c_char) -> bool {
+    // SAFETY: the glue passes a text.
+    text::works_on_rows(unsafe { head(sql, text::LONGEST_ROW_VERB) })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_judge_action(action: c_int, third: *const c_char, fourth: *const c_char) -> Verdict {
+    // SAFETY: SQLite passes texts or NULL to an authorizer.
+    let bytes = |text| unsafe { c_str(text) }.to_bytes();
+    authorizer::judge(match action {
+        ffi::SQLITE_PRAGMA => Action::Pragma {
+            name: bytes(third),
+            has_argument: !fourth.is_null(),
+        },
+        ffi::SQLITE_FUNCTION => Action::Function { name: bytes(fourth) },
+        ffi::SQLITE_READ => Action::Read { table: bytes(third) },
+        ffi::SQLITE_ATTACH => Action::Attach {
+            is_literal: !third.is_null(),
+        },
+        _ => return Verdict::Allowed,
+    })
+}

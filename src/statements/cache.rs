@@ -1,0 +1,48 @@
+//! Keeps compiled statements, so that a text which a connection sends repeatedly is compiled once.
+//!
+//! Compiling is more than half of what a short statement costs. SQLite compiles a kept statement again when the schema has
+//! changed. Many PRAGMAs work while they are compiled, so only statements that work on rows are kept.
+
+use super::{hash, text};
+
+/// Longer texts are not kept.
+pub(crate) const LONGEST: usize = 4096;
+const PLACES: usize = 16;
+
+pub(crate) struct Cache<S> {
+    kept: [Option<S>; PLACES],
+    /// For each place, the hash of the text that was offered last.
+    seen: [u32; PLACES],
+}
+
+impl<S> Default for Cache<S> {
+    fn default() -> Self {
+        Self {
+            kept: [const { None }; PLACES],
+            seen: [0; PLACES],
+        }
+    }
+}
+
+impl<S> Cache<S> {
+    /// Removes and returns the statement for this text. `has_text` compares a statement's text with it.
+    pub(crate) fn take(&mut self, sql: &[u8], has_text: impl FnOnce(&S) -> bool) -> Option<S> {
+        self.kept[key(sql)? as usize % PLACES].take_if(|kept| has_text(kept))
+    }
+
+    /// Returns the place in which to keep a statement that has ended. A text gets one from its second use on.
+    pub(crate) fn place_for(&mut self, sql: &[u8]) -> Option<&mut Option<S>> {
+        let key = key(sql)?;
+        let at = key as usize % PLACES;
+        (std::mem::replace(&mut self.seen[at], key) == key).then(|| &mut self.kept[at])
+    }
+
+    /// Removes and returns all statements.
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = S> {
+        self.kept.iter_mut().filter_map(Option::take)
+    }
+}
+
+fn key(sql: &[u8]) -> Option<u32> {
+    (sql.len() <= LONGEST && text::works_on_rows(sql)).then(|| hash::exact(sql))
+}

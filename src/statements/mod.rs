@@ -1,0 +1,24 @@
+//! Decides about the statements that clients send to this node, without I/O. `engine/statements.rs` and
+//! `engine/sql_functions.rs` connect these rules to SQLite.
+//!
+//! Texts are bytes, because a client may send any. Nothing here allocates memory or panics.
+//!
+//! | file | decides |
+//! | --- | --- |
+//! | `text` | what the first words of a statement say |
+//! | `hash` | which texts count as the same statement |
+//! | `program` | how much work a compiled statement can do |
+//! | `bounds` | whether a statement of a connection ends soon whatever the database contains |
+//! | `cache` | which compiled statements are kept |
+//! | `authorizer` | which statements are refused while they are compiled |
+//! | `functions` | the results of `trim`, `instr`, `replace` and `unhex` |
+
+pub(crate) mod authorizer;
+pub(crate) mod bounds;
+pub(crate) mod cache;
+pub(crate) mod functions;
+pub(crate) mod hash;
+pub(crate) mod program;
+#[cfg(test)]
+mod tests;
+pub(crate) mod text;
