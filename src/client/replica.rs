@@ -139,6 +139,10 @@ impl Replica {
 
     /// Waits until this entry is applied; false if it is not at the deadline.
     pub(super) fn wait_applied(&self, index: u64, deadline: Instant) -> bool {
+        // The first entry is the founder's list of members. It holds no data, and the engine does not report it as applied.
+        if index == 1 {
+            return true;
+        }
         let mut state = self.state.lock();
         state.waiting += 1;
         while state.applied < index && !self.moved.wait_until(&mut state, deadline).timed_out() {}
