@@ -4,6 +4,7 @@ mod cache;
 mod database;
 mod file;
 mod keeper;
+mod marker;
 mod settings;
 mod snapshot;
 

@@ -1,17 +1,13 @@
 //! Reads the name and the settings of a replicated database from a URI or a marker file.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::marker;
 use crate::db::{self, ReadMode};
 use crate::error::{Error, Result};
 use crate::net::{self, Address};
 use crate::node::Bootstrap;
 use crate::tls;
-
-/// The first line of a marker is this text and the version of its format.
-const MARKER: &str = "dqlitepy marker ";
-const LONGEST_MARKER: u64 = 16 << 10;
 
 const KEYS: [&str; 11] = [
     "database",
@@ -64,14 +60,10 @@ impl Settings {
 
     /// Returns None if the file is no marker.
     pub(crate) fn of_marker(path: &Path) -> Option<Result<Self>> {
-        // Closing any descriptor of a real database would drop the process's locks on it. Its size is a multiple of 512.
-        let found = fs::metadata(path).ok()?;
-        if !found.is_file() || found.len().is_multiple_of(512) || found.len() > LONGEST_MARKER {
-            return None;
-        }
-        let bytes = fs::read(path).ok()?;
-        let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-        let parsed = parse_marker(text.strip_prefix(MARKER.as_bytes())?).and_then(|pairs| Self::new(path, &pairs));
+        let parsed = marker::read(path)?.map_err(Error::invalid).and_then(|pairs| {
+            let pairs = pairs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+            Self::new(path, &pairs.collect::<Vec<_>>())
+        });
         Some(parsed.map_err(|error| error.at(format!("the marker {}", path.display()))))
     }
 
@@ -167,33 +159,4 @@ fn certificates(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<tls
         (None, None, None) => Ok(None),
         _ => Err(Error::invalid("TLS needs both tls_cert and tls_key")),
     }
-}
-
-/// Takes the text behind `MARKER`.
-fn parse_marker(text: &[u8]) -> Result<Vec<(&str, &str)>> {
-    let text = str::from_utf8(text).map_err(|_| Error::invalid("it is damaged: it is not UTF-8"))?;
-    let mut lines = text.lines().map(str::trim);
-    if lines.next() != Some("1") {
-        return Err(Error::invalid("it is damaged, or has the format of a later release"));
-    }
-    let mut lines: Vec<&str> = lines
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        .collect();
-    // A marker that has lost its list of members would found a cluster of its own.
-    if lines.pop() != Some("end") {
-        return Err(Error::invalid("it is cut off: its last line has to be \"end\""));
-    }
-    let pairs = lines.into_iter().map(|line| match line.split_once('=') {
-        Some((key, value)) if value.contains(" #") || value.trim().starts_with(['"', '\'']) => {
-            Err(Error::invalid(format!(
-                "{} has quotes or a comment, which would become a part of its value",
-                key.trim()
-            )))
-        }
-        Some((key, value)) => Ok((key.trim(), value.trim())),
-        None => Err(Error::invalid(format!(
-            "it is damaged: the line {line:?} is not KEY = VALUE"
-        ))),
-    });
-    pairs.collect()
 }

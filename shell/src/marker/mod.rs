@@ -1,6 +1,9 @@
 //! Markers: the small files through which the SQLite extension finds a replicated database (docs/using/extension.md).
 
 mod convert;
+// The extension's own parser, so that both accept the same files.
+#[path = "../../../src/extension/marker.rs"]
+mod format;
 mod options;
 mod users;
 
@@ -17,10 +20,8 @@ use crate::output::for_terminal;
 use crate::{connect, report};
 
 pub(crate) use convert::convert;
+use format::{LONGEST, PREFIX, VERSION};
 pub(crate) use options::MarkerOptions;
-
-const FIRST_LINE: &str = "dqlitepy marker 1";
-const LONGEST: u64 = 16 << 10;
 
 pub(crate) struct Marker {
     /// Its folder contains no symbolic links, as in the path that SQLite gives the extension.
@@ -60,20 +61,9 @@ impl Marker {
     /// Returns None if the file is no marker.
     pub(crate) fn read(path: &str) -> Option<Result<Self>> {
         let path = fs::canonicalize(path).ok()?;
-        let found = fs::metadata(&path).ok()?;
-        let text = (found.is_file() && found.len() <= LONGEST).then(|| fs::read_to_string(&path));
-        let text = text?.ok()?;
-        let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-        lines.next().filter(|line| *line == FIRST_LINE)?;
-        let mut lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let is_complete = lines.next_back() == Some("end");
-        let settings = lines.map(|line| {
-            let (key, value) = line.split_once('=')?;
-            Some((key.trim().to_owned(), value.trim().to_owned()))
-        });
-        Some(match settings.collect() {
-            Some(settings) if is_complete => Ok(Self { path, settings }),
-            _ => Err(Failure::new(format!("the marker {} is damaged", path.display()))),
+        Some(match format::read(&path)? {
+            Ok(settings) => Ok(Self { path, settings }),
+            Err(fault) => Err(Failure::new(format!("the marker {}: {fault}", path.display()))),
         })
     }
 
@@ -110,7 +100,7 @@ impl Marker {
     /// Writes the marker durably under a temporary name in its folder.
     fn draft(&self) -> Result<NamedTempFile> {
         let lines = self.settings.iter().map(|(key, value)| format!("{key} = {value}\n"));
-        let mut text = format!("{FIRST_LINE}\n{}end\n", lines.collect::<String>());
+        let mut text = format!("{PREFIX}{VERSION}\n{}end\n", lines.collect::<String>());
         // The extension takes every file of such a size for a database.
         if text.len().is_multiple_of(512) {
             text.push('\n');

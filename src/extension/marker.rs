@@ -1,0 +1,49 @@
+//! Reads the settings of a marker file as pairs of texts.
+//!
+//! The program `dqlitepy` compiles this file too (shell/src/marker), so it uses only the standard library.
+
+use std::fs;
+use std::path::Path;
+
+/// The first line of a marker is this text and the version of its format.
+pub(super) const PREFIX: &str = "dqlitepy marker ";
+pub(super) const VERSION: &str = "1";
+pub(super) const LONGEST: u64 = 16 << 10;
+
+/// The keys and values, or what is wrong with the marker.
+type Parsed = Result<Vec<(String, String)>, String>;
+
+/// Returns None if the file is no marker.
+pub(super) fn read(path: &Path) -> Option<Parsed> {
+    // Closing any descriptor of a real database would drop the process's locks on it. Its size is a multiple of 512.
+    let found = fs::metadata(path).ok()?;
+    if !found.is_file() || found.len().is_multiple_of(512) || found.len() > LONGEST {
+        return None;
+    }
+    let bytes = fs::read(path).ok()?;
+    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    Some(parse(text.strip_prefix(PREFIX.as_bytes())?))
+}
+
+/// Takes the text after `PREFIX`.
+fn parse(text: &[u8]) -> Parsed {
+    let text = str::from_utf8(text).map_err(|_| "it is damaged: it is not UTF-8")?;
+    let mut lines = text.lines().map(str::trim);
+    if lines.next() != Some(VERSION) {
+        return Err("it is damaged, or has the format of a later release".to_owned());
+    }
+    let mut lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+    // A marker that has lost its list of members would found a cluster of its own.
+    if lines.next_back() != Some("end") {
+        return Err("it is damaged or cut off: its last line has to be \"end\"".to_owned());
+    }
+    let pairs = lines.map(|line| match line.split_once('=') {
+        Some((key, value)) if value.contains(" #") || value.trim().starts_with(['"', '\'']) => Err(format!(
+            "{} has quotes or a comment, which would become a part of its value",
+            key.trim()
+        )),
+        Some((key, value)) => Ok((key.trim().to_owned(), value.trim().to_owned())),
+        None => Err(format!("it is damaged: the line {line:?} is not KEY = VALUE")),
+    });
+    pairs.collect()
+}
