@@ -25,7 +25,7 @@ wheel: setup ## build/dist/libdqlitepy-*.whl, for pip
 dist: ## build/dist: a source archive and an sdist that contain the pinned C sources
 	packaging/dist
 
-install: ## into PREFIX (/usr/local): libraries, header, pkg-config, CMake, man pages, the program if built; DESTDIR= and LIBDIR= as usual
+install: ## into PREFIX (/usr/local): libraries, header, pkg-config, CMake, man pages, the program; DESTDIR= and LIBDIR= as usual
 	packaging/install install
 
 uninstall: ## remove what install put there, with the same PREFIX, DESTDIR and LIBDIR
@@ -142,7 +142,7 @@ setup: ## get what is missing: packages (as root), the engine's sources, crates,
 	@scripts/setup
 
 fmt: ## format the Rust sources
-	$(CARGO) fmt
+	$(CARGO) fmt --all
 
 clean: ## remove what was built
 	rm -rf target build/static build/asan build/tsan build/leave-one-out build/upgrade build/dist build/check build/fuzz build/hot-functions build/kill9 build/logs build/libdqlitepy.a

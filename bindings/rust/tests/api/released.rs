@@ -1,16 +1,13 @@
-//! The crate on a real node.
-
-use std::error::Error;
-use std::{env, fs, process};
+//! The names of the first release, used as programs for it do.
 
 use dqlitepy::{Connection, Node, Outcome, Value};
 
+use crate::support::{TestResult, free_address};
+
 #[test]
-fn values_transactions_and_errors() -> Result<(), Box<dyn Error>> {
-    let directory = env::temp_dir().join(format!("dqlitepy-rust-{}", process::id()));
-    // An address of the loopback network that no other process uses.
-    let id = process::id();
-    let address = format!("127.{}.{}.{}:9001", 1 + id / 65536 % 250, id / 256 % 256, 1 + id % 250);
+fn values_transactions_and_errors() -> TestResult {
+    let (temporary, address) = (tempfile::tempdir()?, free_address()?);
+    let directory = temporary.path().to_owned();
     let node = Node::start(1, &address, &directory)?;
     let mut db = Connection::open(&[&address], "test.db")?;
     db.execute("CREATE TABLE t (a UNIQUE); CREATE TABLE u (a)", &[])?;
@@ -80,6 +77,18 @@ fn values_transactions_and_errors() -> Result<(), Box<dyn Error>> {
     drop((db, copy));
     running.map_or(Ok(()), Node::stop)?;
     assert!(Node::start(0, &address, &directory).is_err());
-    fs::remove_dir_all(directory)?;
     Ok(())
+}
+
+#[test]
+fn types_stay_shareable_and_literals_stay_inferred() {
+    fn is_shareable<T: Send + Sync>() {}
+    is_shareable::<(
+        Node,
+        Connection,
+        dqlitepy::Transaction<'_>,
+        dqlitepy::Rows<'_>,
+        dqlitepy::Error,
+    )>();
+    assert_eq!(Value::Integer(5_000_000_000), 5_000_000_000.into());
 }

@@ -1,0 +1,12 @@
+//! Tests the crate against real nodes. The areas share one program, because each program links the whole library.
+
+mod backup;
+mod cluster;
+mod header;
+mod manual;
+mod node;
+mod queue;
+mod released;
+mod sql;
+mod support;
+mod tls;
