@@ -40,7 +40,7 @@ libraries := $(call newest,libuv-sys2,libuv.a) $(call newest,lz4-sys,liblz4.a) -
 compile := $(CC) -std=gnu11 -fno-strict-aliasing -DCHECK_WITHOUT_LIBRARY -O1 -g -MMD -MP $(CFLAGS) -I$(ROOT)/include \
   $(shell cat $(ENGINE_BUILD)/flags)
 raft_sources := lib/sm tracing $(filter-out raft/fixture,$(patsubst $(engine)/src/%.c,%,$(wildcard $(engine)/src/raft/*.c)))
-raft_objects := $(raft_sources:%=engine/%.o) glue/storage/finished_log.o glue/storage/crc32.o alone/engine.o alone/check.o
+raft_objects := $(raft_sources:%=engine/%.o) glue/storage/finished_log.o alone/engine.o alone/check.o
 
 engine/%.o: $(engine)/src/%.c settings
 	mkdir -p $(@D) && $(compile) -w -c $< -o $@

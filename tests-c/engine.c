@@ -84,6 +84,11 @@ void use_own_heap(void)
 
 /* --- functions of the glue that the patched engine calls: what a node adds to them is not tested here --- */
 
+unsigned glue_crc32(const void *data, size_t size, unsigned init)
+{
+	return byteCrc32(data, size, init);
+}
+
 int glue_recovery_begins(struct uv *uv)
 {
 	(void)uv;

@@ -1759,21 +1759,6 @@ static void random_operations(void)
 	} while (next < end && now() < until);
 }
 
-/* The checksum is a part of the storage format. */
-static void checksums_are_the_engines(void)
-{
-	static uint8_t bytes[5000];
-	unsigned seed = 1;
-	for (size_t i = 0; i < sizeof bytes; i++) {
-		bytes[i] = (uint8_t)rand_r(&seed);
-	}
-	for (size_t size = 0; size < sizeof bytes - 16; size++) {
-		const uint8_t *start = bytes + rand_r(&seed) % 16;
-		unsigned init = (unsigned)rand_r(&seed) * 3;
-		CHECK_INT(glue_crc32(start, size, init), byteCrc32(start, size, init));
-	}
-}
-
 int main(int argc, char **argv)
 {
 	static const struct test tests[] = {
@@ -1816,7 +1801,6 @@ int main(int argc, char **argv)
 		{ "a_directory_that_cannot_be_listed", a_directory_that_cannot_be_listed, 0 },
 		{ "a_checksum_behind_a_piece", a_checksum_behind_a_piece, 0 },
 		{ "a_snapshot_of_more_than_it_says", a_snapshot_of_more_than_it_says, 0 },
-		{ "checksums_are_the_engines", checksums_are_the_engines, 0 },
 		{ "random_operations", random_operations, 7200 },
 		{ NULL, NULL, 0 },
 	};

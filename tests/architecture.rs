@@ -233,7 +233,12 @@ fn every_export_stands_behind_the_guard() {
     ];
     let mut exports = 0;
     // Only the glue calls the functions of these files. tests-c/elf.sh checks that they are not exported.
-    let for_glue = ["engine/consensus.rs", "engine/receipts.rs", "engine/statements.rs"];
+    let for_glue = [
+        "engine/checksum.rs",
+        "engine/consensus.rs",
+        "engine/receipts.rs",
+        "engine/statements.rs",
+    ];
     for (name, text) in sources()
         .into_iter()
         .filter(|(name, _)| !for_glue.contains(&name.as_str()))

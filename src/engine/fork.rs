@@ -78,6 +78,8 @@ fn unlock(ids: std::ops::Range<c_int>) {
 }
 
 extern "C" fn before_fork() {
+    // The first checksum initializes a static of its crate. A child would wait for ever if another thread was doing that.
+    std::hint::black_box(super::checksum::checksum(&[0], 0));
     let deadline = Instant::now() + LONGEST_WAIT;
     while Instant::now() < deadline {
         if try_to_own() {

@@ -2,6 +2,7 @@
 //!
 //! vendor/glue keeps the engine's call order and catches its assertions; here its functions become values with owners.
 
+pub(crate) mod checksum;
 pub(crate) mod cipher;
 mod consensus;
 mod fork;

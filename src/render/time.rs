@@ -1,23 +1,19 @@
 //! Dates and times as Go's JSON encoder writes them, which is what dqlitepy's users have been
 //! reading.
 
+use time::{Date, Month, UtcDateTime};
+
 use super::text::Text;
 
 /// `YYYY-MM-DDThh:mm:ssZ` in UTC, or nothing for a year that RFC 3339 cannot write.
 pub(super) fn from_unix(seconds: i64) -> Option<[u8; 20]> {
-    // 0000-01-01 and 9999-12-31 in seconds.
-    if !(-62_167_219_200..=253_402_300_799).contains(&seconds) {
-        return None;
-    }
-    let (year, month, day) = date_of(seconds.div_euclid(86_400));
-    let second = seconds.rem_euclid(86_400);
+    let time = UtcDateTime::from_unix_timestamp(seconds).ok()?;
+    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.as_hms());
     let mut out = *b"0000-00-00T00:00:00Z";
-    put(&mut out[0..4], year);
-    put(&mut out[5..7], month);
-    put(&mut out[8..10], day);
-    put(&mut out[11..13], second / 3600);
-    put(&mut out[14..16], second / 60 % 60);
-    put(&mut out[17..19], second % 60);
+    put(&mut out[0..4], u16::try_from(year).ok()?);
+    for (at, number) in [(5, month.into()), (8, day), (11, hour), (14, minute), (17, second)] {
+        put(&mut out[at..at + 2], number.into());
+    }
     Some(out)
 }
 
@@ -37,27 +33,7 @@ pub(crate) fn sql_time(seconds: i64, nanoseconds: u32) -> Option<Vec<u8>> {
     Some(text)
 }
 
-/// The date in the Gregorian calendar, extended to the time before it was used. Years are counted
-/// from March, so that the leap day is the last one, and in eras of 400 years, which all have the
-/// same number of days.
-fn date_of(days_since_1970: i64) -> (i64, i64, i64) {
-    let days = days_since_1970 + 719_468; // since 0000-03-01
-    let (era, day_of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-    let leap_days = day_of_era / 1_460 - day_of_era / 36_524 + day_of_era / 146_096;
-    let year_of_era = (day_of_era - leap_days) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    // From March on, the months repeat 31, 30, 31, 30, 31: 153 days in five months.
-    let march_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * march_month + 2) / 5 + 1;
-    let month = if march_month < 10 {
-        march_month + 3
-    } else {
-        march_month - 9
-    };
-    (era * 400 + year_of_era + i64::from(month <= 2), month, day)
-}
-
-fn put(digits: &mut [u8], mut number: i64) {
+fn put(digits: &mut [u8], mut number: u16) {
     for digit in digits.iter_mut().rev() {
         *digit = b'0' + (number % 10) as u8;
         number /= 10;
@@ -147,15 +123,8 @@ fn is_date(text: &[u8]) -> bool {
     else {
         return false;
     };
-    // A century is a leap year if it divides by 4, like any other year.
-    let leap = if year == 0 { century % 4 == 0 } else { year % 4 == 0 };
-    let days = match month {
-        2 => 28 + u8::from(leap),
-        4 | 6 | 9 | 11 => 30,
-        1..=12 => 31,
-        _ => return false,
-    };
-    (1..=days).contains(&day)
+    let year = i32::from(century) * 100 + i32::from(year);
+    Month::try_from(month).is_ok_and(|month| Date::from_calendar_date(year, month, day).is_ok())
 }
 
 /// The hour is the one number that may have a single digit.

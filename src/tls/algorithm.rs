@@ -1,14 +1,12 @@
 //! Names the algorithms of certificates for error messages.
 
-use super::certificate::{Reader, SEQUENCE};
+use der::asn1::{AnyRef, BitStringRef, ObjectIdentifier, UintRef};
+
+use super::certificate::{elements, first_sequence};
 
 /// The text that follows the name of an algorithm that is not supported.
 pub(super) const SUPPORTED: &str =
     "supported are ECDSA on P-256 or P-384, Ed25519, and RSA with 2048 to 8192 bits, with SHA-256 or SHA-384";
-
-const INTEGER: u8 = 0x02;
-const BIT_STRING: u8 = 0x03;
-const OBJECT_IDENTIFIER: u8 = 0x06;
 
 const RSA: &str = "1.2.840.113549.1.1.1";
 const ECDSA: &str = "1.2.840.10045.2.1";
@@ -47,19 +45,19 @@ const NAMES: &[(&str, &str)] = &[
 
 /// Returns the name for the content of an AlgorithmIdentifier, such as "ECDSA on P-521", or its object identifier.
 pub(super) fn name(identifier: &[u8]) -> String {
-    let mut parts = Reader(identifier);
-    let Some(algorithm) = parts.take(OBJECT_IDENTIFIER).map(dotted) else {
+    let mut parts = elements(identifier);
+    let Some(algorithm) = parts.next().and_then(dotted) else {
         return "an unknown algorithm".to_owned();
     };
-    match parts.take(OBJECT_IDENTIFIER) {
-        Some(curve) if algorithm == ECDSA => format!("ECDSA on {}", known(dotted(curve))),
+    match parts.next().and_then(dotted) {
+        Some(curve) if algorithm == ECDSA => format!("ECDSA on {}", known(curve)),
         _ => known(algorithm),
     }
 }
 
 /// Returns the name of the key in the content of a SubjectPublicKeyInfo, with the size if it is an RSA key.
 pub(super) fn key_name(info: &[u8]) -> String {
-    let algorithm = name(Reader(info).take(SEQUENCE).unwrap_or_default());
+    let algorithm = name(first_sequence(info).unwrap_or_default());
     match rsa_bits(info) {
         Some(bits) => format!("{algorithm} with {bits} bits"),
         None => algorithm,
@@ -76,13 +74,12 @@ pub(super) fn is_supported_key(info: &[u8]) -> bool {
 
 /// None for other keys than RSA.
 pub(super) fn rsa_bits(info: &[u8]) -> Option<usize> {
-    let mut parts = Reader(info);
-    if dotted(Reader(parts.take(SEQUENCE)?).take(OBJECT_IDENTIFIER)?) != RSA {
+    if dotted(elements(first_sequence(info)?).next()?)? != RSA {
         return None;
     }
-    // The first byte of a bit string counts its unused bits.
-    let key = Reader(parts.take(BIT_STRING)?.get(1..)?).take(SEQUENCE)?;
-    let modulus = Reader(key).take(INTEGER)?;
+    let key: BitStringRef<'_> = elements(info).nth(1)?.decode_as().ok()?;
+    let modulus: UintRef<'_> = elements(first_sequence(key.raw_bytes())?).next()?.decode_as().ok()?;
+    let modulus = modulus.as_bytes();
     Some(modulus.len() * 8 - modulus.first()?.leading_zeros() as usize)
 }
 
@@ -91,22 +88,7 @@ fn known(identifier: String) -> String {
     found.map_or(identifier, |(_, name)| (*name).to_owned())
 }
 
-/// Decodes an object identifier. It comes from a peer, so only its beginning is read.
-fn dotted(bytes: &[u8]) -> String {
-    const LONGEST: usize = 32;
-    let (mut numbers, mut number) = (Vec::new(), 0_u64);
-    for byte in bytes.iter().take(LONGEST) {
-        number = number << 7 | u64::from(byte & 0x7f);
-        if byte & 0x80 == 0 {
-            // The first number holds two.
-            if numbers.is_empty() {
-                let first = (number / 40).min(2);
-                numbers.push(first.to_string());
-                number -= first * 40;
-            }
-            numbers.push(number.to_string());
-            number = 0;
-        }
-    }
-    numbers.join(".")
+/// Returns an object identifier as text. It comes from a peer; the crate refuses long ones.
+fn dotted(element: AnyRef<'_>) -> Option<String> {
+    Some(element.decode_as::<ObjectIdentifier>().ok()?.to_string())
 }

@@ -19,6 +19,16 @@ fn names_and_dates_are_those_of_the_certificate() {
     assert_eq!(facts.not_after.to_string(), "2051-01-01 00:00 UTC");
 }
 
+/// Go writes the year 1 if a program leaves a date unset.
+#[test]
+fn years_before_1970_are_read() {
+    for (year, text) in [(1, "0001-01-01 00:00 UTC"), (1950, "1950-01-01 00:00 UTC")] {
+        let facts = Facts::read(&der(&Pair::own_authority(&["db1"], (year, 9999)))).unwrap();
+        assert_eq!(facts.not_before.to_string(), text);
+        assert_eq!(facts.not_after, Moment(253_370_764_800));
+    }
+}
+
 proptest! {
     #[test]
     fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
@@ -32,13 +42,5 @@ proptest! {
         let at = at % bytes.len();
         bytes[at] = byte;
         let _ = Facts::read(&bytes);
-    }
-
-    #[test]
-    fn dates_are_written_as_they_are(day in -20_000_i64..1_000_000) {
-        let text = Moment(day * DAY + 3 * 3600 + 7 * 60 + 59).to_string();
-        let number = |from: usize, to: usize| text[from..to].parse::<i64>().unwrap();
-        prop_assert_eq!(days_until(number(0, 4), number(5, 7), number(8, 10)), day);
-        prop_assert!(text.ends_with(" 03:07 UTC") && number(5, 7) <= 12 && number(8, 10) <= 31);
     }
 }

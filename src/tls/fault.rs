@@ -72,7 +72,6 @@ impl fmt::Display for Fault {
 impl std::error::Error for Fault {}
 
 impl Fault {
-    #[cfg(feature = "tls")]
     pub(super) fn protocol(message: &str) -> Self {
         Self {
             reason: Reason::Protocol,

@@ -12,48 +12,31 @@
 //! | `loaded`, `configured` | the configurations of rustls, and their renewal when files change |
 //! | `session` | one connection |
 //! | `fault`, `explain` | why a handshake failed |
-//! | `absent` | the same types for a library that is built without TLS |
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-#[cfg(not(feature = "tls"))]
-mod absent;
-#[cfg(feature = "tls")]
 mod algorithm;
-#[cfg(feature = "tls")]
 mod certificate;
-#[cfg(feature = "tls")]
 mod configured;
-#[cfg(feature = "tls")]
 mod explain;
 mod fault;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-#[cfg(feature = "tls")]
 mod loaded;
-#[cfg(feature = "tls")]
 mod pools;
 mod process;
-#[cfg(feature = "tls")]
 mod session;
-#[cfg(feature = "tls")]
 mod source;
 #[cfg(test)]
-#[cfg(feature = "tls")]
 pub(crate) mod testing;
 #[cfg(test)]
-#[cfg(feature = "tls")]
 mod tests;
-#[cfg(feature = "tls")]
 mod trust;
 
-#[cfg(not(feature = "tls"))]
-pub(crate) use absent::{Session, Tls};
 pub(crate) use fault::{Fault, Reason, Rights};
 pub(crate) use process::{of_process, set_for_process};
-#[cfg(feature = "tls")]
 pub(crate) use {configured::Tls, session::Session};
 
 /// The session of an accepted connection: the engine's loop reads and writes, and the door has the last word.
@@ -80,7 +63,6 @@ pub(crate) struct Settings {
 }
 
 /// A node's pool of certificates with fewer rights than members.
-#[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "only TLS reads it"))]
 pub(crate) struct PoolSource {
     pub(crate) rights: Rights,
     /// PEM, or the path of a file that holds it.

@@ -5,7 +5,6 @@ mod install;
 mod link;
 mod operator;
 mod raft;
-#[cfg(feature = "tls")]
 mod tls;
 
 use std::io::{Read, Write};

@@ -6,7 +6,8 @@
 
 use std::path::Path;
 
-use super::{checksum, configuration, content, word};
+use super::{configuration, content, word};
+use crate::engine::checksum::checksum;
 use crate::error::Result;
 use crate::node::directory::files::{self, Entry};
 

@@ -255,29 +255,6 @@ fn configuration(bytes: &[u8]) -> Option<Vec<Entry>> {
     Some(members)
 }
 
-/// raft's checksum: polynomial 0x04c11db7, highest bit first. `crc` is that of the bytes before.
-fn checksum(bytes: &[u8], mut crc: u32) -> u32 {
-    const TABLE: [u32; 256] = {
-        let mut table = [0; 256];
-        let mut byte = 0;
-        while byte < 256 {
-            let mut crc = (byte as u32) << 24;
-            let mut bit = 0;
-            while bit < 8 {
-                crc = (crc << 1) ^ if crc >> 31 != 0 { 0x04c1_1db7 } else { 0 };
-                bit += 1;
-            }
-            table[byte] = crc;
-            byte += 1;
-        }
-        table
-    };
-    for byte in bytes {
-        crc = (crc << 8) ^ TABLE[((crc >> 24) as u8 ^ byte) as usize];
-    }
-    crc
-}
-
 /// A file's content; None if it has vanished.
 fn content(dir: &Path, name: &str) -> Result<Option<Vec<u8>>> {
     match std::fs::read(dir.join(name)) {

@@ -3,7 +3,8 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use super::{checksum, configuration, content, word};
+use super::{configuration, content, word};
+use crate::engine::checksum::checksum;
 use crate::error::{Error, Result};
 use crate::node::directory::files::Entry;
 

@@ -1,0 +1,52 @@
+//! Computes the checksum of the engine's log segments and snapshots.
+
+use std::slice;
+
+use crc_fast::{CrcAlgorithm, Digest};
+
+/// CRC-32 with the polynomial 0x04c11db7, highest bit first and not inverted. `crc` is that of the bytes before, or 0.
+pub(crate) fn checksum(bytes: &[u8], crc: u32) -> u32 {
+    let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Mpeg2, crc.into());
+    digest.update(bytes);
+    digest.finalize() as u32
+}
+
+/// vendor/glue/storage/storage_glue.h declares it as hidden, so the library does not export it.
+///
+/// # Safety
+/// `data` points to `size` bytes, unless `size` is 0.
+// SAFETY: the C code does not define this name.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_crc32(data: *const u8, size: usize, crc: u32) -> u32 {
+    if size == 0 {
+        return crc;
+    }
+    // SAFETY: the caller's promise.
+    checksum(unsafe { slice::from_raw_parts(data, size) }, crc)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::checksum;
+
+    // SAFETY: the engine's src/raft/byte.h says the same.
+    unsafe extern "C" {
+        fn byteCrc32(data: *const u8, size: usize, crc: u32) -> u32;
+    }
+
+    /// The checksum is a part of the storage format.
+    #[test]
+    fn checksums_are_the_engines() {
+        let bytes: Vec<u8> = (0..5016_u32)
+            .map(|i| (i.wrapping_mul(i).wrapping_mul(0x9e37_79b9) >> 24) as u8)
+            .collect();
+        let mut crc = 0;
+        for size in 0..5000 {
+            let part = &bytes[crc as usize % 16..][..size];
+            // SAFETY: the part has so many bytes.
+            let expected = unsafe { byteCrc32(part.as_ptr(), size, crc) };
+            assert_eq!(checksum(part, crc), expected, "{size} bytes");
+            crc = expected;
+        }
+    }
+}
