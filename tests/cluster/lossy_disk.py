@@ -5,11 +5,12 @@ import os
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+
+from support import wait_until
 
 SECONDS = 60.0  # for anything that the kernel does
 
@@ -94,13 +95,9 @@ class LossyDisk:
             raise Missing(f"{' '.join(command)}: {done.stderr.strip()}")
 
     def _wait(self, ready: Callable[[], bool], what: str) -> None:
-        deadline = time.monotonic() + SECONDS
-        while not ready():
-            if self.process.poll() is not None:
-                raise Missing("no FUSE or mount namespaces here, see the message above")
-            if time.monotonic() > deadline:
-                raise AssertionError(f"not so after {SECONDS} s: {what}")
-            time.sleep(0.005)
+        wait_until(lambda: self.process.poll() is not None or ready(), SECONDS, what)
+        if self.process.poll() is not None:
+            raise Missing("no FUSE or mount namespaces here, see the message above")
 
     def _mount(self) -> None:
         # ext4 flushes everything every 5 s, which would hide flushes that are missing.

@@ -100,23 +100,18 @@ class Place:
 
     def __init__(self, programs, path):
         self.programs, self.path = programs, path
-        self.workers, self.demos, self.writers = [], [], []
+        self.cluster = harness.Cluster(path, 0)
+        self.workers, self.observer = self.cluster.workers, self.cluster.observer
+        self.demos, self.writers = [], []
         self.addresses, self.nodes = [], {}
-        self.observer = harness.Worker(Loopback(), 0, path, "observer")
-        self.workers.append(self.observer)
 
     def close(self):
         for writer in self.writers:
             writer.stopping.set()
-        for process in [worker.process for worker in self.workers] + [demo.process for demo in self.demos]:
-            if process.poll() is None:
-                process.kill()
-            process.wait(30)
-        for worker in self.workers:
-            try:
-                worker.process.stdin.close()
-            except OSError:
-                pass  # what it did not read any more
+        for demo in self.demos:
+            demo.process.kill()
+            demo.process.wait(30)
+        self.cluster.close()
 
     def check_processes(self):
         """None of ours died by itself or wrote anything."""

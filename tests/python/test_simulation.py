@@ -35,7 +35,11 @@ def test_a_seed_repeats_its_run():
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("seed", "fix", "violation"),
-    [(142918, "compacted_writes", "no progress"), (11297, "repeated_writes", "as stored"), (38318, "compacted_match", "no progress")],
+    [
+        (142918, "compacted_writes", "no progress"),
+        (11297, "repeated_writes", "as stored"),
+        (38318, "compacted_match", "no progress"),
+    ],
 )
 def test_a_seed_that_found_a_fault(seed, fix, violation):
     """A search takes minutes to find these faults. Changes to raft or the simulator may need new seeds."""

@@ -1,9 +1,8 @@
 """The library's messages in Python's logging, and its figures."""
 
 import logging
-import time
 
-from support import run_python
+from support import run_python, wait_until
 
 import libdqlitepy as db
 
@@ -14,9 +13,7 @@ def test_messages_go_to_a_logger(caplog, address, tmp_path):
     try:
         with db.Node(address, tmp_path):
             pass
-        deadline = time.monotonic() + 30
-        while not any(address in message for message in caplog.messages) and time.monotonic() < deadline:
-            time.sleep(0.01)
+        wait_until(lambda: any(address in message for message in caplog.messages))
     finally:
         db.log_to(None)
     assert any(record.name == "cluster" and address in record.message for record in caplog.records)
