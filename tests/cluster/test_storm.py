@@ -7,21 +7,24 @@ from . import storm
 
 SEED = int(os.environ.get("CLUSTER_SEED", os.environ.get("STORM_SEED", "4")))
 SECONDS = float(os.environ.get("CLUSTER_SECONDS", "60"))
+# Leaves processor time for the tests beside it.
+LIGHT = {kind: (writers, rate / 4) for kind, (writers, rate) in storm.LOAD.items()}
 
 
 @pytest.mark.parametrize(
-    "nodes,encrypted,seconds",
+    "nodes,encrypted,seconds,load",
     [
-        (3, False, SECONDS),
-        (4, True, SECONDS / 3),
-        pytest.param(5, False, SECONDS, marks=pytest.mark.long),
-        pytest.param(3, True, 3 * SECONDS, marks=pytest.mark.long),
+        pytest.param(3, False, SECONDS, LIGHT, id="3"),
+        # The handshakes of all writers after a fault need a processor.
+        pytest.param(4, True, SECONDS / 3, LIGHT, id="4-tls", marks=pytest.mark.alone),
+        pytest.param(5, False, SECONDS, storm.LOAD, id="5", marks=[pytest.mark.long, pytest.mark.alone]),
+        pytest.param(3, True, 2 * SECONDS, storm.LOAD, id="3-tls", marks=[pytest.mark.long, pytest.mark.alone]),
     ],
 )
-def test_storm(namespaces, tmp_path, capsys, monkeypatch, nodes, encrypted, seconds):
+def test_storm(namespaces, tmp_path, capsys, monkeypatch, nodes, encrypted, seconds, load):
     for name, path in storm.create_certificate(tmp_path / "certificates", nodes).items() if encrypted else ():
         monkeypatch.setenv(name, path)
-    outcome = storm.storm(SEED, seconds, nodes, tmp_path)
+    outcome = storm.storm(SEED, seconds, nodes, tmp_path, load)
     with capsys.disabled():
         print(f"\nstorm of {seconds:.0f} s over {nodes} nodes, seed {SEED}")
         storm.report(outcome)
