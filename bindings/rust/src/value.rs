@@ -44,10 +44,10 @@ impl ValueRef<'_> {
             Self::Integer(integer) => (raw.kind, raw.integer) = (ffi::INTEGER, integer),
             Self::Real(real) => (raw.kind, raw.real) = (ffi::FLOAT, real),
             Self::Text(bytes) => {
-                (raw.kind, raw.data, raw.size) = (ffi::TEXT, bytes.as_ptr().cast(), bytes.len() as u64)
+                (raw.kind, raw.data, raw.size) = (ffi::TEXT, bytes.as_ptr().cast(), bytes.len() as u64);
             }
             Self::Blob(bytes) => {
-                (raw.kind, raw.data, raw.size) = (ffi::BLOB, bytes.as_ptr().cast(), bytes.len() as u64)
+                (raw.kind, raw.data, raw.size) = (ffi::BLOB, bytes.as_ptr().cast(), bytes.len() as u64);
             }
         }
         raw
