@@ -27,6 +27,7 @@ def run(*arguments: object, stdin: str | bytes = "", timeout: float = 30) -> sub
 class Server(Node):
     """A member that `dqlitepy serve` runs."""
 
+    worker: Any
     arguments: tuple[str, ...] = ()
     """Further options for each start."""
 
