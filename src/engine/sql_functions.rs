@@ -120,15 +120,15 @@ unsafe extern "C" fn call(context: *mut ffi::sqlite3_context, count: c_int, valu
                 );
             }
             Ok(Answer::NewText(text, length)) => {
-                ffi::sqlite3_result_text(context, text.into_raw().cast(), length as c_int, free)
+                ffi::sqlite3_result_text(context, text.into_raw().cast(), length as c_int, free);
             }
             Ok(Answer::NewBlob(blob, length)) => {
-                ffi::sqlite3_result_blob(context, blob.into_raw().cast(), length as c_int, free)
+                ffi::sqlite3_result_blob(context, blob.into_raw().cast(), length as c_int, free);
             }
             Err(Failure::NoMemory) => ffi::sqlite3_result_error_nomem(context),
             Err(Failure::TooBig) => ffi::sqlite3_result_error_toobig(context),
             Err(Failure::Bug) => {
-                ffi::sqlite3_result_error(context, c"a bug in libdqlitepy; please report it".as_ptr(), -1)
+                ffi::sqlite3_result_error(context, c"a bug in libdqlitepy; please report it".as_ptr(), -1);
             }
         }
     }

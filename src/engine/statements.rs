@@ -46,10 +46,10 @@ struct Sqlite {
 /// # Safety
 /// `text` is NULL, or ends with a NUL and stays as it is while the result is used.
 unsafe fn c_str<'a>(text: *const c_char) -> &'a CStr {
-    // SAFETY: the caller's promise.
     if text.is_null() {
         c""
     } else {
+        // SAFETY: the caller's promise.
         unsafe { CStr::from_ptr(text) }
     }
 }
