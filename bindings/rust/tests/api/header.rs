@@ -107,9 +107,9 @@ fn each_function_is_wrapped_or_listed_with_a_reason() -> TestResult {
         };
         let line = format!("pub(crate) fn {name}({parameters}){result};");
         if FFI.contains(&line) {
-            wrapped += 1
+            wrapped += 1;
         } else {
-            missing.push(line)
+            missing.push(line);
         }
     }
     assert!(
