@@ -38,6 +38,31 @@ void *glue_page_restored(const struct vfsSnapshot *snapshot, size_t i)
 	return memcpy(page, snapshot->pages[i], snapshot->page_size);
 }
 
+/* These tests use one name. */
+bool glue_names_put(struct glue_names **names, const char *name, size_t size, void *value)
+{
+	(void)name, (void)size;
+	*names = value;
+	return true;
+}
+
+void *glue_names_get(const struct glue_names *names, const char *name, size_t size)
+{
+	(void)name, (void)size;
+	return (void *)names;
+}
+
+void glue_names_remove(struct glue_names *names, const char *name, size_t size)
+{
+	(void)name, (void)size;
+	check_fail(__FILE__, __LINE__, "the database %p is deleted while a test needs it", (void *)names);
+}
+
+void glue_names_free(struct glue_names *names)
+{
+	(void)names;
+}
+
 bool glue_deletion_is_committed(void)
 {
 	return deletes;

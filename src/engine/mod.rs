@@ -7,6 +7,7 @@ pub(crate) mod cipher;
 mod consensus;
 mod fork;
 pub(crate) mod lz4;
+mod names;
 mod pages;
 mod receipts;
 mod regexp;
