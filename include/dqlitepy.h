@@ -1081,6 +1081,23 @@ int dqlitepy_node_set_block_size(dqlitepy_handle handle, unsigned int bytes);
  */
 int dqlitepy_node_set_caller_threads(dqlitepy_handle handle, int enabled);
 
+/**
+ * Sets how much memory the node may use. Every node holds all databases in memory.
+ *
+ * The databases may grow to the limit less 64 MiB and a sixteenth of it, and at least to half of it. The leader refuses a write
+ * that would grow them further with SQLITE_FULL (code 1013); reads and deletes go on. A member that cannot hold what its leader
+ * sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the host needs more than
+ * about 30 MiB for itself.
+ *
+ * @param handle a node that does not run
+ * @param bytes at least 16 MiB; 0 (default): the limit of the process's cgroup, if it has one; ULLONG_MAX: no limit
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @since 0.2.0
+ */
+int dqlitepy_node_set_memory_limit(dqlitepy_handle handle,
+                                   unsigned long long bytes);
+
 /* ======== Clients: the members of a cluster and their roles ======== */
 
 /**

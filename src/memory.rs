@@ -1,4 +1,12 @@
 //! Allocates memory whose size a caller, a peer or a disk decides. A failure ends the call, where Rust would end the process.
+//! The submodules keep a node's databases within its memory limit.
+
+mod budget;
+mod cgroup;
+mod limit;
+
+pub(crate) use budget::{Budget, Figures};
+pub(crate) use limit::Refusal;
 
 use std::ffi::CString;
 
@@ -62,4 +70,15 @@ pub(crate) fn none_for(bytes: usize, what: &str) -> Error {
             "no memory: {bytes} bytes for {what} cannot be had; free some, or raise the process's limit (ulimit -v), and try again"
         ),
     )
+}
+
+/// Checks a memory limit that a user has set, in bytes. Returns None for 0, which stands for the limit of the cgroup.
+pub(crate) fn parse_limit(bytes: u64) -> Result<Option<u64>> {
+    if (1..limit::LOWEST).contains(&bytes) {
+        return Err(Error::invalid(format!(
+            "a memory limit of {bytes} bytes is too low; the lowest is {} MiB",
+            limit::LOWEST >> 20
+        )));
+    }
+    Ok((bytes != 0).then_some(bytes))
 }

@@ -38,6 +38,17 @@ void *glue_page_restored(const struct vfsSnapshot *snapshot, size_t i)
 	return memcpy(page, snapshot->pages[i], snapshot->page_size);
 }
 
+void glue_data_resized(uint64_t *counted, uint64_t size)
+{
+	*counted = size;
+}
+
+bool glue_admit_write(uint64_t written, uint64_t growth, char **refusal)
+{
+	(void)written, (void)growth, (void)refusal;
+	return true;
+}
+
 /* These tests use one name. */
 bool glue_names_put(struct glue_names **names, const char *name, size_t size, void *value)
 {

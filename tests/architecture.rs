@@ -49,6 +49,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("wire", &["pages", "receipts"]),
     ("receipts", &[]),
     ("metrics", &[]),
+    ("memory", &[]),
 ];
 /// The parts of the large modules, from the bottom up. A part may use those before it.
 const PARTS: &[(&str, &[&str])] = &[

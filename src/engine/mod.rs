@@ -7,6 +7,7 @@ pub(crate) mod cipher;
 mod consensus;
 mod fork;
 pub(crate) mod lz4;
+mod memory_limit;
 mod names;
 mod pages;
 mod receipts;
@@ -41,6 +42,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::error::{Error, Kind, Result};
 use crate::limits;
+use crate::memory::{self, Budget};
 use crate::pages::{Histories, Undo};
 use crate::tls::SharedSession;
 
@@ -64,6 +66,8 @@ pub(crate) struct Options<'a> {
     pub(crate) caller_threads: bool,
     pub(crate) failure_domain: u64,
     pub(crate) weight: u64,
+    /// In bytes. None: the limit of the cgroup.
+    pub(crate) memory_limit: Option<u64>,
     pub(crate) strangers: visit::Limits,
 }
 
@@ -145,6 +149,7 @@ pub(crate) struct Status {
     pub(crate) databases: u64,
     /// Attempts to take a snapshot that have failed since the start.
     pub(crate) snapshot_failures: u64,
+    pub(crate) memory: memory::Figures,
 }
 
 /// How far a member is that catches up.
@@ -262,6 +267,7 @@ struct Callbacks {
     histories: Mutex<Histories>,
     undo: Mutex<Undo>,
     snapshot_failures: AtomicU64,
+    budget: Budget,
 }
 
 impl Engine {
@@ -278,6 +284,7 @@ impl Engine {
             histories: Mutex::default(),
             undo: Mutex::default(),
             snapshot_failures: AtomicU64::new(0),
+            budget: Budget::new(options.address, options.memory_limit),
         });
         let raw = sys::glue_options {
             id: options.id,
@@ -387,6 +394,7 @@ impl Engine {
             databases: status.databases,
             snapshot_failures: (self.callbacks.lock().as_ref())
                 .map_or(0, |it| it.snapshot_failures.load(Ordering::Relaxed)),
+            memory: (self.callbacks.lock().as_ref()).map_or_else(Default::default, |it| it.budget.figures()),
         })
     }
 

@@ -167,6 +167,7 @@ fn make_node(settings: &NodeSettings, cluster: &Cluster, tls: Option<Arc<Tls>>) 
     node.configure(|config| {
         config.bind.clone_from(&settings.bind);
         config.options.bootstrap = settings.bootstrap;
+        config.options.memory_limit = settings.memory_limit;
         config.tls = tls;
         Ok(())
     })?;

@@ -9,13 +9,14 @@ use crate::net::{self, Address};
 use crate::node::Bootstrap;
 use crate::tls;
 
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 12] = [
     "database",
     "address",
     "dir",
     "cluster",
     "bind",
     "bootstrap",
+    "memory_limit_mb",
     "read_mode",
     "timeout_ms",
     "tls_cert",
@@ -32,6 +33,8 @@ pub(super) struct NodeSettings {
     pub(super) dir: PathBuf,
     pub(super) bind: Option<Address>,
     pub(super) bootstrap: Bootstrap,
+    /// In bytes. None: the limit of the cgroup.
+    pub(super) memory_limit: Option<u64>,
 }
 
 /// How a process reaches a cluster.
@@ -115,7 +118,7 @@ type Get<'a, 'b> = &'b dyn Fn(&str) -> Option<&'a str>;
 
 fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<NodeSettings>> {
     let (Some(address), Some(dir)) = (get("address"), get("dir")) else {
-        return match ["address", "dir", "bind", "bootstrap"]
+        return match ["address", "dir", "bind", "bootstrap", "memory_limit_mb"]
             .into_iter()
             .find(|key| get(key).is_some())
         {
@@ -136,6 +139,8 @@ fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<NodeSetting
             )));
         }
     };
+    let megabytes: u64 = (get("memory_limit_mb").unwrap_or("0").parse())
+        .map_err(|_| Error::invalid("memory_limit_mb is a number of MiB"))?;
     Ok(Some(NodeSettings {
         // The host's other processes dial it, so the kernel cannot choose the port.
         address: Address::parse_peer(address, "address")?.to_string(),
@@ -144,6 +149,7 @@ fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<NodeSetting
             .map(|bind| Address::parse_listen(bind, "bind"))
             .transpose()?,
         bootstrap,
+        memory_limit: crate::memory::parse_limit(megabytes.saturating_mul(1 << 20))?,
     }))
 }
 

@@ -38,6 +38,8 @@ pub(crate) struct Options {
     pub(crate) targets: Targets,
     pub(crate) failure_domain: u64,
     pub(crate) weight: u64,
+    /// In bytes. None: the limit of the cgroup.
+    pub(crate) memory_limit: Option<u64>,
     pub(crate) snapshots: Option<Snapshots>,
     pub(crate) block_size: Option<u32>,
     /// Statements of this process may run on the thread that calls.
@@ -58,6 +60,7 @@ impl Default for Options {
             targets: Targets::default(),
             failure_domain: 0,
             weight: 0,
+            memory_limit: None,
             snapshots: None,
             block_size: None,
             caller_threads: true,

@@ -73,6 +73,7 @@ class Node:
         timeout_ms: int | None = None,
         start_timeout_ms: int | None = None,
         stop_timeout_ms: int | None = None,
+        memory_limit: int | None = None,
     ) -> None:
         self.address, self.data_dir, self.bind_address = address, Path(data_dir), bind_address
         encoded, directory, handle = text(address, "the address"), text(self.data_dir, "the directory"), Handle()
@@ -104,6 +105,10 @@ class Node:
                 if isinstance(value, int) and not 0 <= value < 2**32 and setter is not lib.dqlitepy_node_set_failure_domain:
                     raise errors.ProgrammingError(f"{setter.__name__} takes 0 to {2**32 - 1}, not {value}")
                 check(setter(self._handle, value))
+        if memory_limit is not None:
+            if not 0 <= memory_limit < 2**64:
+                raise errors.ProgrammingError(f"memory_limit takes 0 to {2**64 - 1} bytes, not {memory_limit}")
+            check(lib.dqlitepy_node_set_memory_limit(self._handle, memory_limit))
         if tls:
             check(lib.dqlitepy_node_set_tls(self._handle, *tls.encode()))
 

@@ -82,6 +82,7 @@ impl Live {
             caller_threads: true,
             failure_domain: 0,
             weight: 0,
+            memory_limit: None,
             strangers: visit::Limits {
                 arriving: limits.arriving,
                 pause: limits.pause,

@@ -177,7 +177,38 @@ fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
         labels.clone(),
         status.snapshot_failures,
     );
+    memory(&status.memory, labels, into);
     databases(instance, labels, into);
+}
+
+fn memory(figures: &crate::memory::Figures, labels: &Labels, into: &mut Families) {
+    for (name, help, bytes) in [
+        (
+            "dqlitepy_node_data_bytes",
+            "The size of all databases.",
+            Some(figures.data),
+        ),
+        (
+            "dqlitepy_node_data_limit_bytes",
+            "The size to which writes may grow all databases under the memory limit.",
+            figures.capacity,
+        ),
+        (
+            "dqlitepy_node_memory_limit_bytes",
+            "The memory limit that was set, or that of the cgroup.",
+            figures.limit,
+        ),
+    ] {
+        if let Some(bytes) = bytes {
+            into.gauge(name, help, labels.clone(), bytes);
+        }
+    }
+    into.counter(
+        "dqlitepy_node_memory_refusals_total",
+        "Writes that were refused because of the memory limit.",
+        labels.clone(),
+        figures.refused_writes,
+    );
 }
 
 fn databases(instance: &Instance, labels: &Labels, into: &mut Families) {

@@ -147,6 +147,7 @@ impl Instance {
             caller_threads: set.caller_threads,
             failure_domain: set.failure_domain,
             weight: set.weight,
+            memory_limit: set.memory_limit,
             strangers: strangers(&listener::Limits::default()),
         };
         self.callbacks.reads().begin();

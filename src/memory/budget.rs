@@ -1,0 +1,168 @@
+//! Counts the bytes of a node's databases, and holds them against its memory limit.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::cgroup::Group;
+use super::limit::{Refusal, SMALL_TRANSACTION, Usage};
+use crate::log;
+use crate::net::fork::PerProcess;
+
+/// A cgroup's limit can change while the process runs.
+const READ_AGAIN: Duration = Duration::from_secs(1);
+
+/// Percent of the capacity at which the node warns, and below which it will warn again.
+const NEAR: u64 = 80;
+const FAR: u64 = 70;
+
+/// The bytes of the databases of all nodes of this process.
+static ALL_DATA: PerProcess<AtomicU64> = PerProcess::new();
+
+pub(crate) struct Budget {
+    address: String,
+    set: Option<u64>,
+    group: Option<Group>,
+    /// The group's limit, and when it was read.
+    cgroup: Mutex<(Option<u64>, Instant)>,
+    data: AtomicU64,
+    all_data: &'static AtomicU64,
+    /// The last entry of the log that the start has found; all count as such until it is known.
+    last_stored: AtomicU64,
+    warned: AtomicBool,
+    refused_writes: AtomicU64,
+}
+
+/// What the metrics show.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Figures {
+    pub(crate) data: u64,
+    pub(crate) limit: Option<u64>,
+    pub(crate) capacity: Option<u64>,
+    pub(crate) refused_writes: u64,
+}
+
+impl Budget {
+    /// `set` is the user's limit in bytes; None: the cgroup's.
+    pub(crate) fn new(address: &str, set: Option<u64>) -> Self {
+        let group = Group::of_process();
+        let limit = group.as_ref().and_then(|group| group.limit().ok()).flatten();
+        Self {
+            address: address.to_owned(),
+            set,
+            group,
+            cgroup: Mutex::new((limit, Instant::now())),
+            data: AtomicU64::new(0),
+            all_data: ALL_DATA.get(),
+            last_stored: AtomicU64::new(u64::MAX),
+            warned: AtomicBool::new(false),
+            refused_writes: AtomicU64::new(0),
+        }
+    }
+
+    fn usage(&self) -> Usage {
+        let mut cgroup = self.cgroup.lock();
+        if let Some(group) = &self.group
+            && cgroup.1.elapsed() >= READ_AGAIN
+        {
+            *cgroup = (group.limit().unwrap_or(cgroup.0), Instant::now());
+        }
+        let data = self.data();
+        Usage {
+            set: self.set,
+            cgroup: cgroup.0,
+            data,
+            others: self.all_data.load(Relaxed).saturating_sub(data),
+        }
+    }
+
+    pub(crate) fn data(&self) -> u64 {
+        self.data.load(Relaxed)
+    }
+
+    pub(crate) fn figures(&self) -> Figures {
+        let usage = self.usage();
+        Figures {
+            data: usage.data,
+            limit: usage.limit(),
+            capacity: usage.capacity(),
+            refused_writes: self.refused_writes.load(Relaxed),
+        }
+    }
+
+    /// The bytes that the log may take in memory; None: there is no limit.
+    pub(crate) fn log_allowance(&self) -> Option<u64> {
+        let cgroup = self.cgroup.lock().0;
+        self.set.or(cgroup).map(|limit| limit / 16)
+    }
+
+    /// A database has changed its size.
+    pub(crate) fn resized(&self, before: u64, after: u64) {
+        for sum in [&self.data, self.all_data] {
+            sum.fetch_add(after.wrapping_sub(before), Relaxed);
+        }
+        let usage = self.usage();
+        let (Some(limit), Some(capacity)) = (usage.limit(), usage.capacity()) else {
+            return;
+        };
+        if usage.data < capacity / 100 * FAR {
+            self.warned.store(false, Relaxed);
+        } else if usage.data >= capacity / 100 * NEAR && !self.warned.swap(true, Relaxed) {
+            log::warn(format_args!(
+                "the node at {} is near its memory limit of {} MiB: its databases have {} MiB, and writes cannot grow them beyond \
+                 {} MiB. Delete data, or raise the limit",
+                self.address,
+                limit >> 20,
+                usage.data >> 20,
+                capacity >> 20
+            ));
+        }
+    }
+
+    /// The start has read the log up to this entry.
+    pub(crate) fn started(&self, last_index: u64) {
+        self.last_stored.store(last_index, Relaxed);
+    }
+
+    /// Checks a transaction of `written` bytes on the leader, which makes its database larger by `growth`.
+    pub(crate) fn admit_write(&self, written: u64, growth: u64) -> Result<(), Refusal> {
+        if growth == 0 && written <= SMALL_TRANSACTION {
+            return Ok(());
+        }
+        self.usage().admit_write(written, growth).inspect_err(|_| {
+            self.refused_writes.fetch_add(1, Relaxed);
+        })
+    }
+
+    /// Checks an entry that another leader has written, or this node before its start.
+    pub(crate) fn admit_entry(&self, index: u64, growth: u64) -> Result<(), Refusal> {
+        let usage = self.usage();
+        let after = usage.data + growth;
+        if index <= self.last_stored.load(Relaxed) {
+            usage.admit_stored(after)
+        } else {
+            usage.admit_received(after, after)
+        }
+    }
+
+    /// Checks a snapshot from the leader. The old databases stay in memory until all of it has arrived.
+    pub(crate) fn admit_snapshot(&self, size: u64) -> Result<(), Refusal> {
+        let usage = self.usage();
+        usage.admit_received(size, usage.data.saturating_add(size))
+    }
+
+    /// Checks a snapshot in the data directory, if the start is about to load it.
+    pub(crate) fn admit_stored_snapshot(&self, size: u64) -> Result<(), Refusal> {
+        if self.last_stored.load(Relaxed) != u64::MAX {
+            return Ok(());
+        }
+        self.usage().admit_stored(size)
+    }
+}
+
+impl Drop for Budget {
+    fn drop(&mut self) {
+        self.all_data.fetch_sub(self.data(), Relaxed);
+    }
+}

@@ -1,0 +1,198 @@
+//! Decides which data fits into a node's memory limit, without I/O.
+//!
+//! A limit is divided in three. Writes may grow the databases to its `capacity`. A member accepts data up to its `ceiling`, so that
+//! members with the same limit never fail; the room between the two is for one transaction. The rest is for the log and the host.
+
+use std::fmt;
+
+const MIB: u64 = 1 << 20;
+
+/// The lowest limit that may be set.
+pub(super) const LOWEST: u64 = 16 * MIB;
+
+/// The setting that turns all checks off.
+const NONE: u64 = u64::MAX;
+
+/// A transaction is in memory as frames of the WAL, as an entry of the log, and in the buffer of the log's writer.
+const COPIES: u64 = 3;
+
+/// A transaction of this size that adds nothing is always accepted, so that data can be deleted in steps.
+pub(super) const SMALL_TRANSACTION: u64 = MIB;
+
+fn capacity(limit: u64) -> u64 {
+    limit - (64 * MIB + limit / 16).min(limit / 2)
+}
+
+fn ceiling(limit: u64) -> u64 {
+    limit - (48 * MIB).min(limit / 16 * 3)
+}
+
+/// A node's limits and data, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    /// The limit that the user has set. It takes the place of the cgroup's.
+    pub(super) set: Option<u64>,
+    pub(super) cgroup: Option<u64>,
+    /// The databases of this node.
+    pub(super) data: u64,
+    /// The databases of the process's other nodes, which share the cgroup.
+    pub(super) others: u64,
+}
+
+/// Why something does not fit. Its text says what to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    what: Excess,
+    limit: u64,
+    is_set: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Excess {
+    Growth,
+    Transaction,
+    /// The bytes that the node would have to hold.
+    Received(u64),
+    Stored(u64),
+}
+
+impl Usage {
+    pub(super) fn limit(&self) -> Option<u64> {
+        self.set.or(self.cgroup).filter(|limit| *limit != NONE)
+    }
+
+    /// The size to which writes may grow this node's databases.
+    pub(super) fn capacity(&self) -> Option<u64> {
+        let others = if self.set.is_some() { 0 } else { self.others };
+        self.limit().map(|limit| capacity(limit).saturating_sub(others))
+    }
+
+    /// Checks a transaction of `written` bytes on the leader, which makes its database larger by `growth`.
+    pub(super) fn admit_write(&self, written: u64, growth: u64) -> Result<(), Refusal> {
+        if growth > 0 && self.capacity().is_some_and(|capacity| self.data + growth > capacity) {
+            return Err(self.beyond_limit(Excess::Growth));
+        }
+        if written <= SMALL_TRANSACTION {
+            return Ok(());
+        }
+        self.within_cgroup(self.data + growth + COPIES * written, Excess::Transaction)
+    }
+
+    /// Checks data from the leader: the node has `after` bytes in the end, and `peak` bytes on the way.
+    pub(super) fn admit_received(&self, after: u64, peak: u64) -> Result<(), Refusal> {
+        if self.set.is_some_and(|limit| after > ceiling(limit)) {
+            return Err(self.beyond_limit(Excess::Received(after)));
+        }
+        self.within_cgroup(peak, Excess::Received(peak))
+    }
+
+    /// Checks data from the node's own files. A limit that is only set does not prevent the start, so that data can be deleted.
+    pub(super) fn admit_stored(&self, after: u64) -> Result<(), Refusal> {
+        self.within_cgroup(after, Excess::Stored(after))
+    }
+
+    fn beyond_limit(&self, what: Excess) -> Refusal {
+        Refusal {
+            what,
+            limit: self.limit().unwrap_or(NONE),
+            is_set: self.set.is_some(),
+        }
+    }
+
+    /// Refuses what the kernel would answer by killing the process.
+    fn within_cgroup(&self, needed: u64, what: Excess) -> Result<(), Refusal> {
+        let Some(cgroup) = self.cgroup else { return Ok(()) };
+        let limit = cgroup.max(self.set.unwrap_or(0));
+        if needed.saturating_add(self.others) <= ceiling(limit) {
+            return Ok(());
+        }
+        let is_set = limit != cgroup;
+        Err(Refusal { what, limit, is_set })
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let whose = if self.is_set { "node's" } else { "cgroup's" };
+        let limit = format!("the {whose} memory limit of {} MiB", self.limit / MIB);
+        match self.what {
+            Excess::Growth => write!(
+                out,
+                "database or disk is full: {limit} allows {} MiB of databases. Delete data, or raise the limit",
+                capacity(self.limit) / MIB
+            ),
+            Excess::Transaction => write!(
+                out,
+                "database or disk is full: the transaction needs {COPIES} times its size in memory, which does not fit into \
+                 {limit}. Write less in one transaction, or raise the limit"
+            ),
+            Excess::Received(bytes) => write!(
+                out,
+                "the data that the leader sends needs {} MiB, which does not fit into {limit}. Raise the limit, and start the \
+                 node again",
+                bytes.div_ceil(MIB)
+            ),
+            Excess::Stored(bytes) => write!(
+                out,
+                "the databases in the data directory need at least {} MiB, which does not fit into {limit}. Raise the limit, \
+                 and start again with the same files",
+                bytes.div_ceil(MIB)
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn usage(set: Option<u64>, cgroup: Option<u64>, data: u64) -> Usage {
+        Usage {
+            set,
+            cgroup,
+            data,
+            others: 0,
+        }
+    }
+
+    #[test]
+    fn a_member_holds_and_restarts_with_all_that_a_leader_with_its_limit_accepts() {
+        for limit in (4..22).map(|power| MIB << power) {
+            for full in [usage(Some(limit), None, 0), usage(None, Some(limit), 0)] {
+                let data = full.capacity().unwrap();
+                let full = Usage { data, ..full };
+                assert!(data >= limit / 2);
+                assert_eq!(full.admit_write(4096, 4096).unwrap_err().what, Excess::Growth);
+                assert_eq!(full.admit_write(SMALL_TRANSACTION, 0), Ok(()));
+                assert_eq!(full.admit_received(data + MIB, data + MIB), Ok(()));
+                assert_eq!(full.admit_stored(data + MIB), Ok(()));
+                assert!(full.admit_received(limit, limit).is_err());
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_cgroup_refuses_a_large_update_or_a_start() {
+        let (set, cgroup) = (usage(Some(256 * MIB), None, 0), usage(None, Some(256 * MIB), 0));
+        assert_eq!(
+            (set.admit_write(100 * MIB, 0), set.admit_stored(900 * MIB)),
+            (Ok(()), Ok(()))
+        );
+        assert_eq!(cgroup.admit_write(100 * MIB, 0).unwrap_err().what, Excess::Transaction);
+        assert!(cgroup.admit_stored(250 * MIB).is_err());
+    }
+
+    #[test]
+    fn nodes_share_the_cgroup_and_a_setting_replaces_it() {
+        let shared = Usage {
+            others: 100 * MIB,
+            ..usage(None, Some(256 * MIB), 0)
+        };
+        assert_eq!(shared.capacity(), Some(76 * MIB));
+        for set in [Some(NONE), Some(8192 * MIB)] {
+            let free = Usage { set, ..shared };
+            assert_eq!(free.admit_write(500 * MIB, 500 * MIB), Ok(()));
+            assert_eq!(free.admit_received(500 * MIB, 900 * MIB), Ok(()));
+        }
+    }
+}

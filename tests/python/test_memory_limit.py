@@ -1,0 +1,240 @@
+"""A memory limit, set or that of a cgroup, refuses growth and kills nothing."""
+
+import logging
+import os
+import sqlite3
+import textwrap
+from contextlib import closing
+from pathlib import Path
+
+import libdqlitepy
+import pytest
+from support import free_address, run_python, start_node, wait_until
+
+MIB = 1 << 20
+LIMIT, CAPACITY = 16 * MIB, 8 * MIB
+FULL = 13
+TABLE = "CREATE TABLE t(a)"
+ROW = "INSERT INTO t VALUES (randomblob(500000))"
+
+
+def connect(node, database="a.db"):
+    return libdqlitepy.connect(node, database, autocommit=True)
+
+
+def metric(address, name):
+    lines = [line for line in libdqlitepy.metrics().splitlines() if f'address="{address}"' in line]
+    return next((int(line.split()[-1]) for line in lines if line.startswith(f"dqlitepy_node_{name}{{")), None)
+
+
+def refused(action, *arguments):
+    with pytest.raises(libdqlitepy.OperationalError, match="memory limit of 16 MiB") as error:
+        action(*arguments)
+    assert error.value.sqlite_errorcode == FULL
+
+
+def count(connection):
+    return connection.execute("SELECT count(*) FROM t").fetchone()[0]
+
+
+def fill(connection, rows):
+    connection.execute(TABLE)
+    for _ in range(rows):
+        connection.execute(ROW)
+
+
+@pytest.fixture
+def warnings(caplog):
+    libdqlitepy.log_to(logging.getLogger("memory"))
+    yield lambda: [record.getMessage() for record in caplog.records if "near its memory limit" in record.getMessage()]
+    libdqlitepy.log_to(None)
+
+
+def test_a_full_node_refuses_growth_and_does_everything_else(tmp_path, address, warnings):
+    with closing(start_node(address, tmp_path, memory_limit=LIMIT)) as node:
+        db = connect(node)
+        fill(db, 16)
+        assert len(wait_until(warnings)) == 1
+        refused(db.execute, ROW)
+        refused(connect(node, "other.db").execute, "CREATE TABLE t AS SELECT randomblob(500000)")
+        # This statement would never end.
+        refused(
+            db.execute, "INSERT INTO t WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i FROM n) SELECT zeroblob(9999) FROM n"
+        )
+        db.execute("BEGIN")
+        db.execute("DELETE FROM t WHERE rowid = 1")
+        db.execute("INSERT INTO t VALUES (randomblob(1000000))")
+        refused(db.execute, "COMMIT")
+        assert count(db) == 16
+        size = db.execute("PRAGMA page_count").fetchone()[0] * 4096
+        figures = [
+            metric(address, name) for name in ("data_bytes", "data_limit_bytes", "memory_limit_bytes", "memory_refusals_total")
+        ]
+        assert figures == [size, CAPACITY, LIMIT, 4]
+
+        db.execute("UPDATE t SET a = randomblob(500000)")
+        db.execute("DELETE FROM t WHERE rowid <= 8")
+        db.execute(ROW)  # into free pages
+        db.execute("VACUUM")
+        assert metric(address, "data_bytes") < 5 * MIB
+        other = connect(node, "other.db")
+        fill(other, 6)
+        refused(other.execute, "INSERT INTO t VALUES (randomblob(1000000))")
+        db.execute("DROP TABLE t")
+        for sql in ("BEGIN IMMEDIATE", "PRAGMA delete_database", "COMMIT"):
+            db.execute(sql)
+        other.execute("INSERT INTO t VALUES (randomblob(1000000))")
+        assert other.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+
+
+@pytest.mark.parametrize("snapshots", [None, (8, 8)], ids=["log", "snapshot"])
+def test_a_node_starts_above_a_limit_that_was_set_so_that_data_can_be_deleted(tmp_path, address, snapshots):
+    with closing(start_node(address, tmp_path, snapshots=snapshots, memory_limit=2**64 - 1)) as node:
+        fill(connect(node), 40)
+        assert metric(address, "memory_limit_bytes") is None
+    with closing(start_node(address, tmp_path, memory_limit=LIMIT)) as node:
+        db = connect(node)
+        refused(db.execute, ROW)
+        db.execute("DELETE FROM t WHERE rowid > 2")
+        db.execute("VACUUM")
+        db.execute(ROW)
+        assert count(db) == 3
+
+
+def test_a_restore_that_does_not_fit_changes_nothing(tmp_path, address):
+    file = sqlite3.connect(tmp_path / "large.db", isolation_level=None)
+    fill(file, 20)
+    file.close()
+    with closing(start_node(address, tmp_path / "node", memory_limit=LIMIT)) as node:
+        db = connect(node)
+        fill(db, 1)
+        refused(lambda: db.restore(tmp_path / "large.db", replace=True))
+        assert count(db) == 1
+
+
+def test_the_extension_takes_a_limit_and_reports_a_full_database(tmp_path, address):
+    code = """
+        import sqlite3, sys
+        import libdqlitepy
+        libdqlitepy.register_vfs()
+        db = sqlite3.connect(sys.argv[1], uri=True, isolation_level=None)
+        db.execute("CREATE TABLE t(a)")
+        try:
+            for _ in range(20):
+                db.execute("INSERT INTO t VALUES (randomblob(500000))")
+        except sqlite3.OperationalError as error:
+            print(error)
+        db.execute("DELETE FROM t WHERE rowid > 10")
+        db.execute("VACUUM")
+        db.execute("INSERT INTO t VALUES (randomblob(500000))")
+        print(db.execute("SELECT count(*) FROM t").fetchone()[0])
+    """
+    uri = f"file:{tmp_path}/a.db?vfs=dqlitepy&address={address}&dir={tmp_path}/node&memory_limit_mb=16"
+    assert run_python(textwrap.dedent(code), uri) == (0, "database or disk is full\n11\n", "")
+
+
+@pytest.mark.parametrize("snapshots", [None, (8, 8)], ids=["log", "snapshot"])
+def test_a_member_that_cannot_hold_the_data_fails_alone(tmp_path, snapshots):
+    addresses = [free_address() for _ in range(3)]
+
+    def start(number, **options):
+        return start_node(addresses[number], tmp_path / str(number), number + 1, snapshots, cluster=addresses, **options)
+
+    with closing(start(0)) as first, closing(start(1)), closing(start(2, memory_limit=LIMIT)) as small:
+        with libdqlitepy.Client(addresses) as client:
+            wait_until(lambda: [member.role_name for member in client.cluster()] == ["voter"] * 3, 30)
+        if snapshots:
+            small.stop()
+        db = connect(first)
+        fill(db, 60)
+        if snapshots:
+            try:
+                small.start()
+            except libdqlitepy.Error as error:  # the snapshot may arrive during the start
+                assert "memory limit" in str(error)
+        wait_until(
+            lambda: "does not fit into the node's memory limit of 16 MiB" in (small.state()["error"] or ""), 30, small.state
+        )
+        db.execute(ROW)
+        assert count(db) == 61
+        small.close()
+        with closing(start(2, memory_limit=256 * MIB)) as larger:
+            assert count(libdqlitepy.connect(larger, "a.db", read_mode="linearizable")) == 61
+
+
+@pytest.mark.parametrize("limit", [1, LIMIT - 1, -1, 2**64])
+def test_an_impossible_limit_is_refused(tmp_path, address, limit):
+    with pytest.raises(libdqlitepy.Error, match="memory.limit"):
+        libdqlitepy.Node(address, tmp_path, memory_limit=limit)
+
+
+class Cgroup:
+    """Two nested groups below this process's own. The outer one has the limit, and processes run in the inner one."""
+
+    def __init__(self):
+        groups = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
+        self.v1 = "memory" in groups
+        own = Path("/sys/fs/cgroup/memory" + groups["memory"] if self.v1 else "/sys/fs/cgroup" + groups.get("", "/"))
+        self.outer = own / f"dqlitepy-test-{os.getpid()}"
+        self.inner = self.outer / "inner"
+
+    def limit(self, megabytes):
+        (self.outer / ("memory.limit_in_bytes" if self.v1 else "memory.max")).write_text(str(megabytes * MIB))
+
+    def run(self, code, *arguments):
+        prelude = f"""
+            import os, sys
+            open("{self.inner}/cgroup.procs", "w").write(str(os.getpid()))
+            import libdqlitepy
+            from support import start_node
+        """
+        status, out, err = run_python(textwrap.dedent(prelude) + textwrap.dedent(code), *arguments, seconds=120)
+        assert status == 0, f"exit status {status}: {out}{err}"
+        return out
+
+
+@pytest.fixture
+def cgroup():
+    if len(Path("/proc/swaps").read_text().splitlines()) > 1:
+        pytest.skip("swap would add to the limit")
+    group = Cgroup()
+    try:
+        try:
+            group.outer.mkdir()
+            group.inner.mkdir()
+            group.limit(256)
+        except OSError as error:
+            pytest.skip(f"this process may not create a cgroup with a memory limit: {error}")
+        yield group
+    finally:
+        for folder in (group.inner, group.outer):
+            if folder.exists():
+                folder.rmdir()
+
+
+def test_a_cgroup_kills_nothing(tmp_path, address, cgroup):
+    code = """
+        try:
+            node = start_node(sys.argv[1], sys.argv[2])
+        except libdqlitepy.Error as error:
+            sys.exit(print(error))
+        db = libdqlitepy.connect(node, "a.db", autocommit=True)
+        db.execute("CREATE TABLE IF NOT EXISTS t(a)")
+        for sql in ("INSERT INTO t VALUES (randomblob(1000000))", "UPDATE t SET a = randomblob(1000000)"):
+            try:
+                for _ in range(300):
+                    db.execute(sql)
+            except libdqlitepy.OperationalError as error:
+                print(error)
+        for row in range(1, 60):
+            db.execute("UPDATE t SET a = randomblob(1000000) WHERE rowid = ?", (row,))
+        print(db.execute("SELECT count(*) FROM t").fetchone()[0], flush=True)
+        os._exit(0)
+    """
+    for _ in range(2):
+        growth, transaction, rows = cgroup.run(code, address, tmp_path).splitlines()
+        assert "the cgroup's memory limit of 256 MiB allows 176 MiB" in growth
+        assert "Write less in one transaction" in transaction
+        assert int(rows) == 184
+    cgroup.limit(128)
+    assert "does not fit into the cgroup's memory limit of 128 MiB" in cgroup.run(code, address, tmp_path)
