@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import large_data
 import run
 
 
@@ -131,6 +132,7 @@ def main():
     parser.add_argument("--settings-at", default="200", metavar="MEGABYTES")
     parser.add_argument("--tmpfs", action="store_true", help="instead of the disk")
     parser.add_argument("--out", default=run.TOP / "build/bench", type=Path)
+    large_data.add_options(parser)
     given = parser.parse_args()
     run.build_driver()
     place = run.Place(None, given.library)
@@ -147,7 +149,8 @@ def main():
         results = result_table(
             records(place, library, "results", place.fresh(where, "results"), *given.rows.split(",")))
         settings = [setting_row(place, library, where, name, given.settings_at) for name in SETTINGS]
-    except (run.Failed, subprocess.SubprocessError) as error:
+        targets = large_data.table(given, place.shm if given.tmpfs else place.base)
+    except (run.Failed, RuntimeError, subprocess.SubprocessError) as error:
         sys.exit(f"growth: {error}")
     finally:
         place.clean()
@@ -156,6 +159,7 @@ def main():
     given.out.mkdir(parents=True, exist_ok=True)
     given.out.joinpath("growth.md").write_text("\n".join([
         "# Growth", "", "Written by `make bench-growth`.", "", *[f"* {key}: {value}" for key, value in about.items()], "",
+        "Against the targets, each node in a process of its own:", "", targets, "",
         "With the size of the database, on one node, filled by statements of 1 MB; then another node joins, under writes:", "", markdown(SIZE, sizes), "",
         "With the number of connections from outside, one of them in use at a time:", "", markdown(CONNECTIONS, connections),
         "", "With the number of nodes, all in this one process and on its processors, the fourth and further ones stand-bys and",
