@@ -378,6 +378,8 @@ impl Engine {
                 "the engine does not say how raft stands: {reason}"
             )));
         }
+        let callbacks = self.callbacks.lock();
+        let callbacks = callbacks.as_ref();
         Ok(Status {
             leads: status.leads,
             blank: status.blank,
@@ -392,9 +394,8 @@ impl Engine {
             configuration: status.configuration,
             role: u64::try_from(status.role).ok(),
             databases: status.databases,
-            snapshot_failures: (self.callbacks.lock().as_ref())
-                .map_or(0, |it| it.snapshot_failures.load(Ordering::Relaxed)),
-            memory: (self.callbacks.lock().as_ref()).map_or_else(Default::default, |it| it.budget.figures()),
+            snapshot_failures: callbacks.map_or(0, |it| it.snapshot_failures.load(Ordering::Relaxed)),
+            memory: callbacks.map(|it| it.budget.figures()).unwrap_or_default(),
         })
     }
 
