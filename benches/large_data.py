@@ -282,6 +282,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 def table(given: argparse.Namespace, folder: Path) -> str:
     """Runs the measurements in a temporary folder below this one, and returns their Markdown table."""
     libraries = {"earlier": given.earlier, "library": given.library} if given.earlier else {"library": given.library}
+    parts: list[tuple[str, Callable[[Cluster, int, Figures], None], int, dict[str, tuple[str, str]]]]
     parts = [(f"{size} MB", large_database, int(size), LARGE) for size in given.large.split(",") if size]
     parts += [(f"{given.databases:,} databases, 1,024 descriptors", many_databases, given.databases, MANY)]
     parts += [("one writer on three nodes", three_nodes, given.writes, TAIL)]

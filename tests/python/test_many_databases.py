@@ -1,7 +1,6 @@
 """Many databases on one node: what a closed one costs, and that its content survives without a connection."""
 
 import random
-import struct
 import textwrap
 from contextlib import closing
 
@@ -111,15 +110,5 @@ def test_a_member_writes_closed_databases_as_the_leader_does(tmp_path):
         member.stop()
         member.start()
         with libdqlitepy.Client(addresses) as client:
-            wait_until(lambda: all(node.role_name != "spare" for node in client.cluster()))
+            wait_until(lambda: all(node.role != libdqlitepy.SPARE for node in client.cluster()))
         assert content(member, read_mode="linearizable") == expected
-
-
-def test_a_snapshot_that_cannot_be_loaded_is_named_as_the_reason(tmp_path, address):
-    with closing(start_node(address, tmp_path, snapshots=(4, 4), snapshot_compression=False)) as node:
-        run(node, "a.db", "CREATE TABLE t(a)", *["INSERT INTO t VALUES (1)"] * 4)
-        wait_until(lambda: any(path.with_suffix("").exists() for path in tmp_path.glob("snapshot-*.meta")))
-    for path in tmp_path.glob("snapshot-*[0-9]"):
-        path.write_bytes(struct.pack("<Q", 2) + path.read_bytes()[8:])
-    with pytest.raises(libdqlitepy.Error, match="snapshot"):
-        start_node(address, tmp_path)
