@@ -9,7 +9,7 @@ from pathlib import Path
 
 import libdqlitepy
 import pytest
-from support import free_address, run_python, start_node, wait_until
+from support import free_address, program, run_python, start_node, wait_until
 
 MIB = 1 << 20
 LIMIT, CAPACITY = 16 * MIB, 8 * MIB
@@ -142,7 +142,7 @@ def test_a_member_that_cannot_hold_the_data_fails_alone(tmp_path, snapshots):
 
     with closing(start(0)) as first, closing(start(1)), closing(start(2, memory_limit=LIMIT)) as small:
         with libdqlitepy.Client(addresses) as client:
-            wait_until(lambda: [member.role_name for member in client.cluster()] == ["voter"] * 3, 30)
+            wait_until(lambda: [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * 3, 30)
         if snapshots:
             small.stop()
         db = connect(first)
@@ -166,6 +166,12 @@ def test_a_member_that_cannot_hold_the_data_fails_alone(tmp_path, snapshots):
 def test_an_impossible_limit_is_refused(tmp_path, address, limit):
     with pytest.raises(libdqlitepy.Error, match="memory.limit"):
         libdqlitepy.Node(address, tmp_path, memory_limit=limit)
+
+
+def test_the_program_passes_its_limit_to_the_node(tmp_path, address):
+    for command in (["serve", tmp_path / "node"], ["marker", tmp_path / "a.db", "--dir", tmp_path / "node"]):
+        done = program.run(*command, "--address", address, "--memory-limit-mb", 15)
+        assert done.returncode != 0 and "the lowest is 16 MiB" in done.stderr, done.stderr
 
 
 class Cgroup:

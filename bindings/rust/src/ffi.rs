@@ -141,6 +141,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_node_set_standbys(handle: u64, standbys: c_uint) -> c_int;
     pub(crate) fn dqlitepy_node_set_failure_domain(handle: u64, domain: u64) -> c_int;
     pub(crate) fn dqlitepy_node_set_weight(handle: u64, weight: u64) -> c_int;
+    pub(crate) fn dqlitepy_node_set_memory_limit(handle: u64, bytes: u64) -> c_int;
     pub(crate) fn dqlitepy_node_set_bootstrap(handle: u64, mode: c_int) -> c_int;
     pub(crate) fn dqlitepy_node_set_cluster_id(handle: u64, cluster_id: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_node_set_snapshot_params(handle: u64, threshold: c_uint, trailing: c_uint, strategy: c_int) -> c_int;

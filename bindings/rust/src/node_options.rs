@@ -59,6 +59,12 @@ impl Node {
         check(unsafe { ffi::dqlitepy_node_set_failure_domain(self.handle, domain) })
     }
 
+    /// Sets the bytes of memory that the node may use, at least 16 MiB. 0 (default): the limit of the cgroup; `u64::MAX`: no limit.
+    pub fn set_memory_limit(&self, bytes: u64) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_memory_limit(self.handle, bytes) })
+    }
+
     /// Sets the weight (default: 0). Lighter nodes are promoted first.
     pub fn set_weight(&self, weight: u64) -> Result<()> {
         // SAFETY: the function takes any numbers.

@@ -33,6 +33,9 @@ pub(crate) struct MarkerOptions {
     /// When a node with an empty directory creates a cluster [default: unanimous]
     #[arg(long, value_name = "MODE", requires = "address", value_parser = ["unanimous", "auto", "never", "force"])]
     bootstrap: Option<String>,
+    /// Memory limit of the node in MiB [default: that of the cgroup]
+    #[arg(long, value_name = "MIB", requires = "address")]
+    memory_limit_mb: Option<u64>,
     /// linearizable, bounded:MS or leader [default: linearizable]
     #[arg(long, value_name = "MODE", value_parser = read_mode)]
     read_mode: Option<String>,
@@ -72,6 +75,7 @@ impl MarkerOptions {
             ("cluster", self.cluster.clone()),
             ("bind", self.bind.clone()),
             ("bootstrap", self.bootstrap.clone()),
+            ("memory_limit_mb", self.memory_limit_mb.map(|it| it.to_string())),
             ("read_mode", self.read_mode.clone()),
             ("timeout_ms", self.timeout_ms.map(|ms| ms.to_string())),
             ("tls_cert", file(&self.tls_cert)?),
@@ -100,6 +104,9 @@ impl Marker {
         let node = Node::new(dqlitepy::generate_node_id(address)?, address, &dir, &[cluster])?;
         if let Some(bind) = self.get("bind") {
             node.set_bind_address(bind)?;
+        }
+        if let Some(megabytes) = self.get("memory_limit_mb").and_then(|it| it.parse::<u64>().ok()) {
+            node.set_memory_limit(megabytes.saturating_mul(1 << 20))?;
         }
         node.set_bootstrap(match self.get("bootstrap") {
             Some("auto") => Bootstrap::Auto,

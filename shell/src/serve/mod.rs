@@ -101,6 +101,9 @@ fn create(options: &Serve, address: &str) -> Result<Node> {
     if let Some(domain) = options.failure_domain {
         node.set_failure_domain(domain)?;
     }
+    if let Some(megabytes) = options.memory_limit_mb {
+        node.set_memory_limit(megabytes.saturating_mul(1 << 20))?;
+    }
     Ok(node)
 }
 

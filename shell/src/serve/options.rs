@@ -35,6 +35,9 @@ pub(crate) struct Serve {
     /// Nodes that can fail together have the same number [default: 0]
     #[arg(long, env = "DQLITEPY_FAILURE_DOMAIN")]
     pub(crate) failure_domain: Option<u64>,
+    /// Memory limit of the node in MiB [default: that of the cgroup]
+    #[arg(long, value_name = "MIB", env = "DQLITEPY_MEMORY_LIMIT_MB")]
+    pub(crate) memory_limit_mb: Option<u64>,
     /// Serve /metrics, /livez, /healthz and /readyz by HTTP: a port, which listens on loopback only, or an address
     #[arg(long, value_name = "PORT", env = "DQLITEPY_HTTP")]
     pub(crate) http: Option<String>,

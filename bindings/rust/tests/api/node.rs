@@ -21,6 +21,7 @@ fn options_reach_the_node() -> TestResult {
             node.set_standbys(0),
             node.set_failure_domain(3),
             node.set_weight(4),
+            node.set_memory_limit(1 << 30),
             node.set_network_latency(Duration::from_millis(300)),
             node.set_timeout(minute),
             node.set_busy_timeout(minute),
