@@ -69,14 +69,20 @@ impl PagedSession {
         self.session.is_inside()
     }
 
-    /// Asks for a state that is as new as the read mode demands, and for its differences from `known`.
+    /// Asks for a state that is as new as the read mode demands, and for its differences from `known`. `learn` is not called if
+    /// the node runs in this process and `known` is as new as its answer would be.
     pub(crate) fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let Position { lineage, index, term } = known;
         let (request, read) = (Request::Version { lineage, index, term }, &self.read);
         // An earlier user may have lost the write lock with the connection.
         self.session.take_back(deadline);
-        self.session
-            .run(read, deadline, |session| ask(session, &request, read, learn, deadline))
+        self.session.run(read, deadline, |session| {
+            let needs_lease = !session.is_on_copy();
+            match session.conn()?.unchanged_version(needs_lease) {
+                Some(applied) if applied <= index => Ok(()),
+                _ => ask(session, &request, read, learn, deadline),
+            }
+        })
     }
 
     /// The same for the newest state, with the write lock. Fails with SQLITE_BUSY if another writer keeps it for too long.
@@ -233,15 +239,18 @@ fn ask(
     } else {
         Source::Leader
     };
-    match session
-        .conn()?
+    let conn = session.conn()?;
+    let update = match conn
         .call(request, deadline)
         .map_err(|broken| ended(statement, broken))?
     {
-        Response::Version(update) => learn(source, &update),
+        Response::Version(update) => update,
         Response::Failure { code, message } => return Err(refused(statement, code, message)),
         other => return Err(senseless(statement, request.name(), &other)),
-    }
+    };
+    learn(source, &update);
+    let index = update.position.index;
+    conn.note_version(index);
     Ok(())
 }
 

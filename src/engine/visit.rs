@@ -195,6 +195,14 @@ impl Path {
         };
         asked.then_some(room)
     }
+
+    /// Returns the last entry that the node has applied, if that is known without a request; with `needs_lease` only on the leader.
+    pub(crate) fn settled(&self, needs_lease: bool) -> Option<u64> {
+        let node = self.engine.node.read();
+        let Raw(raw) = (*node)?;
+        // SAFETY: the lock keeps the node from being stopped.
+        Some(unsafe { sys::glue_node_settled(raw.as_ptr(), needs_lease) }).filter(|index| *index != 0)
+    }
 }
 
 impl Drop for Path {

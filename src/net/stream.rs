@@ -40,6 +40,8 @@ pub(crate) trait Shortcut: Send + Sync {
     /// of the answer are there; what they lack comes by the stream. `sent` is the number of bytes that went by the stream
     /// before: the other end begins only if it has read them all. `socket` is this end of the stream.
     fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize>;
+    /// Returns the last entry that the other end has applied, if that is known without a request; with `needs_lease` only on the leader.
+    fn settled(&self, needs_lease: bool) -> Option<u64>;
 }
 
 /// A connection. One thread reads or writes at a time; any thread may wake it.
@@ -315,6 +317,11 @@ impl Stream {
 
     pub(crate) fn has_shortcut(&self) -> bool {
         self.shortcut.is_some()
+    }
+
+    /// See [`Shortcut::settled`].
+    pub(crate) fn settled(&self, needs_lease: bool) -> Option<u64> {
+        self.shortcut.as_ref()?.settled(needs_lease)
     }
 
     /// A whole request by the shortcut, if there is one and it is open; see [`Shortcut::ask`]. Nothing that was sent before

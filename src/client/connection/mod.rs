@@ -41,6 +41,8 @@ pub(crate) struct Conn {
     /// Requests in `out`, and those that were sent, perhaps in part, since the last `count_from_here`.
     requests_queued: u64,
     requests_sent: u64,
+    /// The index in the node's last answer with a version; 0: there was none.
+    version: u64,
 }
 
 /// Whom a connection leads to as the leader, and who can tell whether it still is.
@@ -124,6 +126,7 @@ impl Conn {
             most: limits::RESPONSE,
             requests_queued: 0,
             requests_sent: 0,
+            version: 0,
         }
     }
 
@@ -231,6 +234,16 @@ impl Conn {
     /// The number of the last request that was sent.
     pub(crate) fn requests_sent(&self) -> u64 {
         self.requests_sent
+    }
+
+    /// Remembers the index in an answer with a version.
+    pub(crate) fn note_version(&mut self, index: u64) {
+        self.version = index;
+    }
+
+    /// Returns that index if the node runs in this process and has applied nothing since; with `needs_lease` only if it still leads.
+    pub(crate) fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
+        self.stream.settled(needs_lease).filter(|index| *index == self.version)
     }
 
     /// How many bytes wait to be sent.

@@ -85,8 +85,8 @@ impl Session {
 
     /// Whatever is left of a transaction that nobody else knows is gone afterwards, also what the session remembers of it.
     pub(in crate::db) fn take_back(&mut self, deadline: Instant) {
-        let rollback = statements("ROLLBACK").next();
-        if self.in_transaction() && rollback.is_none_or(|rollback| self.exec(&rollback, deadline).is_err()) {
+        let rollback = || statements("ROLLBACK").next();
+        if self.in_transaction() && rollback().is_none_or(|rollback| self.exec(&rollback, deadline).is_err()) {
             self.disconnect();
             self.transaction = Transaction::None;
         }

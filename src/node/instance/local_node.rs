@@ -16,6 +16,10 @@ impl Shortcut for DirectPath {
     fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize> {
         self.0.ask(socket, sent, request, answer)
     }
+
+    fn settled(&self, needs_lease: bool) -> Option<u64> {
+        self.0.settled(needs_lease)
+    }
 }
 
 /// The way to the engine for sessions of this process. It does not keep the node running.
