@@ -39,7 +39,7 @@ impl Output<'_> {
 /// Describes the state `now` and its changes after the entry `since`, which is 0 if it is not known. Returns the answer's size.
 pub(crate) fn describe(record: &Record, since: u64, now: Position, current: Current, room: &mut [u8]) -> usize {
     let mut out = Output { room, size: 0 };
-    let changed = record.changed(since, MOST_LISTED).filter(|_| since != 0);
+    let changed = (since != 0).then(|| record.changed(since, MOST_LISTED)).flatten();
     let count = changed.as_ref().map_or(UNKNOWN, |numbers| numbers.len() as u64);
     let numbers = changed.unwrap_or_default();
     let sent = if numbers.len() <= MOST_SENT { numbers.len() } else { 0 };

@@ -1,6 +1,7 @@
 //! Keeps the earlier content of changed pages, so that a reader's snapshot is only an index of the log and holds no lock.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 
 use super::{Field, PAGE_SIZE, Page};
 use crate::net::fork;
@@ -23,6 +24,15 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    fn new(lineage: u64, oldest: u64) -> Self {
+        Self {
+            lineage,
+            oldest,
+            changes: VecDeque::new(),
+            before: HashMap::new(),
+        }
+    }
+
     /// The last entry that may have changed the database, up to `applied`.
     pub(crate) fn last_change(&self, applied: u64) -> u64 {
         let last = self.changes.iter().rev().find(|(index, _)| *index <= applied);
@@ -60,35 +70,42 @@ impl Record {
     }
 }
 
-/// The records of one node, by the names of the databases.
+/// The records of one node.
 #[derive(Default)]
-pub(crate) struct Undo(HashMap<Box<[u8]>, Record>);
+pub(crate) struct Undo {
+    /// By the names of the databases.
+    records: HashMap<Arc<[u8]>, Record>,
+    /// The database of each kept page, in the order of the log. The oldest pages go first, so that idle databases do not shorten the
+    /// record of a busy one.
+    order: VecDeque<Arc<[u8]>>,
+}
 
 impl Undo {
     /// Returns a database's record, which begins after the entry `applied` if there is none yet.
     pub(crate) fn open(&mut self, database: &[u8], applied: u64) -> Option<&Record> {
-        if !self.0.contains_key(database) {
-            let record = Record {
-                lineage: fork::random().max(1),
-                oldest: applied,
-                changes: VecDeque::new(),
-                before: HashMap::new(),
-            };
-            self.0.insert(database.into(), record);
+        if !self.records.contains_key(database) {
+            let record = Record::new(fork::random().max(1), applied);
+            self.records.insert(database.into(), record);
         }
         self.get(database)
     }
 
     pub(crate) fn get(&self, database: &[u8]) -> Option<&Record> {
-        self.0.get(database)
+        self.records.get(database)
     }
 
     /// Ends the record of one database, or of all.
     pub(crate) fn forget(&mut self, database: Option<&[u8]>) {
         match database {
-            Some(database) => drop(self.0.remove(database)),
-            None => self.0.clear(),
+            Some(database) => drop(self.remove(database)),
+            None => *self = Self::default(),
         }
+    }
+
+    fn remove(&mut self, database: &[u8]) -> Option<(Arc<[u8]>, Record)> {
+        let (name, record) = self.records.remove_entry(database)?;
+        self.order.retain(|other| !Arc::ptr_eq(other, &name));
+        Some((name, record))
     }
 
     /// Call it before the entry `index` writes these pages. `first` is the new page 1, if that is among them.
@@ -100,7 +117,9 @@ impl Undo {
         first: Option<&Page>,
         current: Current,
     ) {
-        let Some(record) = self.0.get(database) else { return };
+        let Some(record) = self.records.get(database) else {
+            return;
+        };
         // An entry with several transactions comes once with all pages, and then without any. An attempt may be repeated.
         if record.changes.back().is_some_and(|(last, _)| *last == index) || record.oldest == index {
             return;
@@ -125,18 +144,20 @@ impl Undo {
 
     /// Returns None if memory is short.
     fn add(&mut self, database: &[u8], index: u64, numbers: &[u32], pages: &[Option<&Page>]) -> Option<()> {
-        let kept: usize = self.0.values().map(|record| record.changes.len()).sum();
         let mut unused = Vec::new();
-        for _ in MOST_KEPT..kept + numbers.len() {
-            let largest = self.0.values_mut().max_by_key(|record| record.changes.len())?;
-            unused.push(largest.drop_oldest()?);
+        for _ in MOST_KEPT..self.order.len() + numbers.len() {
+            let oldest = self.order.pop_front()?;
+            unused.push(self.records.get_mut(&oldest)?.drop_oldest()?);
         }
-        let record = self.0.get_mut(database)?;
+        let name = Arc::clone(self.records.get_key_value(database)?.0);
+        let record = self.records.get_mut(database)?;
+        self.order.try_reserve(numbers.len()).ok()?;
         record.changes.try_reserve(numbers.len()).ok()?;
         record.before.try_reserve(numbers.len()).ok()?;
         for (number, page) in numbers.iter().zip(pages) {
             let mut copy = unused.pop().or_else(super::new_page)?;
             *copy = *page.unwrap_or(&[0; PAGE_SIZE]);
+            self.order.push_back(Arc::clone(&name));
             record.changes.push_back((index, *number));
             record.before.entry(*number).or_default().push_back((index, copy));
         }
@@ -145,8 +166,8 @@ impl Undo {
 
     /// Gives up all states before the entry `index`.
     fn restart(&mut self, database: &[u8], index: u64) {
-        if let Some(record) = self.0.get_mut(database) {
-            (record.oldest, record.changes, record.before) = (index, VecDeque::new(), HashMap::new());
+        if let Some((name, record)) = self.remove(database) {
+            self.records.insert(name, Record::new(record.lineage, index));
         }
     }
 }
@@ -217,5 +238,18 @@ mod tests {
             assert!(record.changes.len() <= MOST_KEPT);
             assert_eq!((record.oldest, record.last_change(index)), (oldest, index));
         }
+    }
+
+    #[test]
+    fn idle_databases_do_not_shorten_the_record_of_a_busy_one() {
+        let (mut undo, half) = (Undo::default(), (2..2 + MOST_KEPT as u64 / 2).collect::<Vec<_>>());
+        let current = |numbers: &[u32]| vec![None; numbers.len()];
+        for (index, database) in (1..).zip([b"x", b"y", b"z", b"a", b"a"]) {
+            undo.open(database, 0);
+            undo.keep(database, index, &half, None, &current);
+            undo.forget(Some(b"y"));
+        }
+        let oldest = [b"x", b"z", b"a"].map(|database| undo.get(database).unwrap().oldest);
+        assert_eq!((oldest, undo.order.len()), ([1, 3, 0], MOST_KEPT));
     }
 }
