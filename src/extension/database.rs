@@ -99,6 +99,14 @@ impl Database {
         Ok(Session(Box::new(session), route))
     }
 
+    /// Replaces a session whose node has ended. The new one does not have the write lock.
+    pub(super) fn renew(&self, session: &mut Session) -> Result<()> {
+        if self.keeper.has_ended(session.1) {
+            *session = self.take_session(self.deadline())?;
+        }
+        Ok(())
+    }
+
     pub(super) fn keep_session(&self, session: Session) {
         let mut idle = self.idle.lock();
         if idle.len() < limits::SPARES {

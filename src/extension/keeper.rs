@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use super::settings::{Cluster, NodeSettings};
-use crate::client::Connector;
+use crate::client::{Connector, Wake};
 use crate::engine;
 use crate::error::{Error, Kind, Result};
 use crate::log;
@@ -32,6 +32,8 @@ pub(super) struct Keeper {
     decided: Condvar,
     /// Counts the changes of `route`, after which sessions are made anew.
     changes: AtomicU64,
+    /// That number after this process's node has ended last.
+    ended: AtomicU64,
 }
 
 impl Keeper {
@@ -55,6 +57,7 @@ impl Keeper {
             route: Mutex::new(None),
             decided: Condvar::new(),
             changes: AtomicU64::new(0),
+            ended: AtomicU64::new(0),
         });
         keeper.begin()?;
         all.push(Arc::clone(&keeper));
@@ -63,6 +66,11 @@ impl Keeper {
 
     pub(super) fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
+    }
+
+    /// Whether this process's node has ended since `changes` returned `route`.
+    pub(super) fn has_ended(&self, route: u64) -> bool {
+        route < self.ended.load(Ordering::Acquire)
     }
 
     pub(super) fn connector(&self, deadline: Instant) -> Result<Arc<Connector>> {
@@ -82,6 +90,11 @@ impl Keeper {
         *self.route.lock() = Some(route);
         self.changes.fetch_add(1, Ordering::AcqRel);
         self.decided.notify_all();
+    }
+
+    fn fall_back(&self, client: &Arc<Connector>) {
+        self.set(Ok(Arc::clone(client)));
+        self.ended.store(self.changes(), Ordering::Release);
     }
 
     fn begin(self: &Arc<Self>) -> Result<()> {
@@ -112,7 +125,7 @@ impl Keeper {
     }
 
     /// The lock on the directory itself elects the process. The engine's own lock comes too late for that: after the port.
-    fn keep(&self, node: &Node, directory: &File, client: &Arc<Connector>) {
+    fn keep(self: &Arc<Self>, node: &Node, directory: &File, client: &Arc<Connector>) {
         // Where directories cannot be locked, the processes compete for the engine's lock.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {
             self.set(Ok(Arc::clone(client)));
@@ -122,7 +135,7 @@ impl Keeper {
         loop {
             if !node.is_held_elsewhere() {
                 is_client = false;
-                self.run(node);
+                self.run(node, client);
             } else if !std::mem::replace(&mut is_client, true) {
                 // A program that does not use the extension, such as `dqlitepy serve`, runs the node.
                 self.set(Ok(Arc::clone(client)));
@@ -131,25 +144,40 @@ impl Keeper {
         }
     }
 
-    /// Returns when the node has failed, or has not started.
-    fn run(&self, node: &Node) {
-        let started = node.start().and_then(|()| node.connector());
-        let error = match started {
-            Ok(connector) => {
-                self.set(Ok(connector));
-                loop {
-                    thread::sleep(PAUSE);
-                    if let Err(error) = node.connector() {
-                        let _ = node.stop();
-                        break error;
-                    }
-                }
-            }
+    /// Returns when the node has ended, or has not started.
+    fn run(self: &Arc<Self>, node: &Node, client: &Arc<Connector>) {
+        match node.start().and_then(|()| node.connector()) {
+            Ok(connector) => self.set(Ok(connector)),
             Err(_) if node.is_held_elsewhere() => return,
-            Err(error) => error,
-        };
-        log::error(format_args!("the node of the SQLite extension does not run: {error}"));
-        self.set(Err(error.at("the node does not run")));
+            Err(error) => {
+                log::error(format_args!("the node of the SQLite extension does not run: {error}"));
+                return self.set(Err(error.at("the node does not run")));
+            }
+        }
+        let fallback = Fallback(Arc::clone(self), Arc::clone(client));
+        let mut runs = node.at_end(Box::new(fallback)).inspect_err(|_| self.fall_back(client));
+        while runs.is_ok() {
+            thread::sleep(PAUSE);
+            runs = node.connector().map(drop);
+        }
+        if let Err(error) = runs {
+            log::error(format_args!("the node of the SQLite extension has ended: {error}"));
+        }
+        let _ = node.stop();
+    }
+}
+
+/// Makes the process a client as soon as its node ends. Another handle may start a new node before the keeper looks again, and the
+/// old node's connector never finds that one.
+struct Fallback(Arc<Keeper>, Arc<Connector>);
+
+impl Wake for Fallback {
+    fn wake(&self) {
+        self.0.fall_back(&self.1);
+    }
+
+    fn is_alive(&self) -> bool {
+        true
     }
 }
 

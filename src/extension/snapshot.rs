@@ -66,6 +66,7 @@ impl Snapshot {
 
     /// Takes the write lock, if the database is still in this state.
     pub(super) fn lock(&mut self, database: &Database, wait: Wait) -> Result<()> {
+        database.renew(&mut self.session)?;
         let (known, mut newest) = (self.state, None);
         let mut learn = |source, update: &Update<'_>| {
             let state = database.cache.lock().learn(&known, source, update);
@@ -105,6 +106,7 @@ impl Snapshot {
         {
             return Ok(());
         }
+        database.renew(&mut self.session)?;
         let (next, last_count) = self.read_ahead;
         // A scan of a table meets the inner pages of its tree out of order, and skips them later.
         let is_scan = (next..next.saturating_add(4)).contains(&number);

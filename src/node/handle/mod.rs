@@ -375,6 +375,11 @@ impl Node {
         self.call(|running| Ok(Arc::clone(&running.connector)))
     }
 
+    /// Calls `wake` when the running node fails or any handle stops it.
+    pub(crate) fn at_end(&self, wake: Box<dyn client::Wake>) -> Result<()> {
+        self.call(|running| running.wake.watch(wake))
+    }
+
     /// Returns the way to the cluster while another process runs this node.
     pub(crate) fn outside_connector(&self) -> Result<Connector> {
         let config = tls_settings::decide(&self.config.lock())?;
