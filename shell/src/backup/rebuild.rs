@@ -3,6 +3,9 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
+use std::panic::resume_unwind;
+use std::sync::mpsc;
+use std::thread;
 
 use super::codec::{Decoded, Identities, StoredFile};
 use super::format::{HistoryId, Kind, PAGE, PageHashes, Step};
@@ -146,12 +149,21 @@ fn output_failed(error: io::Error) -> Failure {
 
 impl Database<'_> {
     fn read_full_copy(&mut self, content: &mut dyn Read, pages: u32) -> Decoded {
-        let mut buffer = vec![0; RUN as usize * PAGE];
-        for before in (0..pages).step_by(RUN as usize) {
-            let run = &mut buffer[..RUN.min(pages - before) as usize * PAGE];
-            content.read_exact(run)?;
-            self.write(before + 1, run)?;
-        }
+        // Hashing and writing take about as long as decoding, so another thread does that.
+        let (send, runs) = mpsc::sync_channel::<(u32, Vec<u8>)>(2);
+        thread::scope(|scope| -> Decoded {
+            let write = move || runs.into_iter().try_for_each(|(first, run)| self.write(first, &run));
+            let writer = thread::Builder::new().spawn_scoped(scope, write).map_err(output_failed)?;
+            for before in (0..pages).step_by(RUN as usize) {
+                let mut run = vec![0; RUN.min(pages - before) as usize * PAGE];
+                content.read_exact(&mut run)?;
+                if send.send((before + 1, run)).is_err() {
+                    break;
+                }
+            }
+            drop(send);
+            Ok(writer.join().unwrap_or_else(|panic| resume_unwind(panic))?)
+        })?;
         match content.read(&mut [0])? {
             0 => Ok(()),
             _ => Err(io::Error::other("it has more pages than its name states").into()),

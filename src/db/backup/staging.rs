@@ -5,7 +5,7 @@ use crate::db::backup::Task;
 use crate::db::session::failure::code;
 use crate::error::{Error, Kind, Result};
 use crate::pages::PAGE_SIZE;
-use crate::wire::{Request, Response};
+use crate::wire::{Request, Response, When};
 
 /// The flag of COMMIT_PAGES for pages that do not continue the database's history.
 const REPLACES: u64 = 1;
@@ -13,19 +13,37 @@ const REPLACES: u64 = 1;
 /// Pages that the leader holds for one connection. Dropping it rolls the transaction back.
 pub(super) struct Staging {
     conn: Conn,
+    /// The answer to the last request is outstanding, so that the caller prepares further pages while the leader stores these.
+    awaits_answer: bool,
 }
 
 impl Staging {
     /// Takes over the task's connection, which has the write lock.
     pub(super) fn begin(task: &mut Task<'_>) -> Result<Self> {
-        task.take_connection().map(|conn| Self { conn })
+        Ok(Self {
+            conn: task.take_connection()?,
+            awaits_answer: false,
+        })
     }
 
-    /// Sends consecutive pages, whose numbers are higher than all before.
+    /// Sends consecutive pages, whose numbers are higher than all before. If the leader refuses them, the next call fails.
     pub(super) fn add(&mut self, task: &Task<'_>, first: u32, pages: &[u8]) -> Result<()> {
         let numbers = (u64::from(first)..).take(pages.len() / PAGE_SIZE);
         let numbers = &numbers.flat_map(u64::to_le_bytes).collect::<Vec<u8>>();
-        match self.conn.call(&Request::Stage { numbers, pages }, task.deadline()) {
+        let queued = self.conn.queue(&Request::Stage { numbers, pages }, When::Always);
+        queued.map_err(|broken| task.broken(broken))?;
+        self.await_answer(task)?;
+        self.awaits_answer = true;
+        self.conn
+            .flush("STAGE", task.deadline())
+            .map_err(|broken| task.broken(broken))
+    }
+
+    fn await_answer(&mut self, task: &Task<'_>) -> Result<()> {
+        if !std::mem::take(&mut self.awaits_answer) {
+            return Ok(());
+        }
+        match self.conn.answer("STAGE", task.deadline()) {
             Ok(Response::Empty) => Ok(()),
             other => Err(task.failure("STAGE", other)),
         }
@@ -33,6 +51,7 @@ impl Staging {
 
     /// Fails with `Kind::Unknown` if the pages may have been committed.
     pub(super) fn commit(mut self, task: &Task<'_>) -> Result<()> {
+        self.await_answer(task)?;
         let answer = self.conn.call(
             &Request::CommitPages {
                 flags: REPLACES,
