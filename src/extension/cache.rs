@@ -1,4 +1,4 @@
-//! The pages of one database that the connections of a process share. A commit drops only the pages that it has changed.
+//! Caches the pages of one database for all connections of a process. A commit drops only the pages that it has changed.
 
 use crate::db::Source;
 use crate::pages::{PAGE_SIZE, Page, Position, new_page};

@@ -1,4 +1,4 @@
-//! What the connections of a process to one database share: the page cache and idle sessions.
+//! Holds what a process's connections to one database share: the page cache and idle sessions.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;

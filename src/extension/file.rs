@@ -1,4 +1,5 @@
-//! The database file that the host's SQLite sees: one with a rollback journal, whose writes stay here until the commit.
+//! Implements the database file that the host's SQLite sees: it has a rollback journal, and its writes stay here until the
+//! commit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! One connection's view of a database while it has a lock of SQLite: a fixed state, and perhaps the cluster's write lock.
+//! Holds one connection's fixed state of a database while SQLite locks it, and the cluster's write lock for a writer.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A valid database without tables in which all pages are free, whatever they hold.
+//! Builds a valid database without tables in which all pages are free, whatever they hold.
 //!
 //! A large restore fills the free pages in several commits and replaces page 1 with the last one. Until then every reader,
 //! snapshot and backup sees an empty database that passes `integrity_check`.

@@ -1,4 +1,4 @@
-//! The header at the beginning of page 1, as sqlite.org/fileformat2.html describes it in section 1.3.
+//! Reads and writes the header at the beginning of page 1 (sqlite.org/fileformat2.html, section 1.3).
 
 use super::{LOCK_PAGE, Page};
 

@@ -1,4 +1,4 @@
-//! Rules for databases as sequences of pages, without I/O: what a commit of pages may contain, and which pages have changed.
+//! Decides, without I/O, what a commit of pages may contain and which pages have changed.
 
 mod answers;
 mod commit;

@@ -104,7 +104,7 @@ struct Request {
     id: u64,
     lane: u64,
     work: Work,
-    reins: Arc<Cancellation>,
+    cancellation: Arc<Cancellation>,
     queue: Arc<QueueState>,
 }
 
@@ -222,8 +222,8 @@ impl State {
         let meant = |pending: &&Pending| meant(pending) && !pending.closes;
         // All of them before the first is taken out: its place would be free, and what stood behind it would run without it.
         for pending in self.pending.values().filter(meant) {
-            if let Completer::Thread(reins) = &pending.by {
-                reins.pull();
+            if let Completer::Thread(cancellation) = &pending.by {
+                cancellation.request();
             }
         }
         POOL.get()
@@ -250,7 +250,7 @@ impl QueueState {
             return;
         };
         let outcome = match &pending.by {
-            Completer::Thread(reins) => reins.judge(outcome),
+            Completer::Thread(cancellation) => cancellation.explain(outcome),
             Completer::Change(_) => outcome,
         };
         self.put(state, pending.token, outcome);
@@ -281,7 +281,7 @@ impl Place {
         let request = Request {
             id,
             lane: work.session().map_or(ALONE | id, |session| Arc::as_ptr(session) as u64),
-            reins: Arc::new(Cancellation::of(&work)),
+            cancellation: Arc::new(Cancellation::of(&work)),
             work,
             queue: Arc::clone(&queue),
         };
@@ -364,7 +364,7 @@ impl Request {
         Pending {
             token,
             closes: self.work.closes(),
-            by: Completer::Thread(Arc::clone(&self.reins)),
+            by: Completer::Thread(Arc::clone(&self.cancellation)),
         }
     }
 }
@@ -379,8 +379,8 @@ impl Task for Request {
     }
 
     fn run(self) {
-        let (work, reins) = (self.work, &self.reins);
-        let outcome = catch_unwind(AssertUnwindSafe(|| work.run(reins))).unwrap_or_else(|_| {
+        let (work, cancellation) = (self.work, &self.cancellation);
+        let outcome = catch_unwind(AssertUnwindSafe(|| work.run(cancellation))).unwrap_or_else(|_| {
             Err(Error::internal(
                 "a bug in libdqlitepy: a request panicked; please report it",
             ))

@@ -13,7 +13,7 @@ use crate::testing::Dir;
 use crate::testing::{free_address, quickly};
 
 const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
-const PATIENCE: Duration = Duration::from_secs(30);
+const DEADLINE: Duration = Duration::from_secs(30);
 
 struct Fixture {
     node: Arc<Node>,
@@ -59,7 +59,7 @@ fn next(queue: &Queue) -> Completion {
     let epoll = Epoll::new().unwrap();
     epoll.add(&queue.0.ready, 0, Interest::READ_LEVEL).unwrap();
     let mut events = Events::with_capacity(1);
-    epoll.wait(&mut events, Some(PATIENCE)).unwrap();
+    epoll.wait(&mut events, Some(DEADLINE)).unwrap();
     assert_eq!(events.len(), 1, "nothing has come");
     queue
         .poll(1)
@@ -170,7 +170,7 @@ fn running(queue: &Queue, session: &Arc<SharedSession>, token: u64, work: Work) 
 }
 
 fn until(ready: impl Fn() -> bool) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + DEADLINE;
     while !ready() {
         assert!(Instant::now() < until);
         thread::sleep(Duration::from_millis(1));
@@ -416,7 +416,7 @@ fn threads_come_up_to_a_cap_beyond_it_for_the_urgent_and_leave() {
     let first: Vec<u64> = begun.iter().take(limits::QUEUE_THREADS).collect();
     pool.push(step(5000, 5000, true)).unwrap();
     // Nothing else had begun, so this is the next that does.
-    assert_eq!(begun.recv_timeout(PATIENCE), Ok(5000));
+    assert_eq!(begun.recv_timeout(DEADLINE), Ok(5000));
     assert_eq!(pool.threads(), limits::QUEUE_THREADS + 1);
     let remove = |id| pool.remove(|step| step.id == id).len();
     assert_eq!((remove(lanes + 3), remove(lanes + 3), remove(3)), (1, 0, 0));
@@ -427,13 +427,13 @@ fn threads_come_up_to_a_cap_beyond_it_for_the_urgent_and_leave() {
         let at = |id| order.iter().position(|it| *it == id).unwrap();
         assert!(at(lane) < at(lane + lanes));
     }
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + DEADLINE;
     while pool.threads() > 0 {
         assert!(Instant::now() < until, "{} threads stay", pool.threads());
         thread::sleep(Duration::from_millis(5));
     }
     pool.push(step(1, 1, false)).unwrap();
-    assert_eq!(begun.recv_timeout(PATIENCE), Ok(1));
+    assert_eq!(begun.recv_timeout(DEADLINE), Ok(1));
 }
 
 #[test]
@@ -458,7 +458,7 @@ fn urgent_tasks_take_no_thread_from_the_others() {
         all * (all - 1) / 2
     );
     pool.push(step(all, false)).unwrap();
-    assert_eq!(begun.recv_timeout(PATIENCE), Ok(all));
+    assert_eq!(begun.recv_timeout(DEADLINE), Ok(all));
 }
 
 /// The sessions that had all threads go on with what others wait for.
@@ -484,6 +484,6 @@ fn who_waits_gets_the_thread_that_an_urgent_task_does_not_count_for() {
     }
     assert_eq!(begun.iter().take(limits::QUEUE_THREADS).max(), Some(all - 1));
     drop(shut);
-    let waits = || begun.recv_timeout(PATIENCE).expect("the one that waits does not begin");
+    let waits = || begun.recv_timeout(DEADLINE).expect("the one that waits does not begin");
     while waits() != all {}
 }

@@ -65,9 +65,9 @@ impl Work {
         matches!(self, Self::CloseRows(_) | Self::CloseSession(_))
     }
 
-    pub(super) fn run(self, reins: &Cancellation) -> Result<Outcome> {
+    pub(super) fn run(self, cancellation: &Cancellation) -> Result<Outcome> {
         let session = self.session().cloned();
-        let done = reins.cancel.cover(|| self.call(reins));
+        let done = cancellation.cancel.cover(|| self.call(cancellation));
         let Some(session) = session else { return done };
         done.map_err(|error| {
             let error = match error.kind() {
@@ -80,8 +80,8 @@ impl Work {
         })
     }
 
-    fn call(self, reins: &Cancellation) -> Result<Outcome> {
-        let opening = || Arc::clone(&reins.opening);
+    fn call(self, cancellation: &Cancellation) -> Result<Outcome> {
+        let opening = || Arc::clone(&cancellation.opening);
         let changed = |rows_affected| {
             Outcome::Changed(Changes {
                 last_insert_id: 0,
@@ -129,7 +129,7 @@ impl Cancellation {
     }
 
     /// Ends the request, whether it runs or will.
-    pub(super) fn pull(&self) {
+    pub(super) fn request(&self) {
         match &self.session {
             Some(session) => session.wake().cancel(&self.cancel),
             None => self.opening.close(cancelled()),
@@ -137,7 +137,7 @@ impl Cancellation {
     }
 
     /// What a request gave that was ended too late for it to notice.
-    pub(super) fn judge(&self, outcome: Result<Outcome>) -> Result<Outcome> {
+    pub(super) fn explain(&self, outcome: Result<Outcome>) -> Result<Outcome> {
         match outcome {
             Ok(Outcome::Session(session)) => self.opening.check().map(|()| Outcome::Session(session)),
             outcome => outcome,

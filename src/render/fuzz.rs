@@ -1,4 +1,4 @@
-//! Any rows as JSON: what comes out is JSON in valid UTF-8, with as many objects as there were rows.
+//! Checks that arbitrary rows become valid JSON in UTF-8, with one object for each row.
 
 use super::json::JsonArray;
 use crate::wire::Rows;

@@ -1,4 +1,4 @@
-//! Rows as a JSON array of objects.
+//! Writes rows as a JSON array of objects.
 //!
 //! The output is always valid UTF-8 and loses nothing: a byte that is no part of valid UTF-8
 //! becomes an escape from `\udc80` to `\udcff`, of which Python's surrogateescape makes the byte
@@ -255,5 +255,4 @@ const ESCAPE: [u8; 256] = {
 };
 
 #[cfg(test)]
-#[path = "json_tests.rs"]
 mod tests;

@@ -1,4 +1,4 @@
-//! Figures as JSON and as Prometheus' text format, version 0.0.4.
+//! Writes metrics as JSON and in Prometheus' text format, version 0.0.4.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! Rows and figures as text for those who read JSON or collect metrics. Where they come from is not its business.
+//! Writes rows and metrics as text.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;

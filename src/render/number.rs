@@ -1,4 +1,4 @@
-//! Numbers as JSON has them.
+//! Writes numbers as JSON.
 
 use super::text::Text;
 

@@ -1,4 +1,4 @@
-//! A text that grows piece by piece, as rows need it: many pieces, most of them of a few bytes.
+//! Builds a text from many small pieces.
 
 /// The bytes up to `len`; what the vector holds behind them is room, so that a piece is written without a look at the
 /// capacity and without a call.

@@ -171,5 +171,4 @@ fn two(tens: u8, ones: u8) -> Option<u8> {
 }
 
 #[cfg(test)]
-#[path = "time_tests.rs"]
 mod tests;

@@ -1,4 +1,4 @@
-//! Small JSON documents that describe something, member by member.
+//! Builds small JSON documents member by member.
 
 use super::json::string;
 use super::number::whole;

@@ -143,5 +143,4 @@ impl fmt::Display for Moment {
 }
 
 #[cfg(test)]
-#[path = "certificate_tests.rs"]
 mod tests;

@@ -1,4 +1,4 @@
-//! The certificates of one side, as they are now: they are read again when their files change.
+//! Holds the current certificates of one side, and reads them again when their files change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};

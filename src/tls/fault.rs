@@ -1,4 +1,4 @@
-//! The results of a handshake: the peer's permissions, or the reason why there is no connection.
+//! Defines the results of a handshake: the peer's permissions, or the reason for a refusal.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Any bytes from a stranger before a handshake is complete: they end in a refusal or in waiting, and cost little.
+//! Checks that arbitrary bytes before the end of a handshake cost little and lead to a refusal or to waiting.
 
 use std::sync::{Arc, LazyLock};
 

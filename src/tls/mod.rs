@@ -1,5 +1,5 @@
-//! Encryption with certificates on both sides (docs/operating/security.md), without sockets: `net::Stream` drives it for those who
-//! connect, the door for those who are accepted, and the engine's loop for both once a node serves them.
+//! Encrypts connections with certificates on both sides, without sockets (docs/operating/security.md). `net::Stream` drives it
+//! for outgoing connections, the listener for accepted ones, and the engine's loop once it serves them.
 //!
 //! | file | holds |
 //! | --- | --- |
@@ -39,7 +39,7 @@ pub(crate) use fault::{Fault, Reason, Rights};
 pub(crate) use process::{of_process, set_for_process};
 pub(crate) use {configured::Tls, session::Session};
 
-/// The session of an accepted connection: the engine's loop reads and writes, and the door has the last word.
+/// The session of an accepted connection: the engine's loop reads and writes, and the listener sends the final error.
 pub(crate) type SharedSession = Arc<Mutex<Session>>;
 
 /// The first byte of a TLS connection, which no connection of dqlite's own protocol begins with.

@@ -1,5 +1,5 @@
-//! The settings of the whole process, for those who were given none of their own: what a function set, else the environment,
-//! by which programs get TLS that cannot be changed.
+//! Holds the TLS settings of the process: those that a function has set, else those of the environment, which gives TLS to
+//! unchanged programs.
 
 use std::env;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! One encrypted connection, without I/O: bytes of the peer go in, bytes for the peer come out.
+//! Encrypts and decrypts one connection, without I/O.
 
 use std::io::{BufRead, IoSlice, Read, Write};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Certificates for tests, and settings made of them.
+//! Creates certificates and settings for tests.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd,

@@ -1,3 +1,5 @@
+//! Tests handshakes and settings without sockets.
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;

@@ -328,9 +328,9 @@ impl Stream {
         // Whatever else the connection holds would be lost with it.
         let keep = may_change(&sql.get()) || !session.may_drop();
         let deadline = session.deadline();
-        let patience = deadline.min(Instant::now() + limits::DRAIN_TIME);
+        let drain_until = deadline.min(Instant::now() + limits::DRAIN_TIME);
         let mut read = 0;
-        while (keep && Instant::now() < deadline) || (read < limits::DRAIN_BYTES && Instant::now() < patience) {
+        while (keep && Instant::now() < deadline) || (read < limits::DRAIN_BYTES && Instant::now() < drain_until) {
             match self.advance(session, deadline) {
                 Err(error) if keep => return Err(error),
                 // Nobody asks any more what became of a read.

@@ -349,13 +349,13 @@ impl SharedSession {
 
     /// Waits for the calls that came before.
     fn turn(&self, deadline: Instant) -> Result<MutexGuard<'_, Session>> {
-        let mut patience = CANCEL_LOOK;
+        let mut pause = CANCEL_LOOK;
         loop {
             let until = match Cancel::of_this_thread()? {
-                Some(_) => deadline.min(Instant::now() + patience),
+                Some(_) => deadline.min(Instant::now() + pause),
                 None => deadline,
             };
-            patience = LONGEST_LOOK.min(2 * patience);
+            pause = LONGEST_LOOK.min(2 * pause);
             if let Some(core) = self.core.try_lock_until(until) {
                 return Ok(core);
             }

@@ -502,7 +502,7 @@ impl Session {
             });
         }
         check_text(statement.text)?;
-        let mut patience = BusyWait::new(self.busy.retries(), deadline);
+        let mut busy_wait = BusyWait::new(self.busy.retries(), deadline);
         // An attempt may lose it on the way, and what is left of the attempt must not run alone.
         let inside = self.transaction.is_open();
         let mut repeats = 0;
@@ -534,7 +534,7 @@ impl Session {
                         .add(Count::RepeatedWrites, failure::may_change(statement).into());
                     (Instant::now() + RETRY_PAUSE < deadline).then_some(RETRY_PAUSE)
                 }
-                Failed::Refused(error) if error.sqlite_code() == code::BUSY as i32 => patience.next(),
+                Failed::Refused(error) if error.sqlite_code() == code::BUSY as i32 => busy_wait.next(),
                 _ => None,
             };
             match pause {

@@ -1,4 +1,5 @@
-//! The methods of a replicated database's file. They turn errors into SQLite's codes, and keep the text for a PRAGMA.
+//! Implements the methods of a replicated database's file. They turn errors into SQLite's codes, and keep the text for a
+//! PRAGMA.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::{ptr, slice};

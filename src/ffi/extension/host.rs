@@ -1,5 +1,5 @@
-//! The C interface of the host's SQLite. A process may hold several SQLites, and the engine's is another one, so every call goes
-//! through the table of functions that the host has passed to the entry point.
+//! Declares the C interface of the host's SQLite. A process may hold several SQLites, and the engine's is another one, so every
+//! call goes through the table of functions that the host has passed to the entry point.
 
 use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};

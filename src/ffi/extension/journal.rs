@@ -1,4 +1,4 @@
-//! The rollback journal of a replicated database. It lives in memory, because a crash loses the uncommitted pages too.
+//! Keeps the rollback journal of a replicated database in memory, because a crash loses the uncommitted pages too.
 
 use std::ffi::{c_int, c_void};
 use std::slice;

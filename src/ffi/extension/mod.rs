@@ -1,4 +1,5 @@
-//! The entry point of the SQLite extension, and its VFS. Files that are not replicated go to the host's former default VFS.
+//! Exports the entry point of the SQLite extension, and registers its VFS. Files that are not replicated go to the host's
+//! former default VFS.
 
 mod database;
 mod host;

@@ -106,7 +106,7 @@ fn a_neighbour_that_takes_no_answer_does_not_stay() {
     while live.refused() == 0 || began.elapsed() < SHORT * 24 {
         assert_eq!(answer(&mut slow).0, ROWS);
         thread::sleep(SHORT / 8);
-        assert!(began.elapsed() < PATIENCE);
+        assert!(began.elapsed() < DEADLINE);
     }
     assert!(read_rows(&mut slow) > 0);
     assert_eq!(live.refused(), 1);

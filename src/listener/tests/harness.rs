@@ -17,7 +17,7 @@ use crate::net::{Address, listen};
 pub(super) use crate::testing::wait_until;
 use crate::wire::{self, Header, Request};
 
-pub(super) const PATIENCE: Duration = Duration::from_secs(40);
+pub(super) const DEADLINE: Duration = Duration::from_secs(40);
 
 /// What the stand-in saw.
 #[derive(Default)]
@@ -159,8 +159,8 @@ pub(super) fn open(engine: listener::Engine, limits: Limits) -> (Listener, Socke
 pub(super) fn client(at: SocketAddr) -> TcpStream {
     let client = TcpStream::connect(at).unwrap();
     client.set_nodelay(true).unwrap();
-    client.set_read_timeout(Some(PATIENCE)).unwrap();
-    client.set_write_timeout(Some(PATIENCE)).unwrap();
+    client.set_read_timeout(Some(DEADLINE)).unwrap();
+    client.set_write_timeout(Some(DEADLINE)).unwrap();
     client
 }
 

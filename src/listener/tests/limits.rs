@@ -235,7 +235,7 @@ fn without_descriptors_connections_are_turned_away_and_the_listener_does_not_spi
                 hoard.push(file);
             }
             for socket in &sockets {
-                socket.set_read_timeout(Some(PATIENCE)).unwrap();
+                socket.set_read_timeout(Some(DEADLINE)).unwrap();
                 socket.connect(&setup.at.into()).unwrap();
                 assert!(matches!((&mut &*socket).read(&mut [0]), Ok(0) | Err(_)));
             }

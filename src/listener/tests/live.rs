@@ -103,7 +103,7 @@ impl Live {
             _dir: dir,
         };
         wait_until("it leads", || {
-            live.engine.inspect(PATIENCE).is_ok_and(|status| status.leads)
+            live.engine.inspect(DEADLINE).is_ok_and(|status| status.leads)
         });
         live
     }
@@ -124,8 +124,8 @@ impl Live {
         socket.connect(&SockAddr::unix(name).unwrap()).unwrap();
         // Of either kind it is a descriptor to read from and write to.
         let client = TcpStream::from(OwnedFd::from(socket));
-        client.set_read_timeout(Some(PATIENCE)).unwrap();
-        client.set_write_timeout(Some(PATIENCE)).unwrap();
+        client.set_read_timeout(Some(DEADLINE)).unwrap();
+        client.set_write_timeout(Some(DEADLINE)).unwrap();
         Self::open(client)
     }
 
@@ -150,7 +150,7 @@ impl Drop for Live {
         self.listener.close();
         let began = Instant::now();
         self.engine.stop().unwrap();
-        assert!(began.elapsed() < PATIENCE, "the engine's stop took long");
+        assert!(began.elapsed() < DEADLINE, "the engine's stop took long");
     }
 }
 
@@ -250,7 +250,7 @@ fn a_refusal_never_overtakes_an_answer() {
 
 #[test]
 fn what_must_not_reach_the_engine_later_is_refused_at_once() {
-    let linger = PATIENCE / 2;
+    let linger = DEADLINE / 2;
     let limits = Limits {
         request: 1 << 20,
         linger,

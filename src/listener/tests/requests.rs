@@ -15,7 +15,7 @@ fn setup() -> Setup {
 
 /// Sends `bytes` and expects a FAILURE with `code`, the end, and that the engine never heard of it.
 fn refused(bytes: &[u8], code: u64, says: &str) {
-    let linger = PATIENCE / 2;
+    let linger = DEADLINE / 2;
     let limits = Limits {
         linger,
         ..Limits::default()

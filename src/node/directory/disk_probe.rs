@@ -28,13 +28,13 @@ impl Drop for ProbeGuard {
 }
 
 impl DiskProbe {
-    /// What `look` finds; None if that takes longer than `patience`, or the look before has not ended until then.
+    /// What `look` finds; None if that takes longer than `timeout`, or the look before has not ended until then.
     pub(crate) fn within<T: Send + 'static>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         look: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let turn = self.turn(deadline)?;
         let (found, answer) = mpsc::sync_channel(1);
         let thread = net::sys::spawn("dqlite-look", move || {

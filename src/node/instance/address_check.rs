@@ -44,16 +44,16 @@ impl AddressCheck {
 
 /// Refuses a node behind whose address another one is. Where nobody answers it may be a way that others can go.
 pub(crate) fn check(node: &Instance) -> Result<()> {
-    let (mirror, me, Some(bind)) = (node.callbacks().address_check(), node.me(), &node.config().bind) else {
+    let (check, me, Some(bind)) = (node.callbacks().address_check(), node.me(), &node.config().bind) else {
         return Ok(());
     };
     let address = Address::parse_peer(&me.address, "address")?;
-    if !mirror.has_seen() {
-        look(mirror.word, &me.address, &address, node.tls());
+    if !check.has_seen() {
+        look(check.word, &me.address, &address, node.tls());
     }
-    let somebody = !mirror.has_seen() && answers(&address, node.tls());
+    let somebody = !check.has_seen() && answers(&address, node.tls());
     // A listener of ours that was slow to look at the link has come to it before it let the question in.
-    if !somebody || mirror.has_seen() {
+    if !somebody || check.has_seen() {
         return Ok(());
     }
     Err(Error::invalid(format!(

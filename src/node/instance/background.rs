@@ -106,7 +106,7 @@ impl Background {
         call.watch(Box::new(JoinWaker(Arc::downgrade(self))))?;
         loop {
             let wakeups = self.state.lock().wakeups;
-            // Not with the lock held: the bell is rung with the call's.
+            // Not with this lock held: the waker takes it while it holds the call's lock.
             call.check()?;
             let mut state = self.state.lock();
             let Some(reason) = &state.unjoined else { return Ok(()) };

@@ -53,7 +53,7 @@ pub(crate) struct EngineCallbacks {
     /// The other members, as last heard.
     others: Mutex<Vec<Address>>,
     /// The members of another cluster that was founded of the same list, as last seen.
-    rivals: Mutex<Vec<String>>,
+    other_clusters: Mutex<Vec<String>>,
     /// How often the node was told to leave its cluster for another.
     moves: Mutex<u64>,
     identity: ClusterIdentity,
@@ -116,7 +116,7 @@ impl EngineCallbacks {
             lost: OnceLock::new(),
             wakes: Mutex::new(Vec::new()),
             others: Mutex::new(Vec::new()),
-            rivals: Mutex::default(),
+            other_clusters: Mutex::default(),
             moves: Mutex::default(),
             address_check: AddressCheck::new(),
             newcomers: Newcomers::default(),
@@ -168,13 +168,13 @@ impl EngineCallbacks {
         self.others.lock().clone()
     }
 
-    pub(crate) fn see_rivals(&self, members: Vec<String>) {
-        *self.rivals.lock() = members;
+    pub(crate) fn note_other_cluster(&self, members: Vec<String>) {
+        *self.other_clusters.lock() = members;
     }
 
     /// Whoever has become a member here since is none.
     pub(crate) fn is_other_cluster(&self, address: &str) -> bool {
-        self.rivals.lock().iter().any(|rival| rival == address)
+        self.other_clusters.lock().iter().any(|other| other == address)
             && !self.others.lock().iter().any(|other| other.to_string() == address)
     }
 

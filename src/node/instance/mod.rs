@@ -345,9 +345,9 @@ impl Instance {
     }
 
     /// Fails if the engine's loop does not answer in time. A node that is changing its cluster has none to ask.
-    pub(crate) fn check_engine(&self, patience: Duration) -> Result<()> {
+    pub(crate) fn check_engine(&self, timeout: Duration) -> Result<()> {
         self.core()
-            .map_or(Ok(()), |core| core.engine.inspect(patience).map(drop))
+            .map_or(Ok(()), |core| core.engine.inspect(timeout).map(drop))
     }
 
     /// Who asks this node from outside for the members is told these; none: what its log says.

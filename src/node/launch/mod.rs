@@ -130,7 +130,7 @@ impl Launch {
         call.watch(Box::new(LaunchWaker(Arc::downgrade(self))))?;
         loop {
             let rung = self.state.lock().rung;
-            // Not with the lock held: the bell is rung with the call's.
+            // Not with this lock held: the waker takes it while it holds the call's lock.
             call.check()?;
             let mut state = self.state.lock();
             if state.outcome.is_some() {

@@ -45,9 +45,9 @@ fn start(config: &Config) -> Result<Arc<Instance>> {
         Ok(instance) => {
             if plan == Plan::Restart
                 && let Ok(status) = instance.status()
-                && let Some(rival) = split_cluster::find(&instance, &status).filter(|rival| rival.is_certain)
+                && let Some(other) = split_cluster::find(&instance, &status).filter(|other| other.is_certain)
             {
-                return Err(rival.verdict);
+                return Err(other.verdict);
             }
             instance.publish();
             tls_settings::note(config, instance.me());

@@ -47,7 +47,7 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
             known.moves = node.callbacks().moves();
             if let Ok(status) = node.status() {
                 match background.call(|slot| Ok(known.find_split(&node, &status, slot))) {
-                    Ok(Some(rival)) => node.callbacks().lose(rival),
+                    Ok(Some(other)) => node.callbacks().lose(other),
                     Ok(None) => {
                         let done = background.call(|slot| look_after(&node, &status, &mut known, slot));
                         let checked = background.call(|slot| known.checks.run(&node, &status, slot));
@@ -97,7 +97,7 @@ struct Maintenance {
 impl Maintenance {
     fn find_split(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> Option<Error> {
         match split_cluster::find(node, status) {
-            Some(rival) if rival.is_certain => return Some(rival.verdict),
+            Some(other) if other.is_certain => return Some(other.verdict),
             Some(_) if !self.warned_of_split => {
                 self.warned_of_split = true;
                 let address = &node.me().address;

@@ -112,8 +112,8 @@ impl SplitDetector {
         };
         let now = Comparison { node, slot, own, ours }.through(&asked).ok().flatten()?;
         // Should the leader here be lost before the others see two clusters, they must not be led to that one.
-        let rivals = now.its_members.iter().map(|member| member.address.clone());
-        node.callbacks().see_rivals(rivals.collect());
+        let addresses = now.its_members.iter().map(|member| member.address.clone());
+        node.callbacks().note_other_cluster(addresses.collect());
         let same = before.filter(|it| it.leader == now.leader && it.ours == now.ours);
         self.seen = Some(Seen {
             since: same.map_or(now.since, |it| it.since),

@@ -15,7 +15,7 @@ use crate::net::Address;
 use crate::node::config::Config;
 use crate::node::config::Goal;
 use crate::node::directory::files::{self, Entry, Join};
-use crate::node::inspect;
+use crate::node::directory::inspect::inspect;
 use crate::node::start::plan::Plan;
 
 /// How long a node may take to say who the members of its cluster are.

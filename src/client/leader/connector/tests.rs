@@ -307,7 +307,7 @@ struct Here {
     address: String,
     peers: Vec<Address>,
     members: Vec<Address>,
-    rival: Option<String>,
+    foreign: Option<String>,
     closed: bool,
 }
 
@@ -332,7 +332,7 @@ impl Local for Here {
     }
 
     fn is_other_cluster(&self, address: &str) -> bool {
-        self.rival.as_deref() == Some(address)
+        self.foreign.as_deref() == Some(address)
     }
 
     fn cluster_id(&self) -> Option<crate::client::ClusterId> {
@@ -350,7 +350,7 @@ fn at(fake: &Fake, id: u64, closed: bool) -> Connector {
 }
 
 /// The same, but members are those only; of the others it was told, and one was seen in another cluster.
-fn knowing(fake: &Fake, id: u64, members: &[String], rival: Option<u64>, closed: bool) -> Connector {
+fn knowing(fake: &Fake, id: u64, members: &[String], foreign: Option<u64>, closed: bool) -> Connector {
     let here = Here {
         address: fake.address(id).to_owned(),
         peers: parsed(&fake.addresses),
@@ -358,7 +358,7 @@ fn knowing(fake: &Fake, id: u64, members: &[String], rival: Option<u64>, closed:
             .into_iter()
             .filter(|member| member.to_string() != fake.address(id))
             .collect(),
-        rival: rival.map(|id| fake.address(id).to_owned()),
+        foreign: foreign.map(|id| fake.address(id).to_owned()),
         closed,
     };
     Connector::new(Some(Arc::new(here)), Vec::new())
@@ -403,8 +403,8 @@ fn a_leader_of_another_cluster_is_none() {
 fn a_leader_of_the_cluster_before_is_none() {
     let fake = Fake::new("VVV");
     let newer = [fake.address(2).to_owned(), nobody()];
-    let refused = |members: &[String], rival: Option<u64>| {
-        let connector = knowing(&fake, 2, members, rival, false);
+    let refused = |members: &[String], foreign: Option<u64>| {
+        let connector = knowing(&fake, 2, members, foreign, false);
         let error = failed(&connector, LONG);
         assert!(error.message().contains("does not belong"), "{error}");
     };

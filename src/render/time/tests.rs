@@ -1,3 +1,5 @@
+//! Tests the formatting of times.
+
 use super::{Stamp, Text, from_unix};
 
 fn unix(seconds: i64) -> Option<String> {

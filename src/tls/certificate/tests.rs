@@ -1,3 +1,5 @@
+//! Tests reading certificates.
+
 use proptest::prelude::*;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;

@@ -1,3 +1,5 @@
+//! Tests rows as JSON.
+
 use super::{JsonArray, members};
 use crate::wire::{Rows, Value};
 use proptest::prelude::*;
