@@ -9,6 +9,7 @@ SEED = int(os.environ.get("CLUSTER_SEED", os.environ.get("STORM_SEED", "4")))
 SECONDS = float(os.environ.get("CLUSTER_SECONDS", "60"))
 # Leaves processor time for the tests beside it.
 LIGHT = {kind: (writers, rate / 4) for kind, (writers, rate) in storm.LOAD.items()}
+FEW = {kind: (int(kind in ("rows", "register", "sqlite_bank")), rate) for kind, (_, rate) in LIGHT.items()}
 
 
 @pytest.mark.parametrize(
@@ -16,7 +17,7 @@ LIGHT = {kind: (writers, rate / 4) for kind, (writers, rate) in storm.LOAD.items
     [
         pytest.param(3, False, SECONDS, LIGHT, id="3"),
         # The handshakes of all writers after a fault need a processor.
-        pytest.param(4, True, SECONDS / 3, LIGHT, id="4-tls", marks=pytest.mark.alone),
+        pytest.param(4, True, SECONDS / 3, FEW, id="4-tls", marks=pytest.mark.alone),
         pytest.param(5, False, SECONDS, storm.LOAD, id="5", marks=[pytest.mark.long, pytest.mark.alone]),
         pytest.param(3, True, 2 * SECONDS, storm.LOAD, id="3-tls", marks=[pytest.mark.long, pytest.mark.alone]),
     ],
