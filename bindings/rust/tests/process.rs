@@ -44,7 +44,8 @@ fn log_certificate_timeouts_and_metrics() -> Result<(), Box<dyn Error>> {
     dqlitepy::set_default_timeout(DefaultTimeout::Calls, Duration::from_millis(20))?;
     assert_eq!(db.await_change(version)?, None);
     node.stop()?;
-    assert_eq!(db.leader().map_err(|error| error.kind()), Err(ErrorKind::Shutdown));
+    let late = db.execute_batch("CREATE TABLE t (a)");
+    assert_eq!(late.map_err(|error| error.kind()), Err(ErrorKind::Shutdown));
     assert_eq!(messages.try_iter().count(), 0);
     Ok(())
 }
