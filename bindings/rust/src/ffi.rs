@@ -147,7 +147,6 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_node_set_snapshot_params(handle: u64, threshold: c_uint, trailing: c_uint, strategy: c_int) -> c_int;
     pub(crate) fn dqlitepy_node_set_block_size(handle: u64, bytes: c_uint) -> c_int;
     pub(crate) fn dqlitepy_node_set_caller_threads(handle: u64, enabled: c_int) -> c_int;
-    pub(crate) fn dqlitepy_node_set_memory_limit(handle: u64, bytes: u64) -> c_int;
     pub(crate) fn dqlitepy_client_create(addresses_csv: *const c_char, handle_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_client_set_timeout(handle: u64, msecs: c_uint) -> c_int;
     pub(crate) fn dqlitepy_client_interrupt(handle: u64) -> c_int;

@@ -125,13 +125,6 @@ impl Node {
         check(unsafe { ffi::dqlitepy_node_set_caller_threads(self.handle, enabled.into()) })
     }
 
-    /// Sets how much memory the node may use: at least 16 MiB, `u64::MAX` for no limit, or 0 (default) for the limit of the
-    /// process's cgroup. A write that would grow the databases too far fails with SQLite's code 13.
-    pub fn set_memory_limit(&self, bytes: u64) -> Result<()> {
-        // SAFETY: the function takes any numbers.
-        check(unsafe { ffi::dqlitepy_node_set_memory_limit(self.handle, bytes) })
-    }
-
     /// Sets whether a node with TLS also accepts connections without it, while its cluster moves to TLS (default: false).
     pub fn set_tls_plain(&self, accepted: bool) -> Result<()> {
         // SAFETY: the function takes any numbers.

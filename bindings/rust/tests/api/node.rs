@@ -30,7 +30,6 @@ fn options_reach_the_node() -> TestResult {
             node.set_snapshot_params(4, Trailing::Static(8)),
             node.set_block_size(4096),
             node.set_caller_threads(false),
-            node.set_memory_limit(1 << 30),
             node.set_tls_plain(false),
         ]
         .map(kind)
@@ -40,7 +39,6 @@ fn options_reach_the_node() -> TestResult {
         kind(node.set_snapshot_params(9, Trailing::Dynamic(8))),
         Some(ErrorKind::Invalid)
     );
-    assert_eq!(kind(node.set_memory_limit(1)), Some(ErrorKind::Invalid));
     assert_eq!(node.status()?.state, NodeState::Stopped);
     node.set_start_timeout(minute)?;
     node.launch()?;
