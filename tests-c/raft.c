@@ -43,6 +43,23 @@ static void an_entry_that_comes_again(void)
 	logClose(log);
 }
 
+static void a_batch_outlives_the_log_while_it_is_sent(void)
+{
+	enum { SIZE = 64 << 20 }; /* malloc unmaps so much when it is freed */
+	struct raft_log *log = logInit();
+	struct raft_entry *sent;
+	unsigned n;
+	char *batch = raft_malloc(SIZE);
+	strcpy(batch, "first");
+	CHECK_INT(logAppend(log, 1, RAFT_COMMAND, (struct raft_buffer){ batch, 8 }, false, batch), 0);
+	CHECK_INT(logAcquire(log, 1, &sent, &n), 0);
+	CHECK_INT(logAppend(log, 1, RAFT_COMMAND, (struct raft_buffer){ batch + 8, 8 }, false, batch), 0);
+	logSnapshot(log, 2, 0);
+	CHECK(strcmp(sent[0].buf.base, "first") == 0);
+	logRelease(log, 1, sent, n);
+	logClose(log);
+}
+
 /* --- raft on a stand-in for its storage --- */
 
 static struct raft_io io;
@@ -803,6 +820,7 @@ int main(int argc, char **argv)
 		{ "an_entry_that_comes_again", an_entry_that_comes_again, 0 },
 		{ "a_snapshot_that_finds_no_room", a_snapshot_that_finds_no_room, 0 },
 		{ "a_follower_applies_while_it_writes", a_follower_applies_while_it_writes, 0 },
+		{ "a_batch_outlives_the_log_while_it_is_sent", a_batch_outlives_the_log_while_it_is_sent, 0 },
 		{ "a_snapshot_that_cannot_be_begun", a_snapshot_that_cannot_be_begun, 0 },
 		{ "a_leader_again_amid_a_transfer", a_leader_again_amid_a_transfer, 0 },
 		{ "a_snapshot_that_cannot_be_read", a_snapshot_that_cannot_be_read, 0 },

@@ -74,6 +74,13 @@ void glue_names_free(struct glue_names *names)
 	(void)names;
 }
 
+bool glue_image_holds(const void *page);
+bool glue_image_holds(const void *page)
+{
+	(void)page;
+	return false;
+}
+
 bool glue_deletion_is_committed(void)
 {
 	return deletes;

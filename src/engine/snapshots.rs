@@ -1,4 +1,10 @@
 //! Reports what the engine would keep to itself about snapshots: failures, and databases that do not pass its check.
+//!
+//! The modules below decide when snapshots are taken, and make their content.
+
+mod held_pages;
+mod image;
+mod schedule;
 
 use std::ffi::{CStr, c_char, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};

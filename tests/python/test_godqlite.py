@@ -129,7 +129,8 @@ def test_snapshots_of_ours(go, tmp_path, address):
     node = ours(address, directory)
     node.exec("CREATE TABLE model (key TEXT, value TEXT, UNIQUE(key))")
     node.exec("INSERT INTO model VALUES ('same', '')")
-    write_many(lambda n: node.exec(f"UPDATE model SET value = 'value {n}'"))
+    for _ in range(2):  # this library waits for a full segment of log
+        write_many(lambda n: node.exec(f"UPDATE model SET value = 'value {n}'"))
     support.wait_until(lambda: snapshots(directory), 10, "a snapshot")
     node.stop()
     support.end(node)

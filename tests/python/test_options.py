@@ -78,16 +78,16 @@ def remove_log_before_newest_snapshot(directory):
 
 @pytest.mark.parametrize("compressed", [True, False, None])
 def test_snapshot_compression(tmp_path, address, compressed):
-    """More than 1024 entries make a snapshot; unless switched off it is compressed."""
+    """A full segment of log makes a snapshot; unless switched off it is compressed."""
     directory = tmp_path / "n"
     for turn in range(2):  # each leaves a closed segment of the log
         node = support.running_node(address, directory, snapshot_compression=compressed)
         if turn == 0:
             node.exec("CREATE TABLE t (a TEXT)")
             node.exec("INSERT INTO t VALUES (printf('%.*c', 300000, 'x'))")
-        for n in range(11):
+        for n in range(21):
             node.exec("INSERT INTO t VALUES (1);" * 100)
-        support.wait_until(lambda: any(index_of(path) > 1050 * turn for path in snapshots(directory)), 10, "a snapshot")
+        support.wait_until(lambda: any(index_of(path) > 2200 * turn for path in snapshots(directory)), 10, "a snapshot")
         support.end(node)
     for snapshot in snapshots(directory):
         data = snapshot.read_bytes()
@@ -96,7 +96,7 @@ def test_snapshot_compression(tmp_path, address, compressed):
     remove_log_before_newest_snapshot(directory)
     for again in (compressed is False, compressed):  # it can be read, also by a node that would write it otherwise
         node = support.running_node(address, directory, snapshot_compression=again)
-        assert node.query("SELECT count(*) AS n, max(length(a)) AS m FROM t") == [{"n": 2201, "m": 300000}]
+        assert node.query("SELECT count(*) AS n, max(length(a)) AS m FROM t") == [{"n": 4201, "m": 300000}]
         support.end(node)
 
 

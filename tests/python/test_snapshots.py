@@ -34,14 +34,14 @@ def test_a_snapshot_of_much_is_not_written_for_little(tmp_path):
         support.wait_until(lambda: taken(folder), 30)
         first = taken(folder)[0]
         assert first < 100
-        # More entries than the engine's threshold, but little.
-        for _ in range(1100):
+        # Many entries, but less than a fifth of the data and 32 MB.
+        for _ in range(4500):
             connection.execute("INSERT INTO t VALUES (1)")
         # And enough for the next one; if there had been one between them, the first would be gone.
-        for _ in range(30):
+        for _ in range(55):
             connection.execute("INSERT INTO t VALUES (randomblob(?))", (MEGABYTE,))
         support.wait_until(lambda: len(taken(folder)) == 2, 30)
-        assert taken(folder)[0] == first and taken(folder)[1] > 1100
+        assert taken(folder)[0] == first and taken(folder)[1] > 4500 + 68 + 30
         connection.close()
     finally:
         node.close()

@@ -179,16 +179,16 @@ static int put_snapshot(struct raft_io *io,
 	return 0;
 }
 
-static void finish_reading(void *data, uint64_t number)
+static void finish_work(void *data, uint64_t number)
 {
-	struct raft_io_snapshot_get *req = data;
-	req->cb(req, copy_of_snapshot(here->disk.snapshot), 0);
+	struct raft_io_async_work *work = data;
+	work->cb(work, work->work(work));
 }
 
-int UvSnapshotGet(struct raft_io *io, struct raft_io_snapshot_get *req, raft_io_snapshot_get_cb cb)
+static int submit_work(struct raft_io *io, struct raft_io_async_work *work, raft_io_async_work_cb cb)
 {
-	req->cb = cb;
-	on_loop(here, disk_time(), finish_reading, req, 0);
+	work->cb = cb;
+	on_loop(here, disk_time(), finish_work, work, 0);
 	return 0;
 }
 
@@ -241,4 +241,5 @@ void attach_disk(struct raft_io *io)
 	io->append = append;
 	io->truncate = truncate_log;
 	io->snapshot_put = put_snapshot;
+	io->async_work = submit_work;
 }

@@ -199,10 +199,17 @@ void glue_applied(struct raft *raft, const struct raft_buffer *command)
 {
 	check_database(here);
 	note_receipts(raft, command);
+	glue_log_applied(raft);
+	/* In half of the runs entries also leave the memory without a snapshot on the disk. */
+	if (settings.snapshot_threshold % 2 == 1 && raft->last_applied % 3 == 0) {
+		raft_index checked = here->process->seen_commit; /* the checks read the terms of committed entries */
+		glue_log_trim(raft, checked < raft->last_applied ? checked : raft->last_applied - 1);
+	}
 }
 
 void glue_restored(struct raft *raft)
 {
+	glue_log_restored(raft);
 	check_database(here);
 	glue_receipts_note(here->process->glue.receipts, raft->last_applied, (struct glue_bytes){ NULL, 0 });
 }
@@ -214,6 +221,16 @@ void glue_snapshot_ended(struct raft *raft, int status)
 bool glue_snapshot_is_due(struct raft *raft)
 {
 	return raft->last_applied >= logSnapshotIndex(raft->log) + settings.snapshot_threshold;
+}
+
+int glue_image_for_member(struct raft *raft, struct glue_image **image, struct raft_buffer *placeholder)
+{
+	*placeholder = copy_of(&(struct raft_buffer){ &here->process->database, sizeof(struct database) });
+	return 0;
+}
+
+void glue_image_free(struct glue_image *image)
+{
 }
 
 unsigned glue_trailing_on_disk(struct raft *raft, raft_index snapshot)

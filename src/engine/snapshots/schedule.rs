@@ -1,0 +1,132 @@
+//! Decides when a node writes a snapshot, unless the application has set a number of entries.
+//!
+//! A start holds the snapshot and the log behind it in memory, and a snapshot writes all data. So a snapshot is due when these two
+//! exceed the data by a share of the data. That bounds the memory of a start, and the bytes that snapshots add to each write do
+//! not depend on the size of the data. vendor/glue/storage/snapshot_rules.h declares the functions.
+
+const MB: u64 = 1 << 20;
+
+/// The size of a log segment. A snapshot closes the open one, whose prepared rest was written in vain.
+const SEGMENT: u64 = 8 * MB;
+
+/// A segment with less room than this counts as full.
+const LAST_ROOM: u64 = MB / 4;
+
+/// The excess that is allowed beside the share. Small databases get less, so that they start quickly.
+const MOST_BASE: u64 = 32 * MB;
+const LEAST_BASE: u64 = 4 * MB;
+
+/// Fewer entries than this are quickly replayed, and get the largest base.
+const FEW_ENTRIES: u64 = 1024;
+
+/// A log that only adds data is no excess, but it is slower to load than a snapshot. It may be as large as the snapshot, or this.
+const LEAST_GROWTH: u64 = 64 * MB;
+
+/// `struct glue_sizes`, in bytes without compression.
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+struct Sizes {
+    data: u64,
+    snapshot: u64,
+    log: u64,
+    entries: u64,
+    older: u64,
+    allowance: u64,
+}
+
+impl Sizes {
+    fn excess(&self) -> u64 {
+        (self.snapshot + self.log).saturating_sub(self.data)
+    }
+
+    fn allowed_excess(&self) -> u64 {
+        let base = match self.entries < FEW_ENTRIES {
+            true => MOST_BASE,
+            false => self.data.clamp(LEAST_BASE, MOST_BASE),
+        };
+        (self.data / 5 + base).min(self.allowance)
+    }
+
+    fn is_due(&self) -> bool {
+        let segment_is_full = self.log % SEGMENT >= SEGMENT - LAST_ROOM;
+        let patience = if segment_is_full { 0 } else { SEGMENT };
+        self.excess() >= self.allowed_excess().saturating_add(patience) || self.log >= self.snapshot.max(LEAST_GROWTH)
+    }
+
+    /// The directory keeps two snapshots, so it takes two of them until deleted data has left the disk.
+    fn frees_disk(&self) -> bool {
+        let has_halved = self.snapshot + self.log >= 2 * self.data + 2 * SEGMENT;
+        let usual_older = self.data + self.data / 4 + self.data.min(MOST_BASE) + 2 * SEGMENT;
+        has_halved || self.older > usual_older
+    }
+}
+
+// SAFETY: no other symbol begins with glue_schedule_.
+#[unsafe(no_mangle)]
+extern "C" fn glue_schedule_is_due(sizes: &Sizes) -> bool {
+    sizes.is_due()
+}
+
+// SAFETY: see above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_schedule_frees_disk(sizes: &Sizes) -> bool {
+    sizes.frees_disk()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ENTRY: u64 = 4200;
+
+    fn after_snapshot(data: u64) -> Sizes {
+        Sizes {
+            data,
+            snapshot: data,
+            allowance: u64::MAX,
+            ..Sizes::default()
+        }
+    }
+
+    #[test]
+    fn small_writes_fill_whole_segments_and_cost_the_same_at_any_size() {
+        for data in [0, MB, 10 * MB, 100 * MB, 1000 * MB, 10_000 * MB] {
+            let mut sizes = after_snapshot(data);
+            while !sizes.is_due() {
+                sizes.log += ENTRY;
+                sizes.entries += 1;
+            }
+            assert!(data / sizes.entries <= 5 * ENTRY, "{data}");
+            assert!(sizes.log <= data / 5 + MOST_BASE + SEGMENT, "{data}");
+            assert!(sizes.log % SEGMENT >= SEGMENT - LAST_ROOM, "{data}");
+            let next = Sizes {
+                older: data + sizes.log,
+                ..after_snapshot(data)
+            };
+            assert!(!next.is_due() && !next.frees_disk(), "{data}");
+        }
+    }
+
+    #[test]
+    fn deleted_data_causes_two_snapshots() {
+        for data in [0, 5 * MB, 400 * MB] {
+            let before = 3 * data + 20 * MB;
+            let deleted = Sizes {
+                snapshot: before,
+                ..after_snapshot(data)
+            };
+            let first = Sizes {
+                older: before,
+                ..after_snapshot(data)
+            };
+            let second = Sizes {
+                older: data,
+                ..after_snapshot(data)
+            };
+            assert!(
+                deleted.frees_disk() && first.frees_disk() && !second.frees_disk(),
+                "{data}"
+            );
+        }
+    }
+}
