@@ -153,7 +153,9 @@ impl Database<'_> {
         let (send, runs) = mpsc::sync_channel::<(u32, Vec<u8>)>(2);
         thread::scope(|scope| -> Decoded {
             let write = move || runs.into_iter().try_for_each(|(first, run)| self.write(first, &run));
-            let writer = thread::Builder::new().spawn_scoped(scope, write).map_err(output_failed)?;
+            let writer = thread::Builder::new()
+                .spawn_scoped(scope, write)
+                .map_err(output_failed)?;
             for before in (0..pages).step_by(RUN as usize) {
                 let mut run = vec![0; RUN.min(pages - before) as usize * PAGE];
                 content.read_exact(&mut run)?;
