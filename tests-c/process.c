@@ -552,14 +552,15 @@ static void descriptors(void)
 	WAIT_UNTIL(5, no_more_descriptors, &first); /* and no more with each node */
 }
 
-static int holds_one_database(void *node)
+/* The one that running_node opens, and the written one. */
+static int holds_two_databases(void *node)
 {
 	char *text = NULL;
 	CHECK_OK(dqlitepy_node_metrics(*(dqlitepy_handle *)node, DQLITEPY_METRICS_PROMETHEUS, &text));
 	const char *line = strstr(text, "\ndqlitepy_node_databases{");
-	int one = line != NULL && strncmp(strchr(line, '}'), "} 1\n", 4) == 0;
+	int two = line != NULL && strncmp(strchr(line, '}'), "} 2\n", 4) == 0;
 	dqlitepy_free(text);
-	return one;
+	return two;
 }
 
 /* Whoever opens a name makes a database. With its last client it goes again, unless something was written to it. */
@@ -577,7 +578,7 @@ static void names_that_nobody_writes_to(void)
 		CHECK_OK(dqlitepy_session_exec(session, uses[i % 3], -1, NULL, NULL));
 		CHECK_OK(dqlitepy_session_close(session));
 	}
-	WAIT_UNTIL(5, holds_one_database, &node);
+	WAIT_UNTIL(5, holds_two_databases, &node);
 	CHECK_OK(dqlitepy_session_open(node, "written.db", &session));
 	CHECK_OK(dqlitepy_session_exec(session, "INSERT INTO t VALUES (1)", -1, NULL, NULL));
 	CHECK_OK(dqlitepy_session_close(session));
