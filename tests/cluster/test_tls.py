@@ -1,4 +1,4 @@
-"""TLS between hosts, where no Unix socket bypasses it: the steps of docs/operating/security.md, and what each certificate allows."""
+"""TLS between hosts, where no Unix socket bypasses it: the steps of docs/operating/security.md, and certificates' rights."""
 
 import json
 import re
