@@ -25,6 +25,7 @@ from typing import Any
 TOP = Path(__file__).resolve().parent.parent
 MB = 1_000_000
 PATIENCE = 1800
+MOST_LOG_MB = 20_000
 FOR_CALLS, FOR_START = 1, 3
 TABLES = "CREATE TABLE big(id INTEGER PRIMARY KEY, b); CREATE TABLE small(id INTEGER PRIMARY KEY, n)"
 # A row has 1 KB and compresses to half.
@@ -111,6 +112,19 @@ class Node:
             times += self.run(sql, at_once)
         since = int(self.metric("last_index")) - self._snapshot()
         return len(times), max(times[-since - 1 :])
+
+    def force_snapshot(self) -> int:
+        """Writes 1 MB at a time until a snapshot begins, and waits for its end without writing. Returns the megabytes."""
+
+        def begun() -> int:
+            return max((int(path.name.split("-")[2]) for path in self.folder.glob("snapshot-*.meta")), default=0)
+
+        wait_until(lambda: self._snapshot() == begun())
+        before, megabytes = begun(), 0
+        while begun() == before and megabytes < MOST_LOG_MB:
+            megabytes += len(self.run(change(976)))
+        wait_until(lambda: self._snapshot() > before)
+        return megabytes
 
     def create_databases(self, count: int) -> None:
         for number in range(count):
@@ -204,14 +218,14 @@ def large_database(cluster: Cluster, megabytes: int, found: Figures) -> None:
         data = node("metric", "database_bytes")
         found["load"] = memory(node("peak"))
         # From the end of one snapshot to the end of the next one, so that the figure includes its share of a snapshot.
-        node("run_until_snapshot", change(976), 1)
+        node("force_snapshot")
         before = node("written")
         count, longest = node("run_until_snapshot", INSERT, 64)
         found["written"], found["snapshot"] = f"{(node('written') - before) / count / 1000:.1f} KB", f"{longest * 1000:,.0f} ms"
     with cluster.node(0) as node:
         peak = restart(node, "start")
-        node("run_until_snapshot", change(976), 1)
-        count, _ = node("run_until_snapshot", change(976), 1)
+        node("force_snapshot")
+        count = node("force_snapshot")
         node("run", change(976), count * 3 // 4)
     with cluster.node(0) as node, cluster.node(1) as other:
         found["restart"] = memory(max(peak, restart(node, "late start")))
