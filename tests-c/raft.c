@@ -291,6 +291,51 @@ static void a_follower_applies_while_it_writes(void)
 	CHECK_INT(logTermOf(raft.log, 3), 6);
 }
 
+/* One leader replaces an entry whose write has not ended, and the next one sends it again. */
+static void only_the_last_write_of_an_entry_counts(void)
+{
+	static const raft_term terms[] = { 5, 6, 5 };
+	struct raft_io_append *writes[3];
+	start_on_stand_in();
+	io.truncate = stand_in_truncate;
+	for (int i = 0; i < 3; i++) {
+		receive_entry(5 + (raft_term)i, 2, terms[i], 1);
+		writes[i] = appending;
+	}
+	for (int i = 0; i < 3; i++) {
+		CHECK_INT(raft.last_stored, 1);
+		writes[i]->cb(writes[i], 0);
+	}
+	CHECK_INT(raft.last_stored, 2);
+}
+
+static void a_write_that_a_snapshot_overtook_counts(void)
+{
+	start_on_stand_in();
+	receive_entry(5, 2, 5, 1);
+	struct raft_io_append *overtaken = appending;
+	receive_entry(5, 3, 5, 1);
+	logSnapshot(raft.log, 3, 0);
+	overtaken->cb(overtaken, 0);
+	appending->cb(appending, 0);
+	CHECK_INT(raft.last_stored, 3);
+}
+
+static void entries_inside_the_snapshot_match(void)
+{
+	start_on_stand_in();
+	for (raft_index index = 2; index <= 4; index++) {
+		receive_entry(5, index, 5, index);
+		appending->cb(appending, 0);
+	}
+	logSnapshot(raft.log, 4, 0);
+	for (raft_index index = 3; index >= 1; index--) {
+		receive_entry(5, index, 5, 1);
+		CHECK_INT(acknowledged, index);
+		CHECK_INT(logLastIndex(raft.log), 4);
+	}
+}
+
 /* A follower that is told of an entry, then that it is committed, and has to take a snapshot behind it. */
 static void a_snapshot_that_cannot_be_begun(void)
 {
@@ -820,6 +865,9 @@ int main(int argc, char **argv)
 		{ "an_entry_that_comes_again", an_entry_that_comes_again, 0 },
 		{ "a_snapshot_that_finds_no_room", a_snapshot_that_finds_no_room, 0 },
 		{ "a_follower_applies_while_it_writes", a_follower_applies_while_it_writes, 0 },
+		{ "only_the_last_write_of_an_entry_counts", only_the_last_write_of_an_entry_counts, 0 },
+		{ "a_write_that_a_snapshot_overtook_counts", a_write_that_a_snapshot_overtook_counts, 0 },
+		{ "entries_inside_the_snapshot_match", entries_inside_the_snapshot_match, 0 },
 		{ "a_batch_outlives_the_log_while_it_is_sent", a_batch_outlives_the_log_while_it_is_sent, 0 },
 		{ "a_snapshot_that_cannot_be_begun", a_snapshot_that_cannot_be_begun, 0 },
 		{ "a_leader_again_amid_a_transfer", a_leader_again_amid_a_transfer, 0 },

@@ -34,21 +34,6 @@ def test_a_seed_repeats_its_run():
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("seed", "fix", "violation"),
-    [
-        (142918, "compacted_writes", "no progress"),
-        (11297, "repeated_writes", "as stored"),
-        (38318, "compacted_match", "no progress"),
-    ],
-)
-def test_a_seed_that_found_a_fault(seed, fix, violation):
-    """A search takes minutes to find these faults. Changes to raft or the simulator may need new seeds."""
-    assert "passed: " in simulate("--seed", seed, "--runs", 1)
-    assert violation in simulate("--seed", seed, "--runs", 1, without=fix)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
     ("fix", "violation"),
     [
         ("own_term_first", "two leaders|committed entry"),
