@@ -35,9 +35,6 @@ const DESCRIPTORS: u64 = 2;
 /// How often the log says that connections are refused.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
 
-/// The user id that the kernel reports for users of another user namespace.
-const NOBODY: u32 = 65_534;
-
 /// What epoll's tokens mean that are not the number of a connection.
 const WAKE: u64 = 0;
 const LISTENERS: u64 = 1;
@@ -50,7 +47,7 @@ struct Told {
 
 /// Users that could read this process's key anyway.
 fn is_trusted(user: Option<u32>) -> bool {
-    user.is_some_and(|user| user == 0 || (user == sys::user() && user != NOBODY))
+    user.is_some_and(|user| user == 0 || (user == sys::user() && user != sys::NOBODY))
 }
 
 /// What the connections share.

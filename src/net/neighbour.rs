@@ -34,7 +34,11 @@ pub(super) fn connect(to: SocketAddr, wanted: Owner) -> Option<Socket> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None).ok()?;
     socket.connect(&name).ok()?;
     let owner = sys::peer_user(&socket)?;
-    if owner != sys::user() && (owner != 0 || wanted == Owner::SameUser) {
+    let is_wanted = match wanted {
+        Owner::SameUser => owner == sys::user() && owner != sys::NOBODY,
+        Owner::SameUserOrRoot => owner == sys::user() || owner == 0,
+    };
+    if !is_wanted {
         return None;
     }
     socket.set_nonblocking(false).ok()?;

@@ -400,6 +400,9 @@ pub(crate) fn peer_user(fd: impl AsFd) -> Option<u32> {
     check(asked).ok().map(|_| peer.uid)
 }
 
+/// The user id that the kernel reports for users of another user namespace.
+pub(crate) const NOBODY: u32 = 65_534;
+
 /// Whose process this is.
 pub(crate) fn user() -> u32 {
     // SAFETY: it takes nothing and cannot fail.
