@@ -6,7 +6,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-
 from support import wait_until
 from support.harness import Cluster, voters
 

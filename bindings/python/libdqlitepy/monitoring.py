@@ -42,7 +42,7 @@ atexit.register(lib.dqlitepy_set_log_callback, _Callback(), None)
 
 
 def metrics() -> str:
-    """The figures of this process and its nodes in Prometheus' text format, to be served as they are. See docs/operating/metrics.md."""
+    """The figures of this process and its nodes in Prometheus' text format (docs/operating/metrics.md)."""
     out = c_void_p()
     check(lib.dqlitepy_metrics(1, byref(out)))
     return taken(out.value) or ""

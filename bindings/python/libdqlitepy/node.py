@@ -138,7 +138,7 @@ class Node:
         self._start(lib.dqlitepy_node_start)
 
     def recover(self) -> None:
-        """Starts the node as the only member, with its data: for when a majority is lost for good. See docs/operating/clusters.md."""
+        """Starts the node as the only member, with its data, after a majority is lost for good (docs/operating/clusters.md)."""
         self._start(lib.dqlitepy_node_recover)
 
     def change_address(self) -> None:
