@@ -255,7 +255,7 @@ static void receive_entry(raft_term term, raft_index index, raft_term of_entry, 
 	message.append_entries = (struct raft_append_entries){
 		.term = term,
 		.prev_log_index = index - 1,
-		.prev_log_term = logTermOf(raft.log, index - 1),
+		.prev_log_term = index > 1 ? logTermOf(raft.log, index - 1) : 0,
 		.leader_commit = committed,
 		.entries = entry,
 		.n_entries = 1,
@@ -816,7 +816,7 @@ static void receive_members(raft_index index, raft_id count)
 	raft_configuration_close(&members);
 	entry->batch = entry->buf.base;
 	message.append_entries = (struct raft_append_entries){
-		.term = 5, .prev_log_index = index - 1, .prev_log_term = logTermOf(raft.log, index - 1), .entries = entry, .n_entries = 1
+		.term = 5, .prev_log_index = index - 1, .prev_log_term = index > 1 ? logTermOf(raft.log, index - 1) : 0, .entries = entry, .n_entries = 1
 	};
 	recvCb(&io, &message);
 	appending->cb(appending, 0);
