@@ -1,7 +1,7 @@
 /*
  * Assertions of the engine wherever they strike: inside a step of SQLite's with its mutexes held, where the log is written, in
  * a start, in a stop. One node is lost, its calls and the log say why, it stops, its directory starts again, and another
- * node of the process never notices. What threads of the disk meet is in node::engine_tests, a caller's thread in turn.c.
+ * node of the process never notices. What threads of the disk meet is in node::tests::raft, a caller's thread in turn.c.
  *
  * The assertions are real ones, met because a system call fails that the engine takes for granted.
  */
@@ -13,12 +13,12 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
+#include <semaphore.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <unistd.h>
@@ -51,14 +51,17 @@ long sysconf(int name)
 	return name == _SC_PAGESIZE && strikes(STEP, "dqlite-sql") ? 4097 : atomic_load(&real)(name);
 }
 
-/* A connection is closed, and with it its view of the index. */
-int munmap(void *address, size_t size)
+/* The engine's thread says that its loop has ended. */
+int sem_post(sem_t *semaphore)
 {
-	if (size == 32768 && strikes(STOP, NULL)) {
+	static int (*_Atomic real)(sem_t *);
+	if (atomic_load(&real) == NULL)
+		atomic_store(&real, (int (*)(sem_t *))dlsym(RTLD_NEXT, "sem_post"));
+	if (strikes(STOP, "dqlite-loop")) {
 		errno = EINVAL;
 		return -1;
 	}
-	return (int)syscall(SYS_munmap, address, size);
+	return atomic_load(&real)(semaphore);
 }
 
 /* The log is written; in a start the engine tries how. */

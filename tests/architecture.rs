@@ -229,21 +229,10 @@ fn every_export_stands_behind_the_guard() {
         "dqlitepy_version_string",
         "dqlitepy_last_error_code",
         "dqlitepy_last_sqlite_code",
-        // Wrong on purpose, and not in the library that is shipped.
-        "dqlitepy_wrong",
     ];
     let mut exports = 0;
-    // Only the glue calls the functions of these files. tests-c/elf.sh checks that they are not exported.
-    let for_glue = [
-        "engine/checksum.rs",
-        "engine/consensus.rs",
-        "engine/receipts.rs",
-        "engine/statements.rs",
-    ];
-    for (name, text) in sources()
-        .into_iter()
-        .filter(|(name, _)| !for_glue.contains(&name.as_str()))
-    {
+    // Only the glue calls the functions of `engine`. tests-c/elf.sh checks that they are not exported.
+    for (name, text) in sources().into_iter().filter(|(name, _)| !name.starts_with("engine/")) {
         for item in text.split("#[unsafe(no_mangle)]").skip(1) {
             exports += 1;
             let function: String = item
