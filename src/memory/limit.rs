@@ -118,7 +118,7 @@ impl fmt::Display for Refusal {
         match self.what {
             Excess::Growth => write!(
                 out,
-                "database or disk is full: {limit} allows {} MiB of databases. Delete data, or raise the limit",
+                "database or disk is full: {limit} allows {} MiB of databases. Delete data and run VACUUM, or raise the limit",
                 capacity(self.limit) / MIB
             ),
             Excess::Transaction => write!(

@@ -106,8 +106,8 @@ class Node:
                     raise errors.ProgrammingError(f"{setter.__name__} takes 0 to {2**32 - 1}, not {value}")
                 check(setter(self._handle, value))
         if memory_limit is not None:
-            if not 0 <= memory_limit < 2**64:
-                raise errors.ProgrammingError(f"memory_limit takes 0 to {2**64 - 1} bytes, not {memory_limit}")
+            if not isinstance(memory_limit, int) or not 0 <= memory_limit < 2**64:
+                raise errors.ProgrammingError(f"memory_limit takes bytes as an int, 0 or at least 16 MiB, not {memory_limit!r}")
             check(lib.dqlitepy_node_set_memory_limit(self._handle, memory_limit))
         if tls:
             check(lib.dqlitepy_node_set_tls(self._handle, *tls.encode()))

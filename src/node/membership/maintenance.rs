@@ -184,8 +184,8 @@ impl Maintenance {
         } else if !changed && voters != self.told_of_voters {
             self.told_of_voters = voters;
             log::warn(format_args!(
-                "the cluster has {voters} voters and goes on while {} of them are there: {} would tolerate as many \
-                 failures, {} more of them. An odd number from 3 on is recommended (dqlitepy_node_set_voters)",
+                "the cluster has {voters} voters and needs {} of them. {} would tolerate as many failures, and {} one \
+                 more. An odd number from 3 on is recommended (dqlitepy_node_set_voters)",
                 voters / 2 + 1,
                 voters - 1,
                 voters + 1
