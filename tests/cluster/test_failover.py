@@ -441,7 +441,7 @@ def test_large_transactions_on_a_slow_link_depose_nobody(cluster):
 @pytest.mark.alone
 @pytest.mark.long
 def test_members_that_store_slowly_depose_nobody(cluster):
-    """The followers get a hundredth of a processor while they store 64 MB, and answer long after they have received it."""
+    """The followers get a hundredth of a processor while they store 64 MB or more, and answer long after they have received it."""
     three = cluster(3, options={"timeout": 600_000}).start().wait_for_voters()
     leader = three.settled_leader().open_db()
     leader.exec("CREATE TABLE large(a)")
@@ -456,14 +456,19 @@ def test_members_that_store_slowly_depose_nobody(cluster):
             for process in followers:
                 process.send_signal(signal.SIGCONT)
 
-    slow = threading.Thread(target=slow_down)
-    insert = leader.worker.send("exec", sql=f"INSERT INTO large SELECT zeroblob(1000000) FROM ({COUNT_TO_64})")
-    slow.start()
-    try:
-        insert.ok(120)
-    finally:
-        stored.set()
-        slow.join()
+    # A fast machine needs more data to be slow enough.
+    for megabytes in (1, 2, 4, 6):
+        stored.clear()
+        slow = threading.Thread(target=slow_down)
+        insert = leader.worker.send("exec", sql=f"INSERT INTO large SELECT zeroblob({megabytes}000000) FROM ({COUNT_TO_64})")
+        slow.start()
+        try:
+            insert.ok(120)
+        finally:
+            stored.set()
+            slow.join()
+        if insert.seconds > TWO_TIMEOUTS:
+            break
     assert insert.seconds > TWO_TIMEOUTS, "the followers were not slow"
     assert {term_of(node) for node in three.nodes} == {term}
 
