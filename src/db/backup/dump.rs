@@ -12,6 +12,9 @@ use crate::engine::sqlite::{Access, SqliteFile};
 use crate::error::{Error, Result};
 use crate::pages::{PAGE_SIZE, Version, for_file};
 
+/// One sync of the whole file would delay the log of a node on the same disk by a second for each GB.
+const SYNC_STEP: u64 = 8 << 20;
+
 /// Replaces `target` by a copy that has passed the check of a restore.
 pub(super) fn dump(task: &mut Task<'_>, target: &Path) -> Result<()> {
     let unchanged = |error: Error| error.with(format!("{} is as it was before", target.display()));
@@ -46,7 +49,7 @@ fn receive(task: &mut Task<'_>, path: &Path, mut file: File) -> Result<()> {
         return whole_dump::receive(task, path, file);
     };
     let failed = |error| Error::internal(format!("writing {}: {error}", path.display()));
-    let (mut done, total) = (0, u64::from(reader.snapshot.size) * PAGE_SIZE as u64);
+    let (mut done, mut synced, total) = (0, 0, u64::from(reader.snapshot.size) * PAGE_SIZE as u64);
     task.watch.at(done, total)?;
     while !reader.is_done() {
         reader.next(task, &mut |first, mut bytes| {
@@ -59,6 +62,10 @@ fn receive(task: &mut Task<'_>, path: &Path, mut file: File) -> Result<()> {
             }
             file.write_all(bytes).map_err(failed)
         })?;
+        if done - synced >= SYNC_STEP {
+            file.sync_data().map_err(failed)?;
+            synced = done;
+        }
         task.watch.at(done, total)?;
     }
     Ok(())
