@@ -216,6 +216,12 @@ static void closes_everything_between_writes(void)
 
 /* ---- children ---- */
 
+static int is_prepared(void *segment)
+{
+	struct stat found;
+	return stat(segment, &found) == 0 && found.st_size > 0;
+}
+
 /* A host that was killed leaves a child behind, such as a worker of its pool, and a segment that is not finished. */
 static void a_child_outlives_its_host(void)
 {
@@ -227,6 +233,8 @@ static void a_child_outlives_its_host(void)
 	if (host == 0) {
 		dqlitepy_handle node = running_node(dir, address);
 		CHECK_EXEC(node, "CREATE TABLE t(a); INSERT INTO t VALUES(1)");
+		/* A child keeps a segment that another thread opens in the very moment of the fork. A start opens three. */
+		WAIT_UNTIL(10, is_prepared, (void *)path_in_test_dir("node/open-3"));
 		if (fork() == 0) {
 			/* By now it has let go of the directory. */
 			child = getpid();
