@@ -132,6 +132,7 @@ def test_a_rebuilt_table_takes_child_rows_along_and_a_warning_says_so(connection
     connection.executescript("DROP TABLE IF EXISTS c; DROP TABLE IF EXISTS n; DROP TABLE IF EXISTS p;" + FAMILY)
     run(connection, around.format(REBUILD))
     assert rows(connection, "SELECT * FROM c") == [] and rows(connection, "SELECT * FROM n") == [(None,)]
+    support.wait_until(lambda: warnings)  # a thread of the library delivers it
     [warning] = warnings
     assert "DROP TABLE p" in warning and "4 rows of other tables" in warning and "PRAGMA foreign_keys = OFF" in warning
 
