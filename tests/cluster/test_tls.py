@@ -87,6 +87,24 @@ def test_the_steps_of_the_manual_close_the_cluster(hosts):
     wait_for_voters(hosts, "data/db2/cluster.yaml")
 
 
+def test_a_member_gets_a_snapshot_over_tls(hosts):
+    """The leader sends the snapshot from its pages, as many pieces of one message."""
+    hosts.ok(*CREATE)
+    serve_alone(hosts)
+    client = f"dqlitepy {using('certs/db1')}"
+    numbers = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n LIMIT 1000)"
+    fill = f"INSERT INTO t {numbers} SELECT randomblob(3900) FROM n"
+    hosts.ok(f"{client} db1:9001 app.db '{';'.join([fill] * 12)}'")
+    summary = "app.db 'SELECT count(*), sum(length(a)), max(hex(a)) FROM t; PRAGMA integrity_check'"
+    expected = hosts.ok(f"{client} db1:9001 {summary}")
+
+    hosts.ok("cp -pr certs/db2 data/db2")
+    hosts.serve(2, "dqlitepy serve data/db2 --address db2:9001 --cluster db1:9001,db2:9001")
+    assert list((hosts.work / "data/db2").glob("snapshot-*")), "the member got entries instead"
+    hosts.ok(f"dqlitepy transfer --yes {using('certs/db1')} db1:9001 db2:9001")
+    assert hosts.ok(f"{client} db2:9001 {summary}") == expected
+
+
 def test_a_node_stays_closed_without_the_setting(hosts):
     def restart(settings=""):
         hosts.stop(1, signal.SIGKILL)

@@ -5,6 +5,7 @@ import json
 import re
 import signal
 
+import libdqlitepy
 import pytest
 from dqlitepy import Client, Node, NodeError
 
@@ -162,6 +163,26 @@ def test_their_node_joins_ours(go, tmp_path, node):
     assert members == {node.address: "Voter", demo.address: "Spare"}
     demo.end(signal.SIGKILL)
     node.exec("INSERT INTO model VALUES ('alone', 'ours still leads')")
+
+
+def test_their_node_gets_a_snapshot_of_ours(go, tmp_path, node):
+    """The first entries have left our memory, so their node gets the pages, and then leads with them."""
+    node.open_db("demo")
+    node.exec("CREATE TABLE model (key TEXT, value TEXT, UNIQUE(key)); INSERT INTO model VALUES ('before', 'from ours')")
+    node.exec("CREATE TABLE large (a)")
+    for _ in range(48):
+        node.exec("INSERT INTO large VALUES (randomblob(1000000))")
+    demo = godqlite.Demo(go, tmp_path, support.free_address(), join=node.address)
+    try:
+        with libdqlitepy.Client([node.address]) as client:
+            [theirs] = [member for member in client.cluster() if member.address == demo.address]
+            client.assign(theirs.id, libdqlitepy.VOTER)
+            assert snapshots(tmp_path / demo.address)
+            client.transfer(theirs.id)
+        assert demo.get("before") == "from ours"
+        assert node.query("SELECT sum(length(a)) AS size FROM large") == [{"size": 48_000_000}]
+    finally:
+        demo.end(signal.SIGKILL)
 
 
 # ---- the shell ----

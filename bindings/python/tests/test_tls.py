@@ -1,5 +1,6 @@
 """Nodes and connections with certificates."""
 
+import os
 import socket
 import ssl
 import subprocess
@@ -15,6 +16,22 @@ import libdqlitepy as db
 address, certificate, key = sys.argv[1:]
 db.set_tls(db.Tls(certificate, key))
 print(db.connect(addresses=address, timeout=20).execute("SELECT 1").fetchall())
+"""
+
+AS_NOBODY = """
+import os, sys, tempfile
+import libdqlitepy as db
+address, certificate, key = sys.argv[1:]
+contents = [open(path).read() for path in (certificate, key)]
+os.setuid(65534)
+with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+    os.umask(0o077)
+    for name, content in zip(("crt", "key"), contents):
+        with open(f"{folder}/{name}", "w") as file:
+            file.write(content)
+    db.set_tls(db.Tls(f"{folder}/crt", f"{folder}/key"))
+    with db.Node(address, f"{folder}/node"):
+        print(db.connect(addresses=address, timeout=20).execute("SELECT 1").fetchall())
 """
 
 
@@ -42,6 +59,12 @@ def test_a_node_speaks_tls(certificate, tmp_path):
         ):
             assert secure.version() in ("TLSv1.2", "TLSv1.3")
         assert run_python(CONNECT, address, certificate.certificate, certificate.key) == (0, "[(1,)]\n", "")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become the user nobody")
+def test_the_user_nobody_reaches_its_own_node(certificate):
+    """The node does not trust that user on its Unix socket, so the client has to use the port."""
+    assert run_python(AS_NOBODY, free_address(), certificate.certificate, certificate.key) == (0, "[(1,)]\n", "")
 
 
 def test_a_file_that_is_missing_is_named(tmp_path):
