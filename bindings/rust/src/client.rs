@@ -53,7 +53,7 @@ pub struct Member {
     pub role: Role,
 }
 
-/// What the leader considers when it assigns roles to a node.
+/// A node's failure domain and weight, by which the leader assigns roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Placement {

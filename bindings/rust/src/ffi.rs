@@ -1,6 +1,6 @@
 //! Declares the parts of include/dqlitepy.h that this crate uses.
 //!
-//! They are written out so that users need no libclang. tests/api/header.rs compares them with the header.
+//! The declarations are written out so that users need no libclang. tests/api/header.rs compares them with the header.
 
 use std::ffi::{c_char, c_int, c_uint, c_void};
 

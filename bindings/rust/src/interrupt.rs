@@ -18,7 +18,7 @@ pub(crate) enum Target {
 impl InterruptHandle {
     /// Ends the calls that run now; later ones are not affected. Does not block.
     ///
-    /// They fail with [`Interrupted`](crate::ErrorKind::Interrupted) if nothing was changed, with
+    /// The calls fail with [`Interrupted`](crate::ErrorKind::Interrupted) if nothing was changed, with
     /// [`Unknown`](crate::ErrorKind::Unknown) if something may have been, and inside a transaction with
     /// [`TransactionLost`](crate::ErrorKind::TransactionLost).
     pub fn interrupt(&self) {

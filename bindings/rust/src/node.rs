@@ -20,21 +20,21 @@ pub struct Node {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeState {
-    /// It was not started yet, or has stopped.
+    /// The node was not started yet, or has stopped.
     Stopped,
-    /// It loads its data.
+    /// The node loads its data.
     Starting,
-    /// It waits to become a member.
+    /// The node waits to become a member.
     Joining,
-    /// It runs as a member.
+    /// The node runs as a member.
     Running,
-    /// Its cluster has removed it.
+    /// The cluster has removed the node.
     Removed,
-    /// It does not serve until it is stopped and started again.
+    /// The node has failed, and does not serve until it is stopped and started again.
     Failed,
 }
 
-/// What a node knows about itself.
+/// A node's report of its own state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeStatus {

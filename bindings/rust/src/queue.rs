@@ -37,7 +37,7 @@ pub struct Token(u64);
 /// The end of a request.
 #[derive(Debug)]
 pub struct Completion {
-    /// What the submission has returned.
+    /// The token that the submission returned.
     pub token: Token,
     /// The same errors are possible as for the call that blocks.
     pub result: Result<Reply>,

@@ -31,7 +31,7 @@ pub struct Row<'a> {
     values: Vec<ValueRef<'a>>,
 }
 
-/// What a step of a query from a [`Queue`](crate::Queue) found.
+/// The result of one step of a query from a [`Queue`](crate::Queue).
 #[derive(Debug)]
 pub enum Step<'a> {
     /// The next row.
