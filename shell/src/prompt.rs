@@ -12,7 +12,7 @@ use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
 use rustyline::history::FileHistory;
-use rustyline::validate::Validator;
+use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{
     Cmd, ConditionalEventHandler, Config, Context, Editor, Event, EventContext, EventHandler, Helper, KeyEvent,
     RepeatCount,
@@ -123,7 +123,9 @@ fn execute(shell: &mut Shell, text: &str) -> Option<i32> {
     statements.extend(splitter.rest());
     for statement in statements {
         let text = String::from_utf8_lossy(&statement.text);
-        let done = if statement.is_dot_command {
+        let done = if terminal::is_interrupted() {
+            Err(Failure::interrupted())
+        } else if statement.is_dot_command {
             dot::run(shell, &text)
         } else {
             shell.statement(&text).map(|()| Flow::Continue)
@@ -223,7 +225,14 @@ impl Completer for Words {
     }
 }
 
-impl Validator for Words {}
+impl Validator for Words {
+    /// The editor calls this for the enter key, before the terminal turns Ctrl-C into a signal again. So every signal from here on
+    /// is meant for this line.
+    fn validate(&self, _: &mut ValidationContext<'_>) -> rustyline::Result<ValidationResult> {
+        terminal::reset_interrupt();
+        Ok(ValidationResult::Valid(None))
+    }
+}
 
 impl Highlighter for Words {
     fn highlight_hint<'h>(&self, hint: &'h str) -> Cow<'h, str> {

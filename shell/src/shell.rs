@@ -77,7 +77,7 @@ impl Shell {
             self.forbid_writes(sql)?;
         }
         self.write(|session, format, sink| {
-            let _running = Running::session(session);
+            let _running = Running::statement(session).ok_or_else(Failure::interrupted)?;
             if !may_have_rows(sql) {
                 return Ok(session.execute_batch(sql)?);
             }

@@ -12,7 +12,7 @@ import time
 from fcntl import ioctl
 from pathlib import Path
 
-from support import BUSY, PROGRAM
+from support import BUSY, PROGRAM, wait_until
 
 
 class Terminal:
@@ -34,6 +34,11 @@ class Terminal:
     def line(self, text: str) -> None:
         """Types a line and the enter key."""
         self.type(text + "\r")
+
+    def interrupt(self) -> None:
+        """Types Ctrl-C as soon as the line editor has returned the terminal, which then turns the key into a signal."""
+        wait_until(lambda: termios.tcgetattr(self.descriptor)[3] & termios.ISIG)
+        self.type("\x03")
 
     def expect(self, pattern: str, timeout: float = 20) -> str:
         """Waits for a pattern in the output, and returns all up to its end."""

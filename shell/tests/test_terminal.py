@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import re
 from pathlib import Path
 
@@ -47,7 +48,7 @@ def test_control_characters_are_text(terminal: Terminal) -> None:
 def test_ctrl_c_cancels_the_statement_and_keeps_the_shell(terminal: Terminal) -> None:
     terminal.line(ENDLESS)
     terminal.expect("FROM n;.*\n")
-    terminal.type("\x03")
+    terminal.interrupt()
     terminal.expect(r"Error: .*interrupted.*app\.db> ")
     terminal.line("SELECT 'still ' || 'here';")
     terminal.expect("still here")
@@ -67,6 +68,21 @@ def test_ctrl_c_cancels_the_statement_and_keeps_the_shell(terminal: Terminal) ->
     terminal.expect("42")
     terminal.line(".exit 5")
     assert terminal.wait() == 5
+
+
+def test_ctrl_c_between_the_enter_key_and_the_statement_cancels_it(terminal: Terminal, tmp_path: Path) -> None:
+    terminal.line("CREATE TABLE kept AS SELECT 'not ' || 'deleted';")
+    terminal.expect(r"deleted';.*\n.*app\.db> ")
+    # The program stores each line in its history before it runs it, and waits for the lock on that file.
+    with (tmp_path / ".local/state/dqlitepy/history").open() as history:
+        fcntl.flock(history, fcntl.LOCK_EX)
+        terminal.line("DELETE FROM kept;")
+        terminal.expect("FROM kept;.*\n")
+        terminal.interrupt()
+        terminal.expect(r"\^C")
+    terminal.expect(r"Error: .*interrupted.*app\.db> ")
+    terminal.line("SELECT * FROM kept;")
+    terminal.expect("not deleted")
 
 
 def test_transactions_are_shown(terminal: Terminal) -> None:

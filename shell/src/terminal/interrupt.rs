@@ -4,8 +4,9 @@ use std::io;
 use std::path::PathBuf;
 use std::process;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::thread;
+use std::time::Duration;
 
 use dqlitepy::{Client, Connection as Session, InterruptHandle};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -14,32 +15,62 @@ use signal_hook::iterator::Signals;
 /// The last session and the last client that began an operation.
 static SESSION: Mutex<Option<InterruptHandle>> = Mutex::new(None);
 static CLIENT: Mutex<Option<InterruptHandle>> = Mutex::new(None);
+/// The session of the SQL statement that runs.
+static STATEMENT: Mutex<Option<InterruptHandle>> = Mutex::new(None);
 /// Some operation runs that looks at `PRESSED`.
 static RUNNING: AtomicBool = AtomicBool::new(false);
-static PRESSED: AtomicBool = AtomicBool::new(false);
+/// The signal handler sets it. The thread of the signals may be so late that it would hit the next input.
+static PRESSED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+/// The thread of the signals has acted on `PRESSED`.
+static HANDLED: AtomicBool = AtomicBool::new(false);
 /// The program has a prompt, and ends by its commands.
 static PROMPT: AtomicBool = AtomicBool::new(false);
 /// Files that are not complete: nobody else removes them if the program ends now.
 static UNFINISHED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
+/// How often a statement is interrupted again.
+const REPEAT: Duration = Duration::from_millis(20);
+
 /// Starts to listen for signals, on a thread of its own.
 pub(crate) fn listen() -> io::Result<()> {
+    signal_hook::flag::register(SIGINT, Arc::clone(&PRESSED))?;
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
         for signal in signals.forever() {
-            let again = PRESSED.swap(true, Ordering::SeqCst);
+            let again = HANDLED.swap(true, Ordering::SeqCst);
             let ends = !PROMPT.load(Ordering::SeqCst) && (again || !RUNNING.load(Ordering::SeqCst));
             if signal != SIGINT || ends {
                 exit(128 + signal);
             }
-            for target in [&SESSION, &CLIENT] {
-                if let Some(handle) = *target.lock().unwrap_or_else(PoisonError::into_inner) {
-                    handle.interrupt();
-                }
+            if !PROMPT.load(Ordering::SeqCst) {
+                // An operation that has begun since the signal has reset it.
+                PRESSED.store(true, Ordering::SeqCst);
             }
+            interrupt(&SESSION);
+            interrupt(&CLIENT);
+            // The library ignores an interruption that comes just before a call. Other operations get only one, because they
+            // clean up after it.
+            let _ = thread::Builder::new().spawn(|| {
+                while interrupt(&STATEMENT) {
+                    thread::sleep(REPEAT);
+                }
+            });
         }
     })?;
     Ok(())
+}
+
+/// Returns whether there was something to interrupt.
+fn interrupt(target: &Mutex<Option<InterruptHandle>>) -> bool {
+    let target = target.lock().unwrap_or_else(PoisonError::into_inner);
+    let handle = target.filter(|_| is_interrupted());
+    handle.inspect(|handle| handle.interrupt()).is_some()
+}
+
+/// Forgets earlier presses of Ctrl-C. A prompt calls this when the user has entered a line.
+pub(crate) fn reset_interrupt() {
+    PRESSED.store(false, Ordering::SeqCst);
+    HANDLED.store(false, Ordering::SeqCst);
 }
 
 /// From now on Ctrl-C never ends the program.
@@ -66,7 +97,7 @@ pub(crate) fn forget(path: &PathBuf) {
         .retain(|known| known != path);
 }
 
-/// Whether Ctrl-C was pressed since the operation began.
+/// Whether Ctrl-C was pressed since the operation began, or at a prompt since the line was entered.
 pub(crate) fn is_interrupted() -> bool {
     PRESSED.load(Ordering::SeqCst)
 }
@@ -82,6 +113,12 @@ impl Running {
         Self::begin()
     }
 
+    /// A single SQL statement. Returns None if Ctrl-C came before it, so that it must not run.
+    pub(crate) fn statement(session: &Session) -> Option<Self> {
+        *STATEMENT.lock().unwrap_or_else(PoisonError::into_inner) = Some(session.get_interrupt_handle());
+        Some(Self::session(session)).filter(|_| !is_interrupted())
+    }
+
     pub(crate) fn client(client: &Client) -> Self {
         *CLIENT.lock().unwrap_or_else(PoisonError::into_inner) = Some(client.get_interrupt_handle());
         Self::begin()
@@ -89,16 +126,18 @@ impl Running {
 
     /// An operation may be part of another one, which keeps the user's wish.
     fn begin() -> Self {
-        let outermost = !RUNNING.swap(true, Ordering::SeqCst);
-        if outermost {
-            PRESSED.store(false, Ordering::SeqCst);
+        let outermost = !RUNNING.load(Ordering::SeqCst);
+        if outermost && !PROMPT.load(Ordering::SeqCst) {
+            reset_interrupt();
         }
+        RUNNING.store(true, Ordering::SeqCst);
         Self { outermost }
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
+        *STATEMENT.lock().unwrap_or_else(PoisonError::into_inner) = None;
         if self.outermost {
             RUNNING.store(false, Ordering::SeqCst);
         }

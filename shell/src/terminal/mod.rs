@@ -10,7 +10,7 @@ mod sink;
 use std::io::IsTerminal;
 
 pub(crate) use confirm::confirm;
-pub(crate) use interrupt::{Running, exit, forget, is_interrupted, listen, remember, stay};
+pub(crate) use interrupt::{Running, exit, forget, is_interrupted, listen, remember, reset_interrupt, stay};
 pub(crate) use progress::{Bar, Progress, Unit};
 pub(crate) use sink::Sink;
 
