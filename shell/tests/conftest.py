@@ -17,7 +17,7 @@ from support.program import servers
 def pytest_itemcollected(item: pytest.Function) -> None:
     """Gives the tests of buckets to one worker, so that only one SeaweedFS runs."""
     parameters = item.callspec.params if hasattr(item, "callspec") else {}
-    if "bucket" in item.fixturenames or parameters.get("store") == "bucket":
+    if "bucket" in item.fixturenames or "bucket" in parameters.values():
         item.add_marker(pytest.mark.xdist_group("seaweed"))
 
 
@@ -45,8 +45,7 @@ def seaweed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seaweed]:
         wait_until(server.is_ready, 120, "the start of SeaweedFS")
         yield server
     finally:
-        server.process.kill()
-        server.process.wait()
+        server.close()
 
 
 @pytest.fixture

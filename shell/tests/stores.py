@@ -69,7 +69,8 @@ class Seaweed:
 
     def __init__(self, root: Path) -> None:
         names = [f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")]
-        ports = {name: host_and_port(free_address())[1] for name in names}
+        self.claims: dict[int, socket.socket] = {}
+        ports = {name: self.claim_port() for name in names}
         host = host_and_port(free_address())[0]
         self.s3 = host, ports["s3.port"]
         self.endpoint = f"http://{host}:{ports['s3.port']}"
@@ -85,6 +86,35 @@ class Seaweed:
         ]
         with (root / "weed.log").open("wb") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log, cwd=root, preexec_fn=die_with_parent)
+
+    def claim_port(self) -> int:
+        """A port number that no other run of these tests has: SeaweedFS names sockets in /tmp by the number alone."""
+        while True:  # free_address fails when the ports run out
+            port = host_and_port(free_address())[1]
+            claim = socket.socket(socket.AF_UNIX)
+            try:
+                claim.bind(f"\0dqlitepy-test-seaweedfs-{port}")
+            except OSError:
+                claim.close()
+                continue
+            if not self.sockets(port):
+                self.claims[port] = claim
+                return port
+            claim.close()
+
+    @staticmethod
+    def sockets(port: int) -> list[Path]:
+        """The socket files of the server that has this port."""
+        return list(Path("/tmp").glob(f"seaweedfs-*-{port}.sock"))
+
+    def close(self) -> None:
+        """Ends the server and removes its sockets."""
+        self.process.kill()
+        self.process.wait()
+        for port, claim in self.claims.items():
+            for path in self.sockets(port):
+                path.unlink()
+            claim.close()
 
     def is_ready(self) -> bool:
         """Creates the bucket, as soon as the server lets it."""
