@@ -4,6 +4,7 @@
 #include <arpa/inet.h>
 #include <dirent.h>
 #include <errno.h>
+#include <limits.h>
 #include <netinet/in.h>
 #include <pthread.h>
 #include <sched.h>
@@ -260,7 +261,8 @@ static long long written(void)
 	return wchar > write_bytes ? wchar : write_bytes;
 }
 
-static long long written_for_50_rows(const char *dir, unsigned block_size)
+/* The least of 50 rows, because the node fills new segments with zeros at the same time. */
+static long long written_for_a_row(const char *dir, unsigned block_size)
 {
 	dqlitepy_handle node = 0;
 	CHECK_OK(dqlitepy_node_create(1, free_address(), path_in_test_dir(dir), &node));
@@ -268,18 +270,22 @@ static long long written_for_50_rows(const char *dir, unsigned block_size)
 	CHECK_OK(dqlitepy_node_start(node));
 	CHECK_OK(dqlitepy_node_open_db(node, "test.db"));
 	CHECK_EXEC(node, "CREATE TABLE t(a)");
-	long long before = written();
-	write_rows(node, 50);
-	long long after = written();
+	long long least = LLONG_MAX;
+	for (int row = 0; row < 50; row++) {
+		long long before = written();
+		write_rows(node, 1);
+		long long bytes = written() - before;
+		least = bytes < least ? bytes : least;
+	}
 	dqlitepy_node_destroy(node);
-	return after - before;
+	return least;
 }
 
 static void block_size(void)
 {
-	long long small = written_for_50_rows("small", 4096), large = written_for_50_rows("large", 262144);
-	if (large < 50 * 262144LL || large < 4 * small)
-		check_fail(__FILE__, __LINE__, "50 rows: %lld bytes in blocks of 4096, %lld in blocks of 262144", small, large);
+	long long small = written_for_a_row("small", 4096), large = written_for_a_row("large", 262144);
+	if (large < 262144 || large < 4 * small)
+		check_fail(__FILE__, __LINE__, "a row: %lld bytes in blocks of 4096, %lld in blocks of 262144", small, large);
 }
 
 static void three_and_one(dqlitepy_handle node, int i)
