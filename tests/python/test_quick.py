@@ -101,7 +101,7 @@ def test_the_loop_does_not_stand_still(node):
     """While a statement of a kind that was quick runs for long, other connections are served as before."""
     for n in [3] * TIMES:
         count(node, n)
-    others_are_served(node, lambda: count(node, 10_000_000))
+    others_are_served(node, lambda: count(node, 3_000_000))
 
 
 def like(n):

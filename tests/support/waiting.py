@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -63,15 +64,14 @@ class Standstill:
 
 def answered_beside(other: Any, run: Callable[[], object]) -> None:
     """Checks that the node `other` answers queries while `run` takes its time."""
-    running = threading.Thread(target=run)
     slowest, asked = 0.0, 0
-    with Standstill() as still:
+    with ThreadPoolExecutor(1) as pool, Standstill() as still:
         began = time.monotonic()
-        running.start()
-        while running.is_alive():
+        running = pool.submit(run)
+        while not running.done():
             before = time.monotonic()
             assert other.query("SELECT 2 AS two") == [{"two": 2}]
             slowest, asked = max(slowest, time.monotonic() - before), asked + 1
         took = time.monotonic() - began
-        running.join()
+    running.result()
     assert asked > 5 and slowest - still.longest < (took - still.longest) / 2, (took, asked, slowest, still.longest)
