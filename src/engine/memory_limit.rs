@@ -6,7 +6,7 @@
 use std::ffi::c_char;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::{Callbacks, sys, write_text};
+use super::{Callbacks, snapshots, sys, write_text};
 use crate::memory::{Budget, Refusal};
 
 type Node<'a> = Option<&'a Callbacks>;
@@ -74,4 +74,17 @@ extern "C" fn glue_budget_admits_snapshot(node: Node, size: u64, stored: bool, r
             budget.admit_snapshot(size)
         }
     })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_budget_images_fit(node: Node) -> bool {
+    let replaced = snapshots::replaced_bytes();
+    replaced == 0 || replaced <= glue_budget_spare(node)
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_budget_spare(node: Node) -> u64 {
+    with(node, Budget::spare).flatten().unwrap_or(u64::MAX)
 }

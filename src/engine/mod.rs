@@ -168,6 +168,8 @@ pub(crate) enum Stage {
     Sending(u64),
     /// The link broke meanwhile; it is tried again.
     Failed(u64),
+    /// This node broke it off to stay within its memory limit; it is tried again.
+    BrokenOff(u64),
     /// It has the snapshot and installs it.
     Installing(u64),
     /// The log entries after it are being sent.
@@ -557,6 +559,7 @@ unsafe extern "C" fn progress(data: *mut c_void, progress: *const sys::glue_prog
     let stage = match told.stage {
         sys::GLUE_SENDING => Stage::Sending(told.peer),
         sys::GLUE_FAILED => Stage::Failed(told.peer),
+        sys::GLUE_BROKEN_OFF => Stage::BrokenOff(told.peer),
         sys::GLUE_INSTALLING => Stage::Installing(told.peer),
         sys::GLUE_FOLLOWING => Stage::Following(told.peer),
         sys::GLUE_CAUGHT_UP => Stage::CaughtUp(told.peer),

@@ -13,6 +13,8 @@ use std::sync::atomic::Ordering;
 use super::callbacks;
 use crate::log;
 
+pub(super) use image::replaced_bytes;
+
 pub(super) unsafe extern "C" fn failed(data: *mut c_void, reason: *const c_char) {
     // SAFETY: see `callbacks`; the glue passes a string.
     let (callbacks, reason) = unsafe { (callbacks(data), CStr::from_ptr(reason)) };

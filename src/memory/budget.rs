@@ -152,6 +152,11 @@ impl Budget {
         usage.admit_received(size, usage.data.saturating_add(size))
     }
 
+    /// The bytes that snapshots in progress may keep beside the databases, and the log for members that are behind; None: any.
+    pub(crate) fn spare(&self) -> Option<u64> {
+        self.usage().spare()
+    }
+
     /// Checks a snapshot in the data directory, if the start is about to load it.
     pub(crate) fn admit_stored_snapshot(&self, size: u64) -> Result<(), Refusal> {
         if self.last_stored.load(Relaxed) != u64::MAX {

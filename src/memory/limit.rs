@@ -20,11 +20,11 @@ const COPIES: u64 = 3;
 pub(super) const SMALL_TRANSACTION: u64 = MIB;
 
 fn capacity(limit: u64) -> u64 {
-    limit - (64 * MIB + limit / 16).min(limit / 2)
+    limit - (80 * MIB + limit / 16).min(limit / 2)
 }
 
 fn ceiling(limit: u64) -> u64 {
-    limit - (48 * MIB).min(limit / 16 * 3)
+    limit - (64 * MIB).min(limit / 4)
 }
 
 /// A node's limits and data, in bytes.
@@ -89,6 +89,13 @@ impl Usage {
     /// Checks data from the node's own files. A limit that is only set does not prevent the start, so that data can be deleted.
     pub(super) fn admit_stored(&self, after: u64) -> Result<(), Refusal> {
         self.within_cgroup(after, Excess::Stored(after))
+    }
+
+    /// The bytes that the node may keep beside its databases for each of two purposes: the old versions of pages for snapshots in
+    /// progress, and log for members that are behind. None: without a cgroup nothing would kill the process.
+    pub(super) fn spare(&self) -> Option<u64> {
+        let limit = self.cgroup.and(self.limit())?;
+        Some((self.capacity()? + limit / 16).saturating_sub(self.data) / 2)
     }
 
     fn beyond_limit(&self, what: Excess) -> Refusal {
@@ -183,12 +190,19 @@ mod tests {
     }
 
     #[test]
+    fn snapshots_and_members_share_the_room_that_the_data_leaves() {
+        assert_eq!(usage(None, Some(256 * MIB), 160 * MIB).spare(), Some(8 * MIB));
+        assert_eq!(usage(None, Some(256 * MIB), 76 * MIB).spare(), Some(50 * MIB));
+        assert_eq!(usage(Some(256 * MIB), None, 160 * MIB).spare(), None);
+    }
+
+    #[test]
     fn nodes_share_the_cgroup_and_a_setting_replaces_it() {
         let shared = Usage {
             others: 100 * MIB,
             ..usage(None, Some(256 * MIB), 0)
         };
-        assert_eq!(shared.capacity(), Some(76 * MIB));
+        assert_eq!(shared.capacity(), Some(60 * MIB));
         for set in [Some(NONE), Some(8192 * MIB)] {
             let free = Usage { set, ..shared };
             assert_eq!(free.admit_write(500 * MIB, 500 * MIB), Ok(()));

@@ -1,11 +1,9 @@
-"""A memory limit, set or that of a cgroup, refuses growth and kills nothing."""
+"""A memory limit that the user has set refuses growth. test_cgroup.py has the limits of cgroups."""
 
 import logging
-import os
 import sqlite3
 import textwrap
 from contextlib import closing
-from pathlib import Path
 
 import libdqlitepy
 import pytest
@@ -172,75 +170,3 @@ def test_the_program_passes_its_limit_to_the_node(tmp_path, address):
     for command in (["serve", tmp_path / "node"], ["marker", tmp_path / "a.db", "--dir", tmp_path / "node"]):
         done = program.run(*command, "--address", address, "--memory-limit-mb", 15)
         assert done.returncode != 0 and "the lowest is 16 MiB" in done.stderr, done.stderr
-
-
-class Cgroup:
-    """Two nested groups below this process's own. The outer one has the limit, and processes run in the inner one."""
-
-    def __init__(self):
-        groups = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
-        self.v1 = "memory" in groups
-        own = Path("/sys/fs/cgroup/memory" + groups["memory"] if self.v1 else "/sys/fs/cgroup" + groups.get("", "/"))
-        self.outer = own / f"dqlitepy-test-{os.getpid()}"
-        self.inner = self.outer / "inner"
-
-    def limit(self, megabytes):
-        (self.outer / ("memory.limit_in_bytes" if self.v1 else "memory.max")).write_text(str(megabytes * MIB))
-
-    def run(self, code, *arguments):
-        prelude = f"""
-            import os, sys
-            open("{self.inner}/cgroup.procs", "w").write(str(os.getpid()))
-            import libdqlitepy
-            from support import start_node
-        """
-        status, out, err = run_python(textwrap.dedent(prelude) + textwrap.dedent(code), *arguments, seconds=120)
-        assert status == 0, f"exit status {status}: {out}{err}"
-        return out
-
-
-@pytest.fixture
-def cgroup():
-    if len(Path("/proc/swaps").read_text().splitlines()) > 1:
-        pytest.skip("swap would add to the limit")
-    group = Cgroup()
-    try:
-        try:
-            group.outer.mkdir()
-            group.inner.mkdir()
-            group.limit(256)
-        except OSError as error:
-            pytest.skip(f"this process may not create a cgroup with a memory limit: {error}")
-        yield group
-    finally:
-        for folder in (group.inner, group.outer):
-            if folder.exists():
-                folder.rmdir()
-
-
-def test_a_cgroup_kills_nothing(tmp_path, address, cgroup):
-    code = """
-        try:
-            node = start_node(sys.argv[1], sys.argv[2])
-        except libdqlitepy.Error as error:
-            sys.exit(print(error))
-        db = libdqlitepy.connect(node, "a.db", autocommit=True)
-        db.execute("CREATE TABLE IF NOT EXISTS t(a)")
-        for sql in ("INSERT INTO t VALUES (randomblob(1000000))", "UPDATE t SET a = randomblob(1000000)"):
-            try:
-                for _ in range(300):
-                    db.execute(sql)
-            except libdqlitepy.OperationalError as error:
-                print(error)
-        for row in range(1, 60):
-            db.execute("UPDATE t SET a = randomblob(1000000) WHERE rowid = ?", (row,))
-        print(db.execute("SELECT count(*) FROM t").fetchone()[0], flush=True)
-        os._exit(0)
-    """
-    for _ in range(2):
-        growth, transaction, rows = cgroup.run(code, address, tmp_path).splitlines()
-        assert "the cgroup's memory limit of 256 MiB allows 176 MiB" in growth
-        assert "Write less in one transaction" in transaction
-        assert int(rows) == 184
-    cgroup.limit(128)
-    assert "does not fit into the cgroup's memory limit of 128 MiB" in cgroup.run(code, address, tmp_path)

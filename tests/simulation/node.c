@@ -185,6 +185,12 @@ void glue_not_installed(void)
 	violation("a snapshot was not installed");
 }
 
+/* The simulation has no memory limit. For raft, ignored entries are lost messages. */
+bool glue_waits_for_snapshot(struct glue_node *node)
+{
+	return false;
+}
+
 int glue_fsm_apply(struct raft *raft, const struct raft_buffer *command)
 {
 	return raft->fsm->apply(raft->fsm, command);
@@ -236,6 +242,11 @@ void glue_image_free(struct glue_image *image)
 unsigned glue_trailing_on_disk(struct raft *raft, raft_index snapshot)
 {
 	return raft->snapshot.trailing;
+}
+
+uint64_t glue_spare_memory(const struct glue_node *node)
+{
+	return UINT64_MAX;
 }
 
 uint64_t glue_trailing_bytes(uint64_t snapshot_size)

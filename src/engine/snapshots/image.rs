@@ -27,6 +27,17 @@ static HELD: PerProcess<Mutex<HeldPages>> = PerProcess::new();
 /// The number of images. While there is none, writing and freeing a page need no lock.
 static IMAGES: AtomicUsize = AtomicUsize::new(0);
 
+/// The number of pages that only images keep in memory, because their databases have replaced or freed them.
+static REPLACED: PerProcess<AtomicUsize> = PerProcess::new();
+
+/// The bytes of those pages, for all nodes of the process.
+pub(in crate::engine) fn replaced_bytes() -> u64 {
+    match IMAGES.load(Ordering::SeqCst) {
+        0 => 0,
+        _ => (REPLACED.get().load(Ordering::Relaxed) * PAGE_SIZE) as u64,
+    }
+}
+
 /// `struct raft_buffer`.
 #[repr(C)]
 struct Piece {
@@ -119,6 +130,7 @@ extern "C" fn glue_image_release(image: Box<Image>, free_page: extern "C" fn(*mu
             unused[count] = page;
             count += 1;
         });
+        REPLACED.get().fetch_sub(count, Ordering::Relaxed);
         for page in &unused[..count] {
             free_page(std::ptr::with_exposed_provenance_mut(*page));
         }
@@ -135,5 +147,12 @@ extern "C" fn glue_image_holds(page: *const c_void) -> bool {
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_frees_later(page: *const c_void) -> bool {
-    IMAGES.load(Ordering::SeqCst) > 0 && HELD.get().lock().free_later(page.addr())
+    if IMAGES.load(Ordering::SeqCst) == 0 {
+        return false;
+    }
+    // The page is counted with the lock, so before its release subtracts it.
+    let mut held = HELD.get().lock();
+    let is_held = held.free_later(page.addr());
+    REPLACED.get().fetch_add(is_held.into(), Ordering::Relaxed);
+    is_held
 }

@@ -555,6 +555,10 @@ fn told(progress: &Progress) -> String {
         Stage::Failed(peer) => {
             format!("node {peer} catches up: its link broke after {part} of a snapshot, it is tried again")
         }
+        Stage::BrokenOff(peer) => format!(
+            "node {peer} catches up: its snapshot was broken off after {part}, because the pages that changed meanwhile do not fit \
+             into this node's memory limit. It is tried again; if this repeats, write less or raise the limit"
+        ),
         Stage::Installing(peer) => format!("node {peer} catches up: it has all of a snapshot and installs it ({part})"),
         Stage::Following(peer) => format!("node {peer} catches up: {done} of {total} log entries"),
         Stage::CaughtUp(peer) => format!("node {peer} has caught up"),
