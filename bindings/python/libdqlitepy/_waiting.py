@@ -14,7 +14,8 @@ from libdqlitepy._library import Completion, Handle, check, finalizer, lib, take
 
 T = TypeVar("T")
 
-_LONGEST_POLL_S = 3600
+# The kernel may give a signal to any thread. The main thread is not woken then, and runs the handler only after its wait.
+_LONGEST_WAIT_S = 0.2
 _STOP_AGAIN_S = 0.05
 
 
@@ -32,7 +33,7 @@ class Request:
         descriptor, poller, deadline = c_int(), select.poll(), time.monotonic() + seconds
         check(lib.dqlitepy_queue_fd(self._queue, byref(descriptor)))
         poller.register(descriptor.value, select.POLLIN)
-        while not poller.poll(1000 * min(max(deadline - time.monotonic(), 0), _LONGEST_POLL_S)):
+        while not poller.poll(1000 * min(max(deadline - time.monotonic(), 0), _LONGEST_WAIT_S)):
             if time.monotonic() >= deadline:
                 return False
         return True
@@ -41,7 +42,7 @@ class Request:
         """Waits for the result, and raises its error."""
         result, count = Completion(), c_uint64()
         while not count.value:
-            self.wait(_LONGEST_POLL_S)
+            self.wait(_LONGEST_WAIT_S)
             check(lib.dqlitepy_queue_poll(self._queue, byref(result), 1, byref(count)))
         message = taken(result.message)
         if result.code != errors.OK:
@@ -66,8 +67,12 @@ def interruptible(call: Callable[[], T], stop: Callable[[], object]) -> T:
     results: list[T] = []
     raised: list[BaseException] = []
     ended = threading.Event()
+    # Taken by the thread before the call, or by the caller to prevent a call that has not begun.
+    claim = threading.Lock()
 
     def run() -> None:
+        if not claim.acquire(blocking=False):
+            return
         try:
             results.append(call())
         except BaseException as error:  # raised again in the caller's thread
@@ -80,10 +85,12 @@ def interruptible(call: Callable[[], T], stop: Callable[[], object]) -> T:
             thread.start()
         except RuntimeError:  # no thread is left, or the interpreter is ending
             return call()
-        ended.wait()
+        while not ended.wait(_LONGEST_WAIT_S):
+            pass
     except BaseException:
-        # The call may not have begun at the first stop.
-        while thread.is_alive() and not ended.is_set():
+        has_begun = not claim.acquire(blocking=False)
+        # The call may not have reached the library at the first stop.
+        while has_begun and not ended.is_set():
             stop()
             ended.wait(_STOP_AGAIN_S)
         raise

@@ -4,6 +4,7 @@ import itertools
 import signal
 import socket
 import sys
+import threading
 import time
 from contextlib import contextmanager, suppress
 
@@ -97,6 +98,19 @@ def test_connect(address, timeout):
 def test_a_client(address):
     with db.Client([address], timeout_ms=30_000) as client, ended_by_a_signal():
         client.cluster()
+
+
+@pytest.mark.parametrize("call", ["connect", "client"])
+def test_a_signal_that_another_thread_receives(address, call):
+    bystander = threading.Timer(30, lambda: None)
+    bystander.start()
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGALRM])
+    try:
+        with db.Client([address], timeout_ms=30_000) as client, ended_by_a_signal():
+            client.cluster() if call == "client" else db.connect(addresses=address, timeout=30)
+    finally:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
+        bystander.cancel()
 
 
 def test_the_start_of_a_node(address, tmp_path):
