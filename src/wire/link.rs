@@ -259,5 +259,4 @@ fn check_wal(wal: &[u8]) -> Result {
 }
 
 #[cfg(test)]
-#[path = "link_tests.rs"]
 pub(crate) mod tests;
