@@ -111,7 +111,7 @@ impl Budget {
         } else if usage.data >= capacity / 100 * NEAR && !self.warned.swap(true, Relaxed) {
             log::warn(format_args!(
                 "the node at {} is near its memory limit of {} MiB: its databases have {} MiB, and writes cannot grow them beyond \
-                 {} MiB. Delete data and run VACUUM, or raise the limit",
+                 {} MiB. Delete data, or raise the limit",
                 self.address,
                 limit >> 20,
                 usage.data >> 20,

@@ -50,10 +50,11 @@ pub(crate) struct Refusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Excess {
     Growth,
-    Transaction,
+    /// The bytes of the databases that it has to fit beside.
+    Transaction(u64),
     /// The bytes that the node would have to hold.
     Received(u64),
-    Stored(u64),
+    Stored,
 }
 
 impl Usage {
@@ -75,7 +76,8 @@ impl Usage {
         if written <= SMALL_TRANSACTION {
             return Ok(());
         }
-        self.within_cgroup(self.data + growth + COPIES * written, Excess::Transaction)
+        let after = self.data + growth;
+        self.within_cgroup(after + COPIES * written, Excess::Transaction(after + self.others))
     }
 
     /// Checks data from the leader: the node has `after` bytes in the end, and `peak` bytes on the way.
@@ -88,7 +90,7 @@ impl Usage {
 
     /// Checks data from the node's own files. A limit that is only set does not prevent the start, so that data can be deleted.
     pub(super) fn admit_stored(&self, after: u64) -> Result<(), Refusal> {
-        self.within_cgroup(after, Excess::Stored(after))
+        self.within_cgroup(after, Excess::Stored)
     }
 
     /// The bytes that the node may keep beside its databases for each of two purposes: the old versions of pages for snapshots in
@@ -125,13 +127,15 @@ impl fmt::Display for Refusal {
         match self.what {
             Excess::Growth => write!(
                 out,
-                "database or disk is full: {limit} allows {} MiB of databases. Delete data and run VACUUM, or raise the limit",
+                "database or disk is full: {limit} allows {} MiB of databases. Delete rows or tables of this database to make \
+                 room in it, or raise the limit",
                 capacity(self.limit) / MIB
             ),
-            Excess::Transaction => write!(
+            Excess::Transaction(data) => write!(
                 out,
-                "database or disk is full: the transaction needs {COPIES} times its size in memory, which does not fit into \
-                 {limit}. Write less in one transaction, or raise the limit"
+                "database or disk is full: {limit} leaves room for a transaction of {} MiB. Write less in one transaction, or \
+                 raise the limit by {COPIES} times its size. VACUUM is one transaction with all remaining data",
+                (ceiling(self.limit).saturating_sub(data) / COPIES).max(SMALL_TRANSACTION) / MIB
             ),
             Excess::Received(bytes) => write!(
                 out,
@@ -139,11 +143,11 @@ impl fmt::Display for Refusal {
                  node again",
                 bytes.div_ceil(MIB)
             ),
-            Excess::Stored(bytes) => write!(
+            Excess::Stored => write!(
                 out,
-                "the databases in the data directory need at least {} MiB, which does not fit into {limit}. Raise the limit, \
-                 and start again with the same files",
-                bytes.div_ceil(MIB)
+                "the data in the directory does not fit into {limit}, which allows a start with {} MiB of databases. Raise the \
+                 limit, and start again with the same files",
+                ceiling(self.limit) / MIB
             ),
         }
     }
@@ -185,7 +189,8 @@ mod tests {
             (set.admit_write(100 * MIB, 0), set.admit_stored(900 * MIB)),
             (Ok(()), Ok(()))
         );
-        assert_eq!(cgroup.admit_write(100 * MIB, 0).unwrap_err().what, Excess::Transaction);
+        let refusal = cgroup.admit_write(100 * MIB, 0).unwrap_err().to_string();
+        assert!(refusal.contains("room for a transaction of 64 MiB"), "{refusal}");
         assert!(cgroup.admit_stored(250 * MIB).is_err());
     }
 
