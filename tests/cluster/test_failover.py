@@ -276,7 +276,8 @@ def test_a_forwarder_of_a_dead_member_is_dialled_with_pauses(cluster):
     dead.kill()
     count = [sys.executable, "-c", COUNT_FOR_TWO_SECONDS, three.net.host(dead.number), str(PORT)]
     dialled = int(run(*three.net.enter(dead.number), *count).stdout)
-    assert dialled < 200
+    # In each of 40 pauses the follower dials twice and the leader three times. The rest is for questions to the member.
+    assert dialled < 250
 
 
 def term_of(node):
