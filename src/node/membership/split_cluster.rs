@@ -106,11 +106,11 @@ impl SplitDetector {
         }
         let before = self.seen.take();
         let ours = own.iter().find(|member| member.id == status.leader)?;
-        let asked = match &before {
-            Some(seen) => seen.leader.clone(),
-            None => self.next_stranger(node, own)?,
-        };
-        let now = Comparison { node, slot, own, ours }.through(&asked).ok().flatten()?;
+        let comparison = Comparison { node, slot, own, ours };
+        let now = match &before {
+            Some(seen) => comparison.through(&seen.leader).ok().flatten(),
+            None => self.ask_strangers(&comparison),
+        }?;
         // Should the leader here be lost before the others see two clusters, they must not be led to that one.
         let addresses = now.its_members.iter().map(|member| member.address.clone());
         node.callbacks().note_other_cluster(addresses.collect());
@@ -141,7 +141,22 @@ impl SplitDetector {
         }
     }
 
-    /// A listed node that is no member. One at a time: a host that does not answer takes a while.
+    /// Asks the listed nodes that are no members in turn, as long as they answer quickly. With one for each look, a member could
+    /// miss the other cluster until its own leader has stopped.
+    fn ask_strangers(&mut self, comparison: &Comparison<'_>) -> Option<Seen> {
+        let (until, mut asked) = (soon(), Vec::new());
+        while Instant::now() < until {
+            let next = self.next_stranger(comparison.node, comparison.own);
+            let next = next.filter(|next| !asked.contains(next))?;
+            if let Ok(Some(seen)) = comparison.through(&next) {
+                return Some(seen);
+            }
+            asked.push(next);
+        }
+        None
+    }
+
+    /// The next listed node that is no member.
     fn next_stranger(&mut self, node: &Instance, own: &[Member]) -> Option<String> {
         let listed = node.config().cluster.iter().map(ToString::to_string);
         let strangers: Vec<String> = listed.filter(|listed| !lists(own, listed)).collect();
