@@ -74,7 +74,7 @@ def test_a_paused_member_reads_nothing_older_than_allowed(cluster):
     read_here(follower, BOUNDED, age)
     with Count(leader) as count:
         for pause in (0.05, 0.3, 1.5) * 3:
-            follower.query(READ)
+            do(follower, "query", READ)
             follower.worker.pause()
             # These are the first that it does afterwards, with what the leader sent meanwhile still unread.
             reads = [follower.worker.send("query", sql=READ) for _ in range(5)]
