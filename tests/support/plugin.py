@@ -1,6 +1,7 @@
 """Gives all suites their fixtures and their time limit. pytest.ini loads it."""
 
 import faulthandler
+import gc
 import logging
 import os
 import shutil
@@ -34,6 +35,24 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_report_header() -> str:
     return f"library: {LIBRARY}"
+
+
+def pytest_collection_finish() -> None:
+    gc.collect()
+    gc.freeze()  # so that a collection between two tests takes milliseconds
+
+
+@pytest.hookimpl(wrapper=True, trylast=True)
+def pytest_runtest_protocol() -> Generator[None, object, object]:
+    """Frees what a test has left in reference cycles.
+
+    Otherwise its connections and nodes would be closed at some moment of a later test, and change the handles, descriptors,
+    threads and memory that this test counts.
+    """
+    try:
+        return (yield)
+    finally:
+        gc.collect()
 
 
 @pytest.hookimpl(wrapper=True)
