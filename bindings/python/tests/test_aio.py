@@ -6,7 +6,7 @@ import os
 import time
 
 import pytest
-from support import run_python
+from support import run_python, wait_until
 
 import libdqlitepy as db
 from libdqlitepy import aio
@@ -150,7 +150,8 @@ def test_connections_that_nobody_closed_go_with_their_event_loop(node, database)
     for _ in range(5):
         asyncio.run(main())
         gc.collect()
-    assert len(os.listdir("/proc/self/fd")) <= before
+    # The node is in this process too, and its threads close their ends later.
+    wait_until(lambda: len(os.listdir("/proc/self/fd")) <= before, what=f"at most {before} descriptors")
 
 
 def test_an_interpreter_ends_with_everything_open(address, tmp_path):

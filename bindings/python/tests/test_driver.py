@@ -7,10 +7,11 @@ import random
 import sqlite3
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
-from support import run_python
+from support import run_python, wait_until
 
 import libdqlitepy as db
 
@@ -256,13 +257,15 @@ def test_threads_with_connections_of_their_own_wait_for_each_other(node, databas
 
 def test_interrupt(connection):
     endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
-    timer = threading.Timer(0.2, connection.interrupt)
-    timer.start()
-    began = time.monotonic()
-    with pytest.raises(db.OperationalError) as caught:
-        connection.execute(endless)
+    with ThreadPoolExecutor(1) as threads:
+        before = time.process_time()
+        running = threads.submit(connection.execute, endless)
+        # An interrupt before the call does nothing. The node is in this process, so CPU time shows that the statement runs.
+        wait_until(lambda: running.done() or time.process_time() > before + 0.2)
+        connection.interrupt()
+        with pytest.raises(db.OperationalError) as caught:
+            running.result(10)
     assert caught.value.code == 104
-    assert time.monotonic() - began < 10
     assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
@@ -336,10 +339,15 @@ print(db.connect(node).execute("SELECT count(*) FROM t").fetchone())
 
 
 def test_a_cluster_that_is_not_there_is_given_up_in_time(address):
-    began = time.monotonic()
-    with pytest.raises(db.NoLeaderError, match="refused"):
-        db.connect(addresses=address, timeout=0.5)
-    assert time.monotonic() - began < 10
+    def names_cause():
+        began = time.monotonic()
+        with pytest.raises(db.NoLeaderError) as caught:
+            db.connect(addresses=address, timeout=0.5)
+        assert time.monotonic() - began < 10
+        # On a busy machine the time can end before the thread that dials has run.
+        return "refused" in str(caught.value)
+
+    wait_until(names_cause)
 
 
 def test_reads_by_the_node_itself(node):

@@ -22,8 +22,7 @@ def kill_leader(cluster):
 
 def test_a_connection_goes_on_and_loses_nothing_that_was_acknowledged(three):
     connection = db.connect(addresses=three.addresses, database="a.db")
-    connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY)")
-    connection.commit()
+    connection.run_transaction(lambda _: connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY)"))
     acknowledged, unknown, number = set(), set(), 0
 
     def write():
@@ -65,9 +64,9 @@ def test_the_web_service_survives_the_loss_of_the_leader(tmp_path, request):
         )
     cluster.wait_for_voters()
 
-    def ask(path, method="GET"):
+    def ask(path, method="GET", servers=None):
         """The answer of any server that gives one."""
-        for server in alive.values():
+        for server in servers or alive.values():
             try:
                 asked = urllib.request.Request(f"http://{server}{path}", method=method)
                 with urllib.request.urlopen(asked, timeout=30) as answer:
@@ -76,7 +75,8 @@ def test_the_web_service_survives_the_loss_of_the_leader(tmp_path, request):
                 continue
         return None
 
-    wait_until(lambda: ask("/notes"))
+    # Each one listens only after its own start, and the first may be the one that is killed.
+    wait_until(lambda: all(ask("/notes", servers=[server]) for server in alive.values()))
     for number in range(30):
         if number == 10:
             del alive[kill_leader(cluster)]
@@ -86,9 +86,12 @@ def test_the_web_service_survives_the_loss_of_the_leader(tmp_path, request):
 
 def test_a_result_that_breaks_off_fails_for_its_reader_alone(three):
     connection = db.connect(addresses=three.addresses, database="a.db")
-    with connection:
+
+    def fill(_):
         connection.execute("CREATE TABLE t (a)")
         connection.executemany("INSERT INTO t VALUES (?)", [("x" * 1000,)] * 5000)
+
+    connection.run_transaction(fill)  # on a busy machine an election can end the transaction
     cursor = connection.execute("SELECT a FROM t")
     kill_leader(three)
     connection.rollback()

@@ -129,7 +129,7 @@ use_both(), in_child(use_both), use_both()
 
 def test_a_child_runs_a_node_and_still_logs(rows_after):
     code = """
-import logging
+import logging, time
 heard, logger = [], logging.Logger("library")
 logger.handle = lambda record: heard.append(record.getMessage())
 db.log_to(logger)
@@ -137,8 +137,12 @@ db.log_to(logger)
 def child():
     with db.Node(sys.argv[3], directory + "-child") as own:
         assert db.connect(own).execute("SELECT count(*) FROM sqlite_schema").fetchall() == [(0,)]
+    # Another thread delivers the messages, and log_to(None) waits only a second for it.
+    deadline = time.monotonic() + 30
+    while not any(sys.argv[3] in message for message in heard):
+        assert time.monotonic() < deadline, heard
+        time.sleep(0.01)
     db.log_to(None)
-    assert any(sys.argv[3] in message for message in heard), heard
 in_child(child)
 """
     assert rows_after(code, free_address()) == []

@@ -35,4 +35,5 @@ node.start()
 
 def test_metrics(node):
     assert f'address="{node.address}"' in db.metrics()
-    assert any("term" in name for name in node.metrics())
+    # The figures of raft are left out while the node's loop does not answer.
+    wait_until(lambda: any("term" in name for name in node.metrics()))

@@ -63,9 +63,12 @@ def test_nested_repetitions_do_not_take_exponential_time(connection):
 def test_a_long_search_ends_with_its_call(node, database, connection, pattern):
     connection.executescript("CREATE TABLE t (a)")
     text = "é" + "".join(random.Random(1).choices("ab", k=100_000)) * 20  # takes minutes
-    slow = db.connect(node, database, autocommit=True, timeout=2)
+    slow, insert = db.connect(node, database, autocommit=True), "INSERT INTO t SELECT ? REGEXP ?"
+    # The short limit is for the search alone: on a busy machine it could also end connecting or preparing.
+    slow._prepare(insert)
+    assert db._lib.dqlitepy_session_set_timeout(slow._session, 2000) == 0
     with pytest.raises(db.OutcomeUnknownError):
-        slow.execute("INSERT INTO t SELECT ? REGEXP ?", [text, pattern])
+        slow.execute(insert, [text, pattern])
     began = time.monotonic()
     connection.execute("INSERT INTO t VALUES (1)")  # needs the write lock
     assert time.monotonic() - began < 10

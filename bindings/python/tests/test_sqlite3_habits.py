@@ -11,6 +11,7 @@ from contextlib import closing
 import pytest
 from sqlalchemy import create_engine, event, exc, literal, select, text
 from sqlalchemy.ext.asyncio import create_async_engine
+from support import wait_until
 
 import libdqlitepy as db
 from libdqlitepy import aio
@@ -195,7 +196,8 @@ def test_dropped_connections_keep_no_descriptors_in_a_running_loop(node, databas
         for _ in range(40):
             await (await aio.connect(node, database)).execute("SELECT 1")
         gc.collect()
-        assert len(os.listdir("/proc/self/fd")) < before + 20  # the node closes its ends a moment later
+        # The node's threads close their ends later. The wait blocks the loop, so nothing may depend on its next turn.
+        wait_until(lambda: len(os.listdir("/proc/self/fd")) < before + 20, what=f"fewer than {before + 20} descriptors")
 
     asyncio.run(main())
 
