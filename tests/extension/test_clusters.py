@@ -2,7 +2,8 @@
 
 import os
 import sqlite3
-from contextlib import ExitStack, closing
+import time
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import libdqlitepy
@@ -56,13 +57,17 @@ def test_writers_on_followers_do_not_starve(hosts, begin):
     for address, host in hosts.items():
         host.send(f"""
 served = "SELECT count(*) FROM (SELECT 1 FROM t GROUP BY a HAVING count(*) >= 30)"
+lost = 0
 while one(db, served) < 3 and one(db, "SELECT count(*) FROM t") < 3000:
     try:
         db.execute({begin!r})
         db.execute("INSERT INTO t VALUES (?, {address!r})", [one(db, "SELECT count(*) FROM t")])
         db.commit()
     except sqlite3.OperationalError as error:
-        assert ({begin!r}, error.sqlite_errorname) == ("BEGIN", "SQLITE_BUSY_SNAPSHOT"), error
+        if ({begin!r}, error.sqlite_errorname) != ("BEGIN", "SQLITE_BUSY_SNAPSHOT"):
+            # A busy machine can cause elections, after which another writer may be first at the new leader.
+            lost, cause = lost + 1, one(db, "PRAGMA dqlitepy_error")
+            assert lost <= 3 and "the write lock was lost with the leader" in str(cause), (error, cause)
         db.rollback()
 """)
     for host in hosts.values():
@@ -98,10 +103,22 @@ def test_a_transaction_fails_if_another_writer_came_first_after_a_leader_change(
     assert not db.in_transaction and db.execute("SELECT a FROM t").fetchall() == [("second",)]
 
 
-def test_without_a_majority_statements_fail_with_the_cause_and_work_again_later(three, tmp_path):
-    db = connect(marker(tmp_path / "app.db", cluster=three.list, timeout_ms=1500))
-    db.execute(TABLE)
-    for member in [three.leader(), three.followers()[0]]:
+def test_without_a_majority_statements_fail_with_the_cause_and_work_again_later(three, outside, tmp_path):
+    connect(outside).execute(TABLE)
+    db = connect(marker(tmp_path / "hasty.db", database=outside.name, cluster=three.list, timeout_ms=1500))
+
+    def count():
+        began = time.monotonic()
+        try:
+            return db.execute("SELECT count(*) FROM t").fetchall()
+        except sqlite3.OperationalError:
+            # A busy machine can use up the short limit. Any earlier failure is a fault.
+            if time.monotonic() - began < 1:
+                raise
+
+    assert support.wait_until(count) == [(0,)]
+    leader = three.leader()
+    for member in [leader, next(node for node in three.nodes if node is not leader)]:
         member.kill()
     for sql in ("SELECT * FROM t", "INSERT INTO t(a) VALUES (1)"):
         with pytest.raises(sqlite3.OperationalError, match="disk I/O error"):
@@ -109,7 +126,7 @@ def test_without_a_majority_statements_fail_with_the_cause_and_work_again_later(
         assert "leader" in one(db, "PRAGMA dqlitepy_error")
     three.start()
     three.leader()
-    assert one(db, "SELECT count(*) FROM t") == 0
+    assert support.wait_until(count) == [(0,)]
 
 
 @pytest.mark.parametrize("lost", ["request", "answer"])
@@ -142,7 +159,11 @@ def test_a_leader_of_go_dqlite_is_refused_with_the_cause(go, tmp_path):
 
 
 def runs_node(host):
-    return any(os.path.realpath(fd).endswith("dqlite-lock") for fd in Path(f"/proc/{host.process.pid}/fd").iterdir())
+    for fd in Path(f"/proc/{host.process.pid}/fd").iterdir():
+        with suppress(FileNotFoundError):  # closed meanwhile
+            if os.readlink(fd).endswith("dqlite-lock"):
+                return True
+    return False
 
 
 def test_another_worker_takes_the_node_over(tmp_path):

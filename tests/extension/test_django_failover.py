@@ -59,14 +59,22 @@ class Server:
                 self.failures.append((text, error))
 
     def node_process(self):
-        """Returns the process that has the threads of a running node."""
+        """Returns the process that has the threads of a running node, or None."""
         master = self.process.pid
         for pid in [master, *map(int, Path(f"/proc/{master}/task/{master}/children").read_text().split())]:
-            for thread in Path(f"/proc/{pid}/task").iterdir():
-                with suppress(FileNotFoundError):
+            threads = []
+            # Processes and threads can end while they are looked at.
+            with suppress(FileNotFoundError, ProcessLookupError):
+                threads = list(Path(f"/proc/{pid}/task").iterdir())
+            for thread in threads:
+                with suppress(FileNotFoundError, ProcessLookupError):
                     if (thread / "comm").read_text().startswith("dqlite-duties"):
                         return pid
-        raise AssertionError("no process runs the node")
+        return None
+
+    def serves(self):
+        with suppress(ConnectionRefusedError):
+            return self.get("/notes") == []
 
 
 def all_vote(cluster):
@@ -89,6 +97,8 @@ def test_the_site_serves_while_its_leader_is_killed(tmp_path, flags):
         ]
         support.wait_until(lambda: all_vote(cluster), 60)
         manage(servers[0].env, "migrate")
+        # With --preload the node runs before gunicorn listens.
+        support.wait_until(lambda: all(server.serves() for server in servers), 30)
         pool = stack.enter_context(ThreadPoolExecutor(3))
         stack.callback(stop.set)
         writers = [pool.submit(server.write, stop) for server in servers]
@@ -96,14 +106,15 @@ def test_the_site_serves_while_its_leader_is_killed(tmp_path, flags):
 
         with libdqlitepy.Client(cluster) as client:
             leader = servers[cluster.index(client.leader())]
-        victim = leader.node_process()
+        victim = support.wait_until(leader.node_process, 30, "a process runs the node")
         assert (victim == leader.process.pid) == bool(flags)
         os.kill(victim, signal.SIGKILL)
         # gunicorn's workers end after their master. Without --preload another worker takes the node over.
         survivors = [server for server in servers if server is not leader or not flags]
         wait_for_writes(survivors)
         if not flags:
-            assert support.wait_until(leader.node_process, 30) != victim
+            # That worker serves as a client of the other hosts before its node runs.
+            assert support.wait_until(leader.node_process, 30, "a worker takes the node over") != victim
         stop.set()
         for writer in writers:
             writer.result()

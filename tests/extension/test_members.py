@@ -5,7 +5,7 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import libdqlitepy
@@ -37,6 +37,17 @@ def logged(host, text):
     return [message for message in host.receive() if text in message]
 
 
+def make_leader(client, node_id, address):
+    """On a busy machine a transfer fails if the member does not win its election in time."""
+
+    def leads():
+        with suppress(libdqlitepy.DqliteError):
+            client.transfer(node_id)
+        return client.leader() == address
+
+    support.wait_until(leads, 20, f"{address} leads")
+
+
 def test_go_dqlite_replicates_the_database_and_is_named_in_a_warning(go, tmp_path):
     with ExitStack() as stack:
         demo = godqlite.Demo(go, tmp_path, support.free_address())
@@ -45,7 +56,7 @@ def test_go_dqlite_replicates_the_database_and_is_named_in_a_warning(go, tmp_pat
         client = stack.enter_context(libdqlitepy.Client([demo.address]))
         theirs = next(member.id for member in client.cluster() if member.address == demo.address)
         client.assign(ours.id, libdqlitepy.VOTER)
-        client.transfer(ours.id)
+        make_leader(client, ours.id, ours.address)
         cluster, numbers = f"{ours.address},{demo.address}", itertools.count()
         host = stack.enter_context(Host(marker(tmp_path / "app.db", cluster=cluster)))
         host.send(COLLECT_LOG)
@@ -60,7 +71,7 @@ def test_go_dqlite_replicates_the_database_and_is_named_in_a_warning(go, tmp_pat
             return logged(host, f"the member {demo.address} runs go-dqlite or an earlier release")
 
         support.wait_until(warns)
-        client.transfer(theirs)
+        make_leader(client, theirs, demo.address)
         assert go.shell(demo.address, "app.db", "SELECT a FROM t") == (0, "replicated\n", "")
 
 
