@@ -9,9 +9,9 @@ import pytest
 from support import free_address, run_python, start_node, wait_until
 
 PRELUDE = """
-import os, resource, sys
+import glob, os, resource, sys
 import libdqlitepy
-from support import start_node
+from support import start_node, wait_until
 
 def run(node, database, sql):
     connection = libdqlitepy.connect(node, database, autocommit=True)
@@ -47,6 +47,8 @@ def test_more_databases_than_descriptors(tmp_path, address, snapshots):
             if sys.argv[3] == "write":
                 run(node, f"{{number}}.db", f"CREATE TABLE t AS SELECT {{number}} AS n")
             assert run(node, f"{{number}}.db", "SELECT n FROM t") == [(number,)]
+        if {bool(snapshots)}:  # a stop cancels a snapshot that is being written
+            wait_until(lambda: glob.glob(sys.argv[2] + "/snapshot-*[0-9]"), 10, "a snapshot")
         node.close()
     """
     in_process(code, address, tmp_path, "write")

@@ -19,12 +19,16 @@ def ours():
     return ffi, ffi.dlopen(str(LIBRARY))
 
 
+# With these timers a leader is replaced only after four seconds of silence, so the lead stays where a test puts it.
+steady = pytest.mark.parametrize("cluster", [{"network_latency_ms": 1000}], indirect=True, ids=["steady"])
+
+
 @pytest.fixture
-def cluster(tmp_path):
-    """Three nodes in this process, started one after another, and a client."""
+def cluster(tmp_path, request):
+    """Three nodes in this process, started one after another, and a client. An indirect parameter gives their options."""
     addresses = [support.free_address() for _ in range(3)]
     nodes = [
-        Node(address, tmp_path / str(number), node_id=number, cluster=addresses)
+        Node(address, tmp_path / str(number), node_id=number, cluster=addresses, **getattr(request, "param", {}))
         for number, address in enumerate(addresses, 1)
     ]
     for node in nodes:
@@ -40,6 +44,7 @@ def roles(client):
 
 
 @pytest.mark.smoke
+@steady
 def test_roles_and_lead(ours, cluster):
     ffi, lib = ours
     nodes, client = cluster
@@ -57,6 +62,8 @@ def test_roles_and_lead(ours, cluster):
     assert client.leader() != nodes[0].address
     assert lib.dqlitepy_client_transfer(handle, 9) == NOTFOUND
 
+    # With three members the leader would give the vote back within half a second. With two it leaves the roles alone.
+    client.remove(3 if client.leader() == nodes[1].address else 2)
     assert lib.dqlitepy_client_assign(handle, 1, STANDBY) == OK
     assert lib.dqlitepy_client_transfer(handle, 1) == MISUSE and "stand-by" in support.last_error()
     assert roles(client)[1] == STANDBY
@@ -65,6 +72,7 @@ def test_roles_and_lead(ours, cluster):
     assert lib.dqlitepy_client_assign(handle, 9, VOTER) == NOTFOUND
 
 
+@steady
 def test_leader_without_its_vote_and_without_its_place(ours, cluster):
     ffi, lib = ours
     nodes, client = cluster

@@ -142,7 +142,13 @@ def test_a_snapshot_without_memory(tmp_path, address, monkeypatch):
         assert writer.query("SELECT b FROM t WHERE b = 2") > 0
         for _ in range(20):
             writer.execute("INSERT INTO t VALUES (3)")
-        support.wait_until(lambda: max(taken(tmp_path / "node"), default=0) > max(known, default=0))
+
+        def has_another_snapshot():
+            # Only an entry begins a snapshot, and none does while the one before is still being finished.
+            writer.execute("INSERT INTO t VALUES (3)")
+            return max(taken(tmp_path / "node"), default=0) > max(known, default=0)
+
+        support.wait_until(has_another_snapshot)
     out, err = process.communicate(timeout=80)
     assert process.returncode == 0, (out, err)
 

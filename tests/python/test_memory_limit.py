@@ -21,7 +21,12 @@ def connect(node, database="a.db"):
 
 
 def metric(address, name):
-    lines = [line for line in libdqlitepy.metrics().splitlines() if f'address="{address}"' in line]
+    def complete():
+        """The engine's figures are left out if its loop does not answer within half a second."""
+        lines = [line for line in libdqlitepy.metrics().splitlines() if f'address="{address}"' in line]
+        return any(line.startswith("dqlitepy_node_term{") for line in lines) and lines
+
+    lines = wait_until(complete)
     return next((int(line.split()[-1]) for line in lines if line.startswith(f"dqlitepy_node_{name}{{")), None)
 
 
@@ -136,6 +141,8 @@ def test_a_member_that_cannot_hold_the_data_fails_alone(tmp_path, snapshots):
     addresses = [free_address() for _ in range(3)]
 
     def start(number, **options):
+        # Long timers keep the lead with the first node. As the leader, the small one would refuse the rows.
+        options["network_latency_ms"] = 1000
         return start_node(addresses[number], tmp_path / str(number), number + 1, snapshots, cluster=addresses, **options)
 
     with closing(start(0)) as first, closing(start(1)), closing(start(2, memory_limit=LIMIT)) as small:

@@ -3,6 +3,7 @@
 import ctypes
 import json
 import threading
+import time
 from ctypes import byref, c_int, c_ulonglong, c_void_p
 from pathlib import Path
 
@@ -15,6 +16,7 @@ import libdqlitepy as db
 
 lib = db._library.lib
 JSON, PROMETHEUS = 0, 1
+QUICK = 0.3  # limits::QUICK: a question for the leader that takes longer is repeated on another connection
 lib.dqlitepy_client_metrics.argtypes = [c_ulonglong, c_int, ctypes.POINTER(c_void_p)]
 
 
@@ -55,7 +57,15 @@ def started(tmp_path):
 
 
 def node_figures(node):
-    return parsed(lib.dqlitepy_node_metrics, node.handle)
+    """Waits for all figures: those for which the engine or the disk does not answer in time are left out."""
+
+    def complete():
+        found = parsed(lib.dqlitepy_node_metrics, node.handle)
+        has_engine = ("dqlitepy_node_term",) in found or not found[("dqlitepy_node_up",)]
+        lacks_address = any(key[0] == "dqlitepy_node_leader" and not key[2] for key in found)
+        return has_engine and not lacks_address and ("dqlitepy_node_directory_files", "other") in found and found
+
+    return support.wait_until(complete)
 
 
 def change(node, action):
@@ -92,8 +102,10 @@ def test_calls_rows_and_bytes(started):
         db._library.check(lib.dqlitepy_node_open_db(started.handle, b"a.db"))
         text(lib.dqlitepy_node_query, started.handle, b"SELECT 1 FROM t LIMIT 5")
 
+    began = time.monotonic()
     read = change(started, as_json)
-    assert read[("dqlitepy_node_rows_read_total",)] == 5 and read[("dqlitepy_node_connections_total",)] == 1
+    assert read[("dqlitepy_node_rows_read_total",)] == 5
+    assert read[("dqlitepy_node_connections_total",)] == 1 or time.monotonic() - began > QUICK
     session.close()
 
 
@@ -126,7 +138,9 @@ def test_errors_and_retries(started):
     assert late[("dqlitepy_node_errors_total", "timeout")] == 1
     assert late[("dqlitepy_node_call_duration_seconds_sum",)] >= 0.09
     buckets = [late.get(("dqlitepy_node_call_duration_seconds_bucket", bound), 0) for bound in ("0.05", "+Inf")]
-    assert buckets[1] == buckets[0] + 1
+    # The call that prepares the statement may be slow as well.
+    assert 1 <= buckets[1] - buckets[0] <= 1 + late.get(("dqlitepy_node_calls_total", "prepare"), 0)
+    assert buckets[1] == sum(number for key, number in late.items() if key[0] == "dqlitepy_node_calls_total")
     # The lock is held until the other session was refused at least once.
     session.begin("IMMEDIATE")
     other = db.connect(node=started, database="a.db", autocommit=True)
@@ -199,13 +213,18 @@ def test_a_client(started):
     after = moved(before, parsed(lib.dqlitepy_client_metrics, client))
     assert after[("dqlitepy_client_calls_total", "members")] == 2
     assert after[("dqlitepy_client_errors_total", "not_found")] == 1
-    assert after[("dqlitepy_client_connections_total",)] == 2
+    assert after[("dqlitepy_client_connections_total",)] == 2 or after[("dqlitepy_client_call_duration_seconds_sum",)] > QUICK
     lib.dqlitepy_client_close(client)
 
 
 def test_json_says_the_same(started):
-    figures = json.loads(text(lib.dqlitepy_node_metrics, started.handle, JSON))
-    as_text = text(lib.dqlitepy_node_metrics, started.handle, PROMETHEUS)
+    def complete(form):
+        """As in node_figures."""
+        said = text(lib.dqlitepy_node_metrics, started.handle, form)
+        return "dqlitepy_node_term" in said and "dqlitepy_node_directory_files" in said and said
+
+    figures = json.loads(support.wait_until(lambda: complete(JSON)))
+    as_text = support.wait_until(lambda: complete(PROMETHEUS))
     names = [line.split()[2] for line in as_text.splitlines() if line.startswith("# TYPE")]
     assert list(figures) == names and len(set(names)) == len(names)
     assert figures["dqlitepy_node_up"] == {
@@ -231,11 +250,13 @@ def test_bad_arguments(started):
 
 def test_another_leader_is_noticed(tmp_path):
     addresses = [support.free_address() for _ in range(3)]
-    nodes = [support.start_node(address, tmp_path / str(n), n + 1, cluster=addresses) for n, address in enumerate(addresses)]
+    # Long timers, so that the leader changes only when it is destroyed.
+    options = {"cluster": addresses, "network_latency_ms": 1000}
+    nodes = [support.start_node(address, tmp_path / str(n), n + 1, **options) for n, address in enumerate(addresses)]
     handles = [node.handle for node in nodes]
 
     def figures(handle):
-        return parsed(lib.dqlitepy_node_metrics, handle)
+        return node_figures(next(node for node in nodes if node.handle == handle))
 
     try:
         support.wait_until(lambda: all(figures(h)[("dqlitepy_node_role", "voter")] for h in handles), 30)

@@ -123,12 +123,17 @@ def test_close_and_open_again(tmp_path, address):
 
 
 def test_with_statement(tmp_path, address):
+    forgotten = []
     for n in range(3):
         with Node(address, tmp_path / "n") as node:
+            forgotten.append((node, node._handle))
             node.open_db("test.db")
             node.exec("CREATE TABLE IF NOT EXISTS t (a)")
             node.exec(f"INSERT INTO t VALUES ({n})")
             assert node.query("SELECT count(*) AS n FROM t") == [{"n": n + 1}]
+    for node, handle in forgotten:  # the node runs until its last handle is destroyed
+        node._handle = handle
+        support.end(node)
 
 
 def test_open_transaction_of_a_forgotten_node(tmp_path, address):

@@ -19,15 +19,21 @@ class Idle(godqlite.Demo):
             return probe.connect_ex(support.host_and_port(self.api)) == 0
 
 
+def names_in(directory):
+    """Leaves out the temporary file through which go-dqlite replaces cluster.yaml."""
+    return {path.name for path in directory.iterdir() if not path.name.startswith(".cluster.yaml")}
+
+
 def refused(address, directory):
-    before = sorted(path.name for path in directory.iterdir())
+    before = names_in(directory)
     node = Node(address, directory, bind_address=support.free_address())
     try:
         with pytest.raises(NodeError, match="in use by"):
             node.start()
     finally:
         support.end(node)
-    assert sorted(path.name for path in directory.iterdir()) == before
+    # The running node prepares open segments in the background.
+    assert {name for name in names_in(directory) if name in before or not name.startswith("open-")} == before
 
 
 def test_a_running_go_dqlite(go, tmp_path, address):

@@ -57,7 +57,8 @@ class Copy:
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory):
-    with voters(tmp_path_factory.mktemp("three"), 3) as members:
+    # Versions and raw connections belong to one leader. With these timers it is replaced only after four seconds of silence.
+    with voters(tmp_path_factory.mktemp("three"), 3, network_latency_ms=1000) as members:
         yield members
 
 

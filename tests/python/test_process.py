@@ -165,11 +165,12 @@ def test_threads_with_a_node_object_each(tmp_path, address):
     """Eight threads, each with its own Node on the same directory: sessions of their own on one node."""
     first = support.running_node(address, tmp_path / "n")
     first.exec("CREATE TABLE t (a)")
-    failures = []
+    failures, nodes = [], [first]
 
     def work(number):
         try:
             node = Node(address, tmp_path / "n")
+            nodes.append(node)
             node.start()
             node.open_db("test.db")
             for n in range(20):
@@ -185,7 +186,8 @@ def test_threads_with_a_node_object_each(tmp_path, address):
         thread.join()
     assert failures == []
     assert first.query("SELECT count(DISTINCT a) AS n FROM t") == [{"n": 160}]
-    support.end(first)
+    for node in nodes:  # the node runs until its last handle is destroyed
+        support.end(node)
 
 
 def test_python_goes_on_during_a_call(node):

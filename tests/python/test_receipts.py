@@ -256,7 +256,9 @@ def test_each_writer_of_a_shared_entry_gets_its_own_result(leader, proxy):
             assert (cursor.lastrowid, cursor.rowcount) == (number, 1)
 
     def last_index():
-        return int(re.search(rf"^dqlitepy_node_last_index{{.*{leader.address}.*}} (\d+)", libdqlitepy.metrics(), re.M)[1])
+        """It is left out of the metrics if the node's loop does not answer within half a second."""
+        line = re.compile(rf"^dqlitepy_node_last_index{{.*{leader.address}.*}} (\d+)", re.M)
+        return int(support.wait_until(lambda: line.search(libdqlitepy.metrics()))[1])
 
     connections[0].execute("CREATE TABLE t(id INTEGER PRIMARY KEY, tag)")
     proxy.always, first, before = b"'lost'", last_index(), metric("resolved")

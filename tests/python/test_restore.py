@@ -224,7 +224,8 @@ def test_readers_see_old_or_new_and_no_write_is_lost(db, connect, tmp_path):
             for number in range(8):
                 support.wait_until(lambda before=len(written): len(written) > before)  # noqa: B008
                 db.restore(files[number % 2], replace=True, safety_copy=tmp_path / f"copy{number}.db")
-            support.wait_until(lambda: len(seen) > 1)
+                # A reader that is late would otherwise see only the last file.
+                support.wait_until(lambda number=number: (30, 30 * (number % 2 + 1)) in seen)
         finally:
             stop.set()
         for future in running:
@@ -263,19 +264,19 @@ def test_the_restore_continues_with_the_next_leader(three, tmp_path, megabytes, 
         if leader.alive and total == size and moment != "commit" and done > moment * total:
             leader.kill()
 
-    def kill_when_the_commit_is_written():
-        def written():
-            with open(f"/proc/{leader.worker.process.pid}/io") as counters:
-                return int(next(line for line in counters if line.startswith("wchar")).split()[1])
+    def written():
+        with open(f"/proc/{leader.worker.process.pid}/io") as counters:
+            return int(next(line for line in counters if line.startswith("wchar")).split()[1])
 
+    def kill_when_the_commit_is_written(before):
         # The leader writes so much only when it sends the entry to a follower.
-        support.wait_until(lambda before=written(): written() > before + size)  # noqa: B008
+        support.wait_until(lambda: written() > before + size)
         leader.kill()
 
     with closing(three.connect(next(names))) as db, ThreadPoolExecutor() as pool:
         if megabytes < 32:
             db.executescript("CREATE TABLE t(a); INSERT INTO t VALUES ('original')")
-        killing = pool.submit(kill_when_the_commit_is_written) if moment == "commit" else None
+        killing = pool.submit(kill_when_the_commit_is_written, written()) if moment == "commit" else None
         db.restore(source, kill, replace=True, safety_copy=tmp_path / "before.db")
         if killing:
             killing.result()

@@ -71,9 +71,12 @@ def test_segments_are_written_before_they_are_needed(tmp_path):
             return ready()
 
         def written():
-            return any(
-                os.stat(path).st_size >= 8 << 20 and all(written for _, written in extents(path)) for path in prepared()
-            )
+            try:
+                return any(
+                    os.stat(path).st_size >= 8 << 20 and all(written for _, written in extents(path)) for path in prepared()
+                )
+            except FileNotFoundError:  # the node renames full segments in the background
+                return False
 
         support.wait_until(lambda: write_until(written), 60, lambda: [(path, extents(path)) for path in prepared()])
         connection.close()

@@ -80,10 +80,14 @@ for thread in threads:
 resource.setrlimit(resource.RLIMIT_FSIZE, before)
 for number in range(5, 8):
     write(sessions[0], "INSERT INTO u VALUES (?)", number)
-text = ctypes.c_void_p()
-assert db._library.lib.dqlitepy_metrics(0, ctypes.byref(text)) == 0
-figures = json.loads(ctypes.string_at(text))
-last_index = next(family for name, family in figures.items() if name.endswith("last_index"))["samples"][0]["value"]
+
+def figures():
+    text = ctypes.c_void_p()
+    assert db._library.lib.dqlitepy_metrics(0, ctypes.byref(text)) == 0
+    return json.loads(ctypes.string_at(text))
+
+# It is left out if the node's loop does not answer within half a second.
+last_index = support.wait_until(lambda: figures().get("dqlitepy_node_last_index"))["samples"][0]["value"]
 print(json.dumps([outcomes, last_index]), flush=True)
 for session in sessions:
     session.close()

@@ -65,8 +65,10 @@ def test_short_timers(three):  # noqa: F811
 @pytest.mark.parametrize("three", [1000], indirect=True)
 def test_long_timers(three):  # noqa: F811
     """4.3 s at least, of which 0.75 s may be over since the last beat. Without the option another one leads after 1 s."""
+    support.wait_until(lambda: agreed(three), what="all name the same leader")
+    until = time.monotonic() + 2.5
     with heirs_of(three) as heirs:
-        until = time.monotonic() + 2.5
         while time.monotonic() < until:
-            assert not one_leads(heirs)
+            # This process may stand still before it asks, so only an answer that has come in time counts.
+            assert not one_leads(heirs) or time.monotonic() >= until
             time.sleep(0.05)

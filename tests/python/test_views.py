@@ -34,10 +34,16 @@ def test_while_another_thread_reads(node, view, expected):
     node.exec("INSERT INTO t VALUES (6), (7)")
     assert node.query("SELECT x FROM v") == [{"x": expected}]
     answers = []
-    for _ in range(3):
+
+    def has_read_meanwhile():
+        """False if the other thread ends before this one runs again."""
+        before = len(answers)
         other = threading.Thread(target=node.query, args=(SLOW,))
         other.start()
         while other.is_alive():
             answers.append(node.query("SELECT x FROM v"))
-    assert len(answers) > 2
+        return len(answers) > before
+
+    for _ in range(3):
+        support.wait_until(has_read_meanwhile)
     assert all(answer == [{"x": expected}] for answer in answers), answers

@@ -34,6 +34,15 @@ def check_alive(node):
     assert node.query("SELECT count(*) AS n FROM other") == [{"n": before["n"] + 2}]
 
 
+def descriptors(node):
+    """Counts those of the node's process, apart from its data files: it opens log segments in the background."""
+    count, folder = 0, f"/proc/{node.worker.process.pid}/fd"
+    for number in os.listdir(folder):
+        with contextlib.suppress(FileNotFoundError):  # closed meanwhile
+            count += not os.readlink(f"{folder}/{number}").startswith(f"{node.dir}/")
+    return count
+
+
 def refused(w):
     """The answer is a FAILURE or the end of the connection, soon; True for a FAILURE."""
     w.socket.settimeout(20)
@@ -306,7 +315,7 @@ def test_two_hundred_garbage_connections(node):
     """Half of them with a good version word, closed in every way there is; nothing is kept of them."""
     r = random.Random(200)
     check_alive(node)
-    before = len(os.listdir(f"/proc/{node.worker.process.pid}/fd"))
+    before = descriptors(node)
     for i in range(200):
         with Wire(node.address, wire.VERSION if i % 2 else r.randbytes(8)) as w:
             try:
@@ -321,18 +330,18 @@ def test_two_hundred_garbage_connections(node):
             if i % 5 == 0:
                 w.reset()
     check_alive(node)
-    support.wait_until(lambda: len(os.listdir(f"/proc/{node.worker.process.pid}/fd")) <= before + 2, 10, "the descriptors of closed connections are given back")
+    support.wait_until(lambda: descriptors(node) <= before + 2, 10, "the descriptors of closed connections are given back")
 
 
 def test_port_scans(node):
     """Connections that end at once and without a byte, every other one by a reset; nothing is kept of them."""
     check_alive(node)
-    before = len(os.listdir(f"/proc/{node.worker.process.pid}/fd"))
+    before = descriptors(node)
     for i in range(2000):
         w = Wire(node.address, b"")
         w.reset() if i % 2 else w.close()
     check_alive(node)
-    support.wait_until(lambda: len(os.listdir(f"/proc/{node.worker.process.pid}/fd")) <= before, 10, "the descriptors of closed connections are given back")
+    support.wait_until(lambda: descriptors(node) <= before, 10, "the descriptors of closed connections are given back")
 
 
 def test_idle_and_half_open_connections(node):
