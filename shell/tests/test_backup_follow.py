@@ -32,6 +32,7 @@ from stores import (
     seconds,
     sql,
     wait_for_backup,
+    wait_for_version,
     write_and_wait,
 )
 from support import PROGRAM, free_address, wait_until
@@ -113,7 +114,8 @@ def check_restore(store: Store, moment: float, writes: list[Write], applied: lis
 def test_restores_to_random_times_give_states_that_the_database_had(store: Store, tmp_path: Path) -> None:
     chance = random.Random(SEED)
     with cluster_of(tmp_path / "cluster", 3) as cluster, Follower(cluster, store, "--full-every", "5s") as follower:
-        sql(cluster, SCHEMA)
+        # In one transaction, so that the first backup has all tables.
+        sql(cluster, f"BEGIN; {SCHEMA}; COMMIT")
         first = wait_for_backup(store, 0)
         load = Load(cluster)
         load.start()
@@ -169,8 +171,10 @@ def test_idle_times_cost_no_uploads_and_gaps_are_reported(node: Cluster, folder:
         wait_until(lambda: time.time() > stopped + 2.2, what="a gap")
         assert "ends at" in run("restore", node.list, folder.name, "--dry-run").stderr
         inside = time.time()
+        # Before the start: a change behind a slow full copy would be a second gap.
+        sql(node, "PRAGMA user_version = 2")
         follower.start()
-        write_and_wait(node, folder, 2)
+        wait_for_version(folder, 2)
     (gap,) = listed(folder)["gaps"]
     assert seconds(gap["from"]) < stopped < inside < seconds(gap["to"])
     assert "gap of" in ok("backup", "--list", folder.name)
@@ -223,10 +227,15 @@ def test_a_new_leader_continues_the_history_with_the_changed_pages(folder: Folde
 
 
 def test_retention_while_following_keeps_its_period_restorable(node: Cluster, folder: Folder) -> None:
+    def histories() -> list[str]:
+        return [history["id"] for history in (listed(folder) or {}).get("histories", [])]
+
     with Follower(node, folder, "--full-every", "1s", "--keep", "2s") as follower:
         write_and_wait(node, folder, 1, "CREATE TABLE t(a)")
-        oldest = listed(folder)["histories"][0]["id"]
-        wait_until(lambda: "deleted expired" in follower.log.read_text(), what="the deletion of a history")
+        oldest = wait_until(histories, what="a listing")[0]
+        # The first history may have expired before that listing, so the log alone does not tell that this one is gone.
+        wait_until(lambda: (found := histories()) and oldest not in found, what="the deletion of a history")
+        wait_until(lambda: "deleted expired" in follower.log.read_text(), what="the message about the deletion")
         follower.stop()
     assert oldest not in [history["id"] for history in listed(folder)["histories"]]
     assert query_backup(folder, "PRAGMA user_version", "--time", "2 seconds ago") == [1]

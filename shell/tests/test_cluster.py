@@ -66,7 +66,7 @@ def test_status_knows_databases_and_lag(cluster: Cluster) -> None:
 
     def sizes() -> list[int]:
         members = status(cluster)["members"]
-        databases = [{it["name"]: it["bytes"] for it in member["databases"]} for member in members]
+        databases = [{it["name"]: it["bytes"] for it in member.get("databases", [])} for member in members]
         return [found.get("sizes.db", 0) for found in databases]
 
     # Followers apply a change when they hear that it is committed.
@@ -77,13 +77,15 @@ def test_status_knows_databases_and_lag(cluster: Cluster) -> None:
 
 
 def test_a_leader_is_told_to_step_down(cluster: Cluster) -> None:
+    def transfer(*member: str) -> str:
+        done = run("transfer", "--yes", "--json", cluster.list, *member)
+        assert done.returncode == 0, done.stderr
+        return str(json.loads(done.stdout)["leader"])
+
+    # If the successor stands still, any member may win the election, also the one that has stepped down.
     before = cluster.leader()
-    done = run("transfer", "--yes", "--json", cluster.list)
-    assert done.returncode == 0
-    assert json.loads(done.stdout)["leader"] != before.address
-    done = run("transfer", "--yes", cluster.list, before.address)
-    assert done.returncode == 0
-    assert cluster.leader() == before
+    wait_until(lambda: transfer() != before.address, 3, "another leader")
+    wait_until(lambda: transfer(before.address) == before.address and cluster.leader() == before, 3, "the first leader")
     assert "is no member" in run("transfer", "--yes", cluster.list, "10.9.9.9:1").stderr
 
 
@@ -100,6 +102,8 @@ def test_a_node_leaves_and_joins(tmp_path: Path) -> None:
         others = ",".join(address for address in cluster.addresses if address != gone.address)
         gone.serve(others)
         wait_until(lambda: all_vote(cluster), what="it is a member again")
+        # The leader would give the vote back to a member that answers, maybe before the command has listed the roles.
+        gone.stop(signal.SIGKILL)
         done = run("assign", "--yes", "--json", cluster.list, gone.address, "spare")
         assert done.returncode == 0, done.stderr
         roles = {member["address"]: member["role"] for member in json.loads(done.stdout)["members"]}
@@ -108,10 +112,18 @@ def test_a_node_leaves_and_joins(tmp_path: Path) -> None:
         cluster.close()
 
 
+def all_have_stored(cluster: Cluster) -> bool:
+    """Returns whether all members have applied the leader's whole log. A follower applies only what is on its disk."""
+    members = status(cluster)["members"]
+    return all(it["behind"] == 0 and it["applied_index"] == it["last_index"] for it in members)
+
+
 def test_a_cluster_without_a_majority_is_recovered(tmp_path: Path) -> None:
     cluster = servers(tmp_path, 5, "--voters", "5")
     try:
         run("--create", cluster.list, "app.db", "CREATE TABLE t(a); INSERT INTO t VALUES (1), (2)")
+        # The write needs only three members, and these may be the three that are lost.
+        wait_until(lambda: all_have_stored(cluster), what="all have the write")
         leader = cluster.leader()
         left = [node for node in cluster.nodes if node is not leader][:2]
         for node in set(cluster.nodes) - set(left):
@@ -198,7 +210,9 @@ def test_serve_as_a_service(tmp_path: Path) -> None:
     command = [str(PROGRAM), "serve", str(tmp_path / "data"), "--address", address, "--http", http]
     environment = {**os.environ, "NOTIFY_SOCKET": str(tmp_path / "notify")}
     with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE) as process:
-        assert b"READY=1" in ready.recv(1000)
+        # A start that takes more than two seconds asks for more time first.
+        notification = wait_until(lambda: b"EXTEND_TIMEOUT_USEC=" not in (told := ready.recv(1000)) and told, what="READY=1")
+        assert b"READY=1" in notification
         with urllib.request.urlopen(f"http://{http}/metrics") as page:
             assert b"dqlitepy_node_up" in page.read()
         with urllib.request.urlopen(f"http://{http}/healthz") as page:
