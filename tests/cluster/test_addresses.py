@@ -78,7 +78,16 @@ def copy_of(node, directory):
     """Another host with a copy of the node's directory."""
     copy = node.cluster.add_node(id=node.id, list=node.list)
     node.cluster.nodes.remove(copy)
-    shutil.copytree(directory, copy.dir)
+
+    def is_copied():
+        """A running node may rename a temporary file between the listing and the copy."""
+        try:
+            return shutil.copytree(directory, copy.dir)
+        except shutil.Error:
+            shutil.rmtree(copy.dir)
+            return False
+
+    wait_until(is_copied, 10, f"a copy of {directory}")
     return copy
 
 

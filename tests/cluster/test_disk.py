@@ -25,7 +25,7 @@ def mounted(cluster, size):
 def three(cluster):
     made = cluster(3, options={"timeout": 20000})
     try:
-        yield mounted(made, SIZE).start()
+        yield mounted(made, SIZE).start().wait_for_voters()
     finally:
         made.close()
         for node in made.nodes:

@@ -371,8 +371,10 @@ def one_has_not_heard_of_its_promotion(cluster):
     made = cluster(3, options={"voters": 2})
     made.start()
     made[1].open_db().exec("CREATE TABLE t(a)")
+    # Behind the cut the third one cannot catch up, so it is promoted only if it stands by with the whole log.
+    wait_until(lambda: sorted(role for _, role in made.members().values()) == [0, 0, 1], 20, lambda: str(made.members()))
+    wait_until(lambda: len({last_index(node) for node in made.nodes}) == 1, 20, "all logs are the same")
     leader = made.settled_leader()
-    wait_until(lambda: sum(role == 0 for _, role in made.members().values()) == 2, 20, lambda: str(made.members()))
     third = next(node for node in made.nodes if made.members()[node.id][1] != 0)
     other = next(node for node in made.nodes if node not in (leader, third))
     made.net.cut(leader.number, third.number)

@@ -15,7 +15,7 @@ def test_a_first_member_without_its_volume_waits_for_names_that_do_not_resolve(s
     third.serve(hosts, *UNANIMOUS)
     for host in hosts:
         host.wait_for("/readyz")
-    assert "in a new cluster" in first.log()
+    first.wait_for_log("in a new cluster")
     site.sql(hosts, "CREATE TABLE t(a); INSERT INTO t VALUES ('kept')")
 
     first.kill()
@@ -27,6 +27,7 @@ def test_a_first_member_without_its_volume_waits_for_names_that_do_not_resolve(s
     assert first.get("/livez")[0] == 200
     site.resolve(hosts)
     first.wait_for("/readyz")
+    first.wait_for_log(" serves ")
     assert "in a new cluster" not in first.log()
     assert site.sql([first], "SELECT a FROM t") == "kept"
 

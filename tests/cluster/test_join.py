@@ -7,7 +7,7 @@ import time
 
 from support import harness
 import pytest
-from support import wait_until
+from support import STALL, wait_until
 from support.harness import INVALID, MISUSE, NOLEADER, NOTFOUND, OK, RETRY, SHUTDOWN, SLACK, SQL, STOPPED, TIMEOUT, UNKNOWN
 from support.network import PORT
 
@@ -228,7 +228,7 @@ def test_a_member_that_is_in_nobodys_list_joins_through_its_own(cluster):
 )
 def test_joining_while_a_member_is_unreachable(cluster, how, who):
     """It is the first one that is asked. A leader is given up first, and whoever follows it takes the fourth in."""
-    three = cluster(3).start()
+    three = cluster(3).start().wait_for_voters()
     expect_one_cluster(three)
     leader = three.leader()
     away = leader if who == "leader" else three.followers()[0]
@@ -298,7 +298,10 @@ def test_other_addresses_between_hosts(cluster, tmp_path, kind):
     for node in made.nodes:
         node.kill()
         node.list = None
-    made.start(START)
+    # The voters first: the spare would get the vote of one that starts late.
+    for reply in [node.begin() for node in made.nodes[:3]]:
+        reply.ok(START)
+    spare.start(START)
     assert made.members()[spare.id] == (spare.address, SPARE)
     expect_one_cluster(made)
 
@@ -411,7 +414,7 @@ def test_a_wiped_node_joins_anew_under_its_old_id(cluster, number, id):
     three = cluster(3)
     for node in three.nodes:
         node.id = id if node.number == number else node.id + 10
-    three.start()
+    three.start().wait_for_voters()
     expect_one_cluster(three)
     node = three[number]
     node.kill()
@@ -497,7 +500,7 @@ def move_lead(cluster, node):
 
 def test_the_first_of_the_list_wiped_while_the_others_are_down(cluster):
     """Never two clusters in silence: what was founded anew stops serving when it meets the old one, and says why."""
-    three = cluster(3).start()
+    three = cluster(3).start().wait_for_voters()
     expect_one_cluster(three)
     for node in three.nodes:
         node.kill()
@@ -624,13 +627,14 @@ def test_a_minority_refuses_and_recovers(cluster):
 
 @pytest.mark.parametrize("who", ["leader", pytest.param("follower", marks=pytest.mark.long)])
 def test_a_partitioned_minority_refuses_and_recovers(cluster, who):
-    three = cluster(3, options={"timeout": 3000}).start()
+    # The calls that must succeed have the same timeout as those that are refused.
+    three = cluster(3, options={"timeout": STALL * 1000}).start().wait_for_voters()
     expect_one_cluster(three)
     leader = three.leader()
     alone = leader if who == "leader" else next(node for node in three.nodes if node is not leader)
     rest = [node for node in three.nodes if node is not alone]
     three.net.partition([node.number for node in rest] + [three.net.size], [alone.number])
-    expect_refusal(alone, 3.0)
+    expect_refusal(alone, STALL)
     expect_a_write(rest[0], unknown=True)
     three.net.heal()
     expect_a_write(alone, unknown=True)

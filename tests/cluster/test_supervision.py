@@ -16,8 +16,13 @@ from .hosts import WAIT
 
 
 def metric(host, name, label=""):
-    lines = host.get("/metrics")[1].splitlines()
-    [value] = [line.rpartition(" ")[2] for line in lines if line.startswith(f"dqlitepy_node_{name}{{") and label in line]
+    """The engine's metrics are left out while its loop is busy."""
+
+    def values():
+        lines = host.get("/metrics")[1].splitlines()
+        return [line.rpartition(" ")[2] for line in lines if line.startswith(f"dqlitepy_node_{name}{{") and label in line]
+
+    [value] = wait_until(values, WAIT, f"the metric {name}")
     return int(value)
 
 
@@ -72,7 +77,9 @@ def test_recover_leaves_the_certificates_in_place(site):
         host.wait_for("/readyz")
 
 
+@pytest.mark.alone
 def test_the_log_the_probes_and_status_follow_the_members(site):
+    """Only the leader that has missed a member reports its return, so there must be no further election."""
     hosts = site.start(site.add("a", "b", "c"))
     assert site.client.run("status", "--check", addresses(hosts)).returncode == 0
     found = site.status(hosts)["members"]
@@ -156,7 +163,9 @@ def test_systemd_is_not_kept_waiting_for_the_other_hosts(site):
         systemd.bind(str(site.work / "notify"))
         systemd.settimeout(WAIT)
         second.serve(hosts, NOTIFY_SOCKET=str(site.work / "notify"))
-        assert systemd.recv(1000).split(b"\n")[:2] == [b"READY=1", b"STATUS=waiting for the other members"]
+        # A slow disk makes the start ask for more time first.
+        notification = wait_until(lambda: b"EXTEND_TIMEOUT_USEC=" not in (told := systemd.recv(1000)) and told, 5, "READY=1")
+        assert notification.split(b"\n")[:2] == [b"READY=1", b"STATUS=waiting for the other members"]
         assert second.get("/readyz")[0] == 503
         first.serve(hosts)
         wait_until(lambda: b"STATUS=the node serves" in systemd.recv(1000), WAIT, "the second notification")

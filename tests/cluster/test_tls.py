@@ -40,12 +40,12 @@ def serve_three(hosts, options=""):
     wait_for_voters(hosts, f"{options} {ALL}")
 
 
-def wait_for_voters(hosts, cluster):
+def wait_for_voters(hosts, cluster, count=3):
     def vote():
         members = json.loads(hosts.run(f"dqlitepy status --json {cluster}").stdout or "{}").get("members", [])
-        return [(member["role"], member["reachable"]) for member in members] == [("voter", True)] * 3
+        return [(member["role"], member["reachable"]) for member in members] == [("voter", True)] * count
 
-    support.wait_until(vote, 30, "three voters")
+    support.wait_until(vote, 30, f"{count} voters")
 
 
 def rights(hosts, folder, number=1):
@@ -100,6 +100,8 @@ def test_a_member_gets_a_snapshot_over_tls(hosts):
 
     hosts.ok("cp -pr certs/db2 data/db2")
     hosts.serve(2, "dqlitepy serve data/db2 --address db2:9001 --cluster db1:9001,db2:9001")
+    # A node serves after five seconds, even if it has not caught up by then.
+    wait_for_voters(hosts, f"{using('certs/db1')} db1:9001", 2)
     assert list((hosts.work / "data/db2").glob("snapshot-*")), "the member got entries instead"
     hosts.ok(f"dqlitepy transfer --yes {using('certs/db1')} db1:9001 db2:9001")
     assert hosts.ok(f"{client} db2:9001 {summary}") == expected
@@ -150,7 +152,7 @@ def test_a_common_root_does_not_make_a_client_a_member(hosts, members, clients):
     settings += " DQLITEPY_TLS_CA=members.pem DQLITEPY_TLS_CLIENT_CA=clients.pem"
     hosts.serve(1, f"{settings} dqlitepy serve data/db1 --address db1:9001")
     assert [rights(hosts, folder) for folder in ("node", "app", "padded")] == ["all", "client", "client"]
-    assert "remove that root from the members' pool" in hosts.log(1)
+    hosts.wait_for_log(1, "remove that root from the members' pool")
 
 
 def test_a_client_does_not_pass_for_a_member_that_is_called(hosts):
@@ -196,9 +198,14 @@ def test_an_administrator_changes_the_cluster_and_is_no_member(hosts):
     hosts.ok("mkdir data; cp -pr certs/db? data")
     admin = using("certs/ops")
     serve_three(hosts, admin)
-    hosts.ok(f"dqlitepy transfer --yes {admin} {ALL} db2:9001")
-    status = json.loads(hosts.ok(f"dqlitepy status --json {admin} {ALL}"))
-    assert status["leader"] == "db2:9001"
+
+    def status_under_db2():
+        """On a busy machine an election may follow the transfer."""
+        hosts.ok(f"dqlitepy transfer --yes {admin} {ALL} db2:9001")
+        found = json.loads(hosts.ok(f"dqlitepy status --json {admin} {ALL}"))
+        return found["leader"] == "db2:9001" and found
+
+    status = support.wait_until(status_under_db2, 5, "db2 leads")
     (third,) = (member["id"] for member in status["members"] if member["address"] == "db3:9001")
     for kind in (wire.CONNECT, wire.PULSE):
         with Peer(hosts, "certs/ops") as peer:
@@ -363,4 +370,4 @@ def test_algorithms_that_are_not_supported_are_named(hosts):
     ):
         hosts.certificate(name, signer, "root", "wide", key=key, options=options)
         assert algorithm in hosts.run(f"dqlitepy {using(name)} db1:9001 app.db 'SELECT 1'").stderr
-    assert "the client's certificate is signed using ECDSA with SHA-1" in hosts.log(1)
+    hosts.wait_for_log(1, "the client's certificate is signed using ECDSA with SHA-1")

@@ -91,8 +91,13 @@ def test_ours_reads_its_own_copy(place, order):
         reader.worker.ok("read_mode", mode=LINEARIZABLE | LOCAL_ONLY)
         # It may have read through the leader until now, as long as that changed.
         wanted = harness.OK if leader.kind == "ours" else STALE
-        wait_until(lambda: reader.worker.call("query", sql="SELECT * FROM model").code == wanted, 10, f"code {wanted}")
-        assert reader.worker.call("query", sql="SELECT * FROM model").code == wanted
+
+        def stays_so():
+            """A single read is refused as stale whenever the leader's answer is late."""
+            place.lead(leader.address)
+            return all(reader.worker.call("query", sql="SELECT * FROM model").code == wanted for _ in range(10))
+
+        wait_until(stays_so, 10, f"code {wanted} ten times in a row")
     place.check_processes()
 
 
