@@ -219,6 +219,17 @@ void glue_recv(struct raft_io *from, struct raft_message *message)
 	recvCb(from, message);
 }
 
+void glue_store_first_index(void *segment, size_t size, uint64_t index)
+{
+	(void)segment, (void)size, (void)index;
+}
+
+bool glue_has_wrong_first_index(const void *segment, size_t size, uint64_t expected, char *reason, size_t reason_size)
+{
+	(void)segment, (void)size, (void)expected, (void)reason, (void)reason_size;
+	return false;
+}
+
 int glue_bad_batch(struct uv *uv, const struct uvSegmentInfo *segment, const struct raft_buffer *content, size_t offset)
 {
 	(void)uv, (void)segment, (void)content, (void)offset;

@@ -70,8 +70,8 @@ class Node:
     def files(self, pattern: str) -> list[Path]:
         return sorted(self.directory.glob(pattern), key=lambda path: [int(n) for n in re.findall(r"\d+", path.name)])
 
-    def start(self, *options: str, memory: int | None = None) -> tuple[str, int | None]:
-        """Returns the log of a start, and the number of rows; None if the start fails."""
+    def start(self, *options: str, memory: int | None = None, sql: str = "") -> tuple[str, int | None]:
+        """Returns the log of a start, and the number of rows after `sql`; None if the start fails."""
         log = self.directory.with_name("log")
         # Each further arena of malloc would take 64 MB of the limit.
         limit = ["env", "MALLOC_ARENA_MAX=1", "prlimit", f"--as={memory}"] if memory else []
@@ -86,7 +86,7 @@ class Node:
                 wait_until(lambda: "are damaged" in said(), what=said)  # another thread writes the node's log
             if process.poll() or memory:
                 return said(), None if process.poll() else 0
-            return said(), int(run(self.directory, "app.db", "SELECT count(*) FROM t").stdout or 0)
+            return said(), int(run(self.directory, "app.db", f"{sql}SELECT count(*) FROM t").stdout or 0)
         finally:
             process.kill()
             process.wait()
@@ -212,6 +212,31 @@ def test_a_copy_that_left_files_out(whole: Node, tmp_path: Path, patterns: str) 
         for path in node.files(pattern):
             path.unlink()
     compare(node, tmp_path)
+
+
+def restarted(whole: Node, place: Path) -> Node:
+    """Returns a copy that has started once more, so that its open segment follows a finished one behind the snapshot."""
+    node = whole.copy(place)
+    assert node.start(sql="INSERT INTO t VALUES (1);")[1] == ROWS + 1
+    assert int(node.files("0*")[-1].name[:16]) > int(node.files("*.meta")[-1].name.split("-")[2])
+    return node
+
+
+def test_a_missing_segment_behind_the_snapshot(whole: Node, tmp_path: Path) -> None:
+    node = restarted(whole, tmp_path)
+    missing = node.files("0*")[-1]
+    missing.unlink()
+    report = compare(node, tmp_path)
+    assert f"entries {int(missing.name[:16])} to {int(missing.name[17:])} are missing" in report
+    assert "later writes are lost" in report
+
+
+def test_a_segment_under_both_of_its_names(whole: Node, tmp_path: Path) -> None:
+    node = restarted(whole, tmp_path)
+    shutil.copy(whole.files("open-*")[0], node.directory / "open-99")
+    report = compare(node, tmp_path)
+    assert "Damage: open-99" in report and "nothing is lost" in report
+    assert node.start()[1] == ROWS + 1
 
 
 def test_what_a_crash_leaves_is_no_damage(whole: Node, tmp_path: Path) -> None:

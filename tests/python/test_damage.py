@@ -299,13 +299,70 @@ def test_a_snapshot_that_cannot_be_read(copy, address, half):
     assert check_recovered(address, copy, damaged.name) == ROWS
 
 
+def remove_first_index(segment):
+    """Makes the segment as dqlite and earlier builds write it."""
+    data = bytearray(segment.read_bytes())
+    assert any(data[33:36])
+    data[33:36] = bytes(3)
+    checksum = 0
+    for byte in data[16 : 24 + 16 * words(segment, 3)[2]]:
+        checksum ^= byte << 24
+        for _ in range(8):
+            checksum = checksum << 1 ^ (0x104C11DB7 if checksum >> 31 else 0)
+    data[8:12] = checksum.to_bytes(4, "little")
+    segment.write_bytes(data)
+
+
+def test_an_open_segment_without_its_first_index(copy, address):
+    remove_first_index(min(copy.glob("open-*")))
+    assert rows_of(started(address, copy, recovers=False)) == ROWS
+
+
+@pytest.fixture
+def restarted(tmp_path, address, copy):
+    """Returns two copies of a running node that has snapshots: before a restart, and after it and one more row."""
+    node = started(address, shutil.copytree(copy, tmp_path / "restarted"))
+    with db.connect(node=node, database="test.db", autocommit=True) as connection:
+        connection.execute("INSERT INTO t VALUES (1)")
+    connection.close()
+    support.wait_until(lambda: is_unchanged_copy(tmp_path / "restarted", tmp_path / "later"))
+    node.close()
+    return copy, tmp_path / "later"
+
+
 @pytest.mark.parametrize("recovers", [True, False])
-def test_a_missing_segment_in_front_of_an_open_one(tmp_path, address, recovers):
+def test_a_missing_segment_behind_the_snapshot(restarted, address, recovers):
+    """The names of the other files show no gap, and the open segment's pages would be applied to an older state."""
+    _, later = restarted
+    missing = max(later.glob("0*-*"))
+    assert int(missing.name[:16]) > taken(later)[-1]
+    content = missing.read_bytes()
+    missing.unlink()
+    check_refused(address, later, recovers, "missing", missing.name)
+    missing.write_bytes(content)
+    assert rows_of(started(address, later, recovers)) == ROWS + 1
+
+
+@pytest.mark.parametrize("recovers", [True, False])
+def test_a_segment_under_both_of_its_names(restarted, address, recovers):
+    """As after copying a directory over an older copy of it. The entries would be applied twice."""
+    earlier, later = restarted
+    outdated = shutil.copy(min(earlier.glob("open-*")), later / "open-99")
+    check_refused(address, later, recovers, outdated.name, "different times")
+    outdated.unlink()
+    assert rows_of(started(address, later, recovers)) == ROWS + 1
+
+
+@pytest.mark.parametrize("stores_index", [True, False])
+@pytest.mark.parametrize("recovers", [True, False])
+def test_a_missing_segment_in_front_of_an_open_one(tmp_path, address, recovers, stores_index):
     """An older segment is left, as after a crash before the node has removed it. The open one does not follow it."""
     node = node_with_every_file(tmp_path / "n", address, trailing=1000)
     copy = tmp_path / "copy"
     support.wait_until(lambda: is_unchanged_copy(tmp_path / "n", copy))
     node.close()
+    if not stores_index:
+        remove_first_index(min(copy.glob("open-*")))
     missing = max(copy.glob("0*-*"))
     missing.unlink()
     check_refused(address, copy, recovers, "missing", missing.name)

@@ -109,12 +109,14 @@ fn of_log(snapshot: Option<u64>, segments: &[&Segment]) -> Vec<Problem> {
         if let Some(what) = &segment.damage {
             problems.push(Problem::damage(&segment.name, what).needed_if(at >= unread));
         }
-        if !segment.open && at >= unread && segment.first_index > reach + 1 {
-            let what = format!(
-                "entries {} to {} are missing before it",
-                reach + 1,
-                segment.first_index - 1
-            );
+        let first = segment.first_index;
+        let is_behind_gap = !segment.open && at >= unread && first > reach + 1;
+        if let Some(expected) = segment.expected_index.or(is_behind_gap.then_some(reach + 1)) {
+            let what = if first > expected {
+                format!("entries {expected} to {} are missing before it", first - 1)
+            } else {
+                format!("begins with entry {first}, not {expected}; the directory mixes files of different times")
+            };
             problems.push(Problem::damage(&segment.name, &what));
         }
         if !segment.open {

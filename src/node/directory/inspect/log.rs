@@ -8,6 +8,7 @@ use std::path::Path;
 
 use super::{configuration, content, word};
 use crate::engine::checksum::checksum;
+use crate::engine::segment_index;
 use crate::error::Result;
 use crate::node::directory::files::{self, Entry};
 
@@ -39,6 +40,8 @@ pub(crate) struct Segment {
     /// The bytes up to the end of the last entry that can be read.
     pub(crate) readable: usize,
     pub(crate) damage: Option<String>,
+    /// Of an open one that stores another first index than the files before it lead to: the index that they lead to.
+    pub(super) expected_index: Option<u64>,
     pub(super) begins_with_members: bool,
     /// A start removes it unread: it was only prepared, or a crash has interrupted the truncation that wrote it.
     pub(super) is_unused: bool,
@@ -87,6 +90,7 @@ pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> R
         let found = batches(&bytes);
         let has_rest = bytes[found.end..].iter().any(|byte| *byte != 0);
         let from_here = format!("is damaged from byte {} on", found.end);
+        let mut expected_index = None;
         let (first_index, last_index, is_unused, damage) = match place {
             Place::Closed { first, last } => {
                 let expected = (last + 1).saturating_sub(first);
@@ -105,14 +109,19 @@ pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> R
                 let is_torn = has_rest && !running;
                 torn = is_torn.then_some(at).or(torn);
                 let damage = (is_torn && is_damage(&bytes, found.end)).then_some(from_here);
-                let first = if found.entries > 0 { before + 1 } else { 0 };
-                (first, before + found.entries, is_unused, damage)
+                // A running node may have added to the previous segment since that was read.
+                let stored = segment_index::stored(&bytes, before + 1).filter(|_| found.entries > 0 && !running);
+                let first = stored.unwrap_or(before + 1);
+                expected_index = Some(before + 1).filter(|expected| *expected != first);
+                let last = first - 1 + found.entries;
+                (if found.entries > 0 { first } else { 0 }, last, is_unused, damage)
             }
         };
-        if !is_unused {
+        let is_outdated = expected_index.is_some_and(|expected| last_index < expected);
+        if !is_unused && !is_outdated {
             before = last_index;
         }
-        if found.entries > 0 && !is_unused {
+        if found.entries > 0 && !is_unused && !is_outdated {
             log.last_index = (first_index + found.entries).saturating_sub(1);
             log.last_term = found.last_term;
             log.members = found.members.or(log.members);
@@ -126,6 +135,7 @@ pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> R
             last_index,
             readable: found.end,
             damage,
+            expected_index,
             begins_with_members: found.begins_with_members,
             is_unused,
         });

@@ -121,7 +121,8 @@ impl<'a> Repair<'a> {
             .flat_map(|snapshot| [snapshot.name.clone(), snapshot.meta()])
             .collect();
         let (mut reach, mut copies) = (covered, Vec::new());
-        // An open segment is numbered by the segments before it. If the log then ends before a snapshot, one of them is missing.
+        // An open segment without a stored index is numbered by the segments before it. If the log then ends before a snapshot,
+        // one of them is missing.
         let newest = snapshots.iter().rfind(|snapshot| snapshot.bytes > 0);
         let end = segments.iter().map(|segment| segment.last_index).max().unwrap_or(0);
         let mut is_numbered = newest.is_none_or(|newest| end >= newest.index);
@@ -134,7 +135,10 @@ impl<'a> Repair<'a> {
             let is_intact = !segment.open && segment.damage.is_none();
             let follows =
                 (1..=reach + 1).contains(&first) && last > reach && (reach > 0 || segment.begins_with_members);
-            let is_kept = follows && (is_numbered || !segment.open);
+            let is_kept = match segment.expected_index {
+                Some(_) => follows && first == reach + 1,
+                None => follows && (is_numbered || !segment.open),
+            };
             if is_kept {
                 reach = last;
             }

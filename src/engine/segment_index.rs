@@ -1,0 +1,130 @@
+//! Stores the index of a log segment's first entry in the segment, and compares it at a start.
+//!
+//! dqlite numbers the entries of an open segment by counting those before it. If a file is missing, or a copy mixes files of
+//! different times, the entries would get wrong indexes and be applied to the wrong state. The header of each entry has three
+//! bytes that dqlite skips, and that are zero in a segment's first batch. Those of the first entry hold its index.
+
+use std::ffi::c_char;
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::slice;
+
+use super::checksum::checksum;
+use super::write_text;
+
+/// Positions in a segment: the checksum of the first batch's header, its number of entries, and the three bytes.
+const CHECKSUM: Range<usize> = 8..12;
+const COUNT: Range<usize> = 16..24;
+const INDEX: Range<usize> = 33..36;
+const ENTRY_HEADER: usize = 16;
+
+/// The bytes hold 1 + index % MODULUS, because 0 means that the writer stored no index.
+const MODULUS: u64 = (1 << 24) - 1;
+
+/// Changes nothing unless the segment holds the whole header of its first batch.
+fn store(segment: &mut [u8], index: u64) -> Option<()> {
+    let count = u64::from_le_bytes(segment.get(COUNT)?.try_into().ok()?);
+    let size = usize::try_from(count).ok()?.checked_mul(ENTRY_HEADER)?;
+    let header = COUNT.start..COUNT.end.checked_add(size)?;
+    let segment = segment.get_mut(..header.end)?;
+    let stored = (1 + index % MODULUS).to_le_bytes();
+    segment.get_mut(INDEX)?.copy_from_slice(&stored[..INDEX.len()]);
+    let sum = checksum(&segment[header], 0);
+    segment[CHECKSUM].copy_from_slice(&sum.to_le_bytes());
+    Some(())
+}
+
+/// Returns the index of the first entry, if the segment stores it. Of the indexes with the stored remainder, it is the one that
+/// is nearest to `expected`. The caller has verified the checksum of the first batch.
+pub(crate) fn stored(segment: &[u8], expected: u64) -> Option<u64> {
+    let [low, middle, high] = segment.get(INDEX)?.try_into().ok()?;
+    let remainder = u64::from(u32::from_le_bytes([low, middle, high, 0])).checked_sub(1)?;
+    let ahead = (remainder + MODULUS - expected % MODULUS) % MODULUS;
+    let earlier = expected.checked_sub(MODULUS - ahead);
+    let earlier = earlier.filter(|index| *index > 0 && ahead > MODULUS / 2);
+    Some(earlier.unwrap_or(expected.saturating_add(ahead)))
+}
+
+/// Says why the segment cannot continue a log whose next index is `expected`.
+fn mismatch(segment: &[u8], expected: u64) -> Option<String> {
+    let first = stored(segment, expected).filter(|first| *first != expected)?;
+    let what = if first > expected {
+        format!("the log before it is missing: {expected:016}-{:016}", first - 1)
+    } else {
+        format!("it begins with entry {first}, not {expected}, so the directory mixes files of different times")
+    };
+    Some(format!("{what}; dqlitepy doctor says what to do"))
+}
+
+/// vendor/glue/storage/storage_glue.h declares both functions as hidden, so the library does not export them.
+///
+/// # Safety
+/// `segment` points to `size` bytes that nothing else uses during the call.
+// SAFETY: the C code does not define this name.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_store_first_index(segment: *mut u8, size: usize, index: u64) {
+    // SAFETY: the caller's promise.
+    let segment = unsafe { slice::from_raw_parts_mut(segment, size) };
+    // Without the index the segment is still valid.
+    let _ = catch_unwind(AssertUnwindSafe(|| store(segment, index)));
+}
+
+/// # Safety
+/// `segment` points to `size` bytes, and `reason` to `reason_size` writable ones.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_has_wrong_first_index(
+    segment: *const u8,
+    size: usize,
+    expected: u64,
+    reason: *mut c_char,
+    reason_size: usize,
+) -> bool {
+    // SAFETY: the caller's promise.
+    let segment = unsafe { slice::from_raw_parts(segment, size) };
+    let Ok(Some(text)) = catch_unwind(|| mismatch(segment, expected)) else {
+        return false;
+    };
+    write_text(&text, reason, reason_size);
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn segment(count: u64) -> Vec<u8> {
+        let mut bytes = vec![0; 80];
+        bytes[COUNT].copy_from_slice(&count.to_le_bytes());
+        bytes
+    }
+
+    #[test]
+    fn the_index_is_found_from_both_sides_and_across_the_modulus() {
+        for index in [1, 2, 5000, MODULUS - 1, MODULUS, MODULUS + 1, 7 * MODULUS, 1 << 40] {
+            let mut bytes = segment(2);
+            store(&mut bytes, index).unwrap();
+            for distance in [0, 1, 4000, MODULUS / 2] {
+                assert_eq!(stored(&bytes, index + distance), Some(index));
+                assert_eq!(stored(&bytes, index.saturating_sub(distance).max(1)), Some(index));
+            }
+            assert_eq!(mismatch(&bytes, index), None);
+            assert!(mismatch(&bytes, index + 1).unwrap().contains("different times"));
+        }
+    }
+
+    #[test]
+    fn a_segment_of_another_writer_has_no_index() {
+        assert_eq!(stored(&segment(1), 9), None);
+        assert_eq!(mismatch(&segment(1), 9), None);
+    }
+
+    #[test]
+    fn a_segment_without_a_whole_header_is_not_changed() {
+        for count in [0, 4, u64::MAX] {
+            let mut bytes = segment(count);
+            assert_eq!(store(&mut bytes, 9), None);
+            assert_eq!(bytes, segment(count));
+        }
+    }
+}
