@@ -190,7 +190,7 @@ def test_a_leader_keeps_little_log_for_a_follower_that_stalls(tmp_path, cgroup):
         running(cgroup.program(MEMBER), tmp_path / "1", 1, *addresses) as leader,
         running(outside, tmp_path / "2", 2, *addresses),
         running(outside, tmp_path / "3", 3, *addresses) as follower,
-        libdqlitepy.Client(addresses) as client,
+        libdqlitepy.Client(addresses, timeout_ms=120_000) as client,  # its first call waits for the processes to start
     ):
         wait_until(lambda: [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * 3, 30)
         db = libdqlitepy.connect(addresses=addresses, database="a.db", autocommit=True)

@@ -2,7 +2,7 @@
 
 import support
 from support import wire
-from .test_lease import changes, leader_and_other, make_so, three  # noqa: F401
+from .test_lease import changes, make_so, open_at_leader, three  # noqa: F401
 
 # More than the thousand pages at which SQLite copies the log to the database, unless it is told not to; and more than two
 # sockets hold, so that it cannot reach a node that is paused.
@@ -34,11 +34,12 @@ def state_when_it_leads(address, number, three):
 def test_a_large_write_that_came_to_nothing(three):  # noqa: F811
     # All of it is in the database then: the engine copies its log when a transaction of a thousand pages is applied.
     support.wait_until(lambda: changes(three[1], FILL) == ROWS)
-    leader, other = leader_and_other(three)
+    # Before the pause, because without the others it leads for only 300 ms.
+    leader, other, [client] = open_at_leader(three)
     others = [node for node in three.nodes if node is not leader]
     for node in others:
         node.worker.pause()
-    with wire.Wire(leader.address).open() as client:
+    with client:
         client.send(wire.message(wire.EXEC_SQL, wire.word(0) + wire.text(CHANGE)))
         # It is given up with the lead, after an election timeout without the others.
         try:

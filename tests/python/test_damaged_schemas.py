@@ -30,6 +30,12 @@ def write(members, count):
         return db.execute("SELECT count(*) FROM t").fetchone()[0]
 
 
+def has_snapshot(member, least_index):
+    """Whether both files of a snapshot are there that holds the log up to this index."""
+    metas = member.dir.glob("snapshot-*.meta")
+    return any(int(meta.name.split("-")[2]) >= least_index and meta.with_suffix("").exists() for meta in metas)
+
+
 def test_a_schema_that_cannot_be_parsed_can_be_repaired_dumped_and_deleted(tmp_path):
     with voters(tmp_path, 1) as members:
         for name in ("repaired", "deleted", "replaced"):
@@ -55,13 +61,14 @@ def test_no_content_stops_snapshots_a_start_or_a_join(tmp_path):
     with voters(tmp_path, 3, snapshot_params=[16, 16, 0]) as members:
         for name, change in DAMAGE.items():
             damage(members, name, change)
-        before = set(tmp_path.glob("node*/snapshot-*.meta"))
-        write(members, 80)
-        support.wait_until(lambda: len({path.parent for path in set(tmp_path.glob("node*/snapshot-*.meta")) - before}) == 3)
+        assert write(members, 80) == 80
+        # A snapshot that ends now may have begun before the last damage, and the next one begins only with a further entry.
+        support.wait_until(lambda: write(members, 1) and all(has_snapshot(member, 80) for member in members.nodes))
+        rows = write(members, 0)
         for member in members.nodes:
             member.kill()
         members.start()
-        assert write(members, 1) == 81
+        assert write(members, 1) == rows + 1
         support.wait_until(lambda: all(f'"{name}" from a snapshot' in members[1].log() for name in ("syntax", "lost table")))
         members.make_leader(members[1])
         members[3].kill()
@@ -70,7 +77,7 @@ def test_no_content_stops_snapshots_a_start_or_a_join(tmp_path):
         support.wait_until(lambda: '"syntax" from a snapshot' in members[3].log(), 30)
         members.wait_for_voters()
         members.make_leader(members[3])
-        assert write(members, 1) == 82
+        assert write(members, 1) == rows + 2
 
 
 def test_a_snapshot_that_fails_is_logged_and_counted(tmp_path):

@@ -1,6 +1,7 @@
 """The examples do what they say, twice in the same directory."""
 
 import os
+import re
 import subprocess
 import sys
 
@@ -56,5 +57,7 @@ def test_cluster_of_the_demo(tmp_path):
     result = run(sys.executable, ROOT / "examples/demo/cluster.py", tmp_path, host, "1", env=dict(os.environ))
     assert (result.returncode, result.stderr) == (0, ""), result.stdout
     first, killed, last = result.stdout.splitlines()
-    assert "node 1, the leader, killed" in killed and f"{host}:901" in killed.split(";")[-1]
+    # Node 1 leads at first, but on a busy machine the lead may move before the kill.
+    gone, heir = re.search(rf"node ([123]), the leader, killed.*; {re.escape(host)}:901([123]) leads now", killed).groups()
+    assert gone != heir
     assert "acknowledged rows are there, each once" in last

@@ -20,7 +20,8 @@ def test_a_killed_leader(three):
     assert rows.fetchone() == (bytes(1000),)
     complete = plain.execute("SELECT count(*) FROM t")
     gone = plain.leader
-    three.leader().kill()
+    # Not whoever leads by now: if the lead has just moved, it could return to this one.
+    three.nodes[three.addresses.index(gone)].kill()
     assert complete.fetchall() == [(10000,)]
     with pytest.raises(db.RetryError):
         rows.fetchall()

@@ -174,7 +174,8 @@ def test_their_node_gets_a_snapshot_of_ours(go, tmp_path, node):
         node.exec("INSERT INTO large VALUES (randomblob(1000000))")
     demo = godqlite.Demo(go, tmp_path, support.free_address(), join=node.address)
     try:
-        with libdqlitepy.Client([node.address]) as client:
+        # The assignment lasts until their node has written the snapshot to its disk.
+        with libdqlitepy.Client([node.address], timeout_ms=120_000) as client:
             [theirs] = [member for member in client.cluster() if member.address == demo.address]
             client.assign(theirs.id, libdqlitepy.VOTER)
             assert snapshots(tmp_path / demo.address)

@@ -1,5 +1,6 @@
 """What a large database costs that is no time: log that is read in vain, memory that is taken twice or kept, a stop that waits."""
 
+import contextlib
 import ctypes
 import signal
 import threading
@@ -7,8 +8,11 @@ from pathlib import Path
 
 import pytest
 import support
+from support.harness import voters as running_voters
 
 import libdqlitepy as db
+
+from .test_cgroup import slow_snapshots  # noqa: F401  (fixture)
 
 pytestmark = pytest.mark.long
 
@@ -21,7 +25,11 @@ def taken(folder):
 
 
 def log_megabytes(folder):
-    return sum(path.stat().st_size for path in folder.iterdir() if path.name[0].isdigit()) / MEGABYTE
+    size = 0
+    for path in folder.glob("[0-9]*"):
+        with contextlib.suppress(FileNotFoundError):  # a running node removes segments meanwhile
+            size += path.stat().st_size
+    return size / MEGABYTE
 
 
 def bytes_read():
@@ -121,20 +129,20 @@ def test_a_restored_database_is_in_memory_once_and_not_at_all_after_the_stop(tmp
     assert after < 60
 
 
-def test_a_stop_does_not_wait_for_a_snapshot(tmp_path, address):
-    folder = tmp_path / "node"
-    node = node_with(address, folder, 400, 400)
-    try:
-        connection = db.connect(node=node, database="a.db", autocommit=True)
+def test_a_stop_does_not_wait_for_a_snapshot(tmp_path, monkeypatch, slow_snapshots):  # noqa: F811
+    # The snapshot takes at least 5 s then, so that it does not end while this process or a write stands still.
+    monkeypatch.setenv("LD_PRELOAD", slow_snapshots["LD_PRELOAD"])
+    with running_voters(tmp_path, 1, snapshot_params=[400, 400, 0], snapshot_compression=1) as one:
+        address, folder = one[1].address, one[1].dir
+        connection = one.connect("a.db")
         fill(connection, 396)
         while not list(folder.glob(".tmp-*")) and not list(folder.glob("tmp-*")):
             connection.execute("INSERT INTO t VALUES (1)")
         assert not taken(folder)
         connection.close()
-    finally:
-        node.close()
+        one[1].stop()
     assert not taken(folder)
-    node = support.start_node(address, folder)
+    node = support.start_node(address, folder, node_id=1)
     try:
         connection = db.connect(node=node, database="a.db", autocommit=True)
         assert connection.execute("SELECT count(*) FROM t WHERE length(a) = ?", (MEGABYTE,)).fetchone() == (396,)

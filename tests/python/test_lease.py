@@ -1,5 +1,6 @@
 """A leader that was paused must not answer with what was true before, while the others went on without it."""
 
+import contextlib
 import threading
 
 import pytest
@@ -11,12 +12,13 @@ from support.harness import OK, voters
 READS, ROUNDS, EACH, BEFORE_QUICK = 40, 5, 8, 5
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 NOT_LEADER, LEADERSHIP_LOST = 10250, 10506
+# For tests that need one leader throughout: with this latency it may stand still for 4 s, by default for less than 1 s.
+steady_leader = pytest.mark.parametrize("three", [1000], indirect=True, ids=["slow timers"])
 
 
 @pytest.fixture
 def three(tmp_path, request):
-    latency = getattr(request, "param", 20)
-    with voters(tmp_path, 3, **({"network_latency_ms": latency} if latency else {})) as cluster:
+    with voters(tmp_path, 3, network_latency_ms=getattr(request, "param", 20)) as cluster:
         for node in cluster.nodes:
             node.open_db()
         make_so(cluster[1], "CREATE TABLE IF NOT EXISTS t (a); DELETE FROM t; INSERT INTO t VALUES ('')")
@@ -60,8 +62,8 @@ def test_a_paused_leader_does_not_fail_for_what_is_old(three):
 
 def pause_and_fail(three, number):
     make_so(three[1], BEFORE.format(number))
-    leader, other = leader_and_other(three)
-    asked = [(what, wire.Wire(leader.address).open()) for _ in range(EACH) for what in STATEMENTS]
+    leader, other, connections = open_at_leader(three, EACH * len(STATEMENTS))
+    asked = list(zip(EACH * list(STATEMENTS), connections))
     # The loop runs at once what proved quick.
     for what, connection in asked:
         for _ in range(BEFORE_QUICK):
@@ -84,7 +86,7 @@ def pause_and_fail(three, number):
     assert not old, f"round {number}: {old}"
 
 
-@pytest.mark.parametrize("three", [0], indirect=True, ids=["usual timers"])
+@steady_leader
 def test_a_leader_that_was_not_asked_for_long_still_says_why_it_fails(three):
     make_so(three[1], BEFORE.format(0))
     leader, _ = leader_and_other(three)
@@ -101,9 +103,9 @@ def test_a_leader_that_was_not_asked_for_long_still_says_why_it_fails(three):
 
 
 def test_a_write_that_is_not_replicated_returns_no_rows(three):
-    leader, _ = leader_and_other(three)
+    leader, _, [connection] = open_at_leader(three)
     others = [node for node in three.nodes if node is not leader]
-    with wire.Wire(leader.address).open() as connection:
+    with connection:
         for node in others:
             node.worker.pause()
         connection.send(wire.message(wire.QUERY_SQL, wire.word(0) + wire.text("INSERT INTO t VALUES ('x') RETURNING a")))
@@ -117,7 +119,7 @@ def test_a_write_that_is_not_replicated_returns_no_rows(three):
     assert (failure.code, failure.text) in [(LEADERSHIP_LOST, "leadership lost"), (NOT_LEADER, "not leader")]
 
 
-@pytest.mark.parametrize("three", [0], indirect=True, ids=["usual timers"])
+@steady_leader
 @pytest.mark.parametrize("kind", [wire.EXEC_SQL, wire.QUERY_SQL], ids=["exec", "query"])
 def test_a_statement_that_the_loss_of_the_lead_stops(three, kind):
     leader, _ = leader_and_other(three)
@@ -151,10 +153,27 @@ def leader_and_other(three):
     return leader, next(node for node in three.nodes if node is not leader)
 
 
+def open_at_leader(three, count=1):
+    """The leader, another node, and connections to the leader. Only a leader opens a database, and with short timers the lead
+    may move on before all are open."""
+
+    def opened():
+        leader, other = leader_and_other(three)
+        with contextlib.ExitStack() as stack:
+            try:
+                connections = [stack.enter_context(wire.Wire(leader.address)).open() for _ in range(count)]
+            except wire.Failure as failure:
+                assert failure.code == NOT_LEADER, failure
+                return None
+            stack.pop_all()
+        return leader, other, connections
+
+    return support.wait_until(opened, 20, "connections to a leader")
+
+
 def pause_and_read(three, old, new):
-    leader, other = leader_and_other(three)
-    write(leader, old)
-    readers = [wire.Wire(leader.address).open() for _ in range(READS)]
+    write(three.leader(), old)
+    leader, other, readers = open_at_leader(three, READS)
     query = wire.message(wire.QUERY_SQL, wire.word(0) + wire.text("SELECT a FROM t"))
     leader.worker.pause()
     # What is complete only after the write still stands first in line, before the news of the other leader.
