@@ -175,7 +175,8 @@ def test_idle_times_cost_no_uploads_and_gaps_are_reported(node: Cluster, folder:
         sql(node, "PRAGMA user_version = 2")
         follower.start()
         wait_for_version(folder, 2)
-    (gap,) = listed(folder)["gaps"]
+    # A slow first copy may have left another gap before the idle time.
+    (gap,) = [gap for gap in listed(folder)["gaps"] if seconds(gap["to"]) > stored]
     assert seconds(gap["from"]) < stopped < inside < seconds(gap["to"])
     assert "gap of" in ok("backup", "--list", folder.name)
     assert "has a gap from" in run("restore", node.list, folder.name, "--dry-run", "--time", rfc3339(inside)).stderr

@@ -232,11 +232,13 @@ impl Catalog {
         let mut states: Vec<&State> = self.histories.iter().flat_map(History::restorable).collect();
         states.sort_by_key(|state| state.time);
         let mut periods: Vec<Period> = Vec::new();
+        // A restore measures gaps from here. After a slow read it is earlier than the period's end.
+        let mut confirmed = Time(0);
         for state in states {
             let (to, ends_with_deletion) = (state.time.max(state.confirmed), state.is_deletion());
             match periods.last_mut() {
                 Some(last) if last.ends_with_deletion && ends_with_deletion => {}
-                Some(last) if !last.ends_with_deletion && state.time.since(last.to) <= PRECISION => {
+                Some(last) if !last.ends_with_deletion && state.time.since(confirmed) <= PRECISION => {
                     last.to = last.to.max(to);
                     last.ends_with_deletion = ends_with_deletion;
                 }
@@ -246,6 +248,7 @@ impl Catalog {
                     ends_with_deletion,
                 }),
             }
+            confirmed = confirmed.max(state.confirmed);
         }
         periods
     }
@@ -319,6 +322,15 @@ mod tests {
             [9, 49, 50].map(|time| found(&catalog, time)),
             [None, Some((10, true)), Some((50, true))]
         );
+    }
+
+    #[test]
+    fn the_list_shows_the_gap_of_which_a_restore_warns_after_a_slow_read() {
+        let mut slow = history(&[(0, 10, 10), (1, 12, 10)], (1, 12));
+        slow.states[0].confirmed = Time(8500);
+        let periods = catalog(vec![slow]).periods();
+        let periods: Vec<_> = periods.iter().map(|period| (period.from.0, period.to.0)).collect();
+        assert_eq!(periods, [(10_000, 10_000), (12_000, 12_000)]);
     }
 
     #[test]
