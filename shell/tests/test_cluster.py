@@ -13,7 +13,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from support import PROGRAM, free_address, wait_until
+from support import PROGRAM, free_address, host_and_port, wait_until
 from support.harness import Cluster
 from support.program import all_vote, run, servers, status
 from terminal import Terminal
@@ -242,6 +242,16 @@ def test_watch(cluster: Cluster, tmp_path: Path) -> None:
         terminal.expect(r"\x1b\[H\x1b\[J.*┌.*leader.*└")
     terminal.type("\x03")
     assert terminal.wait() == 0
+
+
+def test_ctrl_c_ends_a_watch_that_waits_for_an_answer(tmp_path: Path) -> None:
+    address = free_address()
+    with socket.create_server(host_and_port(address)) as silent:
+        silent.settimeout(60)
+        terminal = Terminal(tmp_path, "status", "--watch", "1", "--timeout", "60", address)
+        with silent.accept()[0]:
+            terminal.type("\x03")
+            assert terminal.wait() == 0
 
 
 def test_nobody_is_there() -> None:

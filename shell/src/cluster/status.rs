@@ -54,7 +54,10 @@ pub(crate) fn status(options: Status) -> Result<i32> {
     let client = connect::client(&addresses, cluster.connect.timeout_ms(10))?;
     let _running = Running::client(&client);
     loop {
-        let found = look(&client, &addresses)?;
+        let found = match look(&client, &addresses) {
+            Err(failure) if watch.is_some() && failure.is_interrupt() => return Ok(0),
+            found => found?,
+        };
         if watch.is_some() && io::stdout().is_terminal() && !cluster.json {
             // To the upper left corner, and nothing behind it.
             report::text("\x1b[H\x1b[J")?;
