@@ -4,6 +4,7 @@
 import shutil
 import signal
 import socket
+import threading
 
 import pytest
 import support
@@ -60,6 +61,10 @@ def test_a_go_dqlite_that_has_written_nothing_since_its_start(go, tmp_path, addr
         demos += [godqlite.Demo(go, tmp_path, other, join=address) for other in others]
         demos.pop().end()
         demos.append(Idle(go, tmp_path, others[1]))
+        refused(others[1], tmp_path / others[1])
+        # Also if it is slow to answer.
+        demos[-1].process.send_signal(signal.SIGSTOP)
+        threading.Timer(1, demos[-1].process.send_signal, [signal.SIGCONT]).start()
         refused(others[1], tmp_path / others[1])
     finally:
         for demo in demos:

@@ -7,7 +7,6 @@ use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::client::members_of;
 use crate::client::{Conn, Member, members};
 use crate::error::Result;
 use crate::net::sys;
@@ -15,8 +14,11 @@ use crate::net::{Address, Stream};
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Entry};
 
-/// How long a node may take to say which cluster it belongs to.
-const ASK: Duration = Duration::from_millis(300);
+/// How long the connection may take. The address of a copied directory may lead nowhere.
+const CONNECT: Duration = Duration::from_millis(300);
+
+/// How long a process that listens may take to say which cluster it belongs to. A busy node must not count as absent.
+const ANSWER: Duration = Duration::from_secs(5);
 
 /// Fails if a node runs on the directory; `known` is what info.yaml says of it. Changes nothing.
 pub(crate) fn check(config: &Config, known: Option<&Entry>) -> Result<()> {
@@ -52,13 +54,14 @@ fn is_open_here(segment: &File) -> bool {
 /// have become another member's. With TLS, go-dqlite's engine listens on a Unix socket named after the node.
 fn answers(known: &Entry, config: &Config) -> bool {
     let is_known = |member: &Member| (member.id, &member.address) == (known.id, &known.address);
+    let lists_it = |stream: Stream| {
+        members(&mut Conn::new(stream), Instant::now() + ANSWER).is_ok_and(|members| members.iter().any(is_known))
+    };
     let local = SocketAddr::from_abstract_name(format!("dqlite-{}", known.id))
         .and_then(|name| UnixStream::connect_addr(&name))
-        .is_ok_and(|stream| {
-            let listed = members(&mut Conn::new(Stream::from_unix(stream)), Instant::now() + ASK);
-            listed.is_ok_and(|members| members.iter().any(is_known))
-        });
+        .is_ok_and(|stream| lists_it(Stream::from_unix(stream)));
     local
         || Address::parse_peer(&known.address, "address")
-            .is_ok_and(|address| members_of(&address, config.tls.as_deref(), ASK).iter().any(is_known))
+            .and_then(|address| Stream::connect(&address, config.tls.as_deref(), Instant::now() + CONNECT))
+            .is_ok_and(lists_it)
 }
