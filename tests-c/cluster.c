@@ -886,6 +886,15 @@ static int newer_has_stopped(void *data)
 	return fourth == DQLITEPY_MISUSE || fourth == DQLITEPY_NOLEADER;
 }
 
+/* The client never accepts its leader. It gives this reason only if that one has answered within the client's timeout. */
+static int refuses_the_newer(void *data)
+{
+	char *address = NULL;
+	(void)data;
+	CHECK_RC(dqlitepy_client_leader(cluster.client, &address), DQLITEPY_NOLEADER);
+	return strstr(last_error_text(), "this client has used the cluster") != NULL;
+}
+
 /* The first founds another cluster while the others are down, as it has lost its data, and a fourth joins it before they return. */
 static void two_clusters(void)
 {
@@ -904,10 +913,8 @@ static void two_clusters(void)
 	cluster.size = 4;
 	start(3, quickly);
 	/* The client stays with the cluster that it knows. */
-	char *leader = NULL;
 	CHECK_OK(dqlitepy_client_set_timeout(cluster.client, 2000));
-	CHECK_RC(dqlitepy_client_leader(cluster.client, &leader), DQLITEPY_NOLEADER);
-	CHECK_ERROR_HAS("this client has used the cluster");
+	WAIT_UNTIL(5, refuses_the_newer, NULL);
 	CHECK_OK(dqlitepy_client_close(cluster.client));
 	CHECK_OK(dqlitepy_client_create(cluster.list, &cluster.client));
 	WAIT_UNTIL(10, is_mixed, &two);

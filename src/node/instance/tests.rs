@@ -13,7 +13,8 @@ fn who_came_in_before_a_log_was_given_up_writes_nothing_to_it() {
     node.start().unwrap();
     let instance = crate::node::tests::instance(&node);
     let mut conn = instance.dial().unwrap();
-    assert!(instance.core().unwrap().engine.give_up(ASK_ENGINE).unwrap().blank);
+    let given_up = instance.core().unwrap().engine.give_up(Duration::from_secs(60));
+    assert!(given_up.unwrap().blank);
     let open = Request::Open {
         name: b"test.db",
         flags: 0,

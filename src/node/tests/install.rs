@@ -127,7 +127,7 @@ fn a_snapshot_that_comes_amid_an_own_one_is_installed_behind_that() {
             .iter()
             .any(|name| name.starts_with("tmp-"))
     });
-    let status = instance(&node).status().unwrap();
+    let status = status_of(&node);
     let (term, index) = (status.term + 1, status.last_index + 1000);
     let link = link(&node, 2, &leader);
     link.write_all(&snapshot(term, index, &[(7, &address), (2, &leader)]), soon())
@@ -147,7 +147,11 @@ fn a_snapshot_that_comes_amid_an_own_one_is_installed_behind_that() {
 /// The member is started again before it has installed what it was sent: its leader would wait for its answer.
 #[test]
 fn a_snapshot_whose_link_ended_is_sent_again() {
-    let mut cluster = Cluster::with("again", often);
+    let mut cluster = Cluster::with("again", |config| {
+        often(config);
+        // The leader stays although its only follower may stand still.
+        config.options.network_latency_ms = Some(600);
+    });
     let session = cluster.nodes[0].1.open_session("test.db", Arc::default()).unwrap();
     let leader = session.leader().unwrap();
     session.exec("CREATE TABLE t(a)").unwrap();
@@ -187,12 +191,12 @@ fn a_snapshot_ends_those_who_read_the_copy() {
     let mut conn = connect(&node);
     exec(&mut conn, "CREATE TABLE t(a)");
     exec(&mut conn, "INSERT INTO t VALUES (1)");
-    let status = instance(&node).status().unwrap();
+    let status = status_of(&node);
     let (term, last) = (status.term + 1, status.last_index);
     let link = link(&node, 2, &leader);
     let heartbeat = words(&[APPEND_ENTRIES, 40, term, last, status.last_term, last, 0]);
     link.write_all(&heartbeat, soon()).unwrap();
-    wait_until("it follows", || !instance(&node).status().unwrap().leads);
+    wait_until("it follows", || !status_of(&node).leads);
     let open = Request::Open {
         name: b"test.db",
         flags: 1,

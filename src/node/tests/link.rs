@@ -116,7 +116,7 @@ fn what_speaks_for_a_member_costs_no_node_and_no_row() {
             let (id, address) = (peer as u64 + 1, &cluster.nodes[peer].0);
             let mut next = 0;
             loop {
-                let now = instance(node).status().unwrap();
+                let now = status_of(node);
                 let Some((what, bytes)) = forged(id, now.term, now.last_index, now.leads).into_iter().nth(next) else {
                     break;
                 };

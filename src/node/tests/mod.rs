@@ -12,7 +12,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::client::Conn;
+use crate::client::{Conn, Member};
 use crate::db::SharedSession;
 use crate::engine::{self, Snapshots};
 use crate::error::{Error, Kind, Result};
@@ -46,6 +46,29 @@ pub(super) fn rows(node: &Node, sql: &str) -> String {
 
 pub(super) fn instance(node: &Node) -> Arc<Instance> {
     Arc::clone(&node.running().unwrap().instance)
+}
+
+/// `Instance::status` and `Instance::members` give up after half a second, for which a busy machine may hold up the engine's loop.
+#[track_caller]
+fn when_answered<T>(ask: impl Fn() -> Result<T>) -> T {
+    let deadline = soon();
+    loop {
+        match ask() {
+            Ok(answer) => return answer,
+            Err(error) => assert!(Instant::now() < deadline, "{error}"),
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+#[track_caller]
+pub(super) fn status_of(node: &Node) -> engine::Status {
+    when_answered(|| instance(node).status())
+}
+
+#[track_caller]
+fn members_in_log(node: &Node) -> Vec<Member> {
+    when_answered(|| instance(node).members())
 }
 
 pub(super) const ENDLESS: &str =
@@ -265,7 +288,7 @@ fn any_id_bootstraps_and_info_decides_afterwards() {
         first.start().unwrap();
         first.open_db("a").unwrap();
         first.exec("CREATE TABLE t(a)").unwrap();
-        let members = instance(&first).members().unwrap();
+        let members = members_in_log(&first);
         assert_eq!((members[0].id, members[0].address.as_str()), (id, address.as_str()));
         first.stop().unwrap();
 
@@ -490,7 +513,7 @@ fn a_node_that_waits_to_join_admits_only_whom_it_was_told_of() {
             for (id, address) in [(99, OTHER), (id, &absent), (99, &own)] {
                 assert!(!is_admitted(&waiting, id, address), "{id} at {address}");
             }
-            assert!(instance(&waiting).members().unwrap().is_empty());
+            assert!(members_in_log(&waiting).is_empty());
             waiting.stop().unwrap();
             assert_eq!(start.join().unwrap().unwrap_err().kind(), Kind::Shutdown);
         });

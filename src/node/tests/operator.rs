@@ -170,12 +170,15 @@ fn each_node_says_how_it_is() {
         let address = parse_csv(&instance(node).me().address).unwrap().remove(0);
         client_of(node).status(&address).unwrap().more.unwrap()
     };
-    let leader = status(&nodes[0]);
-    wait_until("the follower has it all", || {
-        status(&nodes[1]).applied_index == leader.last_index
+    let mut said = nodes.each_ref().map(status);
+    wait_until("both have it all, and the first leads", || {
+        // A stall may cause an election, which moves the lead and adds an entry.
+        let _ = client_of(&nodes[0]).transfer(7);
+        said = nodes.each_ref().map(status);
+        said.iter()
+            .all(|it| it.leader == 7 && it.applied_index == said[0].last_index)
     });
-    for (node, id) in nodes.iter().zip([7, 2]) {
-        let status = status(node);
+    for (status, id) in said.iter().zip([7, 2]) {
         assert_eq!(
             (status.id, status.leader, status.version.as_str()),
             (id, 7, env!("CARGO_PKG_VERSION"))

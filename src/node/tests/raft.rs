@@ -65,7 +65,7 @@ fn two_voters(name: &str, prepare: impl Fn(&mut Config)) -> ([Dir; 2], [Node; 2]
         node
     });
     wait_until("two voters", || {
-        let members = instance(&nodes[0]).members().unwrap();
+        let members = members_in_log(&nodes[0]);
         members.iter().filter(|member| member.role == Role::Voter).count() == 2
     });
     (dirs, nodes, addresses)
@@ -77,7 +77,7 @@ fn two_voters(name: &str, prepare: impl Fn(&mut Config)) -> ([Dir; 2], [Node; 2]
 fn a_leader_that_steps_down_appends_nothing_under_the_next_term() {
     let (_dirs, [leader, follower], addresses) =
         two_voters("falls", |config| config.options.network_latency_ms = Some(600));
-    let status = || instance(&leader).status().unwrap();
+    let status = || status_of(&leader);
     let (mut first, mut second) = (connect(&leader), connect(&leader));
     exec(&mut first, "CREATE TABLE t(a)");
     // Statements like these are known to be quick, and run where they arrive.
@@ -189,7 +189,7 @@ fn a_checkpoint_does_not_use_an_index_of_before() {
     reader.query(&query_sql(&many), soon()).unwrap();
     exec(&mut writer, &format!("INSERT INTO t VALUES (randomblob({SIZE}))"));
     drop(reader);
-    let applied = || instance(&second).status().unwrap().applied_index;
+    let applied = || status_of(&second).applied_index;
     let until = applied() + 8;
     while applied() < until {
         // Entries that write nothing, of which a checkpoint would come before that of the snapshot.
@@ -311,16 +311,15 @@ fn a_leader_that_hears_of_a_later_term_leads_in_one_after_that() {
     let [(candidate, (its_address, _)), (_, (_, other))] = others[..] else {
         panic!()
     };
-    let status = |node: &Node| instance(node).status().unwrap();
     let (leader, began) = (&leader[0].1.1, Instant::now());
-    let term = status(leader).term;
+    let term = status_of(leader).term;
     // With a log as short as this one's nobody gets its vote.
     let link = link(other, candidate, its_address);
     let disrupt = 1;
     let vote = words(&[REQUEST_VOTE, 40, term + 1, candidate, 0, 0, disrupt]);
     link.write_all(&vote, soon()).unwrap();
     wait_until("it leads again", || {
-        let now = status(leader);
+        let now = status_of(leader);
         now.leads && now.term > term
     });
     // The timers are 15 s long, and its next message comes within two seconds.
@@ -336,7 +335,7 @@ fn lost_by_its_disk(name: &str) -> Option<(Node, [Dir; 2], String, u64)> {
     exec(&mut conn, "CREATE TABLE t(a)");
     exec(&mut conn, "INSERT INTO t VALUES (1)");
     drop(conn);
-    let before = instance(&first).status().unwrap();
+    let before = status_of(&first);
     second.destroy();
     // Its segments are closed then, and it leads nobody.
     first.stop().unwrap();
@@ -346,7 +345,7 @@ fn lost_by_its_disk(name: &str) -> Option<(Node, [Dir; 2], String, u64)> {
     let mut heartbeat = words(&[APPEND_ENTRIES, 40]);
     heartbeat.extend(words(&[term, last, before.term, 0, 0]));
     link.write_all(&heartbeat, soon()).unwrap();
-    wait_until("the next term", || instance(&first).status().unwrap().term >= term);
+    wait_until("the next term", || status_of(&first).term >= term);
     let (dir, away, odd) = (
         dirs[0].path(),
         format!("{}-away", dirs[0].path()),
@@ -403,7 +402,7 @@ fn an_assertion_on_a_thread_of_the_disk_loses_one_node_and_nothing_else() {
     std::fs::rename(&away, dir).unwrap();
     first.start().unwrap();
     instance(&first).callbacks().check().unwrap();
-    assert!(instance(&first).status().unwrap().last_index >= last);
+    assert!(status_of(&first).last_index >= last);
 }
 
 /// What was refused of a text says that the statements before it were done; "nothing was applied" would be wrong.

@@ -111,7 +111,7 @@ fn a_cluster_replicates_over_tls_and_takes_nothing_else() {
     nodes[0].exec("CREATE TABLE t (a)").unwrap();
     nodes[0].exec("INSERT INTO t VALUES (zeroblob(3000000))").unwrap();
     nodes[0].exec("INSERT INTO t VALUES (1)").unwrap();
-    let applied = |node: &Node| instance(node).status().unwrap().applied_index;
+    let applied = |node: &Node| status_of(node).applied_index;
     wait_until("the others have it", || {
         nodes.iter().all(|node| applied(node) == applied(&nodes[0]))
     });

@@ -1,9 +1,11 @@
 //! Tests of the questions that a member asks the leader before it answers reads itself.
 
+use std::sync::atomic::AtomicUsize;
 use std::thread;
 
 use super::*;
 use crate::client::fake::{Fake, connector, soon};
+use crate::testing::wait_until;
 
 /// Member 2, which has applied that much. Member 1 leads.
 fn member(fake: &Fake, applied: u64, committed: Option<u64>) -> Arc<ReadIndex> {
@@ -27,16 +29,21 @@ fn reads_at_the_same_time_share_a_question() {
     const READS: usize = 50;
     let fake = Fake::new("VV");
     let index = member(&fake, 5, Some(5));
+    let begun = AtomicUsize::new(0);
     thread::scope(|scope| {
-        // Nobody answers until all have asked or wait.
+        // Nobody answers until all have begun.
         let world = fake.world();
         for _ in 0..READS {
-            scope.spawn(|| index.ask_and_apply(BootTime::now(), soon()).unwrap());
+            scope.spawn(|| {
+                let since = BootTime::now();
+                begun.fetch_add(1, Ordering::SeqCst);
+                index.ask_and_apply(since, soon()).unwrap();
+            });
         }
-        thread::sleep(Duration::from_millis(200));
+        wait_until("all reads have begun", || begun.load(Ordering::SeqCst) == READS);
         drop(world);
     });
-    // One that was asked before most of them came, one for these, and some for threads that were late.
+    // One that was asked before most of them came, and one for these.
     assert!((1..10).contains(&fake.world().questions), "{}", fake.world().questions);
 }
 
@@ -86,17 +93,17 @@ fn the_background_asks_in_time() {
     let index = member(&fake, 9, Some(9));
     let age = Duration::from_millis(400);
     let read = || index.reach(BootTime::now().before(age), Some(age), soon());
-    read().unwrap();
     let began = Instant::now();
     let mut reads = 0;
-    while began.elapsed() < 5 * age {
+    wait_until("many reads and several questions", || {
         // On a busy machine one may give up.
         reads += u32::from(read().is_ok());
-    }
-    let questions = fake.world().questions;
+        began.elapsed() >= 5 * age && reads > 100 && fake.world().questions >= 3
+    });
+    let (questions, taken) = (fake.world().questions, began.elapsed());
     assert!(
-        reads > 100 && (3..20).contains(&questions),
-        "{reads} reads, {questions} questions"
+        age / 4 * questions < taken,
+        "{reads} reads, {questions} questions in {taken:?}"
     );
     index.close();
 }

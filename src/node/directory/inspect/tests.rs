@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::*;
 use crate::engine::{Snapshots, Trailing};
-use crate::node::tests::{Dir, instance, node, started, wait_until};
+use crate::node::tests::{Dir, node, started, status_of, wait_until};
 use crate::testing::free_address;
 
 fn place(dir: &Dir) -> &Path {
@@ -23,7 +23,7 @@ fn written(dir: &Dir) -> (u64, u64) {
     node.start().unwrap();
     node.open_db("test.db").unwrap();
     node.exec("INSERT INTO t VALUES (50)").unwrap();
-    let status = instance(&node).status().unwrap();
+    let status = status_of(&node);
     let running = inspect(place(dir)).unwrap();
     assert!(running.running);
     assert_eq!(running.last(), (status.last_term, status.last_index));
@@ -145,7 +145,7 @@ fn snapshots_count_as_far_as_they_reach() {
         node.exec("INSERT INTO t VALUES (1)").unwrap();
         inspect(place(&dir)).unwrap().snapshots.len() == 2
     });
-    let status = instance(&node).status().unwrap();
+    let status = status_of(&node);
     node.stop().unwrap();
     let found = inspect(place(&dir)).unwrap();
     assert_eq!(
