@@ -33,6 +33,11 @@ pub(crate) fn take_role(connector: &Connector, me: u64, targets: Targets, deadli
     }
 }
 
+/// Whether the leader assigns the roles of so many members. Of two, the operator decides who votes, unless a target says it.
+pub(crate) fn is_adjusted(targets: Targets, members: usize) -> bool {
+    members > 2 || targets.voters < 3
+}
+
 /// One change of the roles, if `me` leads and the cluster needs one; whether it was made. Call again until it was not.
 /// [protocol 9.2]
 pub(crate) fn adjust_once(
@@ -46,6 +51,9 @@ pub(crate) fn adjust_once(
         return Ok(false);
     };
     let present = members(&mut conn, deadline)?;
+    if !is_adjusted(targets, present.len()) {
+        return Ok(false);
+    }
     let peers = probe(connector, &present, deadline);
     let Some(Change { role, candidates }) = roles::adjust(targets, &peers, me) else {
         return Ok(false);

@@ -217,12 +217,10 @@ fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, sl
     }
     node.background().take_vote_back(node, slot)?;
     let due = known.adjusted.is_none_or(|before| before.elapsed() >= ADJUST_EVERY);
-    // Two nodes are what somebody added with his own hands: who votes there is his decision, unless he said it here.
     let targets = node.config().options.targets;
-    let enough = known.members.len() > 2 || targets.voters < 3;
     if (changed || due) && status.leads {
         known.adjusted = Some(Instant::now());
-        if enough && known.roles_may_change(node) {
+        if client::is_adjusted(targets, known.members.len()) && known.roles_may_change(node) {
             adjust_roles(node, targets, slot);
         }
         known.warn_of_even_voters(changed);

@@ -45,6 +45,14 @@ fn the_leader_deals_roles_until_all_is_well() {
     assert_eq!(fake.roles(), "VPVVS");
 }
 
+/// The third member may be removed after the leader has decided to adjust the roles.
+#[test]
+fn two_remaining_voters_keep_their_votes() {
+    let fake = Fake::new("VV");
+    assert_eq!(adjust(&fake, 1), Ok(false));
+    assert_eq!(fake.roles(), "VV");
+}
+
 #[test]
 fn only_the_leader_deals() {
     let fake = Fake::new("VPPP");
