@@ -239,6 +239,29 @@ def test_a_segment_under_both_of_its_names(whole: Node, tmp_path: Path) -> None:
     assert node.start()[1] == ROWS + 1
 
 
+@pytest.mark.parametrize("restarts", [0, 1, 2])
+def test_a_file_that_is_put_back_after_further_writes(whole: Node, tmp_path: Path, restarts: int) -> None:
+    """Both files hold acknowledged writes under the same indexes, so neither a start nor a command may choose."""
+    node = restarted(whole, tmp_path)
+    for _ in range(2):
+        node.start(sql="INSERT INTO t VALUES (2);" * 3)
+    node.start()
+    old = node.files("0*")[-1]
+    content = old.read_bytes()
+    old.unlink()
+    rows = node.start(sql="INSERT INTO t VALUES (3);")[1]
+    for _ in range(restarts):
+        rows = node.start(sql="INSERT INTO t VALUES (4);")[1]
+    assert not old.exists()
+    old.write_bytes(content)
+    said, found = node.start()
+    assert found is None and "different times" in said and "doctor" in said
+    verdict = run("doctor", node.directory)
+    assert verdict.returncode == 1 and "different writes" in verdict.stdout and "Commands" not in verdict.stdout
+    old.unlink()
+    assert node.start()[1] == rows
+
+
 def test_what_a_crash_leaves_is_no_damage(whole: Node, tmp_path: Path) -> None:
     node = whole.copy(tmp_path)
     # A write that was cut off, and a truncation that has written the shorter segment only.

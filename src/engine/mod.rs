@@ -13,6 +13,7 @@ mod pages;
 mod receipts;
 mod regexp;
 pub(crate) mod reserve;
+pub(crate) mod segment_entries;
 pub(crate) mod segment_index;
 mod snapshots;
 mod sql_functions;

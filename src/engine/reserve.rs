@@ -39,7 +39,12 @@ pub(super) fn failures() -> u32 {
 /// memory, so the reason counts only if no allocation has failed since `failures` returned `before`.
 pub(super) fn explain_failed_start(reason: String, before: u32) -> Error {
     if failures() == before {
-        return Error::internal(reason);
+        let is_about_files = reason.contains("raft_start(): io:");
+        let error = Error::internal(reason);
+        return match is_about_files {
+            true => error.with("dqlitepy doctor examines the directory"),
+            false => error,
+        };
     }
     Error::new(
         Kind::NoMemory,

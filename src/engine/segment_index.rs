@@ -48,12 +48,11 @@ pub(crate) fn stored(segment: &[u8], expected: u64) -> Option<u64> {
 /// Says why the segment cannot continue a log whose next index is `expected`.
 fn mismatch(segment: &[u8], expected: u64) -> Option<String> {
     let first = stored(segment, expected).filter(|first| *first != expected)?;
-    let what = if first > expected {
+    Some(if first > expected {
         format!("the log before it is missing: {expected:016}-{:016}", first - 1)
     } else {
         format!("it begins with entry {first}, not {expected}, so the directory mixes files of different times")
-    };
-    Some(format!("{what}; dqlitepy doctor says what to do"))
+    })
 }
 
 /// vendor/glue/storage/storage_glue.h declares both functions as hidden, so the library does not export them.

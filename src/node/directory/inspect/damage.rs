@@ -93,6 +93,15 @@ fn of_snapshots(snapshots: &[Snapshot], listed: &[&Snapshot], segments: &[&Segme
     snapshots.iter().filter_map(problem).collect()
 }
 
+/// Returns the index with which a closed segment should begin, if it repeats indexes of the one before it. A start does not
+/// notice that if the snapshot lets it begin with the later one.
+pub(super) fn overlapped(snapshot: Option<u64>, segments: &[&Segment], at: usize) -> Option<u64> {
+    let (before, segment) = (segments.get(at.checked_sub(1)?)?, segments.get(at)?);
+    let first = segment.first_index;
+    let is_noticed = first == before.first_index || snapshot.is_none_or(|index| first > index + 1);
+    (!segment.open && first <= before.last_index && is_noticed).then_some(before.last_index + 1)
+}
+
 /// `snapshot` is the last entry of the newest snapshot.
 fn of_log(snapshot: Option<u64>, segments: &[&Segment]) -> Vec<Problem> {
     let closed = segments.iter().take_while(|segment| !segment.open).count();
@@ -111,7 +120,8 @@ fn of_log(snapshot: Option<u64>, segments: &[&Segment]) -> Vec<Problem> {
         }
         let first = segment.first_index;
         let is_behind_gap = !segment.open && at >= unread && first > reach + 1;
-        if let Some(expected) = segment.expected_index.or(is_behind_gap.then_some(reach + 1)) {
+        let expected = segment.expected_index.or(is_behind_gap.then_some(reach + 1));
+        if let Some(expected) = expected.or_else(|| overlapped(snapshot, segments, at)) {
             let what = if first > expected {
                 format!("entries {expected} to {} are missing before it", first - 1)
             } else {

@@ -1,13 +1,12 @@
-//! Reads the segments of raft's log. [C src/raft/uv_segment.c]
+//! Reads the segments of raft's log, and finds their places in it.
 //!
 //! A closed segment is named by its first and its last entry. An open one is numbered, is filled with zeros behind its last
-//! entry, and goes on where the one before it ends. Both begin with a format word, and hold batches: checksums of header and
-//! data (4 bytes each), the number of entries, for each its term, type and size, and then their data.
+//! entry, and goes on where the one before it ends.
 
 use std::path::Path;
 
 use super::{configuration, content, word};
-use crate::engine::checksum::checksum;
+use crate::engine::segment_entries::{self, header};
 use crate::engine::segment_index;
 use crate::error::Result;
 use crate::node::directory::files::{self, Entry};
@@ -42,6 +41,8 @@ pub(crate) struct Segment {
     pub(crate) damage: Option<String>,
     /// Of an open one that stores another first index than the files before it lead to: the index that they lead to.
     pub(super) expected_index: Option<u64>,
+    /// A closed segment with the same first index has all of its entries.
+    pub(super) is_copy: bool,
     pub(super) begins_with_members: bool,
     /// A start removes it unread: it was only prepared, or a crash has interrupted the truncation that wrote it.
     pub(super) is_unused: bool,
@@ -90,15 +91,26 @@ pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> R
         let found = batches(&bytes);
         let has_rest = bytes[found.end..].iter().any(|byte| *byte != 0);
         let from_here = format!("is damaged from byte {} on", found.end);
-        let mut expected_index = None;
+        // `readable`: so many entries of the other segment have to be whole.
+        let is_copy_of_closed = |first: u64, last: u64, readable: u64| -> Result<bool> {
+            let holds_all = |other: Place| {
+                other != place
+                    && matches!(other, Place::Closed { first: from, last: to } if from == first && to >= last)
+            };
+            let Some((_, other)) = places.iter().find(|(other, _)| holds_all(*other)) else {
+                return Ok(false);
+            };
+            Ok(content(dir, other)?
+                .is_some_and(|other| batches(&other).entries >= readable && !segment_entries::differ(&bytes, &other)))
+        };
+        let (expected_index, is_copy);
         let (first_index, last_index, is_unused, damage) = match place {
             Place::Closed { first, last } => {
                 let expected = (last + 1).saturating_sub(first);
-                let is_half =
-                    matches!(places.get(at + 1), Some((Place::Closed { first: next, .. }, _)) if *next == first);
+                (expected_index, is_copy) = (None, is_copy_of_closed(first, last, 0)?);
                 let is_whole = found.end == bytes.len() && found.entries == expected && expected > 0;
                 let what = format!("{from_here}: {} of {expected} entries can be read", found.entries);
-                (first, last, is_half, (!is_whole).then_some(what))
+                (first, last, is_copy, (!is_whole).then_some(what))
             }
             Place::Open(_) => {
                 let is_unused = found.end == 0 && !has_rest;
@@ -114,6 +126,7 @@ pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> R
                 let first = stored.unwrap_or(before + 1);
                 expected_index = Some(before + 1).filter(|expected| *expected != first);
                 let last = first - 1 + found.entries;
+                is_copy = first <= before && is_copy_of_closed(first, last, found.entries)?;
                 (if found.entries > 0 { first } else { 0 }, last, is_unused, damage)
             }
         };
@@ -136,6 +149,7 @@ pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> R
             readable: found.end,
             damage,
             expected_index,
+            is_copy,
             begins_with_members: found.begins_with_members,
             is_unused,
         });
@@ -144,57 +158,15 @@ pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> R
 }
 
 fn batches(bytes: &[u8]) -> Batches {
-    let mut found = Batches::default();
-    if word(bytes, 0) == Some(1) {
-        found.end = 8;
-        while let Some(size) = batch(&bytes[found.end..], &mut found) {
-            found.end += size;
-        }
+    let (entries, end) = segment_entries::read(bytes);
+    let changes = entries.iter().filter(|entry| entry.kind == CHANGE);
+    Batches {
+        entries: entries.len() as u64,
+        last_term: entries.last().map_or(0, |entry| entry.term),
+        members: changes.rev().find_map(|entry| configuration(entry.data)),
+        begins_with_members: entries.first().is_some_and(|entry| entry.kind == CHANGE),
+        end,
     }
-    found
-}
-
-/// The header of a batch, if one begins here: the number of entries, and where their data begins.
-fn header(bytes: &[u8]) -> Option<(usize, usize)> {
-    let count = usize::try_from(word(bytes, 8)?).ok().filter(|count| *count > 0)?;
-    let end = count.checked_mul(16)?.checked_add(16)?;
-    let header = bytes.get(8..end)?;
-    let (sum, _) = bytes.split_first_chunk()?;
-    (checksum(header, 0) == u32::from_le_bytes(*sum)).then_some((count, end))
-}
-
-/// Takes a batch in and returns its size; None if it is not whole.
-fn batch(bytes: &[u8], found: &mut Batches) -> Option<usize> {
-    let (count, start) = header(bytes)?;
-    let entry = |n: usize| {
-        let (kind, size) = (
-            word(bytes, 24 + 16 * n)?.to_le_bytes()[0],
-            word(bytes, 24 + 16 * n)? >> 32,
-        );
-        Some((word(bytes, 16 + 16 * n)?, kind, usize::try_from(size).ok()?))
-    };
-    let mut end = start;
-    for n in 0..count {
-        end = end.checked_add(entry(n)?.2)?;
-    }
-    let data = bytes.get(start..end)?;
-    let (sum, _) = bytes.get(4..)?.split_first_chunk()?;
-    if checksum(data, 0) != u32::from_le_bytes(*sum) {
-        return None;
-    }
-    let mut rest = data;
-    for n in 0..count {
-        let (term, kind, size) = entry(n)?;
-        let (payload, behind) = rest.split_at_checked(size)?;
-        found.last_term = term;
-        if kind == CHANGE {
-            found.begins_with_members |= found.entries == 0 && n == 0;
-            found.members = configuration(payload).or(found.members.take());
-        }
-        rest = behind;
-    }
-    found.entries += count as u64;
-    Some(end)
 }
 
 /// Whether the rest of an open segment that cannot be read is damage. A crash interrupts only the last write, and leaves the

@@ -11,6 +11,7 @@ mod snapshots;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use crate::engine::segment_entries::word;
 use crate::error::{Error, Result};
 use crate::node::directory::cluster_identity;
 use crate::node::directory::files::{self, Entry};
@@ -220,12 +221,6 @@ fn members(dir: &Path, directory: &Directory) -> Vec<Entry> {
         (None, Some(snapshot)) => snapshot.members.clone(),
         (None, None) => files::load_cluster(dir),
     }
-}
-
-/// Eight bytes, as all files of raft have their numbers.
-fn word(bytes: &[u8], at: usize) -> Option<u64> {
-    let (word, _) = bytes.get(at..)?.split_first_chunk()?;
-    Some(u64::from_le_bytes(*word))
 }
 
 /// Reads a configuration: a format of one byte, the number of members, and of each its id, address and role.

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::damage::VOTES;
+use super::damage::{VOTES, overlapped};
 use super::log::Segment;
 use super::snapshots::{Snapshot, State};
 use crate::node::directory::files::Entry;
@@ -86,6 +86,16 @@ impl<'a> Repair<'a> {
         let Some(me) = self.me else {
             return "Repair info.yaml first".to_owned();
         };
+        // This loses no entry, so it is also right for a member, and for all members at once.
+        let copies = segments.iter().filter(|segment| segment.open && segment.is_copy);
+        let copies: Vec<&str> = copies.map(|segment| segment.name.as_str()).collect();
+        if !copies.is_empty() {
+            self.set_aside(&copies);
+            return format!(
+                "Run the commands below, then doctor again. Other files hold the entries of {}, so nothing is lost",
+                copies.join(" and ")
+            );
+        }
         let others: Vec<&Entry> = self.members.iter().filter(|member| member.id != me.id).collect();
         let addresses: Vec<&str> = others.iter().map(|member| member.address.as_str()).collect();
         let addresses = addresses.join(",");
@@ -114,6 +124,12 @@ impl<'a> Repair<'a> {
     fn salvage(&mut self, me: &Entry, snapshots: &[Snapshot], segments: &[Segment]) -> String {
         let base = snapshots.iter().rposition(|snapshot| snapshot.state == State::Whole);
         let covered = base.map_or(0, |base| snapshots[base].index);
+        if has_two_histories(covered, segments) {
+            return "The files may hold different writes under the same numbers, as after putting back an old file when the \
+                    node has written again. Only you know which ones count: copy the directory, move the files of the other \
+                    time away, and run doctor again"
+                .to_owned();
+        }
         let newer = &snapshots[base.map_or(0, |base| base + 1)..];
         let mut aside: Vec<String> = snapshots
             .iter()
@@ -167,12 +183,21 @@ impl<'a> Repair<'a> {
         self.steps.append(&mut copies);
         if is_lost || reach < end {
             return format!(
-                "No other member has the data. Restore the directory from a copy. Or run the commands below, after which the \
-                 node starts with the entries up to {reach}; later writes are lost unless a backup has them"
+                "No other member has the data. Put missing files back, or restore the directory from a copy. Or run the \
+                 commands below, after which the node starts with the entries up to {reach}; later writes are lost unless a backup has them"
             );
         }
         "Run the commands below. The other files hold the same, so nothing is lost".to_owned()
     }
+}
+
+/// Whether a segment repeats indexes of the log before it. `covered` is the last entry of the snapshot.
+fn has_two_histories(covered: u64, segments: &[Segment]) -> bool {
+    let used: Vec<&Segment> = segments.iter().filter(|segment| !segment.is_unused).collect();
+    used.iter().enumerate().any(|(at, segment)| {
+        let expected = segment.expected_index.or_else(|| overlapped(Some(covered), &used, at));
+        expected.is_some_and(|expected| segment.first_index < expected)
+    })
 }
 
 /// Quotes a text for the shell.
