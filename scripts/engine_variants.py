@@ -119,7 +119,8 @@ class Variants:
 
     def differs(self, made: Path, without: tuple[str, ...]) -> bool:
         """Whether a file that the object was made from is another one without these fixes."""
-        text = made.with_suffix(".d").read_text().replace("\\\n", " ").partition(":")[2]
+        # Only the first rule: with -MP, an empty one for each header follows.
+        text = made.with_suffix(".d").read_text().replace("\\\n", " ").partition("\n")[0].partition(":")[2]
         for path in (Path(name) for name in text.split()):
             if path.is_relative_to(ENGINE):
                 other = self.copy / path.relative_to(ENGINE)
