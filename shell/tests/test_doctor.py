@@ -86,7 +86,9 @@ class Node:
                 wait_until(lambda: "are damaged" in said(), what=said)  # another thread writes the node's log
             if process.poll() or memory:
                 return said(), None if process.poll() else 0
-            return said(), int(run(self.directory, "app.db", f"{sql}SELECT count(*) FROM t").stdout or 0)
+            # The directory supplies a certificate, but also cluster.yaml, which may be damaged until the node has written it.
+            target = self.directory if self.files("cluster.crt") else self.address
+            return said(), int(run(target, "app.db", f"{sql}SELECT count(*) FROM t").stdout or 0)
         finally:
             process.kill()
             process.wait()
