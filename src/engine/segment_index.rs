@@ -10,6 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::slice;
 
 use super::checksum::checksum;
+use super::segment_entries::word;
 use super::write_text;
 
 /// Positions in a segment: the checksum of the first batch's header, its number of entries, and the three bytes.
@@ -23,7 +24,7 @@ const MODULUS: u64 = (1 << 24) - 1;
 
 /// Changes nothing unless the segment holds the whole header of its first batch.
 fn store(segment: &mut [u8], index: u64) -> Option<()> {
-    let count = u64::from_le_bytes(segment.get(COUNT)?.try_into().ok()?);
+    let count = word(segment, COUNT.start)?;
     let size = usize::try_from(count).ok()?.checked_mul(ENTRY_HEADER)?;
     let header = COUNT.start..COUNT.end.checked_add(size)?;
     let segment = segment.get_mut(..header.end)?;

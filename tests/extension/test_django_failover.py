@@ -113,7 +113,7 @@ def test_the_site_serves_while_its_leader_is_killed(tmp_path, flags):
         survivors = [server for server in servers if server is not leader or not flags]
         wait_for_writes(survivors)
         if not flags:
-            # That worker serves as a client of the other hosts before its node runs.
+            # The worker that takes over serves as a client of the other hosts before its node runs.
             assert support.wait_until(leader.node_process, 30, "a worker takes the node over") != victim
         stop.set()
         for writer in writers:

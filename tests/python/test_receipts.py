@@ -256,7 +256,7 @@ def test_each_writer_of_a_shared_entry_gets_its_own_result(leader, proxy):
             assert (cursor.lastrowid, cursor.rowcount) == (number, 1)
 
     def last_index():
-        """It is left out of the metrics if the node's loop does not answer within half a second."""
+        """The metrics leave the index out if the node's loop does not answer within half a second."""
         line = re.compile(rf"^dqlitepy_node_last_index{{.*{leader.address}.*}} (\d+)", re.M)
         return int(support.wait_until(lambda: line.search(libdqlitepy.metrics()))[1])
 

@@ -86,7 +86,7 @@ def figures():
     assert db._library.lib.dqlitepy_metrics(0, ctypes.byref(text)) == 0
     return json.loads(ctypes.string_at(text))
 
-# It is left out if the node's loop does not answer within half a second.
+# The metrics leave the index out if the node's loop does not answer within half a second.
 last_index = support.wait_until(lambda: figures().get("dqlitepy_node_last_index"))["samples"][0]["value"]
 print(json.dumps([outcomes, last_index]), flush=True)
 for session in sessions:

@@ -33,7 +33,8 @@ pub(crate) fn take_role(connector: &Connector, me: u64, targets: Targets, deadli
     }
 }
 
-/// Whether the leader assigns the roles of so many members. Of two, the operator decides who votes, unless a target says it.
+/// Whether the leader assigns roles in a cluster of this size. With two members the operator decides who votes, unless the
+/// number of voters is set to 1 or 2.
 pub(crate) fn is_adjusted(targets: Targets, members: usize) -> bool {
     members > 2 || targets.voters < 3
 }

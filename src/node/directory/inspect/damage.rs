@@ -93,8 +93,8 @@ fn of_snapshots(snapshots: &[Snapshot], listed: &[&Snapshot], segments: &[&Segme
     snapshots.iter().filter_map(problem).collect()
 }
 
-/// Returns the index with which a closed segment should begin, if it repeats indexes of the one before it. A start does not
-/// notice that if the snapshot lets it begin with the later one.
+/// Returns the index with which a closed segment should begin, if it overlaps the previous one. An overlap does not count if a
+/// start skips the previous segment because the snapshot reaches this one.
 pub(super) fn overlapped(snapshot: Option<u64>, segments: &[&Segment], at: usize) -> Option<u64> {
     let (before, segment) = (segments.get(at.checked_sub(1)?)?, segments.get(at)?);
     let first = segment.first_index;

@@ -39,7 +39,7 @@ pub(crate) struct Segment {
     /// The bytes up to the end of the last entry that can be read.
     pub(crate) readable: usize,
     pub(crate) damage: Option<String>,
-    /// Of an open one that stores another first index than the files before it lead to: the index that they lead to.
+    /// The index that follows the previous files, if this segment is open and stores a different first index.
     pub(super) expected_index: Option<u64>,
     /// A closed segment with the same first index has all of its entries.
     pub(super) is_copy: bool,
@@ -91,7 +91,7 @@ pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> R
         let found = batches(&bytes);
         let has_rest = bytes[found.end..].iter().any(|byte| *byte != 0);
         let from_here = format!("is damaged from byte {} on", found.end);
-        // `readable`: so many entries of the other segment have to be whole.
+        // The closed segment must have at least `readable` undamaged entries.
         let is_copy_of_closed = |first: u64, last: u64, readable: u64| -> Result<bool> {
             let holds_all = |other: Place| {
                 other != place

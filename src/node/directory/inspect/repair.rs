@@ -184,7 +184,8 @@ impl<'a> Repair<'a> {
         if is_lost || reach < end {
             return format!(
                 "No other member has the data. Put missing files back, or restore the directory from a copy. Or run the \
-                 commands below, after which the node starts with the entries up to {reach}; later writes are lost unless a backup has them"
+                 commands below, after which the node starts with the entries up to {reach}; later writes are lost \
+                 unless a backup has them"
             );
         }
         "Run the commands below. The other files hold the same, so nothing is lost".to_owned()
