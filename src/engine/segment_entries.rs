@@ -65,7 +65,8 @@ pub(crate) fn differ(one: &[u8], other: &[u8]) -> bool {
     read(one).0.iter().zip(&read(other).0).any(|(one, other)| one != other)
 }
 
-/// Returns false if a file cannot be read; the engine reports that. vendor/glue/storage/storage_glue.h declares it as hidden.
+/// Also returns true if a file cannot be read, because the caller would remove one of them. vendor/glue/storage/storage_glue.h
+/// declares this function as hidden.
 ///
 /// # Safety
 /// All three are NUL-terminated.
@@ -76,7 +77,8 @@ unsafe extern "C" fn glue_segments_differ(dir: *const c_char, one: *const c_char
     let [dir, one, other] = [dir, one, other].map(|text| unsafe { CStr::from_ptr(text) });
     let content = |name: &CStr| {
         let path = Path::new(OsStr::from_bytes(dir.to_bytes())).join(OsStr::from_bytes(name.to_bytes()));
-        std::fs::read(path).unwrap_or_default()
+        std::fs::read(path).ok()
     };
-    catch_unwind(|| differ(&content(one), &content(other))).unwrap_or(true)
+    let compare = || Some(differ(&content(one)?, &content(other)?));
+    catch_unwind(compare).ok().flatten().unwrap_or(true)
 }

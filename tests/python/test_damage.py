@@ -368,6 +368,18 @@ def test_a_missing_segment_in_front_of_an_open_one(tmp_path, address, recovers, 
     check_refused(address, copy, recovers, "missing", missing.name)
 
 
+def test_an_overlapping_segment_that_cannot_be_read(copy, address):
+    """The start cannot tell whether a truncation has left it, so it must not remove it."""
+    first = max(copy.glob("0*-*"), key=lambda path: path.stat().st_size).name[:16]
+    shorter = copy / f"{first}-{first}"
+    shorter.symlink_to("nowhere")  # root can read a file without permissions
+    with pytest.raises(db.Error, match=shorter.name):
+        started(address, copy)
+    assert shorter.is_symlink()
+    shorter.unlink()
+    assert rows_of(started(address, copy)) == ROWS
+
+
 def words(path, count):
     return struct.unpack(f"<{count}Q", path.read_bytes()[: 8 * count])
 
