@@ -1,6 +1,7 @@
 //! Describes why a command failed, and chooses the program's exit code.
 
-use std::fmt;
+use std::path::Path;
+use std::{fmt, io};
 
 use dqlitepy::ErrorKind;
 
@@ -86,3 +87,16 @@ impl fmt::Display for Failure {
 }
 
 impl std::error::Error for Failure {}
+
+/// The reader of the output may have gone, which is no error: the user has left the pager, or `head` has enough.
+pub(crate) fn output_failed(error: &io::Error) -> Failure {
+    match error.kind() {
+        io::ErrorKind::BrokenPipe => Failure::closed(),
+        _ => Failure::new(format!("writing the output: {error}")),
+    }
+}
+
+/// Returns a function that turns an I/O error into a failure that names `path`.
+pub(crate) fn file_failed(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::new(format!("{}: {error}", path.display()))
+}

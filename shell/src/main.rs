@@ -1,45 +1,37 @@
 //! dqlitepy: a shell for clusters of libdqlitepy and dqlite.
 //!
+//! A module imports only from the rows below its own (tests/architecture.rs checks this).
+//!
 //! | module | holds |
 //! | --- | --- |
+//! | `cli` | the command line and the manual page |
+//! | `commands`, `repl` | the subcommands; SQL and dot commands from a prompt or a script |
+//! | `connect` | shared arguments, addresses, certificates, markers and sessions |
+//! | `report` | tables and JSON of the subcommands |
+//! | `terminal` | signals, progress, questions, the pager, the log and output files |
+//! | `output`, `sql` | rows as text, in the modes of sqlite3; reading scripts and splitting them into statements |
 //! | `failure` | errors and exit codes |
-//! | `output` | rows as text, in the modes of sqlite3 |
-//! | `terminal` | signals, progress, questions, pager, files that appear when they are complete |
-//! | `sql` | where a statement ends; files of text |
-//! | `shell`, `prompt`, `script`, `applied`, `dot` | SQL and dot commands |
-//! | `options`, `invocation` | the command line |
-//! | `connect` | reaching a cluster |
-//! | `backup`, `cluster`, `doctor`, `marker`, `recover`, `serve` | the subcommands |
 
 #![forbid(unsafe_code)]
 
-mod applied;
-mod backup;
-mod certs;
-mod cluster;
+mod cli;
+mod commands;
 mod connect;
-mod doctor;
-mod dot;
 mod failure;
-mod invocation;
-mod manual;
-mod marker;
-mod options;
 mod output;
-mod prompt;
-mod recover;
+mod repl;
 mod report;
-mod script;
-mod serve;
-mod shell;
 mod sql;
 mod terminal;
 
-use dot::Flow;
-use failure::{Failure, Result};
-use options::{Command, Options, Sql};
+use cli::options::{Command, Options, Sql};
+use cli::{invocation, manual};
+use commands::{certs, cluster, doctor, marker, recover, serve};
+use failure::{Failure, Result, output_failed};
 use output::{Mode, for_terminal};
-use shell::{Connection, Shell};
+use repl::prompt;
+use repl::script::{self, Flow};
+use repl::shell::Shell;
 
 fn main() {
     let options = invocation::parse();
@@ -104,10 +96,7 @@ fn run_sql(options: Sql) -> Result<i32> {
         return Err(Failure::new("the cluster or the database is missing"));
     };
     invocation::check_cluster(&cluster)?;
-    let connection = Connection {
-        addresses: connect::prepare(&cluster, &options.connect)?,
-        timeout_ms: options.connect.timeout_ms(600),
-    };
+    let connection = connect::connection(&cluster, &options.connect, 600)?;
     let session = connect::open(&connection, &database, options.create)?;
     let mut shell = Shell::new(connection, &database, session);
     if options.json {
@@ -123,7 +112,7 @@ fn run_sql(options: Sql) -> Result<i32> {
     let done = run_input(&mut shell, &options.statements);
     let complete = done.is_ok();
     if let Some(output) = shell.output.take() {
-        output.finish(complete).map_err(|error| shell::output_failed(&error))?;
+        output.finish(complete).map_err(|error| output_failed(&error))?;
     }
     Ok(match done? {
         0 if shell.failed => 1,

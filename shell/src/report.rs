@@ -4,9 +4,8 @@ use std::io::{self, IsTerminal, Write};
 
 use dqlitepy::ValueRef;
 
-use crate::failure::Result;
+use crate::failure::{Result, output_failed};
 use crate::output::{Format, Mode, Printer, for_terminal};
-use crate::shell::output_failed;
 
 /// Writes rows below their names: in a box on a terminal, else in columns that awk can take apart.
 pub(crate) fn table(names: &[&str], rows: &[Vec<String>]) -> Result<()> {
@@ -55,6 +54,11 @@ pub(crate) fn text(text: &str) -> Result<()> {
         .write_all(text.as_bytes())
         .and_then(|()| io::stdout().flush());
     written.map_err(|error| output_failed(&error))
+}
+
+/// Writes a line that may contain names from a cluster or a store.
+pub(crate) fn line(line: &str) -> Result<()> {
+    text(&format!("{}\n", for_terminal(line)))
 }
 
 /// A size for people: "1.2 MiB".

@@ -3,6 +3,7 @@
 mod confirm;
 mod file;
 mod interrupt;
+mod log;
 mod pager;
 mod progress;
 mod sink;
@@ -11,6 +12,7 @@ use std::io::IsTerminal;
 
 pub(crate) use confirm::confirm;
 pub(crate) use interrupt::{Running, exit, forget, is_interrupted, listen, remember, reset_interrupt, stay};
+pub(crate) use log::say;
 pub(crate) use progress::{Bar, Progress, Unit};
 pub(crate) use sink::Sink;
 

@@ -1,0 +1,95 @@
+//! Decides whether the first argument is a command or a cluster, before the command line is parsed.
+
+use std::env;
+use std::ffi::OsString;
+use std::path::Path;
+
+use clap::error::ContextKind;
+use clap::{Command, CommandFactory, Parser};
+
+use crate::cli::options::Options;
+use crate::failure::{Failure, Result};
+
+/// These names are commands even where a data directory has the same name. Any other command yields to such a directory, so that a
+/// new command does not change what an existing script does.
+const RESERVED: [&str; 11] = [
+    "add", "assign", "certs", "doctor", "help", "manual", "recover", "remove", "serve", "status", "transfer",
+];
+
+/// Parses the command line, in which options may precede the command. Wrong arguments end the program with 2.
+pub(crate) fn parse() -> Options {
+    let mut arguments: Vec<OsString> = env::args_os().collect();
+    let mut command = Options::command();
+    command.build();
+    if let Some(at) = first_operand(&command, &arguments)
+        && let Some(word) = arguments[at].to_str()
+    {
+        let is_command = command.find_subcommand(word).is_some();
+        if is_command && (at > 1 || !RESERVED.contains(&word)) && is_cluster(word) {
+            arguments[at] = format!("./{word}").into();
+        } else if is_command {
+            arguments[1..=at].rotate_right(1);
+        } else if is_bare_word(word) {
+            exit_if_mistyped(&command, word);
+        }
+    }
+    Options::parse_from(arguments)
+}
+
+/// Refuses a first argument that is neither a command nor a cluster.
+pub(crate) fn check_cluster(cluster: &str) -> Result<()> {
+    if !is_bare_word(cluster) {
+        return Ok(());
+    }
+    Err(Failure::new(format!(
+        "\"{cluster}\" is not a command, an address with a port, a data directory or a file. \
+         What to do: write an address as host:port; dqlitepy --help lists the commands"
+    )))
+}
+
+fn is_bare_word(word: &str) -> bool {
+    !word.contains([':', '/']) && !Path::new(word).exists()
+}
+
+fn is_cluster(path: &str) -> bool {
+    Path::new(path).exists() && dqlitepy::directory_addresses(path).is_ok()
+}
+
+/// The index of the first argument that is neither an option nor the value of one.
+fn first_operand(command: &Command, arguments: &[OsString]) -> Option<usize> {
+    let mut rest = arguments.iter().map(|word| word.to_string_lossy()).enumerate().skip(1);
+    while let Some((at, word)) = rest.next() {
+        let Some(option) = word.strip_prefix('-') else {
+            return Some(at);
+        };
+        let name = option.trim_start_matches('-');
+        if name.is_empty() {
+            return None;
+        }
+        // The program's own option comes first, if a command has one of the same name.
+        let commands = std::iter::once(command).chain(command.get_subcommands());
+        let known = commands
+            .flat_map(Command::get_arguments)
+            .find(|known| known.get_long() == Some(name));
+        if known
+            .and_then(clap::Arg::get_num_args)
+            .is_some_and(|values| values.min_values() > 0)
+        {
+            rest.next();
+        }
+    }
+    None
+}
+
+/// Lets clap name the commands that are similar to the word, if there are any.
+fn exit_if_mistyped(command: &Command, word: &str) {
+    let visible = command.get_subcommands().filter(|command| !command.is_hide_set());
+    let commands = Command::new("dqlitepy")
+        .disable_help_subcommand(true)
+        .subcommands(visible.cloned());
+    if let Err(error) = commands.try_get_matches_from(["dqlitepy", word])
+        && error.get(ContextKind::SuggestedSubcommand).is_some()
+    {
+        error.exit();
+    }
+}

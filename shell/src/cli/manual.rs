@@ -1,0 +1,77 @@
+//! The manual page, made from the definitions of the command line, so that it lists every option.
+
+use clap::CommandFactory;
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, bold, roman};
+
+use crate::cli::options::Options;
+use crate::failure::{Failure, Result};
+use crate::repl::dot;
+use crate::report;
+
+/// Writes dqlitepy.1 to stdout.
+pub(crate) fn write() -> Result<i32> {
+    let mut page = Vec::new();
+    render(&mut page).map_err(|error| Failure::new(format!("writing the manual page: {error}")))?;
+    report::text(&String::from_utf8_lossy(&page))?;
+    Ok(0)
+}
+
+fn render(page: &mut Vec<u8>) -> std::io::Result<()> {
+    // Whatever terminal this runs in.
+    let command = Options::command().term_width(76);
+    let man = Man::new(command.clone())
+        .manual("User Commands")
+        .source(format!("dqlitepy {}", env!("CARGO_PKG_VERSION")));
+    man.render_title(page)?;
+    man.render_name_section(page)?;
+    man.render_synopsis_section(page)?;
+    man.render_description_section(page)?;
+    man.render_options_section(page)?;
+    let mut rest = Roff::new();
+    rest.control("SH", ["COMMANDS"]);
+    for subcommand in command.get_subcommands().filter(|command| !command.is_hide_set()) {
+        let mut subcommand = subcommand
+            .clone()
+            .term_width(76)
+            .bin_name(format!("dqlitepy {}", subcommand.get_name()));
+        let help = subcommand.render_long_help().to_string();
+        rest.control("SS", [subcommand.get_name()]);
+        rest.control("nf", []);
+        rest.text([roman(help)]);
+        rest.control("fi", []);
+    }
+    rest.control("SH", ["DOT COMMANDS"]);
+    for (usage, help) in dot::list() {
+        rest.control("TP", []);
+        rest.text([bold(usage)]);
+        rest.text([roman(help)]);
+    }
+    for (title, text) in SECTIONS {
+        rest.control("SH", [title]);
+        for paragraph in text.split("\n\n") {
+            rest.control("PP", []);
+            rest.text([roman(paragraph.replace('\n', " "))]);
+        }
+    }
+    rest.to_writer(page)
+}
+
+const SECTIONS: [(&str, &str); 4] = [
+    (
+        "EXIT STATUS",
+        "0: success. 1: the command or a statement failed; what it would have changed was not changed. 2: the arguments are \
+         wrong. 3: no leader answered in time; a retry is safe. 4: it is not known whether the statement was applied; look before \
+         you repeat it. 130: interrupted.",
+    ),
+    (
+        "ENVIRONMENT",
+        "DQLITEPY_PAGER, PAGER: the pager for results that are longer than the screen; empty for none. Default: less.\n\n\
+         DQLITEPY_DIR, DQLITEPY_ADDRESS and the others named with the options of serve: their values where an option is missing.",
+    ),
+    (
+        "FILES",
+        "~/.local/state/dqlitepy/history: what was typed at the prompt.",
+    ),
+    ("SEE ALSO", "sqlite3(1), systemd.service(5)"),
+];

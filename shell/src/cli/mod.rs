@@ -1,0 +1,5 @@
+//! The command line: its definition, its parsing and the manual page.
+
+pub(crate) mod invocation;
+pub(crate) mod manual;
+pub(crate) mod options;

@@ -1,0 +1,142 @@
+//! The command line.
+
+use clap::{Args, Parser, Subcommand, ValueEnum};
+use dqlitepy::Role;
+
+use crate::commands::certs::Certs;
+use crate::commands::cluster::Status;
+use crate::commands::marker::MarkerOptions;
+use crate::commands::recover::Recover;
+use crate::commands::serve::Serve;
+use crate::connect::{Cluster, Confirm, Connect};
+
+/// A shell for replicated SQLite: SQL, the state of a cluster, diagnosis and recovery.
+#[derive(Debug, Parser)]
+#[command(
+    name = "dqlitepy",
+    version,
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true
+)]
+pub(crate) struct Options {
+    #[command(subcommand)]
+    pub(crate) command: Option<Command>,
+    #[command(flatten)]
+    pub(crate) sql: Sql,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Sql {
+    /// Addresses of members ("10.0.0.1:9001,10.0.0.2:9001"), a node's data directory, a cluster.yaml, or a marker
+    #[arg(required = true)]
+    pub(crate) cluster: Option<String>,
+    /// The database to open
+    #[arg(required = true)]
+    pub(crate) database: Option<String>,
+    /// SQL or dot commands to run, instead of those from a terminal or stdin
+    pub(crate) statements: Vec<String>,
+    /// Create the database if it does not exist
+    #[arg(long)]
+    pub(crate) create: bool,
+    /// Write rows as JSON, as ".mode json" does
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// Write rows as CSV
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) csv: bool,
+    /// Refuse statements and dot commands that change a database
+    #[arg(long, conflicts_with = "create")]
+    pub(crate) readonly: bool,
+    #[command(flatten)]
+    pub(crate) connect: Connect,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Show every member of a cluster: role, reachability, replication lag, databases, version
+    Status(Status),
+    /// Add a node to a cluster
+    Add {
+        #[command(flatten)]
+        cluster: Cluster,
+        /// The address of the node
+        address: String,
+        /// The node's id [default: what the node says, or the one generated from its address]
+        #[arg(long)]
+        id: Option<u64>,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+    /// Remove a member from its cluster
+    Remove {
+        #[command(flatten)]
+        cluster: Cluster,
+        /// The id or the address of the member
+        member: String,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+    /// Give a member another role
+    Assign {
+        #[command(flatten)]
+        cluster: Cluster,
+        /// The id or the address of the member
+        member: String,
+        role: RoleName,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+    /// Let another voter lead
+    Transfer {
+        #[command(flatten)]
+        cluster: Cluster,
+        /// The id or the address of the next leader [default: any other voter]
+        member: Option<String>,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+    #[command(flatten)]
+    Backup(crate::commands::backup::Command),
+    /// Examine a data directory without changing it, also while its node runs
+    Doctor {
+        #[arg(required = true, value_name = "DIR")]
+        directories: Vec<String>,
+        /// Write JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Restore a cluster that has lost its majority for good, or move a member to a new address
+    Recover(Recover),
+    /// Run a node, with its log on stderr
+    Serve(Serve),
+    /// Create certificates for TLS: an authority, and a certificate for each member
+    Certs(Certs),
+    /// Create a marker, through which a program with the SQLite extension opens a replicated database
+    Marker(MarkerOptions),
+    /// Turn a SQLite file into a replicated database: put a marker in its place, and keep the original
+    Convert(MarkerOptions),
+    /// Write this program's manual page
+    #[command(hide = true)]
+    Manual,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum RoleName {
+    /// Holds the data and votes
+    Voter,
+    /// Holds the data and does not vote
+    #[value(alias = "standby")]
+    StandBy,
+    /// Holds no data
+    Spare,
+}
+
+impl From<RoleName> for Role {
+    fn from(name: RoleName) -> Self {
+        match name {
+            RoleName::Voter => Self::Voter,
+            RoleName::StandBy => Self::StandBy,
+            RoleName::Spare => Self::Spare,
+        }
+    }
+}

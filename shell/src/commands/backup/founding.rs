@@ -1,0 +1,218 @@
+//! `serve --restore-from`: fills a cluster from a store when the cluster is founded.
+//!
+//! Two records let an interrupted restore resume. A file in the data directory exists until the node's first start is
+//! complete. A database in the cluster names the member that restores; the other members are not ready while it exists.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use dqlitepy::{Connection as Session, RestoreMode};
+
+use super::codec::Identities;
+use super::plan::{Choice, Plan};
+use super::store::{self, Store};
+use super::temporary::TemporaryFile;
+use super::{catalog, databases};
+use crate::connect::{Connection, text_rows};
+use crate::failure::{Failure, Result};
+use crate::terminal::say;
+
+pub(super) const CLAIM_DATABASE: &str = "dqlitepy-restore-from";
+const PENDING_FILE: &str = "restore-pending";
+/// How long a member that joins an empty cluster waits for the founder's claim.
+const CLAIM_WAIT: Duration = Duration::from_secs(10);
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// A node whose first start is not complete.
+pub(super) struct FirstStart {
+    file: PathBuf,
+    /// An earlier attempt was interrupted, so the library cannot tell any more whether this node founded the cluster.
+    is_resumed: bool,
+    /// None if the option was removed after an earlier attempt.
+    origin: Option<(Box<dyn Store>, Identities)>,
+}
+
+/// The running node.
+pub(super) struct Member<'a> {
+    pub(super) connection: &'a Connection,
+    pub(super) has_founded: bool,
+    /// Called during long work; false cancels it.
+    pub(super) proceed: &'a dyn Fn() -> bool,
+}
+
+fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+impl FirstStart {
+    /// Must be called before the node touches its directory. Returns None if there is nothing to do at this start.
+    pub(super) fn detect(directory: &str, store: Option<&str>, identity: Option<&str>) -> Result<Option<Self>> {
+        let file = Path::new(directory).join(PENDING_FILE);
+        let is_resumed = file.exists();
+        let is_new = || !dqlitepy::inspect_directory(directory).is_ok_and(|found| found["node"]["address"].is_string());
+        if !(is_resumed || (store.is_some() && is_new())) {
+            return Ok(None);
+        }
+        let origin = store.map(|store| Ok::<_, Failure>((store::open(store, false)?, Identities::read(identity)?)));
+        let origin = origin.transpose()?;
+        let create = || {
+            DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+            File::create(&file)?;
+            File::open(directory)?.sync_all()
+        };
+        create().map_err(|error| Failure::new(format!("cannot create {}: {error}", file.display())))?;
+        Ok(Some(Self {
+            file,
+            is_resumed,
+            origin,
+        }))
+    }
+
+    /// Restores the cluster if this member has to, or waits for the member that does.
+    pub(super) fn complete(self, member: &Member<'_>) -> Result<()> {
+        let address = &member.connection.addresses;
+        let (began, mut has_logged) = (Instant::now(), false);
+        loop {
+            let claim = match read_claim(member.connection) {
+                // The founder has stopped, or an election is under way.
+                Err(failure) if failure.exit_code() == 3 => Claim::Unknown,
+                claim => claim?,
+            };
+            match (claim, &self.origin) {
+                (Claim::By(owner), origin) if owner == *address => {
+                    let claim = databases::open(member.connection, CLAIM_DATABASE)?;
+                    if let Some((store, identities)) = origin {
+                        restore(&**store, identities, member, &claim).map_err(explain)?;
+                    }
+                    databases::remove(&claim)?;
+                    break;
+                }
+                (Claim::Unknown, _) => {}
+                (_, None) => break,
+                (Claim::By(owner), _) => {
+                    if !std::mem::replace(&mut has_logged, true) {
+                        say("info", &format!("waiting for {owner}, which restores the cluster"));
+                    }
+                }
+                (Claim::None { is_empty }, _) if member.has_founded || (self.is_resumed && is_empty) => {
+                    // If several members try, the first one wins.
+                    let sql = format!(
+                        "BEGIN IMMEDIATE; CREATE TABLE IF NOT EXISTS owner AS SELECT {} AS address; \
+                         CREATE TABLE IF NOT EXISTS begun (name TEXT PRIMARY KEY); COMMIT",
+                        literal(address)
+                    );
+                    databases::open(member.connection, CLAIM_DATABASE)?.execute_batch(&sql)?;
+                    continue;
+                }
+                (Claim::None { is_empty }, Some((store, _))) => {
+                    let may_have_backups = || !catalog::databases(&**store).is_ok_and(|names| names.is_empty());
+                    if !(is_empty && began.elapsed() < CLAIM_WAIT && may_have_backups()) {
+                        say("info", "this node has joined a cluster, so it restores nothing itself");
+                        break;
+                    }
+                }
+            }
+            if !(member.proceed)() {
+                return Err(Failure::interrupted());
+            }
+            thread::sleep(LOOK_EVERY);
+        }
+        let removed = fs::remove_file(&self.file).and_then(|()| File::open(self.file.with_file_name("."))?.sync_all());
+        match removed {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(Failure::new(format!("cannot remove {}: {error}", self.file.display())))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+enum Claim {
+    /// The member at this address restores.
+    By(String),
+    /// No member restores; `is_empty` if the cluster has no tables.
+    None {
+        is_empty: bool,
+    },
+    Unknown,
+}
+
+fn read_claim(connection: &Connection) -> Result<Claim> {
+    let Some(mut listed) = databases::ask_leader(&databases::client(connection)?)? else {
+        return Ok(Claim::None { is_empty: false });
+    };
+    listed.retain(databases::Listed::has_tables);
+    if listed.iter().all(|database| database.name != CLAIM_DATABASE) {
+        return Ok(Claim::None {
+            is_empty: listed.is_empty(),
+        });
+    }
+    // The owner may delete the database at this moment.
+    let owner = text_rows(
+        &databases::open(connection, CLAIM_DATABASE)?,
+        "SELECT address FROM owner",
+    );
+    Ok(owner.map_or(Claim::Unknown, |rows| Claim::By(rows.concat().concat())))
+}
+
+fn explain(failure: Failure) -> Failure {
+    Failure {
+        message: format!(
+            "--restore-from: {failure}. The next start continues the restore; a start without the option abandons it"
+        ),
+        ..failure
+    }
+}
+
+fn restore(store: &dyn Store, identities: &Identities, member: &Member<'_>, claim: &Session) -> Result<()> {
+    let plan = Plan::new(store, &[], None)?;
+    if plan.choices.is_empty() {
+        say(
+            "info",
+            &format!(
+                "there is no backup to restore in {}; the cluster starts empty",
+                store.name()
+            ),
+        );
+    }
+    plan.omitted
+        .iter()
+        .for_each(|reason| say("warning", &format!("not restored: {reason}")));
+    if identities.is_empty() && plan.choices.iter().any(Choice::is_encrypted) {
+        return Err(Failure::new(
+            "the backup is encrypted, and --restore-identity is missing",
+        ));
+    }
+    let begun = text_rows(claim, "SELECT name FROM begun")?.concat();
+    for choice in &plan.choices {
+        let database = &choice.database;
+        let session = databases::open(member.connection, database)?;
+        // A restore is atomic, so one that was begun and has left content is complete.
+        if begun.contains(database) && databases::has_content(&session)? {
+            continue;
+        }
+        let file = TemporaryFile::new()?;
+        choice.fetch(store, identities, &file, &mut |_, _| (member.proceed)())?;
+        if databases::has_content(&session)? {
+            return Err(Failure::new(format!(
+                "a client has written to {database} before the cluster was ready, and its writes are not overwritten"
+            )));
+        }
+        claim.execute_batch(&format!("INSERT OR IGNORE INTO begun VALUES ({})", literal(database)))?;
+        let restored = session.restore_with(file.path(), RestoreMode::IntoEmpty, |_, _| (member.proceed)());
+        if let Err(failure) = restored.map_err(Failure::from) {
+            // Unless the outcome is unknown, later content can only come from a client.
+            if failure.exit_code() != 4 {
+                let _ = claim.execute_batch(&format!("DELETE FROM begun WHERE name = {}", literal(database)));
+            }
+            return Err(failure);
+        }
+        say("info", &format!("restored {}", choice.describe()));
+        choice.warning().inspect(|warning| say("info", warning));
+    }
+    Ok(())
+}

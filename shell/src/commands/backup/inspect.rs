@@ -1,0 +1,146 @@
+//! `dqlitepy backup --list` and `--verify`: what a store can restore.
+
+use serde_json::{Value, json};
+
+use super::catalog::{Catalog, History, PRECISION, Period};
+use super::clock::{Time, describe};
+use super::codec::Identities;
+use super::rebuild::Chain;
+use super::store::Store;
+use crate::failure::{Failure, Result};
+use crate::output::for_terminal;
+use crate::report;
+use crate::terminal::{Bar, Unit};
+
+pub(super) fn list(store: &dyn Store, named: &[String], as_json: bool) -> Result<i32> {
+    let catalogs = Catalog::load_all(store, named)?;
+    if as_json {
+        report::json(&json!({"databases": catalogs.iter().map(catalog_json).collect::<Vec<_>>()}))?;
+    } else if catalogs.is_empty() {
+        report::line(&format!("There is no backup in {}.", store.name()))?;
+    } else {
+        let rows: Vec<Vec<String>> = catalogs.iter().flat_map(rows).collect();
+        report::table(&["database", "from", "to", "state"], &rows)?;
+    }
+    let histories = catalogs.iter().flat_map(|catalog| &catalog.histories);
+    Ok(report_damage(histories.filter_map(|history| history.damage.as_deref())))
+}
+
+/// Returns the exit code.
+fn report_damage<'a>(messages: impl Iterator<Item = &'a str>) -> i32 {
+    let count = messages
+        .inspect(|message| eprintln!("Error: {}", for_terminal(message)))
+        .count();
+    i32::from(count > 0)
+}
+
+/// The gaps between periods. The time after a deletion is none.
+fn gaps(periods: &[Period]) -> impl Iterator<Item = (Time, Time)> {
+    let pairs = periods.iter().zip(periods.iter().skip(1));
+    pairs
+        .filter(|(before, _)| !before.ends_with_deletion)
+        .map(|(before, after)| (before.to, after.from))
+}
+
+fn rows(catalog: &Catalog) -> Vec<Vec<String>> {
+    let periods = catalog.periods();
+    let mut rows = Vec::new();
+    for (index, period) in periods.iter().enumerate() {
+        let state = if period.ends_with_deletion {
+            "restorable, then deleted".to_owned()
+        } else if index + 1 == periods.len() {
+            format!(
+                "restorable, ends {} ago",
+                describe(Time::now().since(period.to).max(PRECISION / 2))
+            )
+        } else {
+            "restorable".to_owned()
+        };
+        rows.push((period.from, period.to, state));
+    }
+    rows.extend(gaps(&periods).map(|(from, to)| (from, to, format!("gap of {}", describe(to.since(from))))));
+    for history in &catalog.histories {
+        if let (Some(first), Some(last)) = (history.states.get(history.intact), history.states.last()) {
+            rows.push((first.time, last.time.max(last.confirmed), "damaged".to_owned()));
+        }
+    }
+    rows.sort();
+    let row = |(from, to, state): (Time, Time, String)| {
+        vec![catalog.database.clone(), from.to_string(), to.to_string(), state]
+    };
+    rows.into_iter().map(row).collect()
+}
+
+fn catalog_json(catalog: &Catalog) -> Value {
+    let periods = catalog.periods();
+    let span = |(from, to): (Time, Time)| json!({"from": from.to_string(), "to": to.to_string()});
+    json!({
+        "name": catalog.database,
+        "age_seconds": periods.last().map(|last| Time::now().since(last.to).as_secs_f64()),
+        "deleted": periods.last().is_some_and(|last| last.ends_with_deletion),
+        "restorable": periods.iter().map(|period| span((period.from, period.to))).collect::<Vec<_>>(),
+        "gaps": gaps(&periods).map(span).collect::<Vec<_>>(),
+        "histories": catalog.histories.iter().map(history_json).collect::<Vec<_>>(),
+    })
+}
+
+fn history_json(history: &History) -> Value {
+    let steps = history.steps(usize::MAX);
+    json!({
+        "id": history.id.name(),
+        "files": steps.len(),
+        "stored_bytes": steps.iter().fold(0, |sum: u64, step| sum.saturating_add(step.file_bytes)),
+        "encrypted": steps.iter().any(|step| step.is_encrypted),
+        "damage": history.damage,
+    })
+}
+
+pub(super) fn verify(store: &dyn Store, named: &[String], identities: &Identities, as_json: bool) -> Result<i32> {
+    let catalogs = Catalog::load_all(store, named)?;
+    if catalogs.is_empty() {
+        return Err(Failure::new(format!("there is no backup in {}", store.name())));
+    }
+    let (mut entries, mut rows, mut damages) = (Vec::new(), Vec::new(), Vec::new());
+    for Catalog { database, histories } in &catalogs {
+        for history in histories {
+            let steps = history.steps(usize::MAX);
+            let chain = Chain {
+                store,
+                database,
+                history: history.id,
+                steps: &steps,
+            };
+            let bar = Bar::new(&format!("verify {}", for_terminal(database)), Unit::Bytes);
+            let verify = || {
+                chain
+                    .verify(identities, &mut |done, total| bar.update(done, total))
+                    .err()
+            };
+            let damage = history
+                .damage
+                .clone()
+                .or_else(|| verify().map(|failure| failure.message));
+            let is_decoded = !(chain.is_encrypted() && identities.is_empty());
+            let result = match (&damage, is_decoded) {
+                (Some(_), _) => "failed",
+                (None, true) => "ok",
+                (None, false) => "files ok, not decrypted without --identity",
+            };
+            rows.push(vec![
+                database.clone(),
+                history.id.name(),
+                steps.len().to_string(),
+                result.to_owned(),
+            ]);
+            entries
+                .push(json!({"database": database, "id": history.id.name(), "decoded": is_decoded, "damage": damage}));
+            damages.extend(damage);
+        }
+    }
+    if as_json {
+        report::json(&json!({"histories": entries}))?;
+    } else {
+        report::table(&["database", "history", "files", "result"], &rows)?;
+    }
+    Ok(report_damage(damages.iter().map(String::as_str)))
+}

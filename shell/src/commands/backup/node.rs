@@ -1,0 +1,158 @@
+//! The options of `dqlitepy serve` for backups, and what they do before, at and after the node's start.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use sd_notify::NotifyState;
+
+use super::clock::parse_duration;
+use super::codec::Recipients;
+use super::founding::{FirstStart, Member};
+use super::job::{FULL_EVERY, Job};
+use super::metrics::Metrics;
+use super::task::Task;
+use super::writer::Target;
+use super::{election, store};
+use crate::connect::{self, Connect, Connection};
+use crate::failure::Result;
+use crate::terminal::say;
+
+const BACKUP_TIMEOUT_MS: u32 = 30_000;
+const RESTORE_TIMEOUT_MS: u32 = 600_000;
+
+#[derive(Args, Debug)]
+pub(crate) struct NodeOptions {
+    /// Back up all databases continuously to a folder or to s3://BUCKET/PREFIX. One of the members with this option does it
+    #[arg(long, value_name = "STORE", env = "DQLITEPY_BACKUP", help_heading = "Backup")]
+    backup: Option<String>,
+    /// The time between full copies [default: 6h]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        env = "DQLITEPY_BACKUP_FULL_EVERY",
+        help_heading = "Backup"
+    )]
+    #[arg(value_parser = parse_duration, requires = "backup")]
+    backup_full_every: Option<Duration>,
+    /// Delete backups that are not needed to restore any time within this period, such as 7d [default: delete nothing]
+    #[arg(long, value_name = "DURATION", env = "DQLITEPY_BACKUP_KEEP", help_heading = "Backup")]
+    #[arg(value_parser = parse_duration, requires = "backup")]
+    backup_keep: Option<Duration>,
+    /// Encrypt backups to these public age keys, separated by commas
+    #[arg(long, value_name = "KEY", env = "DQLITEPY_BACKUP_RECIPIENT", help_heading = "Backup")]
+    #[arg(value_delimiter = ',', requires = "backup")]
+    backup_recipient: Vec<String>,
+    /// If this start founds the cluster, fill it with the newest backups in this store
+    #[arg(long, value_name = "STORE", env = "DQLITEPY_RESTORE_FROM", help_heading = "Backup")]
+    restore_from: Option<String>,
+    /// A file with the secret age key for --restore-from
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "DQLITEPY_RESTORE_IDENTITY",
+        help_heading = "Backup"
+    )]
+    #[arg(requires = "restore_from")]
+    restore_identity: Option<String>,
+}
+
+/// The backup work of one node.
+pub(crate) struct NodeBackup {
+    directory: String,
+    address: String,
+    first_start: Option<FirstStart>,
+    job: Option<Arc<Job>>,
+    task: Option<Task>,
+}
+
+impl NodeBackup {
+    /// Checks the options. Must be called before the node is created.
+    pub(crate) fn prepare(options: &NodeOptions, directory: &str, address: &str) -> Result<Self> {
+        let job = options.backup.as_ref().map(|store| -> Result<_> {
+            Ok(Arc::new(Job {
+                connection: connection(address, BACKUP_TIMEOUT_MS),
+                target: Target {
+                    recipients: Recipients::parse(&options.backup_recipient)?,
+                    // A missing folder to restore from is an error, and creating it would hide that.
+                    store: store::open(store, options.backup != options.restore_from)?,
+                    keep: options.backup_keep,
+                },
+                databases: Vec::new(),
+                full_every: options.backup_full_every.unwrap_or(FULL_EVERY),
+                metrics: Arc::new(Metrics::new()),
+            }))
+        });
+        Ok(Self {
+            directory: directory.to_owned(),
+            address: address.to_owned(),
+            job: job.transpose()?,
+            first_start: FirstStart::detect(
+                directory,
+                options.restore_from.as_deref(),
+                options.restore_identity.as_deref(),
+            )?,
+            task: None,
+        })
+    }
+
+    /// Returns a function that writes the backup's metrics, if the node has `--backup`.
+    pub(crate) fn metrics(&self) -> impl Fn() -> String + Send + Sync + use<> {
+        let metrics = self.job.as_ref().map(|job| Arc::clone(&job.metrics));
+        move || metrics.as_ref().map(|metrics| metrics.text()).unwrap_or_default()
+    }
+
+    /// Restores a new cluster, then starts the backup. The node must be running. Returns false if `is_stopping` has
+    /// cancelled the restore.
+    pub(crate) fn start(&mut self, has_founded: bool, is_stopping: &dyn Fn() -> bool) -> Result<bool> {
+        if self.first_start.is_some() || self.job.is_some() {
+            // The backup is a client of the cluster, and needs the node's certificate if there is one.
+            let defaults = Connect {
+                timeout: None,
+                cert: None,
+                key: None,
+                ca: None,
+            };
+            connect::prepare(&self.directory, &defaults)?;
+        }
+        if let Some(first_start) = self.first_start.take() {
+            let extended = Cell::new(Instant::now());
+            let proceed = || {
+                if extended.get().elapsed() > Duration::from_secs(1) {
+                    extended.set(Instant::now());
+                    let _ = sd_notify::notify(false, &[NotifyState::ExtendTimeoutUsec(RESTORE_TIMEOUT_MS * 1000)]);
+                }
+                !is_stopping()
+            };
+            let completed = first_start.complete(&Member {
+                connection: &connection(&self.address, RESTORE_TIMEOUT_MS),
+                has_founded,
+                proceed: &proceed,
+            });
+            if is_stopping() {
+                return Ok(false);
+            }
+            completed?;
+        }
+        if let Some(job) = self.job.clone() {
+            let address = self.address.clone();
+            self.task = Some(Task::start(move |stop| election::run(&job, address, &stop))?);
+        }
+        Ok(true)
+    }
+
+    /// Stores the last changes. The node must still be running.
+    pub(crate) fn stop(self) {
+        if self.task.is_some_and(|task| !task.finish()) {
+            say("warning", "the last changes could not be stored in the backup in time");
+        }
+    }
+}
+
+fn connection(address: &str, timeout_ms: u32) -> Connection {
+    Connection {
+        addresses: address.to_owned(),
+        timeout_ms,
+    }
+}

@@ -1,0 +1,201 @@
+//! `dqlitepy restore`: brings databases back from a store, into a cluster or a SQLite file.
+
+use std::fs;
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::clock::Time;
+use super::codec::Identities;
+use super::databases;
+use super::plan::{Choice, Plan};
+use super::store::{self, Store};
+use super::temporary::TemporaryFile;
+use crate::connect::{self, Confirm, Connect, Connection};
+use crate::failure::{Failure, Result};
+use crate::output::for_terminal;
+use crate::report;
+use crate::terminal::{Bar, Unit, confirm};
+
+#[derive(Args, Debug)]
+#[command(
+    override_usage = "dqlitepy restore [OPTIONS] <CLUSTER> <STORE>\n       dqlitepy restore [OPTIONS] <STORE> --output <FILE>"
+)]
+pub(crate) struct Restore {
+    /// Addresses of members, a node's data directory, or a cluster.yaml. With --output, the store instead
+    #[arg(value_name = "CLUSTER")]
+    first: String,
+    /// A folder, or s3://BUCKET/PREFIX
+    #[arg(required_unless_present = "output", conflicts_with = "output")]
+    store: Option<String>,
+    /// Restore only this database; may be repeated [default: all in the store]
+    #[arg(long = "database", value_name = "NAME")]
+    databases: Vec<String>,
+    /// Restore the last state at or before this time: RFC 3339, or "10 minutes ago" [default: the newest state]
+    #[arg(long, value_parser = Time::parse)]
+    time: Option<Time>,
+    /// Restore one database under this name
+    #[arg(long = "as", value_name = "NAME")]
+    new_name: Option<String>,
+    /// Write one database to a new SQLite file instead of a cluster
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["new_name", "timeout", "cert"])]
+    output: Option<String>,
+    /// A file with the secret age key of an encrypted backup
+    #[arg(long, value_name = "FILE")]
+    identity: Option<String>,
+    /// Show the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Write JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    confirm: Confirm,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// A restore whose plan is made.
+struct Run<'a> {
+    options: &'a Restore,
+    store: Box<dyn Store>,
+    identities: Identities,
+    plan: Plan,
+}
+
+pub(super) fn restore(options: &Restore) -> Result<i32> {
+    let store = store::open(options.store.as_ref().unwrap_or(&options.first), false)?;
+    let run = Run {
+        options,
+        identities: Identities::read(options.identity.as_deref())?,
+        plan: Plan::new(&*store, &options.databases, options.time)?,
+        store,
+    };
+    run.check_plan()?;
+    let copies = match &options.output {
+        Some(path) => run.write_file(path).map(|()| Vec::new())?,
+        None => run.fill_cluster(&connect::connection(&options.first, &options.connect, 600)?)?,
+    };
+    if options.json {
+        let mut databases: Vec<Value> = run.plan.choices.iter().map(Choice::json).collect();
+        for (index, database) in databases.iter_mut().enumerate() {
+            database["safety_copy"] = json!(copies.get(index));
+        }
+        report::json(&json!({"restored": !options.dry_run, "databases": databases, "omitted": run.plan.omitted}))?;
+    }
+    Ok(0)
+}
+
+impl Run<'_> {
+    fn check_plan(&self) -> Result<()> {
+        let (options, Plan { choices, omitted }) = (self.options, &self.plan);
+        let problem = if choices.is_empty() && omitted.is_empty() {
+            format!("there is no backup in {}", self.store.name())
+        } else if choices.is_empty() {
+            format!("nothing was restored: {}", omitted.join("; "))
+        } else if choices.len() > 1 && (options.new_name.is_some() || options.output.is_some()) {
+            let names: Vec<&str> = choices.iter().map(|choice| &*choice.database).collect();
+            format!(
+                "--as and --output take one database. What to do: choose one of {} with --database",
+                names.join(", ")
+            )
+        } else if !options.dry_run && self.identities.is_empty() && choices.iter().any(Choice::is_encrypted) {
+            "the backup is encrypted. What to do: name the file with its secret key with --identity".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Failure::new(problem))
+    }
+
+    /// Writes a line for people; JSON is written once, at the end.
+    fn say(&self, line: &str) -> Result<()> {
+        if self.options.json { Ok(()) } else { report::line(line) }
+    }
+
+    /// `destinations` has a text for each choice.
+    fn show_plan(&self, destinations: &[String]) -> Result<()> {
+        for (choice, destination) in self.plan.choices.iter().zip(destinations) {
+            self.say(&format!("Restore {} {destination}.", choice.describe()))?;
+            if let Some(warning) = choice.warning() {
+                eprintln!("Warning: {}.", for_terminal(&warning));
+            }
+        }
+        self.plan
+            .omitted
+            .iter()
+            .try_for_each(|reason| self.say(&format!("Left out: {reason}.")))
+    }
+
+    fn fetch(&self, choice: &Choice, file: TemporaryFile) -> Result<TemporaryFile> {
+        let bar = Bar::new(&format!("read {}", for_terminal(&choice.database)), Unit::Bytes);
+        let fetched = choice.fetch(&*self.store, &self.identities, &file, &mut |done, total| {
+            bar.update(done, total)
+        });
+        fetched.map(|()| file).map_err(|failure| Failure {
+            message: format!("nothing was changed: {failure}"),
+            ..failure
+        })
+    }
+
+    fn write_file(&self, path: &str) -> Result<()> {
+        // SQLite would apply a journal of an earlier file with this name to the new one.
+        let names = ["", "-wal", "-journal"].map(|ending| format!("{path}{ending}"));
+        if let Some(name) = names.iter().find(|name| fs::symlink_metadata(name).is_ok()) {
+            return Err(Failure::new(format!(
+                "{name} exists. What to do: choose another name, or remove it"
+            )));
+        }
+        self.show_plan(&[format!("into the file {path}")])?;
+        let Some(choice) = self.plan.choices.first().filter(|_| !self.options.dry_run) else {
+            return Ok(());
+        };
+        self.fetch(choice, TemporaryFile::beside(path)?)?.keep_as(path, false)?;
+        self.say(&format!("{path} was written."))
+    }
+
+    /// Returns the name of each database's safety copy.
+    fn fill_cluster(&self, connection: &Connection) -> Result<Vec<Option<String>>> {
+        let choices = &self.plan.choices;
+        let names: Vec<&String> = choices
+            .iter()
+            .map(|choice| self.options.new_name.as_ref().unwrap_or(&choice.database))
+            .collect();
+        let mut destinations = Vec::new();
+        for name in &names {
+            destinations.push(if databases::has_content(&databases::open(connection, name)?)? {
+                format!("in place of the cluster's {name}, of which a copy is kept in the current folder")
+            } else {
+                format!("as the new database {name}")
+            });
+        }
+        self.show_plan(&destinations)?;
+        if self.options.dry_run {
+            return Ok(Vec::new());
+        }
+        let listed = names.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
+        confirm(
+            &format!("This overwrites {listed} on all members."),
+            self.options.confirm.yes,
+        )?;
+        // Every backup is read and checked before the first database changes.
+        let files = choices.iter().map(|choice| self.fetch(choice, TemporaryFile::new()?));
+        let files = files.collect::<Result<Vec<_>>>()?;
+        let mut copies = Vec::new();
+        for (index, (name, file)) in names.iter().zip(files).enumerate() {
+            let copy = connect::replace(connection, name, file.path()).map_err(|failure| Failure {
+                message: format!(
+                    "{name}: {failure} ({index} of {} databases were restored before)",
+                    names.len()
+                ),
+                ..failure
+            })?;
+            // A closed output must not end the restore between two databases.
+            let _ = self.say(&match &copy {
+                Some(copy) => format!("{name} was restored. Its former content is in {copy}."),
+                None => format!("{name} was restored."),
+            });
+            copies.push(copy);
+        }
+        Ok(copies)
+    }
+}

@@ -1,0 +1,40 @@
+//! Places that keep backups: a folder, or a bucket of an S3-compatible service.
+
+mod folder;
+mod interface;
+mod s3;
+mod signature;
+
+use std::thread;
+
+use crate::failure::{Failure, Result};
+pub(super) use interface::{PARALLEL, Store, Upload};
+
+/// Opens a store without contacting it. `create` makes a missing folder.
+pub(super) fn open(name: &str, create: bool) -> Result<Box<dyn Store>> {
+    match name.split_once("://") {
+        Some(("s3", place)) => Ok(Box::new(s3::Bucket::new(name, place)?)),
+        None if !name.is_empty() => Ok(Box::new(folder::Folder::new(name, create)?)),
+        _ => Err(Failure::new(format!(
+            "\"{name}\" is no store. What to do: name a folder, or s3://BUCKET/PREFIX"
+        ))),
+    }
+}
+
+/// Makes one request for each item, several at a time, because a remote store's latency dominates small requests.
+pub(super) fn in_parallel<T: Sync, R: Send>(items: &[T], request: impl Fn(&T) -> Result<R> + Sync) -> Result<Vec<R>> {
+    let failed = || Failure::new("a thread for requests to the store failed");
+    let request = &request;
+    thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for share in items.chunks(items.len().div_ceil(PARALLEL).max(1)) {
+            let work = move || share.iter().map(request).collect::<Result<Vec<R>>>();
+            threads.push(thread::Builder::new().spawn_scoped(scope, work).map_err(|_| failed())?);
+        }
+        let mut results = Vec::new();
+        for thread in threads {
+            results.extend(thread.join().map_err(|_| failed())??);
+        }
+        Ok(results)
+    })
+}

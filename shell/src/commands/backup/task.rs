@@ -1,0 +1,108 @@
+//! Background threads that can be asked to stop, and a log for operations that are retried.
+
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use super::metrics::Metrics;
+use crate::failure::{Failure, Result};
+use crate::terminal::say;
+
+/// A request to stop that wakes those who wait.
+#[derive(Clone, Default)]
+pub(super) struct Stop(Arc<(Mutex<bool>, Condvar)>);
+
+impl Stop {
+    pub(super) fn request(&self) {
+        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.0.1.notify_all();
+    }
+
+    pub(super) fn is_requested(&self) -> bool {
+        self.wait(Duration::ZERO)
+    }
+
+    /// Sleeps, unless a stop is requested. Returns whether it is.
+    pub(super) fn wait(&self, duration: Duration) -> bool {
+        let requested = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let waited = self
+            .0
+            .1
+            .wait_timeout_while(requested, duration, |requested| !*requested);
+        *waited.unwrap_or_else(PoisonError::into_inner).0
+    }
+}
+
+pub(super) fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<JoinHandle<T>> {
+    let thread = thread::Builder::new().name("backup".to_owned()).spawn(work);
+    thread.map_err(|error| Failure::new(format!("cannot start a thread for the backup: {error}")))
+}
+
+/// A thread that is asked to stop when this is dropped.
+pub(super) struct Task {
+    stop: Stop,
+    thread: JoinHandle<()>,
+}
+
+impl Task {
+    pub(super) fn start(work: impl FnOnce(Stop) + Send + 'static) -> Result<Self> {
+        let stop = Stop::default();
+        let shared = stop.clone();
+        let thread = spawn(move || work(shared))?;
+        Ok(Self { stop, thread })
+    }
+
+    pub(super) fn request_stop(&self) {
+        self.stop.request();
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.thread.is_finished()
+    }
+
+    /// Stops the thread and waits for it, but not longer than a service manager would. Returns whether it has ended.
+    pub(super) fn finish(self) -> bool {
+        self.stop.request();
+        let deadline = Instant::now() + Duration::from_secs(8);
+        while !self.is_finished() && Instant::now() < deadline {
+            thread::sleep(Duration::from_millis(10));
+        }
+        self.is_finished()
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.stop.request();
+    }
+}
+
+/// Logs the failures of an operation that is retried: the first one, then one a minute, and the recovery.
+pub(super) struct RetryLog {
+    subject: String,
+    logged: Option<Instant>,
+}
+
+impl RetryLog {
+    pub(super) fn new(subject: String) -> Self {
+        Self { subject, logged: None }
+    }
+
+    pub(super) fn note<T>(&mut self, metrics: &Metrics, result: Result<T>) -> Option<T> {
+        match &result {
+            Ok(_) if self.logged.take().is_some() => say("info", &format!("{} works again", self.subject)),
+            Ok(_) => {}
+            Err(failure) => {
+                metrics.count_failure();
+                if self
+                    .logged
+                    .is_none_or(|logged| logged.elapsed() > Duration::from_secs(60))
+                {
+                    say("warning", &format!("{} failed and is retried: {failure}", self.subject));
+                    self.logged = Some(Instant::now());
+                }
+            }
+        }
+        result.ok()
+    }
+}

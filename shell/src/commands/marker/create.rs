@@ -1,0 +1,36 @@
+//! The command `marker`: writes a new marker.
+
+use std::fs;
+use std::path::Path;
+
+use super::options::MarkerOptions;
+use super::paths::with_suffix;
+use crate::failure::{Failure, Result, file_failed};
+use crate::report;
+
+pub(crate) fn create(options: &MarkerOptions) -> Result<i32> {
+    let file = &options.file;
+    let name = file.file_name();
+    let name = name.ok_or_else(|| Failure::new(format!("{} is not the name of a file", file.display())))?;
+    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let folder = fs::canonicalize(folder.unwrap_or(Path::new("."))).map_err(file_failed(file))?;
+    let marker = options.marker(folder.join(name))?;
+    // A SQLite without the extension would take such a file for the marker's own, and write its pages into the marker.
+    for path in ["", "-wal", "-journal"].map(|suffix| with_suffix(&marker.path, suffix)) {
+        if path.symlink_metadata().is_ok() {
+            return Err(Failure::new(format!(
+                "{} exists. What to do: use dqlitepy convert for a SQLite database; edit or delete an old marker",
+                path.display()
+            )));
+        }
+    }
+    let placed = marker.draft()?.persist_noclobber(&marker.path);
+    placed.map_err(|error| file_failed(file)(error.error))?;
+    marker.sync_folder()?;
+    report::line(&format!(
+        "{} is a marker of the database {}",
+        file.display(),
+        marker.database()
+    ))?;
+    Ok(0)
+}

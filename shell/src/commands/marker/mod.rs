@@ -1,0 +1,11 @@
+//! The commands `marker` and `convert`, which put a marker where a program expects its SQLite file.
+
+mod convert;
+mod create;
+mod options;
+mod paths;
+mod users;
+
+pub(crate) use convert::convert;
+pub(crate) use create::create;
+pub(crate) use options::MarkerOptions;

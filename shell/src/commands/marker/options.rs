@@ -1,0 +1,160 @@
+//! The options of `marker` and `convert`, and the checks that turn them into a marker's settings.
+
+use std::env;
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args};
+use dqlitepy::{Bootstrap, Node};
+
+use crate::connect::{self, Marker};
+use crate::failure::{Failure, Result, file_failed};
+
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("nodes").args(["address", "cluster"]).required(true).multiple(true))]
+pub(crate) struct MarkerOptions {
+    /// The path at which your program opens its database
+    pub(super) file: PathBuf,
+    /// The database's name in the cluster [default: the file's name]
+    #[arg(long, value_name = "NAME")]
+    database: Option<String>,
+    /// The address of this host's node [default: no node on this host]
+    #[arg(long, requires = "dir")]
+    address: Option<String>,
+    /// The data directory of this host's node
+    #[arg(long, requires = "address")]
+    dir: Option<PathBuf>,
+    /// All members' addresses, with commas, in the same order on each host [default: the node is alone]
+    #[arg(long, value_name = "ADDRESSES")]
+    cluster: Option<String>,
+    /// Where the node listens, if not at its address
+    #[arg(long, value_name = "ADDRESS", requires = "address")]
+    bind: Option<String>,
+    /// When a node with an empty directory creates a cluster [default: unanimous]
+    #[arg(long, value_name = "MODE", requires = "address", value_parser = ["unanimous", "auto", "never", "force"])]
+    bootstrap: Option<String>,
+    /// Memory limit of the node in MiB [default: that of the cgroup]
+    #[arg(long, value_name = "MIB", requires = "address")]
+    memory_limit_mb: Option<u64>,
+    /// linearizable, bounded:MS or leader [default: linearizable]
+    #[arg(long, value_name = "MODE", value_parser = read_mode)]
+    read_mode: Option<String>,
+    /// How long a statement waits for a leader or a majority [default: 30000]
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) timeout_ms: Option<u32>,
+    /// The certificate, for a cluster with TLS [default: cluster.crt in the data directory]
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// The key of the certificate
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// The authorities that the cluster's certificates are signed by [default: those in --tls-cert]
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_ca: Option<PathBuf>,
+}
+
+fn read_mode(text: &str) -> Result<String> {
+    let age = text.strip_prefix("bounded:").and_then(|ms| ms.parse::<u32>().ok());
+    if age.is_some() || ["linearizable", "leader"].contains(&text) {
+        return Ok(text.to_owned());
+    }
+    Err(Failure::new("the modes are linearizable, bounded:MS and leader"))
+}
+
+impl MarkerOptions {
+    /// Checks the options without reaching a cluster. `path` is absolute.
+    pub(super) fn marker(&self, path: PathBuf) -> Result<Marker> {
+        let folder = path.parent().unwrap_or(&path);
+        let file = |given: &Option<PathBuf>| given.as_deref().map(|given| seen_from(folder, given)).transpose();
+        // With the name in it, a marker that is renamed or copied still means the same database.
+        let name = utf8(Path::new(path.file_name().unwrap_or_default()))?;
+        let settings = [
+            ("database", self.database.clone().or(Some(name))),
+            ("address", self.address.clone()),
+            ("dir", file(&self.dir)?),
+            ("cluster", self.cluster.clone()),
+            ("bind", self.bind.clone()),
+            ("bootstrap", self.bootstrap.clone()),
+            ("memory_limit_mb", self.memory_limit_mb.map(|it| it.to_string())),
+            ("read_mode", self.read_mode.clone()),
+            ("timeout_ms", self.timeout_ms.map(|ms| ms.to_string())),
+            ("tls_cert", file(&self.tls_cert)?),
+            ("tls_key", file(&self.tls_key)?),
+            ("tls_ca", file(&self.tls_ca)?),
+        ];
+        let given = settings.into_iter().filter_map(|(key, value)| Some((key, value?)));
+        let settings = given.map(|(key, value)| checked(key, value)).collect::<Result<_>>()?;
+        let marker = Marker { path, settings };
+        check_name(marker.database())?;
+        for addresses in [&self.address, &self.cluster].into_iter().flatten() {
+            connect::client(addresses, 1)?;
+        }
+        marker.node()?;
+        Ok(marker)
+    }
+}
+
+impl Marker {
+    /// Returns the node of this host, not started, configured as the extension does it.
+    pub(super) fn node(&self) -> Result<Option<Node>> {
+        let (Some(address), Some(dir)) = (self.get("address"), self.file("dir")) else {
+            return Ok(None);
+        };
+        let cluster = self.get("cluster").unwrap_or_default();
+        let node = Node::new(dqlitepy::generate_node_id(address)?, address, &dir, &[cluster])?;
+        if let Some(bind) = self.get("bind") {
+            node.set_bind_address(bind)?;
+        }
+        if let Some(megabytes) = self.get("memory_limit_mb").and_then(|it| it.parse::<u64>().ok()) {
+            node.set_memory_limit(megabytes.saturating_mul(1 << 20))?;
+        }
+        node.set_bootstrap(match self.get("bootstrap") {
+            Some("auto") => Bootstrap::Auto,
+            Some("never") => Bootstrap::Never,
+            Some("force") => Bootstrap::Force,
+            _ => Bootstrap::Unanimous,
+        })?;
+        Ok(Some(node))
+    }
+}
+
+/// Repeats the library's rules, which it applies only when it opens the database.
+fn check_name(name: &str) -> Result<()> {
+    if name.len() > 200 || name.contains(['/', ':', '?']) || name.ends_with("-wal") || name.ends_with("-journal") {
+        return Err(Failure::new(format!(
+            "{name:?} is no name for a database: a name has at most 200 bytes, no '/', ':' or '?', and does not end in -wal or \
+             -journal. What to do: choose one with --database"
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses a value that would not be read back as it is.
+fn checked(key: &str, value: String) -> Result<(String, String)> {
+    let is_ambiguous = value.starts_with(['"', '\'', '#']) || value.contains(" #");
+    if value.is_empty() || value.trim() != value || value.contains(char::is_control) || is_ambiguous {
+        return Err(Failure::new(format!(
+            "a marker cannot hold {key} = {value:?}: a value is not empty, and has no line breaks, other control characters, \
+             spaces at its ends, quotes at its start, or '#' at the start of a word"
+        )));
+    }
+    Ok((key.to_owned(), value))
+}
+
+/// Rewrites a path of the command line for a reader that starts at `folder`. Paths within that folder stay relative, so that it can move.
+fn seen_from(folder: &Path, given: &Path) -> Result<String> {
+    if given.is_absolute() {
+        return utf8(given);
+    }
+    let absolute = env::current_dir().map_err(file_failed(given))?.join(given);
+    let absolute: PathBuf = absolute.components().collect();
+    match absolute.strip_prefix(folder) {
+        Ok(within) if within.as_os_str().is_empty() => Ok(".".to_owned()),
+        Ok(within) => utf8(within),
+        Err(_) => utf8(&absolute),
+    }
+}
+
+fn utf8(path: &Path) -> Result<String> {
+    let text = path.to_str().map(str::to_owned);
+    text.ok_or_else(|| Failure::new(format!("{} is not UTF-8", path.display())))
+}

@@ -1,0 +1,9 @@
+//! The subcommands, one module each or one for a group.
+
+pub(crate) mod backup;
+pub(crate) mod certs;
+pub(crate) mod cluster;
+pub(crate) mod doctor;
+pub(crate) mod marker;
+pub(crate) mod recover;
+pub(crate) mod serve;

@@ -1,0 +1,457 @@
+//! `dqlitepy recover`: a cluster that has lost the majority of its voters for good goes on with the newest of what is left; and
+//! a member moves to a new address.
+
+use std::fs;
+use std::io;
+use std::net::TcpListener;
+use std::os::unix::fs::{MetadataExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use clap::Args;
+use dqlitepy::{Node, inspect_directory};
+use serde_json::{Value, json};
+
+use crate::commands::doctor;
+use crate::connect::{self, Confirm, Connect};
+use crate::failure::{Failure, Result};
+use crate::report;
+use crate::terminal::{Bar, Unit, confirm};
+
+#[derive(Args, Debug)]
+pub(crate) struct Recover {
+    /// The data directories of the remaining members; their nodes must be stopped
+    #[arg(required = true, value_name = "DIR")]
+    pub(crate) directories: Vec<String>,
+    /// The address of the recovered node from now on [default: the one that it had]
+    #[arg(long)]
+    pub(crate) address: Option<String>,
+    /// Show what would be done, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Write JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) confirm: Confirm,
+}
+
+/// How long the other members may take to say who leads. An election takes up to 6 s.
+const LEADER_MS: u32 = 10_000;
+
+/// The steps of the recovery that these directories allow.
+struct Plan {
+    /// The directory that has the newest log, and what is in it.
+    base: PathBuf,
+    found: Value,
+    id: u64,
+    /// The node's address so far, and from now on.
+    before: String,
+    address: String,
+    /// The other members, and their directories, which are emptied.
+    kept: Vec<Value>,
+    others: Vec<PathBuf>,
+    copies: Vec<PathBuf>,
+}
+
+pub(crate) fn recover(options: &Recover) -> Result<i32> {
+    if let (Some(address), [directory]) = (&options.address, options.directories.as_slice())
+        && let Some(leader) = leader_of_others(directory)?
+    {
+        return move_to(address, directory, &leader, options);
+    }
+    let found = options
+        .directories
+        .iter()
+        .map(|directory| doctor::examine(directory))
+        .collect::<Result<Vec<_>>>()?;
+    check(&found)?;
+    check_majority(&found)?;
+    let plan = plan(options, found)?;
+    let explanation = plan.explain();
+    if options.dry_run {
+        if options.json {
+            report::json(&plan.as_json(false))?;
+        } else {
+            report::text(&format!("{explanation}\nNothing was changed (--dry-run).\n"))?;
+        }
+        return Ok(0);
+    }
+    confirm(&explanation, options.confirm.yes)?;
+    plan.carry_out()?;
+    if options.json {
+        report::json(&plan.as_json(true))?;
+    } else {
+        report::text(&plan.next_steps())?;
+    }
+    Ok(0)
+}
+
+/// The leader of the cluster, if its other members have one: then nothing is lost, and the address is all there is to change.
+fn leader_of_others(directory: &str) -> Result<Option<String>> {
+    let found = doctor::examine(directory)?;
+    check(std::slice::from_ref(&found))?;
+    let others = found["members"].as_array().into_iter().flatten();
+    let others = others.filter(|member| member["id"] != found["node"]["id"]);
+    let addresses: Vec<String> = others.map(|member| text(&member["address"])).collect();
+    if addresses.is_empty() {
+        return Ok(None);
+    }
+    // For the directory's certificate.
+    connect::prepare(directory, &Connect::default())?;
+    Ok(connect::client(&addresses.join(","), LEADER_MS)?.leader().ok())
+}
+
+fn move_to(address: &str, directory: &str, leader: &str, options: &Recover) -> Result<i32> {
+    let found = inspect_directory(directory)?;
+    let (id, before) = (
+        found["node"]["id"].as_u64().unwrap_or(0),
+        text(&found["node"]["address"]),
+    );
+    let explanation = format!(
+        "Node {id} moves from {before} to {address}. Its cluster, which {leader} leads, replaces the address; no data is lost."
+    );
+    let done = !options.dry_run;
+    if done {
+        confirm(&explanation, options.confirm.yes)?;
+        let node = Node::new(id, address, directory, &[])?;
+        node.change_address()?;
+        node.stop()?;
+    }
+    if options.json {
+        report::json(&json!({ "done": done, "directory": directory, "id": id, "before": before, "address": address }))?;
+    } else if done {
+        report::text(&format!(
+            "Node {id} is a member at {address} now. Start it there, with the same directory.\n"
+        ))?;
+    } else {
+        report::text(&format!("{explanation}\nNothing was changed (--dry-run).\n"))?;
+    }
+    Ok(0)
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+/// Refuses directories that are in use, that hold nothing, or that belong to different clusters.
+fn check(found: &[Value]) -> Result<()> {
+    for directory in found {
+        let name = text(&directory["directory"]);
+        if directory["running"] == true {
+            return Err(Failure::new(format!(
+                "a node runs on {name}. What to do: stop it first"
+            )));
+        }
+        if directory["last_index"] == 0 || directory["node"].is_null() {
+            return Err(Failure::new(format!(
+                "{name} holds no data of a node, so nothing can be recovered from it"
+            )));
+        }
+    }
+    let members = |directory: &Value| -> Vec<u64> {
+        let members = directory["members"].as_array().into_iter().flatten();
+        members.filter_map(|member| member["id"].as_u64()).collect()
+    };
+    check_cluster_ids(found)?;
+    let first = members(&found[0]);
+    for other in &found[1..] {
+        if !members(other).iter().any(|id| first.contains(id)) {
+            return Err(Failure::new(format!(
+                "{} and {} belong to different clusters: they have no member in common",
+                text(&found[0]["directory"]),
+                text(&other["directory"])
+            )));
+        }
+        if other["node"]["id"] == found[0]["node"]["id"] {
+            return Err(Failure::new(format!(
+                "{} and {} belong to the same node. What to do: name each member's directory once",
+                text(&found[0]["directory"]),
+                text(&other["directory"])
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// A cluster and the one that was recovered from it have the same members, and the old one may have the longer log.
+fn check_cluster_ids(found: &[Value]) -> Result<()> {
+    let mut known = found.iter().filter_map(|directory| {
+        let name = text(&directory["directory"]);
+        let file = fs::read_to_string(Path::new(&name).join("cluster-id")).ok()?;
+        let id = file.lines().next().filter(|id| id.len() == 32)?;
+        Some((name, id.to_owned()))
+    });
+    let Some((first, id)) = known.next() else {
+        return Ok(());
+    };
+    match known.find(|(_, other)| *other != id) {
+        Some((second, other)) => Err(Failure::new(format!(
+            "{first} and {second} belong to different clusters, {id} and {other}. What to do: leave out the directory with the \
+             outdated data"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Members that are a majority need no recovery, which would lose what one of them alone has.
+fn check_majority(found: &[Value]) -> Result<()> {
+    let newest = found.iter().max_by_key(|directory| place(directory));
+    let members = newest
+        .and_then(|directory| directory["members"].as_array())
+        .into_iter()
+        .flatten();
+    let voters: Vec<&Value> = members
+        .filter(|member| member["role"] == 0)
+        .map(|member| &member["id"])
+        .collect();
+    let here = voters
+        .iter()
+        .filter(|id| found.iter().any(|directory| directory["node"]["id"] == ***id))
+        .count();
+    if found.len() > 1 && here > voters.len() / 2 {
+        return Err(Failure::new(format!(
+            "these are {here} of the cluster's {} voters, which is a majority. What to do: start them, and the cluster goes on \
+             without a loss. If one of them does not start, leave its directory out",
+            voters.len()
+        )));
+    }
+    Ok(())
+}
+
+/// The position that decides which directory has the newest log.
+fn place(directory: &Value) -> (Option<u64>, Option<u64>) {
+    (directory["last_term"].as_u64(), directory["last_index"].as_u64())
+}
+
+fn plan(options: &Recover, mut found: Vec<Value>) -> Result<Plan> {
+    // Of equals the first one that was named.
+    let newest = (0..found.len()).rev().max_by_key(|n| place(&found[*n])).unwrap_or(0);
+    let base = found.remove(newest);
+    if doctor::is_damaged(&base) {
+        return Err(Failure::new(format!(
+            "{} has the newest log, and is damaged. What to do: see dqlitepy doctor {}, and leave it out if another \
+             directory is to be used",
+            text(&base["directory"]),
+            text(&base["directory"])
+        )));
+    }
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |now| now.as_secs());
+    let absolute = |directory: &Value| {
+        let name = text(&directory["directory"]);
+        fs::canonicalize(&name).map_err(|error| Failure::new(format!("{name}: {error}")))
+    };
+    let kept = found.iter().map(|directory| directory["node"]["id"].clone()).collect();
+    let others = found.iter().map(absolute).collect::<Result<Vec<_>>>()?;
+    let path = absolute(&base)?;
+    let copy = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        path.with_file_name(format!("{name}.before-recover-{now}"))
+    };
+    let before = text(&base["node"]["address"]);
+    Ok(Plan {
+        copies: std::iter::once(&path).chain(&others).map(copy).collect(),
+        id: base["node"]["id"].as_u64().unwrap_or(0),
+        address: options.address.clone().unwrap_or_else(|| before.clone()),
+        before,
+        base: path,
+        found: base,
+        kept,
+        others,
+    })
+}
+
+impl Plan {
+    fn explain(&self) -> String {
+        let kept = |id: &Value| *id == self.id || self.kept.iter().any(|kept| id == kept);
+        let members = self.found["members"].as_array().into_iter().flatten();
+        let lost: Vec<String> = members
+            .filter(|member| !kept(&member["id"]))
+            .map(|member| text(&member["address"]))
+            .collect();
+        let mut lines = vec![
+            format!(
+                "{} has the newest log: entry {} of term {}.",
+                self.base.display(),
+                self.found["last_index"],
+                self.found["last_term"]
+            ),
+            format!("  1. It is copied to {}.", self.copies[0].display()),
+            format!(
+                "  2. Node {} at {} becomes the only member of its cluster.",
+                self.id, self.address
+            ),
+        ];
+        for (n, (other, copy)) in self.others.iter().zip(&self.copies[1..]).enumerate() {
+            lines.push(format!(
+                "  {}. {} moves to {}, so that its node starts empty and joins. Its certificates stay.",
+                n + 3,
+                other.display(),
+                copy.display()
+            ));
+        }
+        if !lost.is_empty() {
+            lines.push(format!(
+                "Writes that only {} had are lost, and no node may be started with such old data again.",
+                lost.join(" and ")
+            ));
+        }
+        if self.before != self.address {
+            lines.push(format!(
+                "The node's address changes from {} to {}.",
+                self.before, self.address
+            ));
+        }
+        lines.join("\n")
+    }
+
+    fn carry_out(&self) -> Result<()> {
+        copy(&self.base, &self.copies[0])?;
+        let name = self
+            .base
+            .to_str()
+            .ok_or_else(|| Failure::new("the directory's name is not UTF-8"))?;
+        let node = Node::new(self.id, &self.address, name, &[])?;
+        if self.address == self.before
+            && let Some(loopback) = loopback_instead_of(&self.address)
+        {
+            node.set_bind_address(&loopback)?;
+        }
+        node.recover()?;
+        node.stop()?;
+        for (other, copy) in self.others.iter().zip(&self.copies[1..]) {
+            let moved = fs::rename(other, copy);
+            moved.map_err(|error| {
+                Failure::new(format!(
+                    "node {} is the only member of its cluster now, but moving {} away failed: {error}. What to do: move it \
+                     before its node starts",
+                    self.id,
+                    other.display()
+                ))
+            })?;
+            restore_certificates(copy, other).map_err(|error| {
+                Failure::new(format!(
+                    "node {} is the only member of its cluster now, but copying the certificates from {} back to {} failed: \
+                     {error}. What to do: copy them before its node starts",
+                    self.id,
+                    copy.display(),
+                    other.display()
+                ))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn next_steps(&self) -> String {
+        let mut text = format!(
+            "Node {} is the only member of its cluster now. The former content is in {}.\n\
+             Start it as before, for example:\n  dqlitepy serve {} --address {}\n",
+            self.id,
+            self.copies[0].display(),
+            self.base.display(),
+            self.address
+        );
+        text.push_str(&format!(
+            "Every other member starts with an empty directory and this node in its list:\n  \
+             dqlitepy serve DIR --address ADDRESS --cluster {},ADDRESS --bootstrap never\n",
+            self.address
+        ));
+        text
+    }
+
+    fn as_json(&self, done: bool) -> Value {
+        json!({
+            "done": done,
+            "directory": self.base,
+            "id": self.id,
+            "address": self.address,
+            "last_index": self.found["last_index"],
+            "last_term": self.found["last_term"],
+            "copy": self.copies[0],
+            "emptied": self.others,
+            "emptied_copies": self.copies[1..],
+        })
+    }
+}
+
+/// A free port on loopback, if `address` is not this host's. A directory may be recovered on another host or in another pod.
+fn loopback_instead_of(address: &str) -> Option<String> {
+    let error = TcpListener::bind(address).err()?;
+    let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
+    let free = free.ok().filter(|_| error.kind() != io::ErrorKind::AddrInUse)?;
+    Some(free.to_string())
+}
+
+/// Makes the emptied directory `to` anew if there are certificates among the files that were moved to `from`. Without them
+/// its node would start without TLS.
+fn restore_certificates(from: &Path, to: &Path) -> io::Result<()> {
+    let is_certificate = |file: &fs::DirEntry| {
+        let name = file.file_name().to_string_lossy().into_owned();
+        // The files tls-only and tls-optional say whether the node accepts connections without TLS.
+        name.starts_with("tls-") || [".crt", ".key", ".pem"].iter().any(|ending| name.ends_with(ending))
+    };
+    let mut files = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
+    files.retain(is_certificate);
+    if files.is_empty() {
+        return Ok(());
+    }
+    fs::create_dir(to)?;
+    fs::set_permissions(to, fs::metadata(from)?.permissions())?;
+    copy_owner(from, to)?;
+    for file in files {
+        let target = to.join(file.file_name());
+        if file.file_type()?.is_symlink() {
+            symlink(fs::read_link(file.path())?, &target)?;
+        } else {
+            fs::copy(file.path(), &target)?;
+            fs::File::open(&target)?.sync_all()?;
+        }
+        copy_owner(&file.path(), &target)?;
+    }
+    fs::File::open(to)?.sync_all()
+}
+
+/// Root may recover the directories of a service's user. Other users cannot give files away, and need not.
+fn copy_owner(from: &Path, to: &Path) -> io::Result<()> {
+    let original = fs::symlink_metadata(from)?;
+    match lchown(to, Some(original.uid()), Some(original.gid())) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        done => done,
+    }
+}
+
+/// Copies a data directory. The copy gets its name when it is complete.
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    let unfinished = to.with_extension("part");
+    let copied = copy_files(from, &unfinished).and_then(|()| fs::rename(&unfinished, to));
+    copied.map_err(|error| {
+        let _ = fs::remove_dir_all(&unfinished);
+        Failure::new(format!(
+            "copying {} to {}: {error}; nothing was changed",
+            from.display(),
+            to.display()
+        ))
+    })
+}
+
+fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    fs::set_permissions(to, fs::metadata(from)?.permissions())?;
+    let files = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
+    let size = |file: &fs::DirEntry| file.metadata().map_or(0, |found| found.len());
+    let total = files.iter().map(size).sum();
+    let bar = Bar::new("copy", Unit::Bytes);
+    let mut done = 0;
+    for file in files {
+        let target = to.join(file.file_name());
+        fs::copy(file.path(), &target)?;
+        fs::File::open(&target)?.sync_all()?;
+        done += size(&file);
+        if !bar.update(done, total) {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+    }
+    fs::File::open(to)?.sync_all()
+}

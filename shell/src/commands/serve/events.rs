@@ -1,0 +1,52 @@
+//! Wakes the main thread of `serve` when a signal comes or the library logs an error.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
+
+use dqlitepy::{LogLevel, set_log_callback};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+
+use super::service::Service;
+use crate::failure::{Failure, Result};
+use crate::terminal::say;
+
+/// The first signal asks the service to stop. The second one ends the process, whatever it is doing.
+pub(super) fn listen(service: Arc<Service>) -> Result<Receiver<()>> {
+    let failed = |error: std::io::Error| Failure::new(format!("listening for signals: {error}"));
+    let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(failed)?;
+    let (sender, events) = mpsc::channel();
+    // The main thread may have stopped listening.
+    let wake = move || sender.send(()).unwrap_or_default();
+    let wake_after_error = wake.clone();
+    set_log_callback(move |level, message| {
+        say(name(level), message);
+        if level == LogLevel::Error {
+            wake_after_error();
+        }
+    })?;
+    let listener = move || {
+        for (n, signal) in signals.forever().enumerate() {
+            if n > 0 {
+                std::process::exit(128 + signal);
+            }
+            service.begin_stopping();
+            wake();
+        }
+    };
+    thread::Builder::new()
+        .name("signals".to_owned())
+        .spawn(listener)
+        .map_err(failed)?;
+    Ok(events)
+}
+
+fn name(level: LogLevel) -> &'static str {
+    match level {
+        LogLevel::Debug => "debug",
+        LogLevel::Info => "info",
+        LogLevel::Warn => "warning",
+        LogLevel::Error => "error",
+    }
+}

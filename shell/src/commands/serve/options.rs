@@ -1,0 +1,69 @@
+//! The options of `dqlitepy serve`.
+
+use clap::{Args, ValueEnum};
+use dqlitepy::Bootstrap;
+
+#[derive(Args, Debug)]
+pub(crate) struct Serve {
+    /// The node's data directory, created if it is missing
+    #[arg(value_name = "DIR", env = "DQLITEPY_DIR")]
+    pub(crate) directory: String,
+    /// Address at which other nodes and clients reach this node ("10.0.0.1:9001") [default: the one that the directory knows]
+    #[arg(long, env = "DQLITEPY_ADDRESS")]
+    pub(crate) address: Option<String>,
+    /// The members of a new cluster, or of one to join: the same list for each of them
+    #[arg(long, value_name = "ADDRESSES", env = "DQLITEPY_CLUSTER", default_value = "")]
+    pub(crate) cluster: String,
+    /// When a node with an empty directory creates a cluster; use "unanimous" on several hosts
+    #[arg(long, value_name = "MODE", env = "DQLITEPY_BOOTSTRAP", default_value = "auto")]
+    pub(crate) bootstrap: BootstrapMode,
+    /// Join only the cluster with this id, and refuse data of any other one
+    #[arg(long, value_name = "ID", env = "DQLITEPY_CLUSTER_ID")]
+    pub(crate) cluster_id: Option<String>,
+    /// Address to listen on, if it is another one
+    #[arg(long, value_name = "ADDRESS", env = "DQLITEPY_BIND")]
+    pub(crate) bind: Option<String>,
+    /// The node's id [default: the one generated from its address]
+    #[arg(long, env = "DQLITEPY_ID")]
+    pub(crate) id: Option<u64>,
+    /// How many members vote; the same for each of them [default: 3]
+    #[arg(long, env = "DQLITEPY_VOTERS")]
+    pub(crate) voters: Option<u32>,
+    /// How many further members hold the data; the same for each of them [default: 3]
+    #[arg(long, env = "DQLITEPY_STANDBYS")]
+    pub(crate) standbys: Option<u32>,
+    /// Nodes that can fail together have the same number [default: 0]
+    #[arg(long, env = "DQLITEPY_FAILURE_DOMAIN")]
+    pub(crate) failure_domain: Option<u64>,
+    /// Memory limit of the node in MiB [default: that of the cgroup]
+    #[arg(long, value_name = "MIB", env = "DQLITEPY_MEMORY_LIMIT_MB")]
+    pub(crate) memory_limit_mb: Option<u64>,
+    /// Serve /metrics, /livez, /healthz and /readyz by HTTP: a port, which listens on loopback only, or an address
+    #[arg(long, value_name = "PORT", env = "DQLITEPY_HTTP")]
+    pub(crate) http: Option<String>,
+    #[command(flatten)]
+    pub(crate) backup: crate::commands::backup::NodeOptions,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum BootstrapMode {
+    /// The first node of the list does, unless another one answers that it belongs to a cluster
+    Auto,
+    /// The first node of the list does, when all others have answered that they are empty
+    Unanimous,
+    /// This node never does
+    Never,
+    /// This node does, wherever it stands in the list, unless another one answers that it belongs to a cluster
+    Force,
+}
+
+impl From<BootstrapMode> for Bootstrap {
+    fn from(mode: BootstrapMode) -> Self {
+        match mode {
+            BootstrapMode::Auto => Self::Auto,
+            BootstrapMode::Unanimous => Self::Unanimous,
+            BootstrapMode::Never => Self::Never,
+            BootstrapMode::Force => Self::Force,
+        }
+    }
+}

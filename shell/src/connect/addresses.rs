@@ -1,0 +1,36 @@
+//! Turns the CLUSTER argument into addresses.
+
+use std::path::Path;
+
+use super::arguments::Connect;
+use super::certificate::choose_certificate;
+use super::marker::Marker;
+use super::session::Connection;
+use crate::failure::{Failure, Result};
+
+/// Prepares connections to a cluster. The result are the addresses that the argument stands for: itself, or what a data
+/// directory, a cluster.yaml or a marker names.
+pub(crate) fn prepare(cluster: &str, options: &Connect) -> Result<String> {
+    if let Some(marker) = Marker::read(cluster) {
+        return marker?.prepare(options);
+    }
+    let path = Path::new(cluster);
+    let (addresses, dir) = if path.exists() {
+        let dir = if path.is_dir() { Some(path) } else { path.parent() };
+        (dqlitepy::directory_addresses(cluster)?.join(","), dir)
+    } else if cluster.contains('/') {
+        return Err(Failure::new(format!("there is no file or directory {cluster}")));
+    } else {
+        (cluster.to_owned(), None)
+    };
+    choose_certificate(options, dir, &addresses)?;
+    Ok(addresses)
+}
+
+/// Calls `prepare`, and adds the timeout of the options or else `default_seconds`.
+pub(crate) fn connection(cluster: &str, options: &Connect, default_seconds: u32) -> Result<Connection> {
+    Ok(Connection {
+        addresses: prepare(cluster, options)?,
+        timeout_ms: options.timeout_ms(default_seconds),
+    })
+}

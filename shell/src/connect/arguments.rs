@@ -1,0 +1,46 @@
+//! Command-line arguments that several commands share.
+
+use clap::Args;
+
+/// How to reach a cluster.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct Connect {
+    /// Seconds that a statement may take, or a command about the cluster [default: 600, or 10]
+    #[arg(long, value_name = "SECONDS", help_heading = "Connection")]
+    pub(crate) timeout: Option<u32>,
+    /// This program's certificate, for a cluster with TLS [default: as DQLITEPY_TLS_CERT names it]
+    #[arg(long, value_name = "FILE", help_heading = "Connection", requires = "key")]
+    pub(crate) cert: Option<String>,
+    /// The key of the certificate
+    #[arg(long, value_name = "FILE", help_heading = "Connection", requires = "cert")]
+    pub(crate) key: Option<String>,
+    /// The authorities that the cluster's certificates are signed by [default: those in --cert]
+    #[arg(long, value_name = "FILE", help_heading = "Connection", requires = "cert")]
+    pub(crate) ca: Option<String>,
+}
+
+impl Connect {
+    /// In milliseconds.
+    pub(crate) fn timeout_ms(&self, default_seconds: u32) -> u32 {
+        self.timeout.unwrap_or(default_seconds).max(1).saturating_mul(1000)
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Cluster {
+    /// Addresses of members, a node's data directory, a cluster.yaml, or a marker
+    #[arg(value_name = "CLUSTER")]
+    pub(crate) addresses: String,
+    /// Write JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) connect: Connect,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Confirm {
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(crate) yes: bool,
+}

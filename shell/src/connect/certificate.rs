@@ -1,0 +1,46 @@
+//! Chooses the certificate that the program's connections use.
+
+use std::env;
+use std::path::Path;
+
+use dqlitepy::Tls;
+
+use super::arguments::Connect;
+use super::session::client;
+use crate::failure::{Failure, Result};
+
+pub(crate) const CERTIFICATE: &str = "cluster.crt";
+pub(crate) const KEY: &str = "cluster.key";
+/// How long to wait for the members to say whether they need TLS.
+const PROBE_MS: u32 = 2000;
+
+/// Uses the certificate of the options, or else of the environment, or else of the data directory `dir` if it has one.
+pub(super) fn choose_certificate(options: &Connect, dir: Option<&Path>, addresses: &str) -> Result<()> {
+    if let (Some(certificate), Some(key)) = (&options.cert, &options.key) {
+        return set_tls(certificate, key, options.ca.as_deref());
+    }
+    let Some(dir) = dir.filter(|_| env::var_os("DQLITEPY_TLS_CERT").is_none_or(|value| value.is_empty())) else {
+        return Ok(());
+    };
+    let (certificate, key) = (dir.join(CERTIFICATE), dir.join(KEY));
+    if !certificate.exists() {
+        return Ok(());
+    }
+    // While a cluster moves to TLS, some members do not speak it yet, and all accept connections without it.
+    if !dir.join("tls-only").exists() {
+        let plain = client(addresses, PROBE_MS)?.leader();
+        if !plain.is_err_and(|error| error.to_string().contains("TLS")) {
+            return Ok(());
+        }
+    }
+    set_tls(&certificate.to_string_lossy(), &key.to_string_lossy(), None).map_err(|failure| {
+        Failure::new(format!(
+            "{failure}. What to do: run this as the node's user, or name another certificate with --cert and --key"
+        ))
+    })
+}
+
+/// Sets the certificate that all later connections use.
+pub(crate) fn set_tls(certificate: &str, key: &str, pool: Option<&str>) -> Result<()> {
+    Ok(dqlitepy::set_default_tls(Some(&Tls::new(certificate, key, pool)?))?)
+}

@@ -1,0 +1,41 @@
+//! Replaces a database with a SQLite file, and keeps a safety copy.
+
+use std::fs;
+use std::path::Path;
+
+use dqlitepy::RestoreMode;
+
+use super::session::{Connection, open};
+use crate::failure::Result;
+use crate::terminal::{Bar, Running, Unit};
+
+/// Bytes of the largest file that replaces a database in one commit.
+const LARGEST_ATOMIC: u64 = 480 << 20;
+
+/// Replaces a database by a SQLite file. Returns the name of the safety copy, unless the database had no tables.
+pub(crate) fn replace(connection: &Connection, database: &str, path: &str) -> Result<Option<String>> {
+    let session = open(connection, database, true)?;
+    let copy = copy_name(database);
+    if fs::metadata(path).is_ok_and(|file| file.len() > LARGEST_ATOMIC) {
+        eprintln!(
+            "The file is larger than 480 MiB, so other sessions see an empty database until the restore is done."
+        );
+    }
+    let _running = Running::session(&session);
+    let bar = Bar::new("restore", Unit::Bytes);
+    let mode = RestoreMode::ReplaceAnySize {
+        safety_copy: Path::new(&copy),
+    };
+    session.restore_with(path, mode, |done, total| bar.update(done, total))?;
+    Ok(Path::new(&copy).exists().then_some(copy))
+}
+
+/// A name in the working directory that no file has: an earlier safety copy may be the only copy of its data.
+pub(crate) fn copy_name(database: &str) -> String {
+    let first = format!("{database}.before-restore");
+    let numbered = (2..100_000).map(|number| format!("{first}.{number}"));
+    let mut names = std::iter::once(first.clone()).chain(numbered);
+    // The library refuses a name that exists.
+    let unused = names.find(|name| fs::symlink_metadata(name).is_err());
+    unused.unwrap_or_else(|| first.clone())
+}

@@ -1,0 +1,84 @@
+//! Opening a database of a cluster.
+
+use std::time::Duration;
+
+use dqlitepy::{Client, Connection as Session, DefaultTimeout};
+
+use crate::failure::{Failure, Result};
+
+/// How long to look for a leader: an election takes up to 6 s.
+const PATIENCE_MS: u32 = 10_000;
+
+/// How to reach a cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct Connection {
+    pub(crate) addresses: String,
+    /// How long a statement may take, in milliseconds.
+    pub(crate) timeout_ms: u32,
+}
+
+pub(crate) fn milliseconds(count: u32) -> Duration {
+    Duration::from_millis(count.into())
+}
+
+/// Returns a client whose calls take `timeout_ms` at most. `addresses` are separated by commas.
+pub(crate) fn client(addresses: &str, timeout_ms: u32) -> Result<Client> {
+    let client = Client::new(&[addresses])?;
+    client.set_timeout(milliseconds(timeout_ms))?;
+    Ok(client)
+}
+
+/// Opens a database within `timeout_ms`, and creates it if it does not exist.
+pub(crate) fn session(addresses: &str, database: &str, timeout_ms: u32) -> Result<Session> {
+    dqlitepy::set_default_timeout(DefaultTimeout::Calls, milliseconds(timeout_ms))?;
+    Ok(Session::open(&[addresses], database)?)
+}
+
+/// Returns all rows of a short result as texts. NULL is empty.
+pub(crate) fn text_rows(session: &Session, sql: &str) -> Result<Vec<Vec<String>>> {
+    let (mut rows, mut table) = (session.query(sql, &[])?, Vec::new());
+    while let Some(row) = rows.next_row()? {
+        table.push(row.values().iter().map(ToString::to_string).collect());
+    }
+    rows.close()?;
+    Ok(table)
+}
+
+/// Opens a database. One that does not exist is an error unless `create` is set: a mistyped name would look empty.
+pub(crate) fn open(connection: &Connection, database: &str, create: bool) -> Result<Session> {
+    let session = session(&connection.addresses, database, PATIENCE_MS.min(connection.timeout_ms))?;
+    session.set_timeout(milliseconds(connection.timeout_ms))?;
+    if !create && !exists(&session)? {
+        let names = names(&session).unwrap_or_default();
+        let names: Vec<String> = names.into_iter().filter(|name| name != database).collect();
+        let known = if names.is_empty() {
+            String::new()
+        } else {
+            format!("; there are {}", names.join(", "))
+        };
+        return Err(Failure::new(format!(
+            "there is no database {database} in this cluster{known}. What to do: check the name, or say --create"
+        )));
+    }
+    Ok(session)
+}
+
+/// The databases that the leader has, if it says so.
+fn names(session: &Session) -> Result<Vec<String>> {
+    let leader = session.leader()?;
+    let status = client(&leader, 5000)?.status(&leader)?;
+    let databases = status["databases"].as_array().into_iter().flatten();
+    Ok(databases
+        .filter_map(|database| Some(database["name"].as_str()?.to_owned()))
+        .collect())
+}
+
+/// Opening a name is enough for the engine to have a database of it. One that was ever written to has one of these numbers.
+fn exists(session: &Session) -> Result<bool> {
+    for pragma in ["schema_version", "user_version", "application_id"] {
+        if text_rows(session, &format!("PRAGMA {pragma}"))?.concat().concat() != "0" {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

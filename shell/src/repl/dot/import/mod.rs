@@ -1,0 +1,144 @@
+//! `.import` loads a file of separated values. It reads the whole file before the first write, so an error of format changes nothing.
+
+mod dialect;
+mod encoding;
+mod header;
+mod input;
+mod insert;
+mod records;
+mod request;
+
+use super::schema::text;
+use crate::failure::{Failure, Result};
+use crate::output::quoted_identifier;
+use crate::repl::shell::Shell;
+use crate::terminal::{Running, warn};
+use header::Layout;
+use input::Input;
+use insert::Inserter;
+use records::{Dialect, Records};
+use request::Request;
+
+pub(super) fn import(shell: &mut Shell, words: &[String]) -> Result<()> {
+    let request = Request::parse(words, &shell.format.separators.0)?;
+    let (path, table, session) = (&request.path, &request.table, &shell.session);
+    let mut input = Input::open(path)?;
+    let _running = Running::session(session);
+    let existing = shell.texts(&format!("SELECT name FROM pragma_table_info({})", text(table)))?;
+    let (dialect, layout) = examine(&mut input, &request, &existing).map_err(|failure| {
+        let joint = if failure.message.starts_with("line ") { "," } else { ":" };
+        Failure {
+            message: format!("{path}{joint} {failure}; nothing was imported"),
+            ..failure
+        }
+    })?;
+    if existing.is_empty() {
+        let names = layout.columns.iter().flatten();
+        let list: Vec<String> = names.map(|name| format!("{} TEXT", quoted_identifier(name))).collect();
+        session.execute_batch(&format!(
+            "CREATE TABLE {}(\n{})",
+            quoted_identifier(table),
+            list.join(", ")
+        ))?;
+    }
+    let is_inside = session.in_transaction();
+    let mut inserter = Inserter::new(session, path, table, &layout);
+    let outcome = Records::open(&input, dialect, layout.skip).and_then(|records| inserter.run(records, input.size));
+    let Inserter {
+        kept,
+        refused,
+        last_line,
+        ..
+    } = inserter;
+    let fate = if is_inside { " in the transaction" } else { "" };
+    match outcome {
+        Ok(()) if refused == 0 => Ok(()),
+        Ok(()) => Err(Failure::new(format!(
+            "{path}: {refused} rows were refused, for the reasons above; the other {kept} were imported{fate}"
+        ))),
+        Err(failure) if is_inside => Err(Failure {
+            message: format!("{path}: {failure}; {kept} rows were imported{fate}, up to line {last_line}"),
+            ..failure
+        }),
+        Err(failure) => Err(Failure {
+            message: format!(
+                "{path}: {failure}; {kept} rows were imported and stay, up to line {last_line}. To continue after them: \
+                 --skip {last_line}{}",
+                options_to_continue(&request, dialect, &layout, &existing)
+            ),
+            ..failure
+        }),
+    }
+}
+
+/// Checks the file and reports what was detected. `existing` are the table's columns; none if there is no such table.
+fn examine(input: &mut Input, request: &Request, existing: &[String]) -> Result<(Dialect, Layout)> {
+    let mut notes = Vec::new();
+    input.choose_encoding(request.encoding, &mut notes)?;
+    let columns = given_columns(request, existing, &mut notes);
+    let survey = dialect::survey(input, request, columns.as_ref().map(Vec::len), &mut notes)?;
+    let layout = match columns {
+        Some(columns) => header::for_columns(&survey, request, columns, &mut notes),
+        None => header::for_new_table(&survey, request, &mut notes)?,
+    };
+    if survey.empty_rows > 0 {
+        notes.push(format!(
+            "lines with only separators become rows of empty texts: {}",
+            survey.empty_rows
+        ));
+    }
+    for note in notes {
+        warn(&format!("{}: {note}", request.path));
+    }
+    Ok((survey.dialect, layout))
+}
+
+/// The column of each field according to `--columns` and the table; None if the header has to name them.
+fn given_columns(request: &Request, existing: &[String], notes: &mut Vec<String>) -> Option<Vec<Option<String>>> {
+    let all = |names: Vec<String>| (!names.is_empty()).then(|| names.into_iter().map(Some).collect());
+    let Some(names) = &request.columns else {
+        return all(existing.to_vec());
+    };
+    if existing.is_empty() {
+        return all(header::distinct(names));
+    }
+    let find = |name: &String| {
+        existing
+            .iter()
+            .find(|column| column.eq_ignore_ascii_case(name))
+            .cloned()
+    };
+    let columns: Vec<Option<String>> = header::distinct(names).iter().map(find).collect();
+    let is_known = |(name, column): (&String, &Option<String>)| name.is_empty() || column.is_some();
+    if names.iter().zip(&columns).all(is_known) && columns.iter().any(Option::is_some) {
+        return Some(columns);
+    }
+    notes.push(format!(
+        "{} has other columns than --columns names, so they are filled in their order",
+        request.table
+    ));
+    all(existing.to_vec())
+}
+
+/// The options that replace what was detected in the lines that a second run skips.
+fn options_to_continue(request: &Request, dialect: Dialect, layout: &Layout, existing: &[String]) -> String {
+    let mut options = String::new();
+    if dialect.separator != request.usual_separator {
+        options.push_str(&format!(" --separator {}", dialect::name(dialect.separator)));
+    }
+    if !dialect.quotes {
+        options.push_str(" --quote none");
+    }
+    let names: Vec<&str> = layout
+        .columns
+        .iter()
+        .map(|name| name.as_deref().unwrap_or(""))
+        .collect();
+    if layout.columns.contains(&None) || (!existing.is_empty() && names != existing) {
+        options.push_str(&format!(" --columns {:?}", names.join(",")));
+    }
+    if request.header {
+        options.push_str(", without --header");
+    }
+    options
+}

@@ -1,0 +1,172 @@
+//! One open database, and how its rows are to be written: what SQL and dot commands work on.
+
+use std::io;
+use std::time::Instant;
+
+use dqlitepy::{Connection as Session, InterruptHandle, Rows};
+
+use crate::connect::{Connection, text_rows};
+use crate::failure::{Failure, Result, output_failed};
+use crate::output::{Format, Mode, Printer};
+use crate::repl::applied::Applied;
+use crate::sql::words;
+use crate::terminal::{Running, Sink, is_interactive, is_interrupted};
+
+pub(crate) struct Shell {
+    pub(crate) connection: Connection,
+    pub(crate) database: String,
+    pub(crate) session: Session,
+    pub(crate) format: Format,
+    /// The destination of all output (.output), and that of the next command's (.once).
+    pub(crate) output: Option<Sink>,
+    pub(crate) once: Option<Sink>,
+    pub(crate) timer: bool,
+    pub(crate) changes: bool,
+    pub(crate) echo: bool,
+    /// Whether a script ends at its first error.
+    pub(crate) bail: bool,
+    /// Scripts that are being read by scripts.
+    pub(crate) depth: usize,
+    /// Something failed without ending the script.
+    pub(crate) failed: bool,
+    pub(crate) applied: Applied,
+    pub(crate) readonly: bool,
+    /// The session of the last .await, and the version of the database that it saw.
+    pub(crate) awaited: Option<(InterruptHandle, u64)>,
+}
+
+impl Shell {
+    pub(crate) fn new(connection: Connection, database: &str, session: Session) -> Self {
+        let mut format = Format::new();
+        if is_interactive() {
+            format.set_mode(Mode::Box);
+            format.wrap = 80;
+            "NULL".clone_into(&mut format.null);
+        }
+        Self {
+            connection,
+            database: database.to_owned(),
+            session,
+            format,
+            output: None,
+            once: None,
+            timer: false,
+            changes: false,
+            echo: false,
+            bail: true,
+            depth: 0,
+            failed: false,
+            applied: Applied::default(),
+            readonly: false,
+            awaited: None,
+        }
+    }
+
+    /// Runs one statement and writes its rows.
+    pub(crate) fn statement(&mut self, sql: &str) -> Result<()> {
+        let began = Instant::now();
+        if self.readonly {
+            self.forbid_writes(sql)?;
+        }
+        self.write(|session, format, sink| {
+            let _running = Running::statement(session).ok_or_else(Failure::interrupted)?;
+            if !may_have_rows(sql) {
+                return Ok(session.execute_batch(sql)?);
+            }
+            let mut rows = session.query(sql, &[])?;
+            print(&mut rows, format, sink)?;
+            Ok(rows.close()?)
+        })?;
+        if self.changes {
+            self.report_changes()?;
+        }
+        if self.timer {
+            println!("Run Time: real {:.3}", began.elapsed().as_secs_f64());
+        }
+        Ok(())
+    }
+
+    /// Makes the leader refuse changes. This is repeated before every statement, because a new connection lacks the setting.
+    fn forbid_writes(&self, sql: &str) -> Result<()> {
+        let mut words = words(sql).skip_while(|word| ["EXPLAIN", "QUERY", "PLAN"].contains(&word.as_str()));
+        if words.next().as_deref() == Some("PRAGMA") && words.skip_while(|word| word != "QUERY_ONLY").count() > 1 {
+            self.check_writable("PRAGMA query_only")?;
+        }
+        // A transaction does not outlive its connection.
+        if self.session.in_transaction() {
+            return Ok(());
+        }
+        let _running = Running::session(&self.session);
+        Ok(self.session.execute_batch("PRAGMA query_only = ON")?)
+    }
+
+    /// Refuses a command that changes something, if the program was started with --readonly.
+    pub(crate) fn check_writable(&self, command: &str) -> Result<()> {
+        match self.readonly {
+            true => Err(Failure::new(format!("{command} is not allowed with --readonly"))),
+            false => Ok(()),
+        }
+    }
+
+    fn report_changes(&mut self) -> Result<()> {
+        let text = self.texts("SELECT 'changes: ' || changes() || '   total_changes: ' || total_changes()")?;
+        self.write_text(&format!("{}\n", text.join("")))
+    }
+
+    /// Hands out where output goes now. A file gets its name only if all went well.
+    pub(crate) fn write<T>(&mut self, write: impl FnOnce(&Session, &Format, &mut Sink) -> Result<T>) -> Result<T> {
+        let stays = self.once.is_none() && self.output.is_some();
+        let sink = self.once.take().or_else(|| self.output.take());
+        let mut sink = sink.unwrap_or_else(Sink::standard);
+        let format = Format {
+            terminal: sink.is_terminal(),
+            ..self.format.clone()
+        };
+        let written = write(&self.session, &format, &mut sink);
+        if stays {
+            self.output = Some(sink);
+            return written;
+        }
+        let finished = sink.finish(written.is_ok()).map_err(|error| output_failed(&error));
+        written.and_then(|value| finished.map(|()| value))
+    }
+
+    pub(crate) fn write_text(&mut self, text: &str) -> Result<()> {
+        self.write(|_, _, sink| io::Write::write_all(sink, text.as_bytes()).map_err(|error| output_failed(&error)))
+    }
+
+    /// The first column of a short result, as texts.
+    pub(crate) fn texts(&self, sql: &str) -> Result<Vec<String>> {
+        let rows = text_rows(&self.session, sql)?;
+        Ok(rows.into_iter().filter_map(|row| row.into_iter().next()).collect())
+    }
+}
+
+/// Whether a statement may have rows. Those that cannot cost a third of the round trips, which counts in long scripts.
+fn may_have_rows(sql: &str) -> bool {
+    !only_changes_rows(sql) && !begins_with(sql, &["BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT", "RELEASE"])
+}
+
+/// Whether a statement changes rows and returns none.
+pub(crate) fn only_changes_rows(sql: &str) -> bool {
+    let is_returning = |part: &[u8]| part[0] | 0x20 == b'r' && part.eq_ignore_ascii_case(b"returning");
+    begins_with(sql, &["INSERT", "REPLACE", "UPDATE", "DELETE"]) && !sql.as_bytes().windows(9).any(is_returning)
+}
+
+fn begins_with(sql: &str, verbs: &[&str]) -> bool {
+    let word = sql.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
+    verbs.iter().any(|verb| verb.eq_ignore_ascii_case(word))
+}
+
+/// Writes all rows. Where there are no columns they are only read to their end, which makes a change certain.
+fn print(rows: &mut Rows<'_>, format: &Format, sink: &mut Sink) -> Result<()> {
+    let names = rows.column_names().to_vec();
+    let mut printer = Printer::new(format, sink, &names);
+    while let Some(row) = rows.next_row()? {
+        printer.row(row.values()).map_err(|error| output_failed(&error))?;
+        if is_interrupted() {
+            return Err(Failure::interrupted());
+        }
+    }
+    printer.finish().map_err(|error| output_failed(&error))
+}
