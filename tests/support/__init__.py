@@ -4,6 +4,7 @@
     network.py       addresses: on the loopback network, or in network namespaces with faults
     waiting.py       waiting for a condition
     harness.py       a cluster of processes on either network; worker.py is the program of each process
+    settling.py      the conditions of `Cluster.settle`, which tests call before each fault
     program.py       the command-line program, and members that it runs
     nodes.py         nodes in the test's own process
     interpreters.py  Python code in another process

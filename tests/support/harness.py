@@ -2,7 +2,7 @@
 
     with voters(tmp_path, 3, network_latency_ms=20) as cluster:
         db = cluster.connect("app.db")      # the driver that ships; on the loopback network only
-        leader = cluster.leader()           # a Node; cluster[1] is the first
+        leader = cluster.settle()           # before each fault; a Node, and cluster[1] is the first
         leader.kill()
         leader.start()
 
@@ -23,7 +23,7 @@ import threading
 import time
 from pathlib import Path
 
-from . import checkers
+from . import checkers, settling
 from .network import Loopback
 from .paths import LIBRARY
 from .waiting import BUSY, wait_until
@@ -255,6 +255,13 @@ class Node:
         """The log of its present process."""
         return self.worker.log.read_bytes()[self.worker.log_start :].decode(errors="replace")
 
+    def ask_for_commit(self):
+        """A readiness probe makes the leader say what is committed. Otherwise it does so with its next entry or tick."""
+        self.worker.call("probe")
+
+    def targets(self):
+        return settling.Targets(self.options.get("voters", 3), self.options.get("standbys", 3))
+
     def wipe(self):
         shutil.rmtree(self.dir)
 
@@ -345,6 +352,49 @@ class Cluster:
         wait_until(lambda: [role for _, role in self.members().values()].count(0) == count, 30, self.members)
         return self
 
+    def settle(self, without=(), roles=True, seconds=30.0):
+        """Waits until the roles are assigned, all copies agree on leader and term, and each has applied what is committed.
+
+        Returns the leader. Nodes without a process and paused ones are left out, and so are those in `without`: name there
+        the nodes that are stopped, cut off or no members. `roles=False` accepts any roles, for tests that assign them.
+        """
+        nodes = [node for node in self.nodes if node.alive and not node.worker.stopped and node not in without]
+        listed = ",".join(node.address for node in nodes)
+        progress, obstacle = settling.Progress(), None
+
+        def obstacle_under(leader):
+            reply = self.watch("cluster", listed)
+            if reply.code != OK:
+                return str(reply)
+            members = {member["address"]: member for member in reply.value}
+            if strangers := [node for node in nodes if node.address not in members]:
+                return f"{strangers} are not among the members {reply.value}"
+            assigned = [members[node.address]["role"] for node in nodes]
+            if roles and (missing := settling.missing_role(assigned, len(members), leader.targets())):
+                return missing
+            statuses = {}
+            for node, role in zip(nodes, assigned):
+                if role != settling.SPARE:
+                    reply = self.watch("status", listed, address=node.address)
+                    if reply.code != OK:
+                        return str(reply)
+                    statuses[members[node.address]["id"]] = reply.value
+                    if reply.value["applied_index"] != reply.value["last_index"]:
+                        node.ask_for_commit()
+            return progress.lag(members[leader.address]["id"], statuses)
+
+        def settled():
+            nonlocal obstacle
+            leader = self.find_leader(listed)
+            obstacle = obstacle_under(leader) if leader in nodes else f"none of {nodes} leads"
+            return None if obstacle else leader
+
+        return wait_until(settled, seconds, lambda: f"the cluster settles: {obstacle}")
+
+    def status(self, node):
+        """What the node reports of itself: leader, term, last_index, applied_index and more (dqlitepy_client_status)."""
+        return self.watch("status", address=node.address).ok()
+
     def make_leader(self, node):
         """On a busy machine a transfer may fail, or the lead may go elsewhere meanwhile."""
 
@@ -426,10 +476,11 @@ class Cluster:
 
 
 def voters(work, size=3, **options):
-    """A running cluster on the loopback network in which all vote, for a with statement."""
+    """A settled cluster on the loopback network, for a with statement."""
     cluster = Cluster(work, size, options)
     try:
-        return cluster.start().wait_for_voters()
+        cluster.start().settle()
+        return cluster
     except BaseException:
         cluster.close()
         raise

@@ -11,6 +11,7 @@ from typing import Any
 
 from .harness import Cluster, Node, Process
 from .paths import PROGRAM
+from .settling import Targets
 from .waiting import BUSY, wait_until
 
 
@@ -34,6 +35,14 @@ class Server(Node):
     def command(self, *words: object) -> list[str]:
         """Returns the arguments that run a command on this member's host."""
         return [*self.cluster.net.enter(self.number), *map(str, words)]
+
+    def ask_for_commit(self) -> None:
+        """The program takes no commands, so it learns what is committed with the leader's next tick."""
+
+    def targets(self) -> Targets:
+        words = self.worker.process.args
+        voters, standbys = (int(words[words.index(flag) + 1]) if flag in words else 3 for flag in ("--voters", "--standbys"))
+        return Targets(voters, standbys)
 
     def environment(self) -> dict[str, str]:
         return dict(os.environ)

@@ -20,6 +20,7 @@ from ctypes import POINTER, byref, c_char_p, c_int, c_int64, c_uint, c_ulonglong
 from pathlib import Path
 
 OK, INTERNAL, SHUTDOWN, STOPPED, UNKNOWN = 0, 8, 6, 7, 101
+PROBE_READY = 2
 
 LIBRARY = ctypes.CDLL(os.environ["DQLITEPY_LIBRARY"])
 HANDLE = c_ulonglong
@@ -57,6 +58,8 @@ client_assign = declare("client_assign", HANDLE, c_ulonglong, c_int)
 client_transfer = declare("client_transfer", HANDLE, c_ulonglong)
 client_leader = declare("client_leader", HANDLE, POINTER(c_void_p))
 client_cluster = declare("client_cluster", HANDLE, POINTER(c_void_p))
+client_status = declare("client_status", HANDLE, c_char_p, POINTER(c_void_p))
+node_probe = declare("node_probe", HANDLE, c_int, POINTER(c_void_p))
 node_metrics = declare("node_metrics", HANDLE, c_int, POINTER(c_void_p))
 generate_node_id = declare("generate_node_id", c_char_p, result=c_ulonglong)
 last_error = declare("last_error", result=c_void_p)
@@ -207,6 +210,11 @@ class Process:
         check(node_metrics(self.nodes[name], 0, byref(text)))
         return json.loads(take_text(text.value))
 
+    def probe(self, name="node"):
+        text = c_void_p()
+        check(node_probe(self.nodes[name], PROBE_READY, byref(text)))
+        return take_text(text.value)
+
     def client(self, addresses, name="client"):
         handle = HANDLE()
         check(client_create(addresses.encode(), byref(handle)))
@@ -223,6 +231,11 @@ class Process:
     def cluster(self, name="client"):
         text = c_void_p()
         check(client_cluster(self.clients[name], byref(text)))
+        return json.loads(take_text(text.value))
+
+    def status(self, address, name="client"):
+        text = c_void_p()
+        check(client_status(self.clients[name], address.encode(), byref(text)))
         return json.loads(take_text(text.value))
 
     def add(self, id, address, name="client"):
