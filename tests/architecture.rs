@@ -1,9 +1,12 @@
-//! Checks the rules of docs/internals/architecture.md: which module may use which, where `unsafe` is allowed, and that every
-//! exported function has a guard.
+//! Checks the rules of docs/internals/architecture.md: which module of the library and of the program may use which, that no files
+//! import each other in a cycle, where `unsafe` is allowed, and that every exported function has a guard.
 #![allow(clippy::unwrap_used)]
 
 // Links the crate, whose link arguments (--wrap) reach every test.
 use dqlitepy as _;
+
+#[path = "architecture/imports.rs"]
+mod imports;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -81,12 +84,29 @@ const PARTS: &[(&str, &[&str])] = &[
     ),
 ];
 
+/// The layers of the program, from the bottom up. A module may use those of the layers before its own.
+const PROGRAM_LAYERS: &[&[&str]] = &[
+    &["failure"],
+    &["output", "sql"],
+    &["terminal"],
+    &["report"],
+    &["connect"],
+    &["commands", "repl"],
+    &["cli"],
+    &["main"],
+];
+
 const LEAVES: &[&str] = &["error", "limits", "log", "memory", "metrics"];
 
 /// Modules and files that may hold `unsafe`.
 const UNSAFE: &[&str] = &["ffi/", "engine/", "net/sys.rs", "net/fork.rs"];
 
 fn sources() -> Vec<(String, String)> {
+    sources_in("src")
+}
+
+/// Returns the names, relative to `folder`, and the texts of the Rust files in it.
+fn sources_in(folder: &str) -> Vec<(String, String)> {
     fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
@@ -97,7 +117,7 @@ fn sources() -> Vec<(String, String)> {
             }
         }
     }
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
     let mut files = Vec::new();
     walk(&src, &mut files);
     files
@@ -164,10 +184,41 @@ fn parts_use_only_the_parts_below_them() {
     }
 }
 
+fn imports_in(folder: &str) -> imports::Imports {
+    let sources = sources_in(folder).into_iter().filter(|(name, _)| !is_test(name));
+    let code: Vec<_> = sources.map(|(name, text)| (name, without_tests(&text))).collect();
+    imports::imports(&code)
+}
+
+#[test]
+fn the_program_uses_only_the_layers_below() {
+    let module = |file: &str| file.split(['/', '.']).next().unwrap().to_owned();
+    let layer = |file: &str| {
+        let found = PROGRAM_LAYERS
+            .iter()
+            .position(|layer| layer.contains(&module(file).as_str()));
+        found.unwrap_or_else(|| panic!("shell/src/{file} is not in PROGRAM_LAYERS"))
+    };
+    for (file, imported) in imports_in("shell/src") {
+        let own = layer(&file);
+        for used in imported.iter().filter(|used| module(used) != module(&file)) {
+            assert!(layer(used) < own, "shell/src/{file} uses {used}");
+        }
+    }
+}
+
+#[test]
+fn the_programs_files_import_no_cycle() {
+    let cycles = imports::cycles(&imports_in("shell/src"));
+    assert!(cycles.is_empty(), "{cycles:#?}");
+}
+
 #[test]
 fn every_module_begins_with_its_description() {
-    for (name, text) in sources() {
-        assert!(text.starts_with("//! "), "src/{name}");
+    for folder in ["src", "shell/src"] {
+        for (name, text) in sources_in(folder) {
+            assert!(text.starts_with("//! "), "{folder}/{name}");
+        }
     }
 }
 
