@@ -5,6 +5,7 @@
 pub(crate) mod checksum;
 pub(crate) mod cipher;
 mod consensus;
+pub(crate) mod doubt_files;
 mod fork;
 pub(crate) mod lz4;
 mod memory_limit;

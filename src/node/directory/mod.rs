@@ -3,6 +3,7 @@
 pub(super) mod busy;
 pub(super) mod cluster_identity;
 pub(super) mod disk_probe;
+pub(super) mod doubt;
 pub(super) mod files;
 pub(super) mod inspect;
 pub(super) mod node_id;
