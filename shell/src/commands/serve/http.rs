@@ -18,6 +18,8 @@ const ANSWERING: usize = 32;
 /// The longest request, and how long it may take to arrive.
 const REQUEST: usize = 8 << 10;
 const PATIENCE: Duration = Duration::from_secs(5);
+/// The most header fields that a request may have.
+const HEADERS: usize = 256;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const OK: &str = "200 OK";
@@ -25,6 +27,12 @@ const UNAVAILABLE: &str = "503 Service Unavailable";
 
 /// The status, the content type and the body.
 type Page = (&'static str, &'static str, String);
+
+struct Request {
+    method: String,
+    /// The target without its query.
+    path: String,
+}
 
 struct Server {
     service: Arc<Service>,
@@ -81,16 +89,16 @@ impl Server {
     fn answer(&self, connection: &Arc<TcpStream>) -> io::Result<()> {
         let request = read_request(connection);
         lock(&self.waiting).retain(|other| !Arc::ptr_eq(other, connection));
-        let request = request?;
-        let mut words = request.split(' ');
-        let (method, target) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-        let path = target.split('?').next().unwrap_or_default();
+        let Some(Request { method, path }) = request? else {
+            let page = ("400 Bad Request", TEXT, "this is no HTTP/1 request\n".to_owned());
+            return send(connection, page, true);
+        };
         let is_busy = self.answering.fetch_add(1, Ordering::SeqCst) >= ANSWERING;
-        let page = match method {
+        let page = match method.as_str() {
             // A busy process is alive.
             "GET" | "HEAD" if is_busy && path == "/livez" => (OK, TEXT, "ok\n".to_owned()),
             "GET" | "HEAD" if is_busy => (UNAVAILABLE, TEXT, "too many requests\n".to_owned()),
-            "GET" | "HEAD" => self.page(path),
+            "GET" | "HEAD" => self.page(&path),
             _ => ("405 Method Not Allowed", TEXT, "only GET and HEAD\n".to_owned()),
         };
         let sent = send(connection, page, method != "HEAD");
@@ -130,12 +138,12 @@ fn send(mut connection: &TcpStream, (status, kind, body): Page, with_body: bool)
     connection.write_all(answer.as_bytes())
 }
 
-/// The first line of a request, when its head has arrived.
-fn read_request(mut connection: &TcpStream) -> io::Result<String> {
+/// Waits for the head of a request. Returns None if it is not valid HTTP/1.
+fn read_request(mut connection: &TcpStream) -> io::Result<Option<Request>> {
     let deadline = Instant::now() + PATIENCE;
     let mut head = Vec::new();
     let mut piece = [0; 1024];
-    while !head.windows(4).any(|end| end == b"\r\n\r\n") {
+    loop {
         let left = deadline.saturating_duration_since(Instant::now());
         if head.len() > REQUEST || left.is_zero() {
             return Err(io::ErrorKind::InvalidData.into());
@@ -145,7 +153,42 @@ fn read_request(mut connection: &TcpStream) -> io::Result<String> {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             count => head.extend_from_slice(&piece[..count]),
         }
+        let mut headers = [httparse::EMPTY_HEADER; HEADERS];
+        let mut parsed = httparse::Request::new(&mut headers);
+        match parsed.parse(&head) {
+            Ok(httparse::Status::Partial) => {}
+            Ok(httparse::Status::Complete(_)) => {
+                let path = parsed.path.and_then(|target| target.split('?').next());
+                return Ok(parsed.method.zip(path).map(|(method, path)| Request {
+                    method: method.to_owned(),
+                    path: path.to_owned(),
+                }));
+            }
+            Err(_) => return Ok(None),
+        }
     }
-    let line = head.split(|byte| *byte == b'\r').next().unwrap_or_default();
-    Ok(String::from_utf8_lossy(line).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(bytes: &[u8]) -> io::Result<Option<String>> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        TcpStream::connect(listener.local_addr()?)?.write_all(bytes)?;
+        let request = read_request(&listener.accept()?.0)?;
+        Ok(request.map(|request| format!("{} {}", request.method, request.path)))
+    }
+
+    #[test]
+    fn requests_are_parsed_or_refused() -> io::Result<()> {
+        let long = format!("GET /livez?a=b HTTP/1.1\r\nCookie: {}\r\n\r\n", "x".repeat(3000));
+        assert_eq!(parsed(long.as_bytes())?.as_deref(), Some("GET /livez"));
+        assert_eq!(parsed(b"HEAD / HTTP/1.0\n\n")?.as_deref(), Some("HEAD /"));
+        // The first bytes of TLS are refused without waiting for the end of a head.
+        assert_eq!(parsed(b"\x16\x03\x01")?, None);
+        assert_eq!(parsed(b"GET / HTTP/1.1\r\nno colon\r\n\r\n")?, None);
+        assert!(parsed(b"GET / HTTP/1.1\r\n").is_err());
+        Ok(())
+    }
 }
