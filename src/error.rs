@@ -27,24 +27,24 @@ pub(crate) enum Kind {
     Retry,
     /// Another thread interrupted the call; nothing was changed.
     Interrupted,
-    /// What belonged to the connection is gone with it; nothing was changed.
+    /// Connection state, such as a PRAGMA setting, was lost with the connection; nothing was changed.
     SettingsLost,
     /// The queue takes no more requests.
     Full,
     /// The transaction is gone; every call fails until ROLLBACK.
     TransactionLost,
-    /// Memory for it cannot be had; nothing was changed.
+    /// An allocation failed; nothing was changed.
     NoMemory,
     /// The node's own copy of the database is not new enough, and the leader may not be asked; nothing was changed.
     Stale,
-    /// SQLite's answer; the extended code says which.
+    /// SQLite returned an error, which the extended code identifies.
     Sql,
 }
 
 impl Kind {
     const COUNT: usize = Self::Sql as usize + 1;
 
-    /// All of them, in their order; a list of another length does not compile.
+    /// All kinds, in the order of their declaration.
     pub(crate) const ALL: [Self; Self::COUNT] = [
         Self::Invalid,
         Self::NotFound,
@@ -66,7 +66,7 @@ impl Kind {
     ];
 }
 
-/// A failure: its kind, what a person should read, and SQLite's extended code (0 = none).
+/// An error: its kind, a message for people, and SQLite's extended code (0 = none).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Error {
     kind: Kind,
@@ -74,11 +74,9 @@ pub(crate) struct Error {
     sqlite_code: i32,
 }
 
-/// The result of everything in this library that can fail.
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    /// A failure of `kind`, described by `message`.
     pub(crate) fn new(kind: Kind, message: impl Into<String>) -> Self {
         Self {
             kind,
@@ -87,7 +85,7 @@ impl Error {
         }
     }
 
-    /// SQLite refused: `code` is its extended result code.
+    /// Creates an error from SQLite's extended result code.
     pub(crate) fn sql(code: i32, message: impl Into<String>) -> Self {
         Self {
             kind: Kind::Sql,
@@ -96,28 +94,28 @@ impl Error {
         }
     }
 
-    /// Short for the kind that the operating system's failures get.
+    /// Creates an error for a failure of the operating system, the engine or this library.
     pub(crate) fn internal(message: impl Into<String>) -> Self {
         Self::new(Kind::Internal, message)
     }
 
-    /// Short for a bad argument.
+    /// Creates an error for a bad argument.
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new(Kind::Invalid, message)
     }
 
-    /// Short for a call in the wrong state.
+    /// Creates an error for a call in the wrong state.
     pub(crate) fn misuse(message: impl Into<String>) -> Self {
         Self::new(Kind::Misuse, message)
     }
 
-    /// The same failure, with where it happened in front.
+    /// Prefixes the message with `place`.
     pub(crate) fn at(mut self, place: impl fmt::Display) -> Self {
         self.message = format!("{place}: {}", self.message);
         self
     }
 
-    /// The same failure, with what else there is to say behind it.
+    /// Appends `rest` to the message.
     pub(crate) fn with(mut self, rest: impl fmt::Display) -> Self {
         self.message = format!("{}; {rest}", self.message);
         self

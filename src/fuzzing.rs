@@ -1,6 +1,6 @@
 //! Lists the fuzz targets that fuzz/ runs.
 //!
-//! Not in the library that is shipped. The tests replay fuzz/corpus, so that what was found once stays found.
+//! The shipped library does not contain them. The tests replay fuzz/corpus, so that a fixed bug cannot return.
 
 type Target = fn(&[u8]);
 
@@ -36,7 +36,7 @@ mod tests {
 
     use super::TARGETS;
 
-    /// The order of the folder's entries must not decide anything.
+    /// Reads a target's corpus, sorted by file name so that runs are repeatable.
     fn corpus(name: &str) -> Vec<Vec<u8>> {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(name);
         let mut paths: Vec<_> = fs::read_dir(&dir)

@@ -1,7 +1,7 @@
 //! Sends log messages to the host's callback, and nowhere else.
 //!
-//! Messages are queued and a thread of their own hands them over, so that whoever logs may hold a lock or serve the
-//! network, and the callback may be slow or call back into this library. Without a callback a message costs one load.
+//! A separate thread delivers queued messages. Code may therefore log while it holds a lock, and the callback may be
+//! slow or call this library. Without a callback a message costs one atomic load.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::limits;
 use crate::net::fork::PerProcess;
 
-/// How much a message matters. `ffi::log` gives each its number.
+/// The severity of a message. `ffi::log` gives each its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Level {
     Debug,
@@ -27,33 +27,33 @@ pub(crate) enum Level {
     Error,
 }
 
-/// Who is told.
+/// The callback that receives the messages.
 pub(crate) type Sink = Box<dyn Fn(Level, &str) + Send + Sync>;
 
-/// Whether anybody may be told. A forked child inherits the flag, but no sink.
+/// Whether a sink may be set. A forked child inherits the flag, but not the sink.
 static WANTED: AtomicBool = AtomicBool::new(false);
 
 static STATE: PerProcess<Mutex<State>> = PerProcess::new();
 
 thread_local! {
-    /// This is the thread of the messages. Asked for by threads that are ending, too, which have no `thread::current` any more.
+    /// True on the thread that calls the sink. Exiting threads read this too, and cannot use `thread::current`.
     static HANDS_OVER: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Signalled at every change that somebody may wait for: a message, a call that ended, another sink.
+/// Notified when a message is queued, a call of the sink returns, or the sink is replaced.
 static CHANGED: PerProcess<Condvar> = PerProcess::new();
 
 #[derive(Default)]
 struct State {
     sink: Option<Arc<Sink>>,
     queue: VecDeque<(Level, String)>,
-    /// Messages for which the queue had no place.
+    /// The number of messages that were dropped because the queue was full.
     dropped: u64,
     /// The sink is being called right now.
     calling: bool,
     /// How many callers of `set` wait for the sink's last call.
     ending: usize,
-    /// There is a thread that hands over. It ends when there is no sink.
+    /// Whether the delivering thread is running. It exits when there is no sink.
     has_thread: bool,
 }
 
@@ -81,8 +81,8 @@ fn write(level: Level, message: fmt::Arguments<'_>) {
     }
 }
 
-/// Takes the place of the sink before, which is told what was logged until now and never called again after this
-/// returns; only inside a sink this returns at once, and what is queued is forgotten. `spawn` starts a thread by its name.
+/// Replaces the sink. The old sink receives the queued messages, and is never called after this returns. Called from
+/// inside the sink, this drops the queued messages and returns at once. `spawn` starts a named thread.
 pub(crate) fn set(sink: Option<Sink>, spawn: fn(&str, fn()) -> io::Result<()>) -> Result<()> {
     let mut state = STATE.get().lock();
     if HANDS_OVER.get() {
@@ -108,7 +108,7 @@ pub(crate) fn set(sink: Option<Sink>, spawn: fn(&str, fn()) -> io::Result<()>) -
     Ok(())
 }
 
-/// What is queued gets a moment; the call in flight is waited for however long it takes.
+/// Waits up to `LOG_DRAIN` for the queue to empty, then without limit for the sink's current call.
 fn wait_for_last_call(state: &mut MutexGuard<'_, State>) {
     let deadline = Instant::now() + limits::LOG_DRAIN;
     state.ending += 1;
@@ -145,7 +145,7 @@ fn queue(level: Level, mut message: String) {
     }
 }
 
-/// The thread of the messages.
+/// Delivers queued messages to the sink until there is no sink.
 fn hand_over() {
     HANDS_OVER.set(true);
     let mut state = STATE.get().lock();
@@ -199,7 +199,7 @@ mod tests {
         set(None, spawn).unwrap();
     }
 
-    /// Only this thread's messages: tests of nodes run at the same time and log too.
+    /// Returns true for messages of these tests. Tests of nodes run concurrently and log too.
     fn mine(text: &str) -> bool {
         text.starts_with("test ")
     }

@@ -1,5 +1,5 @@
-//! Allocates memory whose size a caller, a peer or a disk decides. A failure ends the call, where Rust would end the process.
-//! The submodules keep a node's databases within its memory limit.
+//! Allocates memory whose size a caller, a peer or a disk decides. A failed allocation returns an error instead of
+//! aborting the process. The submodules keep a node's databases within its memory limit.
 
 mod budget;
 mod cgroup;
@@ -12,12 +12,12 @@ use std::ffi::CString;
 
 use crate::error::{Error, Kind, Result};
 
-/// Room in `vec` for so many more.
+/// Reserves room for `more` items. `what` names them in the error.
 pub(crate) fn reserve<T>(vec: &mut Vec<T>, more: usize, what: &str) -> Result<()> {
     vec.try_reserve(more).map_err(|_| none_for(more * size_of::<T>(), what))
 }
 
-/// A copy of the bytes.
+/// Copies bytes, or fails if there is no memory for them.
 pub(crate) fn copy(bytes: &[u8], what: &str) -> Result<Box<[u8]>> {
     let mut copy = Vec::new();
     let room = copy.try_reserve_exact(bytes.len());
@@ -26,7 +26,7 @@ pub(crate) fn copy(bytes: &[u8], what: &str) -> Result<Box<[u8]>> {
     Ok(copy.into_boxed_slice())
 }
 
-/// A copy of the text.
+/// Copies a text, or fails if there is no memory for it.
 pub(crate) fn copy_text(text: &str, what: &str) -> Result<String> {
     let mut copy = String::new();
     let room = copy.try_reserve_exact(text.len());
@@ -35,7 +35,7 @@ pub(crate) fn copy_text(text: &str, what: &str) -> Result<String> {
     Ok(copy)
 }
 
-/// A copy of the bytes as C has it; empty if there is a NUL among them.
+/// Copies bytes into a C string. The result is empty if they contain a NUL.
 pub(crate) fn c_string(bytes: &[u8], what: &str) -> Result<CString> {
     let mut copy = Vec::new();
     let room = copy.try_reserve_exact(bytes.len() + 1);
@@ -44,12 +44,12 @@ pub(crate) fn c_string(bytes: &[u8], what: &str) -> Result<CString> {
     Ok(CString::new(copy).unwrap_or_default())
 }
 
-/// That there is so much, for what cannot ask by itself.
+/// Checks that `bytes` can be allocated, before calling code that would abort on failure.
 pub(crate) fn check(bytes: usize, what: &str) -> Result<()> {
     reserve(&mut Vec::<u8>::new(), bytes, what)
 }
 
-/// The items of an iterator that knows, or nearly, how many they are.
+/// Collects an iterator, or fails at its first error or when memory runs out.
 pub(crate) fn collect<T>(items: impl Iterator<Item = Result<T>>, what: &str) -> Result<Vec<T>> {
     let mut all = Vec::new();
     reserve(&mut all, items.size_hint().0, what)?;
@@ -62,7 +62,7 @@ pub(crate) fn collect<T>(items: impl Iterator<Item = Result<T>>, what: &str) -> 
     Ok(all)
 }
 
-/// What the caller is told.
+/// Returns the error for a failed allocation.
 pub(crate) fn none_for(bytes: usize, what: &str) -> Error {
     Error::new(
         Kind::NoMemory,

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 #[cfg(test)]
 use std::time::{Duration, Instant};
 
-/// An address for a node of this process. It is in 127.128.0.0 to 127.191.255.255, by process id, and given once: whoever asks
-/// the kernel for a free port and binds it later races with every other socket of the machine.
+/// Returns a unique address in 127.128.0.0/10, chosen by process id. Asking the kernel for a free port and binding it
+/// later would race with other processes.
 pub(crate) fn free_address() -> String {
     static NEXT: AtomicU16 = AtomicU16::new(9001);
     let [_, high, middle, low] = std::process::id().to_be_bytes();
@@ -81,8 +81,8 @@ impl Drop for Dir {
     }
 }
 
-/// Waits for what is to take less than `most`, of which `body` says how long it took. A machine with other jobs may hold up one
-/// of several attempts, and a fault all of them.
+/// Repeats `body`, which returns its duration, until one run takes less than `most`. A busy machine may delay some of
+/// the six attempts, but a bug delays all.
 #[cfg(test)]
 pub(crate) fn quickly(most: Duration, mut body: impl FnMut() -> Duration) {
     let mut taken = Vec::new();
@@ -92,7 +92,7 @@ pub(crate) fn quickly(most: Duration, mut body: impl FnMut() -> Duration) {
     }
 }
 
-/// Runs `body`, that of the test with this path, in a process of its own: for what belongs to the whole process.
+/// Runs `body` in a child process, for tests of process-wide state. `test` is the path of the calling test.
 #[cfg(test)]
 pub(crate) fn alone(test: &str, body: impl FnOnce()) {
     const MARK: &str = "DQLITEPY_TEST_ALONE";

@@ -19,38 +19,38 @@ pub(super) struct Fake {
     world: Arc<Mutex<World>>,
 }
 
-/// What the nodes agree on, and how each behaves.
+/// The shared state of the fake cluster, and each node's faults.
 #[derive(Default)]
 pub(super) struct World {
     pub(super) members: Vec<Member>,
-    /// 0 = nobody.
+    /// The leader's id, or 0 for none.
     pub(super) leader: u64,
     pub(super) faults: HashMap<u64, Fault>,
-    /// What nodes believe that hear of no changes any more.
+    /// The member lists of nodes that no longer learn of changes.
     pub(super) outdated: HashMap<u64, Vec<Member>>,
-    /// What was asked of anybody, except questions: `ASSIGN 2 0`.
+    /// All requests for changes, such as `ASSIGN 2 0`.
     pub(super) log: Vec<String>,
-    /// Changes that are made, but whose answer is lost.
+    /// The number of upcoming changes that are applied but not answered.
     pub(super) lose_answers: u32,
-    /// With the answer the cluster loses its leader.
+    /// Whether the cluster also loses its leader when an answer is lost.
     pub(super) lose_leader: bool,
-    /// Changes that are answered with BUSY.
+    /// The number of upcoming changes that are answered with BUSY.
     pub(super) busy: u32,
-    /// Nodes that never get the role or the lead that is meant for them.
+    /// Nodes for which role changes and leadership transfers never succeed.
     pub(super) stubborn: Vec<u64>,
     pub(super) domains: HashMap<u64, u64>,
     pub(super) weights: HashMap<u64, u64>,
-    /// Questions about the leader, by node, with those to one that hangs.
+    /// The number of LEADER requests that each node has received, even while it hangs.
     pub(super) asked: HashMap<u64, u32>,
     /// The index that the leader returns as committed. None: the leader does not know the request INDEX.
     pub(super) committed: Option<u64>,
-    /// How often it was asked.
+    /// The number of INDEX requests.
     pub(super) questions: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// Takes connections and never says a word.
+    /// Accepts connections and never answers.
     Hangs,
     /// Never answers ASSIGN, as a leader whose member needs long to catch up.
     PromotesSlowly,
@@ -58,18 +58,18 @@ pub(super) enum Fault {
     Closes,
     /// Names another leader than the others do.
     Names(u64),
-    /// Does not know who leads.
+    /// Knows no leader.
     Ignorant,
     /// Belongs to no cluster, or to another one that was founded at its address.
     Blank,
     Elsewhere,
-    /// Says what no dqlite node says.
+    /// Answers with bytes that are no valid response.
     Babbles,
     /// Runs one of the first builds of 0.2.0.
     Old,
 }
 
-/// An address that nobody listens on, and nobody will: its socket stays bound, so that no two calls give the same one.
+/// Returns a unique address that refuses connections. Its socket stays bound, so that nothing else can listen there.
 pub(super) fn nobody() -> String {
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     let any: std::net::SocketAddr = "127.0.0.1:0".parse().unwrap();
@@ -131,7 +131,7 @@ impl Fake {
         self.world.lock()
     }
 
-    /// Waits until it is as somebody's questions have to make it.
+    /// Waits until `reached` is true of the cluster's state.
     pub(super) fn until(&self, reached: impl Fn(&World) -> bool) {
         let deadline = soon();
         while !reached(&self.world()) {
@@ -204,7 +204,7 @@ impl World {
         }
     }
 
-    /// How often the node was asked who leads.
+    /// Returns the number of LEADER requests that the node has received.
     pub(super) fn asked(&self, id: u64) -> u32 {
         self.asked.get(&id).copied().unwrap_or(0)
     }
@@ -278,7 +278,7 @@ impl World {
         Some(refused.map_or_else(empty, |why| failure(1, why)))
     }
 
-    /// Makes the change, or says why not, in the engine's words.
+    /// Applies a membership change, or returns the engine's message for refusing it.
     fn apply(&mut self, request: &Request<'_>) -> Option<&'static str> {
         match *request {
             Request::Add { id, address } => {

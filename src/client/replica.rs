@@ -1,8 +1,8 @@
 //! Tracks how much of the log this node has applied, and which databases that has changed.
 //!
-//! The version of a database is the index of the last log entry that has changed it. It is the same on every member. After a
-//! snapshot it may be larger than on the others, because a snapshot does not say when its databases changed: whoever waits for a
-//! change may then wake up without one, and never misses one.
+//! The version of a database is the index of the last log entry that has changed it. It is the same on every member,
+//! except that it may be larger after a snapshot, which does not record when its databases changed. A waiter may then
+//! wake without a change, but never misses one.
 
 use std::collections::HashMap;
 use std::sync::mpsc::{self, Sender};
@@ -14,15 +14,15 @@ use parking_lot::{Condvar, Mutex};
 use crate::client::connection::interrupt::{Wake, WakeSlot};
 use crate::error::{Error, Kind, Result};
 
-/// Called once, with the new version of the database or the reason why none will come; dropped without a call when the node
+/// A callback that receives the new version of a database, or an error. It is called once, or dropped if the node
 /// stops. It must not block.
 pub(crate) type Changed = Box<dyn FnOnce(Result<u64>) + Send>;
 
-/// Whether a database has changed.
+/// The result of `Replica::when_changed`.
 pub(crate) enum Change {
-    /// This is its version.
+    /// The database has already changed, and has this version.
     Made(u64),
-    /// The ticket is for `forget`.
+    /// The callback is registered under this ticket, which `forget` takes.
     Awaited(u64),
 }
 
@@ -36,9 +36,9 @@ pub(crate) struct Replica {
 #[derive(Default)]
 struct State {
     applied: u64,
-    /// Threads that wait for `moved`.
+    /// The number of threads that wait on `moved`.
     waiting: usize,
-    /// The last snapshot, which may have changed every database.
+    /// The index of the last installed snapshot, which may have changed every database.
     restored: u64,
     databases: HashMap<String, Database>,
     tickets: u64,
@@ -58,7 +58,7 @@ struct Waiter {
 }
 
 impl Replica {
-    /// The node has applied this entry, which has changed a database or none.
+    /// Records that the node has applied the entry `index`, and wakes the waiters of the database that it changed.
     pub(crate) fn applied(&self, index: u64, database: Option<&str>) {
         let mut state = self.state.lock();
         state.applied = index;
@@ -68,7 +68,7 @@ impl Replica {
         call(due);
     }
 
-    /// A snapshot of this entry has replaced all databases.
+    /// Records that a snapshot at `index` has replaced all databases, and wakes their waiters.
     pub(crate) fn restored(&self, index: u64) {
         let mut state = self.state.lock();
         state.applied = index;
@@ -79,14 +79,14 @@ impl Replica {
         call(due);
     }
 
-    /// The node has given its log up and begins with an empty one.
+    /// Resets all indexes, because the node restarts with an empty log.
     pub(crate) fn begin(&self) {
         let mut state = self.state.lock();
         (state.applied, state.restored) = (0, 0);
         state.databases.values_mut().for_each(|it| it.version = 0);
     }
 
-    /// The node has stopped, and nobody waits any more.
+    /// Drops all callbacks, because the node has stopped.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
@@ -101,7 +101,7 @@ impl Replica {
         }
     }
 
-    /// The leader has this version of a database, and does not send this node the log.
+    /// Records a database version that was polled from the leader, on a node that receives no log.
     pub(super) fn changed_at_leader(&self, name: &str, version: u64) {
         let due = self.state.lock().change(name, version);
         call(due);
@@ -117,7 +117,7 @@ impl Replica {
         }
     }
 
-    /// Returns the names of the databases for which somebody waits.
+    /// Returns the names of the databases that have waiters.
     pub(super) fn awaited(&self) -> Vec<String> {
         let state = self.state.lock();
         let awaited = state.databases.iter().filter(|(_, it)| !it.waiters.is_empty());
@@ -137,7 +137,7 @@ impl Replica {
         self.state.lock().applied
     }
 
-    /// Waits until this entry is applied; false if it is not at the deadline.
+    /// Waits until the entry `index` is applied. Returns false at the deadline.
     pub(super) fn wait_applied(&self, index: u64, deadline: Instant) -> bool {
         // The first entry is the founder's list of members. It holds no data, and the engine does not report it as applied.
         if index == 1 {
@@ -150,7 +150,7 @@ impl Replica {
         state.applied >= index
     }
 
-    /// The version of the database if it is above `since`. Otherwise it will be told to what `changed` makes.
+    /// Returns the database's version if it is above `since`. Otherwise registers the callback that `changed` creates.
     pub(crate) fn when_changed(&self, name: &str, since: u64, changed: impl FnOnce() -> Changed) -> Result<Change> {
         let mut state = self.state.lock();
         if state.closed {
@@ -168,7 +168,7 @@ impl Replica {
         Ok(Change::Awaited(ticket))
     }
 
-    /// Nobody waits with this ticket any more.
+    /// Removes the callback with this ticket.
     pub(crate) fn forget(&self, name: &str, ticket: u64) {
         let mut state = self.state.lock();
         let waiters = state.databases.get_mut(name).map(|it| &mut it.waiters);
@@ -224,7 +224,7 @@ impl State {
 }
 
 impl Database {
-    /// Takes out those who wait for a version below this one.
+    /// Removes and returns the callbacks that `version` satisfies.
     fn due(&mut self, version: u64) -> Vec<(Changed, u64)> {
         let due = self.waiters.extract_if(.., |waiter| waiter.since < version);
         due.map(|waiter| (waiter.changed, version)).collect()
@@ -241,7 +241,7 @@ fn stopped() -> Error {
     Error::new(Kind::Shutdown, "the node was stopped during the call")
 }
 
-/// Ends the wait for a change.
+/// Wakes a thread in `wait_changed` when its call is interrupted.
 struct Ended {
     waits: Weak<()>,
     reply: Sender<Option<Result<u64>>>,

@@ -10,10 +10,10 @@ use parking_lot::{Condvar, Mutex};
 use crate::error::{Error, Kind, Result};
 use crate::net::Waker;
 
-/// Ends what somebody waits for.
+/// Wakes a thread that is blocked in a call.
 pub(crate) trait Wake: Send {
     fn wake(&self);
-    /// Somebody may still be waiting.
+    /// Returns true while a thread may be waiting.
     fn is_alive(&self) -> bool;
 }
 
@@ -27,43 +27,43 @@ impl Wake for Waker {
     }
 }
 
-/// The connections that one call after the other may be waiting on, and whether all of them have to end. Where several calls
-/// may be under way at once, each has a child.
+/// Interrupts the blocking calls of one handle, by waking everything that they wait on. A slot serves one call at a
+/// time; concurrent calls each use a child slot.
 #[derive(Default)]
 pub(crate) struct WakeSlot {
     state: Mutex<State>,
-    /// Told when `state` says that calls have to end; for those that wait for no connection.
+    /// Notified when the slot is interrupted or closed. It wakes calls that sleep in `pause`.
     ended: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    /// Why every call ends.
+    /// Set once the slot is closed: the error that all calls return.
     closed: Option<Error>,
-    /// The call under way has to end; the next one may begin.
+    /// The current call is interrupted. Later calls are not affected.
     interrupted: bool,
     under_way: bool,
-    /// What may end that call and no other.
+    /// The token that can cancel the current call.
     cancel: Option<Arc<Cancel>>,
     wakers: Vec<Box<dyn Wake>>,
-    /// What ends with this one.
+    /// Slots that are closed together with this one.
     children: Vec<Weak<WakeSlot>>,
-    /// How often the children's calls were interrupted.
+    /// The number of calls of `interrupt_children`.
     interrupts: u64,
 }
 
-/// Ends one call and no other, also if it has not begun yet.
+/// A token that cancels one particular call, even before the call has begun.
 #[derive(Default)]
 pub(crate) struct Cancel {
     cancelled: AtomicBool,
 }
 
 thread_local! {
-    /// What the call that this thread makes can be ended by.
+    /// The token that can cancel this thread's current call.
     static COVER: RefCell<Option<Arc<Cancel>>> = const { RefCell::new(None) };
 }
 
-/// Takes the cover off, after a panic too.
+/// Clears this thread's token on drop, also after a panic.
 struct Uncover;
 
 impl Drop for Uncover {
@@ -73,19 +73,19 @@ impl Drop for Uncover {
 }
 
 impl Cancel {
-    /// Calls that `body` makes can be ended by this.
+    /// Runs `body`, whose calls this token can cancel.
     pub(crate) fn cover<T>(self: &Arc<Self>, body: impl FnOnce() -> T) -> T {
         COVER.set(Some(Arc::clone(self)));
         let _uncover = Uncover;
         body()
     }
 
-    /// From now on a call that it covers does not begin.
+    /// Marks the token as cancelled, so that its call fails at the start.
     pub(crate) fn set(&self) {
         self.cancelled.store(true, Ordering::Release);
     }
 
-    /// What this thread's call can be ended by, unless it has been.
+    /// Returns this thread's token, if it has one. Fails if the token is already cancelled.
     pub(crate) fn of_this_thread() -> Result<Option<Arc<Self>>> {
         // A thread whose variables are gone calls as it ends, and no call of a queue's is made there.
         let cancel = COVER.try_with(|cover| cover.borrow().clone()).ok().flatten();
@@ -96,18 +96,18 @@ impl Cancel {
     }
 }
 
-/// Why a call ended, or did not begin.
+/// Returns the error for an interrupted call.
 pub(crate) fn interrupted() -> Error {
     Error::new(Kind::Interrupted, "the call was interrupted by another thread")
 }
 
-/// Why a call did not begin.
+/// Returns the error for a call that was cancelled before it began.
 pub(crate) fn cancelled() -> Error {
     Error::new(Kind::Interrupted, "the call was cancelled; nothing was changed")
 }
 
 impl WakeSlot {
-    /// Ends every call, now and later, here and in the children.
+    /// Makes all current and later calls fail with `why`, in this slot and its children.
     pub(crate) fn close(&self, why: Error) {
         let children = {
             let mut state = self.state.lock();
@@ -121,7 +121,7 @@ impl WakeSlot {
         }
     }
 
-    /// From now on `child` is closed together with this one.
+    /// Makes `child` close together with this slot.
     pub(crate) fn adopt(&self, child: &Arc<Self>) -> Result<()> {
         let mut state = self.state.lock();
         state.check()?;
@@ -130,15 +130,15 @@ impl WakeSlot {
         Ok(())
     }
 
-    /// A slot that ends with this one.
+    /// Creates a slot that closes together with this one.
     pub(crate) fn child(&self) -> Result<Arc<Self>> {
         let child = Arc::default();
         self.adopt(&child)?;
         Ok(child)
     }
 
-    /// Makes a call in a child of its own, for `interrupt_children` to end. One that is not certain to have changed nothing
-    /// says so itself.
+    /// Runs `body` in a new child slot, which `interrupt_children` can interrupt. The error of an interrupted call
+    /// becomes `Interrupted`, unless its outcome is unknown.
     pub(crate) fn call<T>(&self, body: impl FnOnce(&Arc<Self>) -> Result<T>) -> Result<T> {
         let slot = self.child()?;
         slot.enter()?;
@@ -149,7 +149,7 @@ impl WakeSlot {
         }
     }
 
-    /// Ends the calls that are under way in the children.
+    /// Interrupts the current calls of all child slots.
     pub(crate) fn interrupt_children(&self) {
         let children = {
             let mut state = self.state.lock();
@@ -161,12 +161,13 @@ impl WakeSlot {
         }
     }
 
-    /// How often that was done: for who waits for its turn, and has no slot yet.
+    /// Returns how often `interrupt_children` was called. A call that waits for its turn has no slot yet, and polls
+    /// this instead.
     pub(crate) fn interrupts(&self) -> u64 {
         self.state.lock().interrupts
     }
 
-    /// A call begins that `interrupt` may end; fails if what covers it was set before.
+    /// Marks the start of a call that `interrupt` can end. Fails if this thread's token is already cancelled.
     pub(crate) fn enter(&self) -> Result<()> {
         let mut state = self.state.lock();
         state.cancel = Cancel::of_this_thread()?;
@@ -175,26 +176,26 @@ impl WakeSlot {
         Ok(())
     }
 
-    /// Another thread goes on with the call under way.
+    /// Continues the current call on this thread, under this thread's token.
     pub(crate) fn go_on(&self) -> Result<()> {
         let mut state = self.state.lock();
         state.cancel = Cancel::of_this_thread()?;
         Ok(())
     }
 
-    /// The call is over; true if it was interrupted, whether it noticed or not.
+    /// Marks the end of the call. Returns true if it was interrupted, even if it did not notice.
     pub(crate) fn leave(&self) -> bool {
         let mut state = self.state.lock();
         state.under_way = false;
         std::mem::take(&mut state.interrupted)
     }
 
-    /// Ends the call under way, if there is one.
+    /// Interrupts the current call, if there is one.
     pub(crate) fn interrupt(&self) {
         self.interrupt_if(|_| true);
     }
 
-    /// Ends the call that `cancel` covers, whether it has begun or will.
+    /// Cancels the call that belongs to the token `cancel`, whether or not it has begun.
     pub(crate) fn cancel(&self, cancel: &Arc<Cancel>) {
         cancel.set();
         self.interrupt_if(|state| state.cancel.as_ref().is_some_and(|it| Arc::ptr_eq(it, cancel)));
@@ -214,7 +215,7 @@ impl WakeSlot {
         self.state.lock().under_way
     }
 
-    /// Sleeps, unless calls have to end.
+    /// Sleeps for `time`. Fails early if the slot is interrupted or closed.
     pub(crate) fn pause(&self, time: Duration) -> Result<()> {
         let until = Instant::now() + time;
         let mut state = self.state.lock();
@@ -230,7 +231,7 @@ impl WakeSlot {
         self.state.lock().check()
     }
 
-    /// From now on the end of the calls wakes by this too.
+    /// Registers a waker, which is called when the slot is interrupted or closed.
     pub(crate) fn watch(&self, by: Box<dyn Wake>) -> Result<()> {
         let mut state = self.state.lock();
         state.check()?;

@@ -15,7 +15,7 @@ pub(crate) struct Member {
     pub(crate) role: Role,
 }
 
-/// The members as the node at the other end of `conn` knows them; none if it never joined a cluster.
+/// Asks the node for its member list. The list is empty if the node has never joined a cluster.
 pub(crate) fn members(conn: &mut Conn, deadline: Instant) -> Result<Vec<Member>> {
     let request = Request::Cluster { format: 1 };
     match conn.call(&request, deadline).map_err(|broken| broken.into_error())? {
@@ -33,7 +33,7 @@ pub(crate) fn members(conn: &mut Conn, deadline: Instant) -> Result<Vec<Member>>
     }
 }
 
-/// Id and address of the leader, as the node at the other end sees it; 0 and nothing if it sees none.
+/// Asks the node for the leader's id and address. They are 0 and empty if it knows no leader.
 pub(crate) fn who_leads(conn: &mut Conn, deadline: Instant) -> Result<(u64, String)> {
     match conn.call(&Request::Leader, deadline).map_err(Broken::into_error)? {
         Response::Node { id, address } => Ok((id, text(address)?)),
@@ -41,7 +41,8 @@ pub(crate) fn who_leads(conn: &mut Conn, deadline: Instant) -> Result<(u64, Stri
     }
 }
 
-/// The members of the cluster that the node at `address` belongs to; none if it does not say or belongs to none.
+/// Asks the node at `address` for its member list. The list is empty if the node does not answer or belongs to no
+/// cluster.
 pub(crate) fn members_of(address: &Address, tls: Option<&Tls>, limit: Duration) -> Vec<Member> {
     let deadline = Instant::now() + limit;
     Stream::connect(address, tls, deadline)
@@ -49,7 +50,7 @@ pub(crate) fn members_of(address: &Address, tls: Option<&Tls>, limit: Duration) 
         .unwrap_or_default()
 }
 
-/// The leader that the node at `address` names, if that one says so too.
+/// Returns the leader that the node at `address` names, if that leader confirms it.
 pub(crate) fn leader_of(address: &Address, tls: Option<&Tls>, limit: Duration) -> Option<String> {
     let named_by = |address: &Address| {
         let deadline = Instant::now() + limit;
@@ -61,7 +62,7 @@ pub(crate) fn leader_of(address: &Address, tls: Option<&Tls>, limit: Duration) -
     (itself.ok()? == leader).then_some(leader)
 }
 
-/// The engine's texts are ASCII; anything else comes from a stranger.
+/// Decodes a text of a response. The engine sends only ASCII, so invalid UTF-8 comes from another kind of server.
 pub(crate) fn text(bytes: &[u8]) -> Result<String> {
     String::from_utf8(bytes.to_vec()).map_err(|_| Error::internal("the node sent a text that is not UTF-8"))
 }

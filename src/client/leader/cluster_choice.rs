@@ -124,13 +124,14 @@ impl ClusterChoice {
     }
 }
 
-/// Leaves half of the time to the call itself.
+/// Returns the deadline of a vote, which leaves at least half of the remaining time to the call itself.
 fn vote_ends(deadline: Instant) -> Instant {
     let now = Instant::now();
     now + VOTE.min(deadline.saturating_duration_since(now) / 2)
 }
 
-/// A leader of go-dqlite or of an earlier version knows no id, so one of its followers has to confirm the pinned one.
+/// Checks that a follower confirms the pinned cluster id. Leaders of go-dqlite and of older versions know no id
+/// themselves.
 fn check_followers(
     dialer: &Dialer,
     conn: &mut Conn,
@@ -149,7 +150,8 @@ fn check_followers(
     )))
 }
 
-/// The nodes that vote for this cluster. Empty nodes do not vote: they wait to be added to a cluster, or have lost their data.
+/// Counts the nodes that vote for the cluster `id`. Empty nodes do not vote: they wait to be added to a cluster, or
+/// have lost their data.
 fn votes(reports: &[Report], id: ClusterId) -> usize {
     let is_for = |it: &&Report| !it.node.is_empty() && it.node.cluster_id() == Some(id);
     reports.iter().filter(is_for).count()

@@ -1,5 +1,5 @@
-//! Connects to nodes and finds the leader: it asks the local node and the last leader first, then searches. The rules are those
-//! of go-dqlite's connector, with one deadline over all of it and a list of reasons.
+//! Finds the leader and connects to it: it asks the local node and the last leader first, then searches. The rules are
+//! those of go-dqlite's connector, plus one overall deadline and an error that lists each node's failure.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{self, Sender};
@@ -25,52 +25,52 @@ use crate::tls::Tls;
 
 /// The node in this process, reached without its listener.
 pub(crate) trait Local: Send + Sync {
-    /// Its address in the cluster.
+    /// Returns the node's address in the cluster.
     fn address(&self) -> &str;
     fn dial(&self) -> Result<Stream>;
-    /// Whom to ask for the leader: the other members, as it knows them now, and whom it was told of.
+    /// Returns the addresses to ask for the leader: the other members and the configured addresses.
     fn peers(&self) -> Vec<Address>;
-    /// The other members alone.
+    /// Returns the other members' addresses.
     fn members(&self) -> Vec<Address>;
-    /// Whether it was seen that the node at this address belongs to another cluster, although that one lists members of this
-    /// one.
+    /// Returns true if the node at `address` is known to belong to another cluster, even if that cluster lists members
+    /// of ours.
     fn is_other_cluster(&self, address: &str) -> bool;
-    /// The id of its cluster, if it knows one.
+    /// Returns the id of the node's cluster, if it knows one.
     fn cluster_id(&self) -> Option<ClusterId>;
-    /// How new its copy of the databases is; None: it has stopped.
+    /// Returns the tracker of how current the node's databases are, or None if the node has stopped.
     fn read_index(&self) -> Option<Arc<ReadIndex>>;
 }
 
-/// Where to look for a leader.
+/// Finds the leader of one cluster, and remembers it for the next call.
 pub(crate) struct Connector {
     dialer: Dialer,
     addresses: Arc<[Address]>,
     /// The address of the last leader that was found.
     remembered: Arc<Mutex<Option<String>>>,
-    /// The same, kept when later it was not found: to notice a change.
+    /// The last leader's address, kept even after a failed search, to count changes of the leader.
     led_last: Arc<Mutex<String>>,
 }
 
-/// How a node is reached. A copy goes to every thread that asks one.
+/// Opens connections to nodes. Each thread that asks a node gets a clone.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     local: Option<Arc<dyn Local>>,
     metrics: Arc<Metrics>,
     tls: Option<Arc<Tls>>,
     choice: Arc<ClusterChoice>,
-    /// What the connections are made for, unless whoever asks for one says.
+    /// The slot that interrupts work on these connections, unless the caller passes another.
     call: Arc<WakeSlot>,
 }
 
-/// What one node said, and the connection on which it said so.
+/// A node's answer to LEADER, with the connection on which it answered.
 pub(crate) enum Answer {
     Leads(Conn),
     Follows(Conn, String),
     Unknown(Conn),
 }
 
-/// How many nodes are asked one after another before all are asked at once: the node of this process, the last leader,
-/// and whom each of them names.
+/// The number of nodes that are asked in sequence before the parallel search begins: the local node, the last leader,
+/// and the leader that each of them names.
 const QUICK_QUESTIONS: usize = 4;
 
 impl Connector {
@@ -84,13 +84,13 @@ impl Connector {
         Ok(Self::new(None, addresses).pinned(pinned))
     }
 
-    /// From now on only a leader of this cluster is accepted.
+    /// Makes the connector accept only a leader of the cluster `id`.
     pub(crate) fn pinned(mut self, id: Option<ClusterId>) -> Self {
         self.dialer.choice = Arc::new(ClusterChoice::new(&self.addresses, id));
         self
     }
 
-    /// One that counts what is done through it where others count too.
+    /// Creates a connector that counts its work in `metrics`.
     pub(crate) fn counted(local: Option<Arc<dyn Local>>, addresses: Vec<Address>, metrics: Arc<Metrics>) -> Self {
         Self {
             dialer: Dialer {
@@ -106,13 +106,13 @@ impl Connector {
         }
     }
 
-    /// From now on other nodes are reached with these settings.
+    /// Sets the TLS settings for connections to other nodes.
     pub(crate) fn secured(mut self, tls: Option<Arc<Tls>>) -> Self {
         self.dialer.tls = tls;
         self
     }
 
-    /// The same for one call: what is done through it ends with that.
+    /// Returns a copy whose work is interrupted through the slot `call`.
     pub(crate) fn for_call(&self, call: &Arc<WakeSlot>) -> Self {
         Self {
             dialer: Dialer {
@@ -125,7 +125,7 @@ impl Connector {
         }
     }
 
-    /// Lets time pass, unless the call is ended meanwhile.
+    /// Sleeps for `time`. Fails early if the call is interrupted.
     pub(crate) fn pause(&self, time: Duration) -> Result<()> {
         self.dialer.call.pause(time)
     }
@@ -134,12 +134,12 @@ impl Connector {
         &self.dialer.metrics
     }
 
-    /// A connection to the leader, and its address.
+    /// Returns a connection to the leader, and the leader's address.
     pub(crate) fn leader(&self, deadline: Instant) -> Result<(Conn, String)> {
         self.leader_for(&self.dialer.call, deadline)
     }
 
-    /// The same for somebody who may give up earlier.
+    /// Like `leader`, but the slot `waiting` interrupts the search.
     pub(crate) fn leader_for(&self, waiting: &WakeSlot, deadline: Instant) -> Result<(Conn, String)> {
         let found = match self.quickly(waiting, deadline)? {
             Some(found) => Ok(found),
@@ -153,12 +153,12 @@ impl Connector {
         found.map(|Found { conn, address, .. }| (conn, address))
     }
 
-    /// How new the databases of this process's node are; None: there is no such node.
+    /// Returns the tracker of how current the local node's databases are, or None without a local node.
     pub(crate) fn read_index(&self) -> Option<Arc<ReadIndex>> {
         self.dialer.local.as_ref()?.read_index()
     }
 
-    /// A connection to this process's node, whatever its role, and its address.
+    /// Returns a connection to the local node, whatever its role, and the node's address.
     pub(crate) fn here(&self) -> Result<(Conn, String)> {
         let local = self.dialer.local.as_ref();
         let local = local.ok_or_else(|| Error::misuse("there is no node in this process"))?;
@@ -174,8 +174,8 @@ impl Connector {
         }
     }
 
-    /// A connection to that very node, whatever its role. On a thread, so that whoever waits for it can give it up: a host
-    /// that swallows packets takes all of the time.
+    /// Connects to the node at `address`, whatever its role. It connects on another thread, so that the caller can be
+    /// interrupted while an unreachable host blocks the attempt.
     pub(crate) fn dial(&self, address: &str, deadline: Instant) -> Result<Conn> {
         let (dialer, wanted) = (self.dialer.clone(), address.to_owned());
         let (reply, replies) = mpsc::channel();
@@ -209,7 +209,7 @@ impl Connector {
         self.dialer.clone()
     }
 
-    /// This process's node and the last leader usually know, and asking them costs no thread.
+    /// Asks the local node and the last leader, on the caller's thread. They usually know the leader.
     fn quickly(&self, waiting: &WakeSlot, deadline: Instant) -> Result<Option<Found>> {
         // This process's node first: it notices sooner than anybody who asks that the last leader is gone.
         let mut next: VecDeque<String> = self
@@ -242,7 +242,7 @@ impl Connector {
         Ok(None)
     }
 
-    /// The last leader first, then this process's node and the members that it knows, then the list.
+    /// Returns the addresses to search: the last leader, the local node and its peers, then the configured list.
     fn candidates(&self) -> Vec<String> {
         let mut all: Vec<String> = self.remembered.lock().iter().cloned().collect();
         if let Some(local) = &self.dialer.local {
@@ -255,8 +255,8 @@ impl Connector {
 }
 
 impl FindSuccessor for Connector {
-    /// Who leads in the place of the node at `address`, if somebody else knows and that one confirms it. Asks this process's
-    /// node, or those of the list if there is none, one after the other while it is `wanted`.
+    /// Returns the leader that has replaced the one at `address`, if another node names it and it confirms. Asks the
+    /// local node, or else the listed nodes in turn, while `wanted` returns true.
     fn successor(&self, address: &str, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
         let informants: Vec<String> = match &self.dialer.local {
             Some(local) => vec![local.address().to_owned()],
@@ -295,7 +295,8 @@ impl Dialer {
         Ok(Conn::counted(stream, Arc::clone(&self.metrics)))
     }
 
-    /// Why the node at `address` ended a connection without a word, with `error` for an outcome: it may expect TLS.
+    /// Checks whether the node at `address` closed the connection with `error` because it expects TLS, and returns an
+    /// error that says so.
     pub(crate) fn expects_tls(&self, address: &str, error: &Error, deadline: Instant) -> Option<Error> {
         let is_local = self.local.as_ref().is_some_and(|local| local.address() == address);
         let place = Address::parse_peer(address, "address").ok()?;
@@ -305,7 +306,7 @@ impl Dialer {
         found.then(|| Error::invalid("it expects TLS, and this connection was made without it: see dqlitepy_set_tls"))
     }
 
-    /// Who leads, as the node at `address` has it; it has to answer within `limit`.
+    /// Asks the node at `address` for the leader. It must answer within `limit`.
     pub(crate) fn ask(&self, address: &str, limit: Duration, deadline: Instant) -> Result<Answer> {
         self.ask_for(&self.call, address, limit, deadline)
     }
@@ -317,7 +318,7 @@ impl Dialer {
         self.ask_on(conn, address, deadline)
     }
 
-    /// The same on a connection to that node.
+    /// Like `ask`, on an existing connection to that node.
     pub(super) fn ask_on(&self, mut conn: Conn, address: &str, deadline: Instant) -> Result<Answer> {
         let node = introduce(&mut conn, deadline)?;
         self.choice.check_node(&node)?;
@@ -331,9 +332,10 @@ impl Dialer {
         }
     }
 
-    /// A node of this process has data in one cluster only. At the address of a member that lost everything another one
-    /// may have been founded, and what is written there would be written to the wrong place. If it is this node that lost
-    /// everything, the cluster that it was in before lists it too, so one of its other members has to be known here.
+    /// Refuses a leader of another cluster than the local node's, so that no write goes to the wrong cluster.
+    ///
+    /// A member that has lost its data may have founded a new cluster at its old address. If that member is the local
+    /// node, its former cluster still lists it, so the leader must also list another member that the local node knows.
     fn check_ours(&self, mut leader: Conn, address: &str, node: &Introduction, deadline: Instant) -> Result<Conn> {
         if let Some(local) = self.local.as_ref().filter(|local| local.address() != address) {
             let its_members = members(&mut leader, deadline)?;
@@ -352,7 +354,7 @@ impl Dialer {
     }
 }
 
-/// Ends the wait for a connection that is being made.
+/// Wakes a caller that waits for `Connector::dial`.
 struct GivenUp {
     waits: Weak<()>,
     reply: Sender<Option<Result<Conn>>>,

@@ -1,7 +1,8 @@
 //! Determines how up to date this node's copy of the databases is.
 //!
-//! The node asks the leader how much of the log is committed. Once it has applied as much, it has every write that was acknowledged
-//! before the question. Reads that need this at the same time share one question.
+//! The node asks the leader for its commit index; this file calls that INDEX request a question. Once the node has
+//! applied that index, it has every write that was acknowledged before the question. Concurrent reads share one
+//! question.
 
 mod changes;
 
@@ -25,18 +26,19 @@ use changes::{Feed, Polls};
 const NOT_LEADER: u64 = 10250;
 const UNKNOWN_REQUEST: u64 = 1005;
 
-/// Between two questions while there is no leader.
+/// The pause between INDEX requests while there is no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
-/// Between two questions while reads go to the leader because this node's copy cannot be used.
+/// The pause between INDEX requests while this node's copy is unusable and reads go to the leader.
 const RECOVERY_PAUSE: Duration = Duration::from_millis(200);
-/// Between two questions while programs wait for changes, and how long after one the leader tells this node at once what it has
-/// committed. After a change of the leader the new one does so from the next question on.
+/// The pause between INDEX requests while programs wait for changes. For `LISTEN_MS` after each request the leader
+/// announces its commits to this node immediately. A new leader begins to do so with the next request.
 const LISTEN_PAUSE: Duration = Duration::from_secs(1);
 const LISTEN_MS: u64 = 5000;
-/// Between two questions of the background, however new the data has to be.
+/// The shortest pause between the background thread's INDEX requests, however fresh reads want their data.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 
-/// A point in time by a clock that continues while the host sleeps. Time by a clock that stops would make old data look new.
+/// A time of the boot clock, which keeps running while the host is suspended. A clock that stops would make old data
+/// look new.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BootTime(u64);
 
@@ -54,7 +56,7 @@ impl BootTime {
     }
 }
 
-/// A moment that only moves forward.
+/// An atomic `BootTime` that only moves forward.
 #[derive(Default)]
 pub(crate) struct LatestBootTime(AtomicU64);
 
@@ -80,35 +82,36 @@ pub(crate) struct ReadIndex {
     /// This node's id.
     member: u64,
     replica: Replica,
-    /// Finds the leader, from this node on.
+    /// Finds the leader, asking this node first.
     connector: OnceLock<Connector>,
     /// Every write that was acknowledged before this moment is applied here; 0: unknown.
     current_at: LatestBootTime,
-    /// This node leads, as far as it was last seen: its sessions read from the leader, which is here.
+    /// Whether this node was last seen as the leader. Its sessions then use the leader's read path.
     leads: AtomicBool,
-    /// When a read was last wanted here, and the smallest age in ns that any has asked for since the background looked.
+    /// The time of the last local read, and the smallest age in ns that a read has allowed since the background thread
+    /// last checked.
     wanted_at: LatestBootTime,
     wanted_age: AtomicU64,
     /// When programs were last seen to wait for changes.
     listened_at: LatestBootTime,
-    /// The background thread runs.
+    /// Whether the background thread is running.
     refreshes: AtomicBool,
     questions: Mutex<Questions>,
-    /// Notified when a question has ended.
+    /// Notified when an INDEX request has ended.
     answered: Condvar,
     polls: Polls,
 }
 
 #[derive(Default)]
 struct Questions {
-    /// One is under way.
+    /// Whether an INDEX request is in progress.
     asking: bool,
     conn: Option<Conn>,
-    /// The last one: when it was asked, and the index that was committed.
+    /// The last answer: when its request was sent, and the commit index.
     answer: Option<(BootTime, u64)>,
-    /// When the background asked last.
+    /// When the background thread last sent a request.
     refreshed_at: BootTime,
-    /// Why this node's copy cannot be used at present; the background tries it again.
+    /// Why this node's copy is currently unusable. The background thread retries.
     unusable: Option<Error>,
     closed: bool,
 }
@@ -147,7 +150,7 @@ impl ReadIndex {
         self.leads.load(Ordering::Relaxed)
     }
 
-    /// The node begins with an empty log. What was known of the last one means nothing for it.
+    /// Forgets all answers, because the node restarts with an empty log.
     pub(crate) fn begin(&self) {
         let mut questions = self.questions.lock();
         (questions.answer, questions.conn) = (None, None);
@@ -155,7 +158,7 @@ impl ReadIndex {
         self.replica.begin();
     }
 
-    /// The node stops.
+    /// Ends all waits and closes the connections, because the node stops.
     pub(crate) fn close(&self) {
         let conn = {
             let mut questions = self.questions.lock();
@@ -168,14 +171,15 @@ impl ReadIndex {
         self.end_polls();
     }
 
-    /// How old this node's copy may be; None if that is not known.
+    /// Returns the maximum age of this node's copy, or None if it is unknown.
     pub(crate) fn age(&self) -> Option<Duration> {
         let current_at = self.current_at.get();
         (current_at != BootTime::default()).then(|| current_at.elapsed())
     }
 
-    /// Waits until every write is here that was acknowledged before `since`. An error says why the leader has to answer instead.
-    /// `age`: reads are content with data of this age, which the background sees to.
+    /// Waits until this node has applied every write that was acknowledged before `since`. An error explains why the
+    /// leader must answer the read instead. With `age`, the background thread keeps the copy at most that old for later
+    /// reads.
     pub(crate) fn reach(self: &Arc<Self>, since: BootTime, age: Option<Duration>, deadline: Instant) -> Result<()> {
         self.wanted_at.advance(BootTime::now());
         if let Some(age) = age {
@@ -195,7 +199,8 @@ impl ReadIndex {
         })
     }
 
-    /// A program waits for changes. The leader shall tell this node at once what it has committed, not with the next heartbeat.
+    /// Records that a program waits for changes. The leader is then asked to announce commits immediately, not with the
+    /// next heartbeat.
     pub(crate) fn listen(self: &Arc<Self>) {
         let is_new = !self.listens();
         self.listened_at.advance(BootTime::now());
@@ -228,7 +233,7 @@ impl ReadIndex {
         Ok(())
     }
 
-    /// The answer to a question that was asked after `since`.
+    /// Returns the time and the commit index of an INDEX request sent after `since`, and sends one if necessary.
     fn answer(&self, since: BootTime, deadline: Instant) -> Result<(BootTime, u64)> {
         let mut questions = self.questions.lock();
         loop {
@@ -245,7 +250,7 @@ impl ReadIndex {
         }
     }
 
-    /// Asks for all who wait.
+    /// Sends one INDEX request on behalf of all waiting reads.
     fn ask<'a>(
         &'a self,
         mut questions: MutexGuard<'a, Questions>,
@@ -265,7 +270,7 @@ impl ReadIndex {
         Ok(questions)
     }
 
-    /// `kept`: a connection to who led when the last question was answered.
+    /// Asks the leader for its commit index. `kept` is the connection on which the previous request was answered.
     fn ask_leader(&self, mut kept: Option<Conn>, deadline: Instant) -> Result<(Conn, u64)> {
         let connector = self.connector.get().ok_or_else(|| behind("it is starting"))?;
         loop {
@@ -309,7 +314,7 @@ impl ReadIndex {
         }
     }
 
-    /// Has the background ask as long as reads want it.
+    /// Starts the background thread unless it is running. The thread repeats the INDEX request while reads need it.
     fn refresh(self: &Arc<Self>) {
         if self.refreshes.load(Ordering::Acquire) || self.refreshes.swap(true, Ordering::AcqRel) {
             return;
@@ -368,7 +373,7 @@ impl ReadIndex {
     }
 }
 
-/// Why the leader has to answer.
+/// Returns the error that sends a read to the leader.
 fn behind(reason: &str) -> Error {
     Error::new(Kind::Stale, format!("this node's own copy cannot be used: {reason}"))
 }

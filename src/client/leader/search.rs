@@ -1,8 +1,8 @@
-//! Searches several nodes for the leader, until the deadline. It asks all of them at once and repeatedly, so a node that hangs
-//! delays no other. It also asks the leaders and members that they name.
+//! Searches several nodes for the leader, until the deadline. It asks all of them at once and repeatedly, so a node
+//! that hangs delays no other. It also asks the leaders and members that they name.
 //!
-//! A list of members may be old, and at one of its addresses another cluster may have been founded since. So a node that is
-//! known from such a list only has to belong to the cluster that it was listed for: see `Search::cluster`.
+//! A member list may be outdated, and another cluster may now exist at one of its addresses. A node that is known only
+//! from such a list must therefore share members with `Search::cluster`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -19,12 +19,12 @@ use crate::net::fork;
 use crate::net::sys;
 use crate::wire::Role;
 
-/// The pause between two questions to one node: a quarter of the time that the search has taken, within these bounds. So a
-/// leader that was elected quickly is found quickly, and nodes that have none for long are left alone.
+/// The bounds of the pause between two requests to one node. The pause is a quarter of the search's duration so far, so
+/// a quick election is noticed quickly and a long one causes little traffic.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
-/// More members than any cluster has; who names more is no dqlite node.
+/// The most addresses that one search asks. It bounds the work that a faulty node's member list can cause.
 const MOST_CANDIDATES: usize = 100;
 
 pub(super) struct Search<'a> {
@@ -34,12 +34,13 @@ pub(super) struct Search<'a> {
     candidates: Vec<Candidate>,
     /// The addresses of the cluster's voters, as the last node that knew them said.
     voters: Vec<String>,
-    /// All members that were named by nodes that the caller named, and then by those that were named so and belong to them.
+    /// The members of the wanted cluster: those listed by the caller's nodes, and by further nodes found to belong to
+    /// it.
     cluster: Vec<Member>,
     asked: usize,
     replies: Receiver<News>,
     reply: Sender<News>,
-    /// Tells threads that come late that nobody waits.
+    /// Tells threads that finish late that the search has ended.
     over: Arc<AtomicBool>,
 }
 
@@ -47,27 +48,28 @@ pub(super) struct Search<'a> {
 pub(super) struct Found {
     pub(crate) conn: Conn,
     pub(crate) address: String,
-    /// Other nodes' lists led there, and that it belongs to them is true of this connection only.
+    /// The leader was found only through other nodes' member lists. Its cluster was verified for this connection only,
+    /// so its address must not be remembered.
     pub(super) hearsay: bool,
 }
 
 struct Candidate {
     address: String,
-    /// Known only from what other nodes listed.
+    /// The address is known only from other nodes' member lists.
     hearsay: bool,
-    /// When to ask again; nothing while its answer is awaited.
+    /// When to ask the node again, or None while a request is in progress.
     due: Option<Instant>,
     answered: bool,
     is_final: bool,
     why: Option<Error>,
-    /// On which it answered last, for the next question: a new one would cost both sides a handshake.
+    /// The connection of the node's last answer, kept to save a handshake.
     conn: Option<Conn>,
 }
 
-/// What ends a wait.
+/// An event that wakes the search.
 enum News {
     Reply(Box<Reply>),
-    /// Whoever asked for the leader has given up.
+    /// The caller was interrupted.
     GivenUp,
 }
 
@@ -79,10 +81,10 @@ struct Reply {
 /// Why a node is not the leader, and what it knows of others.
 struct Denial {
     why: Error,
-    /// Another call would get the same answer.
+    /// Retrying would give the same answer.
     is_final: bool,
     leader: Option<String>,
-    /// Nothing if it did not answer, or does not belong to the cluster.
+    /// The node's member list, or None if it did not answer or belongs to another cluster.
     members: Option<Vec<Member>>,
     conn: Option<Box<Conn>>,
 }
@@ -143,7 +145,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Whoever has waited longest first, so that many addresses do not keep each other from being asked at all.
+    /// Asks the nodes that are due, the longest overdue first, so that a long list starves no address.
     fn ask_those_due(&mut self) {
         while self.asked < limits::PROBES {
             let waiting = self.candidates.iter().enumerate();
@@ -159,7 +161,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Asks on a thread, so that whoever waits for the search can give it up.
+    /// Asks one node on another thread, so that the search stays interruptible.
     fn ask(&mut self, index: usize) {
         let (dialer, deadline) = (self.dialer.clone(), self.deadline);
         let (reply, over) = (self.reply.clone(), Arc::clone(&self.over));
@@ -178,7 +180,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// How long until something can happen; nothing if that is too late.
+    /// Returns the time until the next request is due, or None if nothing can happen before the deadline.
     fn wait(&self) -> Option<Duration> {
         let now = Instant::now();
         let next = self.candidates.iter().filter_map(|candidate| candidate.due).min();
@@ -212,7 +214,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The others of a list are asked too: by now one of them may vote, or even lead.
+    /// Adds all members of a node's list to the candidates, because any of them may have become the leader since.
     fn learn(&mut self, mut members: Vec<Member>) {
         members.sort_by_key(|member| member.role != Role::Voter);
         let addresses = |list: &[Member]| list.iter().map(|member| member.address.clone()).collect();
@@ -243,7 +245,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Whom a node follows it hears from, so it is of the same cluster.
+    /// Schedules an immediate request to the leader that a node has named. That leader is in the same cluster as the
+    /// node.
     fn ask_soon(&mut self, address: String, hearsay: bool) {
         match self
             .candidates
@@ -297,7 +300,7 @@ impl Drop for Search<'_> {
 
 /// Wakes a search.
 struct SearchWaker {
-    /// Lives as long as the search and the questions that it asks.
+    /// Alive while the search or one of its requests is running.
     search: Weak<AtomicBool>,
     news: Sender<News>,
 }
@@ -325,8 +328,8 @@ impl Denial {
     }
 }
 
-/// What is asked on a thread: who leads, and if it is another one, who else there is. A node that was `listed_with` others
-/// has to belong to them.
+/// Asks one node for the leader and, unless it leads itself, for its members. With `listed_with`, the node must belong
+/// to the cluster of those members.
 fn question(
     dialer: &Dialer,
     address: &str,
@@ -383,8 +386,8 @@ fn question(
     })
 }
 
-/// Whether the node at `address`, which names the members in `list`, can be of the same cluster as those in `cluster`. It
-/// is in both itself, which means nothing: who wiped it may have founded another cluster there.
+/// Returns true if the node at `address`, whose members are `list`, may belong to `cluster`. The node itself does not
+/// count as a shared member, because it may have been wiped and have founded another cluster.
 fn belongs(address: &str, list: &[Member], cluster: &[Member]) -> bool {
     let others = |member: &&Member| member.address != address;
     list.is_empty()
@@ -398,7 +401,7 @@ fn is_same(one: &Member, other: &Member) -> bool {
     one.id == other.id && one.address == other.address
 }
 
-/// Of many that lost their leader not all shall ask in the same moment.
+/// Returns a randomised pause, so that clients that lost their leader together do not retry together.
 fn pause(elapsed: Duration) -> Duration {
     let longest = (elapsed / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
     let share = u32::try_from(fork::random() % 512).unwrap_or(0);

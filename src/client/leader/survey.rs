@@ -14,12 +14,12 @@ use crate::error::{Error, Kind, Result};
 use crate::net::sys;
 use crate::wire::{Profile, Response};
 
-/// A node's answer to the question who leads.
+/// A node's answer to LEADER.
 #[derive(Clone, Debug)]
 pub(crate) struct Introduction {
     /// The leader's address, if the node knows one.
     pub(crate) leader: Option<String>,
-    /// None from nodes of go-dqlite and of earlier versions.
+    /// None for nodes of go-dqlite and of versions without profiles.
     pub(crate) profile: Option<Profile>,
     pub(crate) identity: Option<Identity>,
 }
@@ -75,12 +75,12 @@ pub(crate) struct Survey {
     pub(crate) silent: Vec<(String, Error)>,
 }
 
-/// None: the caller has given up.
+/// One node's address and report, or None if the caller was interrupted.
 type Reply = Option<(String, Result<Report>)>;
 
 impl Connector {
-    /// Returns when all have answered, when `enough` is true of the reports, or at the deadline. Fails only if the call is
-    /// ended.
+    /// Asks the nodes at `addresses` in parallel. Returns when all have answered, when `enough` accepts the reports, or
+    /// at the deadline. Fails only if the call is interrupted.
     pub(crate) fn survey(
         &self,
         addresses: &[String],

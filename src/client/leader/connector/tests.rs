@@ -45,7 +45,7 @@ fn a_spare_names_the_members_and_one_of_them_leads() {
     assert_eq!(found(&connector(&fake.addresses[1..]), soon()), fake.address(1));
 }
 
-/// The roles of the members that node 1 was one of. Since then it was removed, and the others changed theirs.
+/// Makes node 1 a removed member that still believes in `roles`, while the other nodes have the roles `now`.
 fn removed(fake: &Fake, roles: &str, now: &str) {
     let mut world = fake.world();
     let all = world.members.clone();
@@ -80,7 +80,7 @@ fn one_that_was_removed_knows_those_who_lead_now() {
     assert_eq!(found(&client, soon()), fake.address(4));
 }
 
-/// The first list names none of those who are left, but one that names them.
+/// The first member list names no remaining member, only a node whose own list names them.
 #[test]
 fn one_list_leads_to_the_next() {
     let fake = Fake::new("VVVVV");
@@ -92,7 +92,8 @@ fn one_list_leads_to_the_next() {
     assert_eq!(found(&connector(&fake.addresses[..1]), soon()), fake.address(5));
 }
 
-/// A member lost everything and founded a cluster anew. Who names its address means it; a list of others does not.
+/// A member has lost its data and founded a new cluster. A client that is given its address accepts it; one that finds
+/// it in another node's member list does not.
 #[test]
 fn no_list_leads_into_another_cluster() {
     let fake = Fake::new("VVP");
@@ -151,7 +152,7 @@ fn an_election_is_noticed_soon_after_it_was_decided() {
     });
 }
 
-/// Its followers name it until they miss it, and then one of them leads.
+/// The followers name the vanished leader until they notice its absence and elect a new one.
 #[test]
 fn a_leader_that_vanished_delays_nobody() {
     let fake = Fake::new("VVV");
@@ -288,8 +289,8 @@ fn more_addresses_than_are_asked_at_a_time() {
     assert_eq!(error.message().matches(": connecting to").count(), 3 * limits::PROBES);
 }
 
-/// Without a leader each is asked again ever later, from 10 ms on up to a quarter of a second: some 35 times in four seconds, a few
-/// times if the machine stands still for most of them.
+/// Without a leader the pause between requests to a node grows from 10 ms to 250 ms. That makes about 35 requests in
+/// four seconds, or fewer on a stalled machine.
 #[test]
 fn nodes_without_a_leader_are_left_alone_ever_longer() {
     let fake = Fake::new("VVV");
@@ -302,7 +303,7 @@ fn nodes_without_a_leader_are_left_alone_ever_longer() {
     assert_eq!(fake.world().asked.len(), 3);
 }
 
-/// The node of this process, which the fake plays.
+/// A local node that forwards to a node of the fake cluster.
 struct Here {
     address: String,
     peers: Vec<Address>,
@@ -349,7 +350,7 @@ fn at(fake: &Fake, id: u64, closed: bool) -> Connector {
     knowing(fake, id, &fake.addresses, None, closed)
 }
 
-/// The same, but members are those only; of the others it was told, and one was seen in another cluster.
+/// Like `at`, but the local node has only `members` as members, and has seen the node `foreign` in another cluster.
 fn knowing(fake: &Fake, id: u64, members: &[String], foreign: Option<u64>, closed: bool) -> Connector {
     let here = Here {
         address: fake.address(id).to_owned(),
@@ -377,7 +378,7 @@ fn the_node_of_this_process_is_asked_before_all_others() {
     assert!((0..6).any(are_spared), "asked were {:?}", fake.world().asked);
 }
 
-/// A member that lost everything and founded a cluster anew.
+/// The leader is a member that has lost its data and founded a new cluster.
 #[test]
 fn a_leader_of_another_cluster_is_none() {
     let fake = Fake::new("VVV");
@@ -398,7 +399,7 @@ fn a_leader_of_another_cluster_is_none() {
     });
 }
 
-/// This node lost everything and founded a cluster anew; the one before it lists it still.
+/// The local node has lost its data and founded a new cluster, but its former cluster still lists it.
 #[test]
 fn a_leader_of_the_cluster_before_is_none() {
     let fake = Fake::new("VVV");

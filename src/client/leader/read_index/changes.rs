@@ -18,9 +18,9 @@ use crate::error::{Error, Kind, Result};
 use crate::net::sys;
 use crate::wire::{Params, Request, Response, Role, Value};
 
-/// Between two questions about one database.
+/// The pause between two polls of one database.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
-/// The longest time for a question, with the search for the leader.
+/// The time limit of one poll, including the search for the leader.
 const QUESTION: Duration = Duration::from_secs(3);
 /// The member id in a process without a node. No node has it.
 const NO_NODE: u64 = 0;
@@ -28,21 +28,22 @@ const NO_NODE: u64 = 0;
 /// How this process learns of changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Feed {
-    /// The node is sent the log.
+    /// The node receives the raft log.
     #[default]
     Log,
-    /// The same, by a leader that does not say how much is committed.
+    /// The node receives the raft log from a leader that does not know the INDEX request.
     UnconfirmedLog,
-    /// By asking the leader.
+    /// The process polls the leader.
     Polling,
 }
 
 #[derive(Default)]
 pub(super) struct Polls {
     feed: Mutex<Feed>,
-    /// The background thread runs.
+    /// Whether the background thread is running.
     running: Mutex<bool>,
-    /// Kept between waits, because a new connection cannot tell whether the database has changed.
+    /// The connection for each database. It is kept between waits, because a new connection cannot tell whether the
+    /// database has changed.
     databases: Mutex<HashMap<String, Poll>>,
 }
 
