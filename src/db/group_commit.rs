@@ -1,7 +1,8 @@
 //! Commits waiting writes together, so that they share the cost of one commit.
 //!
-//! Who finds the session busy leaves a ticket. One of those who wait leads: when the session is free it takes all tickets,
-//! its own among them, and gives each its result. Nobody hears of a success before the commit.
+//! A thread that finds the session busy queues a ticket. One waiting thread leads the group: once the session is free,
+//! it runs the statements of all tickets in one transaction and gives each ticket its result. No success is reported
+//! before the commit.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,33 +14,33 @@ use crate::db::sql::{Kind as Sql, Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 
-/// A statement that waits.
+/// A waiting thread's statement, and the place where the thread receives its assignment.
 pub(super) struct Ticket {
     sql: Box<str>,
     turn: Mutex<Option<Assignment>>,
     told: Condvar,
 }
 
-/// What becomes of who waits.
+/// What a waiting thread is told.
 pub(super) enum Assignment {
-    /// It takes all tickets, when it has the session.
+    /// The thread leads the next group: it locks the session and takes the waiting tickets.
     Lead,
-    /// Who led has run its statement.
+    /// Another thread has run the statement, with this result.
     Done(Result<Changes>),
 }
 
-/// Those who wait for one session.
+/// The tickets of the threads that wait for one session.
 #[derive(Default)]
 pub(super) struct Group(Mutex<Queue>);
 
 #[derive(Default)]
 struct Queue {
     waiting: Vec<Arc<Ticket>>,
-    /// One of them leads.
+    /// Whether a waiting thread has been told to lead.
     led: bool,
 }
 
-/// Whether the text is a single statement that changes rows and yields none: it can be committed with others.
+/// Returns true if `sql` can be part of a group commit: it is one statement that changes rows and returns none.
 pub(super) fn groups(sql: &str) -> bool {
     // What fits no group need not be copied for one.
     if sql.len() > limits::GROUP_BYTES {
@@ -69,7 +70,7 @@ impl Group {
         ticket
     }
 
-    /// Waits until the ticket's holder has to lead, or has its result; None if the deadline passed and nothing was done.
+    /// Waits for the ticket's assignment. Returns None if the deadline passed before the statement was taken.
     pub(super) fn wait(&self, ticket: &Arc<Ticket>, deadline: Instant) -> Option<Assignment> {
         let turn = ticket.wait(deadline);
         if turn.is_some() || self.leave(ticket) {
@@ -84,8 +85,7 @@ impl Group {
         }))
     }
 
-    /// Those who wait, as many as one transaction shall hold, `own` among them. The others, and who comes from now on, wait
-    /// for the next leader.
+    /// Takes the tickets for one transaction, beginning with `own`. The remaining tickets wait for the next group.
     pub(super) fn take(&self, own: &Arc<Ticket>, deadline: Instant) -> Vec<Arc<Ticket>> {
         let mut queue = self.0.lock();
         // In the order in which they came, behind the one that has to be among them.
@@ -107,13 +107,13 @@ impl Group {
         taken
     }
 
-    /// Who leads cannot: another one of those who wait does.
+    /// Withdraws the leading ticket, and lets the next waiting thread lead.
     pub(super) fn resign(&self, ticket: &Arc<Ticket>) {
         *ticket.turn.lock() = Some(Assignment::Lead);
         self.leave(ticket);
     }
 
-    /// False if it was taken already.
+    /// Withdraws a ticket. Returns false if a group has already taken it.
     fn leave(&self, ticket: &Arc<Ticket>) -> bool {
         let mut queue = self.0.lock();
         let Some(at) = queue.waiting.iter().position(|other| Arc::ptr_eq(other, ticket)) else {
@@ -143,7 +143,7 @@ impl Ticket {
     }
 }
 
-/// Runs the statements of the tickets and tells each holder; the result of `own` is returned.
+/// Runs the tickets' statements and gives each ticket its result. Returns the result of `own`.
 pub(super) fn serve(
     session: &mut Session,
     tickets: &[Arc<Ticket>],
@@ -176,7 +176,7 @@ pub(super) fn run(session: &mut Session, sqls: &[&str], deadline: Instant) -> Ve
         .collect()
 }
 
-/// The results of those statements that have one; the others had no effect and have to run alone.
+/// Runs the statements in one transaction. A statement whose result is None had no effect and must run alone.
 fn commit_together(session: &mut Session, sqls: &[&str], deadline: Instant) -> Vec<Option<Result<Changes>>> {
     let none = vec![None; sqls.len()];
     let all: Vec<_> = sqls.iter().flat_map(|sql| statements(sql)).collect();

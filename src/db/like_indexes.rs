@@ -1,9 +1,9 @@
 //! Rebuilds indexes that the first builds of 0.2.0 filled with another meaning of LIKE.
 //!
-//! In those builds LIKE and GLOB matched blobs; now they do not, as in Debian's SQLite. An index whose expression or condition
-//! uses them, over a column that holds blobs, lacks entries then or has too many, and SQLite reports a damaged database. So
-//! such indexes are checked when a node opens their database for the first time, and rebuilt where they differ. As long as
-//! a member runs such a build, it may become the leader and would find them damaged in its turn; they wait for its upgrade.
+//! In those builds LIKE and GLOB matched blobs; now they do not, as in Debian's SQLite. An index that applies them to
+//! blobs therefore has wrong entries, and SQLite reports a damaged database. A node checks such indexes when it first
+//! opens their database, and rebuilds those that differ. It waits until no member runs such a build, because that
+//! member could become the leader and would find the rebuilt indexes damaged.
 
 use std::collections::HashSet;
 use std::fs;
@@ -21,14 +21,14 @@ use crate::error::{Kind, Result};
 use crate::log;
 use crate::net::sys;
 
-/// In the node's directory: the databases that were checked and had such indexes, one a line.
+/// The file in the data directory that lists the checked databases, one per line.
 const NOTE: &str = "like-indexes";
 
-/// Between two looks whether the last member was upgraded, and how long a check may take that nobody waits for.
+/// The interval between checks for the last member's upgrade, and the time limit of a check in the background.
 const AGAIN: Duration = Duration::from_secs(5);
 const LONG: Duration = Duration::from_secs(3600);
 
-/// The indexes that may depend on LIKE or GLOB, also by a generated column; a name that contains one of the words does no harm.
+/// Selects the indexes that may depend on LIKE or GLOB, also through a generated column. False matches do no harm.
 const INDEXES: &str = "
     SELECT i.tbl_name || char(10) || i.name FROM sqlite_schema AS i JOIN sqlite_schema AS t ON t.name = i.tbl_name
     WHERE i.type = 'index' AND t.type = 'table' AND (
@@ -56,8 +56,8 @@ impl LikeIndexes {
         })
     }
 
-    /// To be called when a database was opened, before it is used. Once it returns the indexes are whole, unless that takes longer than the
-    /// deadline or has to wait for another member's upgrade: then it goes on in the background.
+    /// Checks a database that was just opened, before its first use. The check continues in the background if it
+    /// exceeds the deadline or must wait for another member's upgrade.
     pub(crate) fn check(self: &Arc<Self>, database: &str, deadline: Instant) {
         if !self.opened.lock().insert(database.to_owned()) {
             return;
@@ -98,7 +98,7 @@ impl LikeIndexes {
         ))
     }
 
-    /// Tables and indexes that may be concerned.
+    /// Returns the table and the name of each index that may be affected.
     fn find(&self, database: &str, deadline: Instant) -> Result<Vec<(String, String)>> {
         let found = self.session(database)?.texts(INDEXES, deadline)?;
         let pairs = found.iter().filter_map(|pair| pair.split_once('\n'));
@@ -107,7 +107,7 @@ impl LikeIndexes {
             .collect())
     }
 
-    /// False if that has to wait for another member's upgrade.
+    /// Rebuilds the damaged indexes. Returns false if that must wait for another member's upgrade.
     fn rebuild(&self, database: &str, deadline: Instant) -> Result<bool> {
         if has_release_0_2_0(&self.connector.for_call(&self.wake.child()?), deadline)? {
             return Ok(false);
@@ -144,7 +144,7 @@ impl LikeIndexes {
         fs::read_to_string(&self.note).is_ok_and(|noted| noted.lines().any(|line| line == database))
     }
 
-    /// If that fails the next start checks the indexes again, and finds them whole.
+    /// Records that the database was checked. If that fails, the next start only repeats the check.
     fn note(&self, database: &str) {
         let noted = fs::read_to_string(&self.note).unwrap_or_default();
         let _ = fs::write(&self.note, format!("{noted}{database}\n"));

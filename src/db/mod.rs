@@ -47,20 +47,21 @@ pub(crate) use name::check_name;
 
 pub(crate) use crate::wire::Value;
 
-/// What SQLite says when a text that has to be one statement holds more.
+/// SQLite's code for a text with several statements where one is expected.
 const SQLITE_ERROR: i32 = 1;
 
 const NOT_AUTHORIZED: i32 = 23;
 
-/// One database of one handle. Calls of several threads queue on its session; while that is busy outside a
-/// transaction, a plain read may take a spare one.
+/// One database of a node handle. Threads take turns on its session. While the session is busy outside a transaction, a
+/// plain read may use a spare session.
 pub(crate) struct Database {
     name: String,
     connector: Arc<Connector>,
     wake: Arc<WakeSlot>,
     session: Mutex<Session>,
     group: Group,
-    /// The session's connection shows what another one would not: an open transaction, temporary objects, settings.
+    /// Whether the session has state that a spare session would not see: an open transaction, temporary objects or
+    /// settings.
     private: AtomicBool,
     tainted: AtomicBool,
     spares: Mutex<Vec<Session>>,
@@ -68,8 +69,8 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// Opens (and creates, where it does not exist) the database on the leader. A write waits `busy` for the transaction
-    /// of another one.
+    /// Opens the database on the leader, and creates it if necessary. A write waits up to `busy` for another
+    /// transaction.
     pub(crate) fn open(
         name: &str,
         connector: Arc<Connector>,
@@ -95,7 +96,7 @@ impl Database {
         })
     }
 
-    /// Runs all statements of `sql` and reports what the last one of them that changes rows changed.
+    /// Runs all statements of `sql`, and returns the changes of the last one that changes rows.
     pub(crate) fn exec(&self, sql: &str, deadline: Instant) -> Result<Changes> {
         let interrupts = self.wake.interrupts();
         // Not past those who wait already.
@@ -110,7 +111,7 @@ impl Database {
         self.exec_on(&mut *self.lock(interrupts, deadline)?, sql, deadline)
     }
 
-    /// For a statement that found the session busy: it is committed with the others that did.
+    /// Runs a statement that found the session busy, in a group commit with the other waiting ones.
     fn exec_with_others(&self, sql: &str, interrupts: u64, deadline: Instant) -> Result<Changes> {
         let ticket = self.group.join(sql);
         match self.group.wait(&ticket, deadline) {
@@ -138,7 +139,7 @@ impl Database {
         changes
     }
 
-    /// The rows of the one statement in `sql` as a JSON array of objects; of none: `[]`.
+    /// Runs the single statement in `sql`, and returns its rows as a JSON array of objects. An empty text returns `[]`.
     pub(crate) fn query(&self, sql: &str, deadline: Instant) -> Result<Vec<u8>> {
         let mut json = JsonArray::new();
         let mut all = statements(sql);
@@ -174,7 +175,7 @@ impl Database {
         self.fetch_on(&mut session, statement, sink, deadline)
     }
 
-    /// On a spare session, while the handle's own is busy.
+    /// Runs a read on a spare session, because the main one is busy.
     fn fetch_beside(&self, statement: &Statement<'_>, sink: Sink<'_>, deadline: Instant) -> Result<()> {
         let kept = self.spares.lock().pop();
         let mut spare = match kept {
@@ -206,7 +207,7 @@ impl Database {
         fetched
     }
 
-    /// Keeps what other threads have to know of the session without its lock.
+    /// Publishes the session's state after a statement, for threads that do not hold its lock.
     fn note(&self, session: &Session, statement: &Statement<'_>) {
         self.private.store(session.in_transaction(), Ordering::Release);
         if statement.taints_session() {
@@ -214,7 +215,7 @@ impl Database {
         }
     }
 
-    /// For a call that began when so many interrupts had been made.
+    /// Locks the session. Fails if the handle was interrupted since `interrupts` was read.
     fn lock(&self, interrupts: u64, deadline: Instant) -> Result<MutexGuard<'_, Session>> {
         let session = self.session.try_lock_until(deadline).ok_or_else(|| self.too_busy())?;
         self.wake.check()?;
@@ -235,7 +236,7 @@ impl Database {
     }
 }
 
-/// Makes a call that another thread may interrupt. The call may not have noticed; its connection is ended all the same.
+/// Runs a call that another thread may interrupt. An interrupt drops the connection even if the call did not notice it.
 fn endable<T>(session: &mut Session, call: impl FnOnce(&mut Session) -> Result<T>) -> Result<T> {
     session.wake().enter()?;
     let done = call(session);
@@ -245,7 +246,8 @@ fn endable<T>(session: &mut Session, call: impl FnOnce(&mut Session) -> Result<T
     done
 }
 
-/// How a spare connection refuses a statement that depends on the handle's own one: SQLite gives a code for tables only.
+/// Returns true if a spare connection refused a statement that needs the main connection. SQLite has an error code for
+/// tables, but only a message for functions.
 fn is_own_to_connection(error: &Error) -> bool {
     error.sqlite_code() == NOT_AUTHORIZED || error.message().starts_with("not authorized to use function")
 }

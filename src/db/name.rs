@@ -3,7 +3,7 @@
 use crate::error::{Error, Result};
 use crate::limits;
 
-/// Refuses names that the engine or the file formats around it cannot carry.
+/// Refuses database names that the engine or its file formats cannot store.
 pub(crate) fn check_name(name: &str) -> Result<()> {
     let reason = if name.is_empty() {
         "is empty"

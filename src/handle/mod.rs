@@ -1,11 +1,11 @@
 //! Maps the handles that callers hold to their objects.
 //!
-//! A handle is made of its kind, a serial number and a place in the table. No serial is used twice, so a handle that was
-//! destroyed never comes to mean something else. The lock is held for the look-up alone; whoever looked up owns a share.
+//! A handle consists of a kind, a serial number and an index into the table. Serial numbers are never reused, so a
+//! destroyed handle never refers to another object. A look-up holds the lock only while it clones the object's `Arc`.
 
 mod table;
 
-/// tests/handles_loom.rs has others.
+/// The synchronisation types of `table`. tests/handles_loom.rs substitutes loom's.
 mod sync {
     pub(super) use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -23,7 +23,7 @@ use crate::node::Node;
 use crate::queue::Queue;
 use table::{KIND_SHIFT, Table};
 
-/// What a handle can stand for.
+/// A type that a handle can refer to.
 pub(crate) trait Object: Sized {
     const KIND: u64;
     const NAME: &'static str;
@@ -31,7 +31,7 @@ pub(crate) trait Object: Sized {
     fn unwrap(slot: Slot) -> Option<Arc<Self>>;
 }
 
-/// The kinds of object: their number in a handle, their name in messages.
+/// Declares the kinds of object, each with its number in a handle and its name in messages.
 macro_rules! objects {
     ($($kind:literal $object:ident $name:literal;)*) => {
         #[derive(Clone)]
@@ -86,7 +86,7 @@ pub(crate) fn insert<T: Object>(object: T) -> Result<u64> {
         .ok_or_else(|| Error::internal("no handle is left: too many objects were created in this process"))
 }
 
-/// A share of what the handle stands for.
+/// Returns the object that the handle refers to.
 pub(crate) fn get<T: Object>(handle: u64) -> Result<Arc<T>> {
     check_kind::<T>(handle)?;
     TABLE
@@ -96,12 +96,12 @@ pub(crate) fn get<T: Object>(handle: u64) -> Result<Arc<T>> {
         .ok_or_else(|| unknown::<T>(handle))
 }
 
-/// Everything of one kind that has a handle.
+/// Returns all objects of one kind.
 pub(crate) fn all<T: Object>() -> Vec<Arc<T>> {
     TABLE.get().all().into_iter().filter_map(T::unwrap).collect()
 }
 
-/// Takes the handle out of use and returns what it stood for.
+/// Invalidates the handle and returns its object.
 pub(crate) fn remove<T: Object>(handle: u64) -> Result<Arc<T>> {
     check_kind::<T>(handle)?;
     TABLE
@@ -111,7 +111,7 @@ pub(crate) fn remove<T: Object>(handle: u64) -> Result<Arc<T>> {
         .ok_or_else(|| unknown::<T>(handle))
 }
 
-/// The kind stands in the handle, too.
+/// Refuses a handle of another kind. The kind is encoded in the handle.
 fn check_kind<T: Object>(handle: u64) -> Result<()> {
     let kind = handle >> KIND_SHIFT;
     if kind != T::KIND && KINDS.contains(&kind) {

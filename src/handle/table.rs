@@ -4,8 +4,8 @@ use slab::Slab;
 
 use super::sync::{AtomicU64, Mutex, Ordering};
 
-/// Bits of a handle from the top: one unset (so that it is positive in languages without unsigned integers), the kind,
-/// the serial number, the place.
+/// The width of a handle's index. From the top, a handle has one zero bit (so that it is positive as a signed integer),
+/// the kind, the serial number and the index.
 const PLACE_BITS: u32 = 22;
 const SERIAL_BITS: u32 = 38;
 pub(crate) const KIND_SHIFT: u32 = PLACE_BITS + SERIAL_BITS;
@@ -15,7 +15,7 @@ struct Entry<T> {
     value: T,
 }
 
-/// The lock is held for the look-up alone; whoever looked up owns what was cloned.
+/// A slab of values behind a mutex. A look-up holds the lock only while it clones the value.
 pub(crate) struct Table<T> {
     entries: Mutex<Slab<Entry<T>>>,
     serial: AtomicU64,
@@ -44,7 +44,7 @@ impl<T: Clone> Table<T> {
         }
     }
 
-    /// None if no handle is left.
+    /// Stores a value and returns its handle, or None if no handle is left.
     pub(crate) fn insert(&self, kind: u64, value: T) -> Option<u64> {
         let serial = self.serial.fetch_add(1, Ordering::Relaxed);
         let mut entries = self.entries.lock();
@@ -58,7 +58,7 @@ impl<T: Clone> Table<T> {
         Some(handle)
     }
 
-    /// Bytes that the next handle takes, which are many where the table has to grow.
+    /// Returns how many bytes the next insert may allocate. It is 0 unless the table must grow.
     pub(crate) fn growth(&self) -> usize {
         let entries = self.entries.lock();
         let grows = entries.len() == entries.capacity();
@@ -80,7 +80,7 @@ impl<T: Clone> Table<T> {
         entries.iter().map(|(_, entry)| entry.value.clone()).collect()
     }
 
-    /// Takes the handle out of use; of several threads only one gets the value.
+    /// Invalidates the handle and returns its value. Of several concurrent callers only one gets it.
     pub(crate) fn remove(&self, handle: u64) -> Option<T> {
         let mut entries = self.entries.lock();
         entries.get(place(handle)).filter(|entry| entry.handle == handle)?;

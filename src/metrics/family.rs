@@ -13,7 +13,7 @@ pub(crate) enum Type {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Number {
     Whole(u64),
-    /// For each upper bound in seconds, None for the last one, how many were not above it; and the sum of all.
+    /// The cumulative count for each upper bound in seconds (None is infinity), and the sum of all observations.
     Histogram {
         buckets: Vec<(Option<f64>, u64)>,
         sum: f64,
@@ -38,12 +38,12 @@ pub(crate) struct Family {
 pub(crate) struct Families(pub(crate) Vec<Family>);
 
 impl Families {
-    /// A figure that only grows.
+    /// Adds a sample of a metric that only grows.
     pub(crate) fn counter(&mut self, name: &str, help: &'static str, labels: Vec<Label>, number: u64) {
         self.add(Type::Counter, name, help, labels, Number::Whole(number));
     }
 
-    /// A figure that goes up and down.
+    /// Adds a sample of a metric that goes up and down.
     pub(crate) fn gauge(&mut self, name: &str, help: &'static str, labels: Vec<Label>, number: u64) {
         self.add(Type::Gauge, name, help, labels, Number::Whole(number));
     }

@@ -15,14 +15,14 @@ use crate::net::fork::PerProcess;
 
 pub(crate) use family::{Families, Family, Number, Sample, Type};
 
-/// The upper bounds of the buckets of durations, in microseconds; one more takes what is above.
+/// The upper bounds of the buckets of call durations, in microseconds. One more bucket takes longer calls.
 const BOUNDS: [u64; 16] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
     10_000_000,
 ];
 const BUCKETS: usize = BOUNDS.len() + 1;
 
-/// Calls, by what they are about.
+/// The categories in which calls are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Call {
     /// Statements that only read.
@@ -31,15 +31,15 @@ pub(crate) enum Call {
     Write,
     /// Begin, commit, savepoints and the like.
     Transaction,
-    /// Opening, preparing.
+    /// Opening a database or preparing a statement.
     Prepare,
-    /// Questions about the members, and changes of them.
+    /// Listing or changing the members.
     Members,
 }
 
 const CALLS: [&str; 5] = ["read", "write", "transaction", "prepare", "members"];
 
-/// What is counted besides calls.
+/// The counters other than those of calls and errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Count {
     Retries,
@@ -117,7 +117,7 @@ const ERRORS: [&str; Kind::ALL.len()] = [
     "sql",
 ];
 
-/// Counters of one scope.
+/// The counters of one scope, such as a node handle or a client.
 #[derive(Default)]
 pub(crate) struct Metrics {
     calls: [AtomicU64; CALLS.len()],
@@ -127,7 +127,7 @@ pub(crate) struct Metrics {
     micros: AtomicU64,
 }
 
-/// The counters of all scopes, and the sum of those that are gone.
+/// The counters of all live scopes, and the sum of the dropped ones.
 type Scopes = (Vec<Arc<Metrics>>, Option<Snapshot>);
 
 static SCOPES: PerProcess<Mutex<Scopes>> = PerProcess::new();
@@ -143,7 +143,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Metrics {
-    /// Counters of a new scope, which the process's sum includes for ever.
+    /// Creates the counters of a new scope. The process's sum keeps their counts after they are dropped.
     pub(crate) fn new() -> Arc<Self> {
         let metrics = Arc::new(Self::default());
         let mut scopes = SCOPES.get().lock();
@@ -169,7 +169,7 @@ impl Metrics {
         self.counts[count as usize].load(Ordering::Relaxed)
     }
 
-    /// A call ended.
+    /// Records a finished call, with its duration and its error.
     pub(crate) fn call(&self, call: Call, time: Duration, failure: Option<&Error>) {
         let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS.partition_point(|bound| *bound < micros);
@@ -181,7 +181,7 @@ impl Metrics {
         }
     }
 
-    /// Something failed that is not the end of a call.
+    /// Counts an error by its kind.
     pub(crate) fn error(&self, error: &Error) {
         if let Some(errors) = self.errors.get(error.kind() as usize) {
             errors.fetch_add(1, Ordering::Relaxed);
@@ -205,7 +205,7 @@ impl Metrics {
     }
 }
 
-/// Everything that was ever counted in this process.
+/// Returns the sum of all scopes that this process has ever had.
 pub(crate) fn process() -> Snapshot {
     let scopes = SCOPES.get().lock();
     let mut sum = scopes.1.clone().unwrap_or_default();
@@ -238,7 +238,7 @@ impl Snapshot {
         }
     }
 
-    /// Puts the counters under names that begin with `prefix`.
+    /// Adds the counters to `into`, under names that begin with `prefix`.
     pub(crate) fn describe(&self, prefix: &str, labels: &[(&'static str, String)], into: &mut Families) {
         let name = |rest: &str| format!("{prefix}_{rest}");
         let mut labelled = |family: &str, help: &'static str, label: &'static str, value: &str, number: u64| {

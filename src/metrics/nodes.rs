@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use super::{Metrics, Snapshot};
 use crate::net::fork::PerProcess;
 
-/// Nodes without a handle whose counters are kept; a process that makes nodes for ever would keep as many for ever.
+/// The most nodes whose counters are kept after their last handle, so that a process that keeps creating nodes does not
+/// leak.
 const KEPT: usize = 1000;
 
 static NODES: PerProcess<Mutex<Vec<Counted>>> = PerProcess::new();
@@ -25,7 +26,8 @@ impl Counted {
         self.id == id && self.address == address
     }
 
-    /// Adds up the handles that nobody can use any more: only this list and that of all scopes have them.
+    /// Moves the counts of destroyed handles into `past`. Only this list and the list of all scopes still refer to
+    /// them.
     fn settle(&mut self) {
         let past = &mut self.past;
         self.handles.retain(|handle| {
@@ -38,7 +40,7 @@ impl Counted {
     }
 }
 
-/// From now on `handle` counts for this node.
+/// Adds the counters of `handle` to this node's sum.
 pub(crate) fn count_for(id: u64, address: &str, handle: &Arc<Metrics>) {
     let mut nodes = NODES.get().lock();
     nodes.iter_mut().for_each(Counted::settle);
@@ -59,7 +61,7 @@ pub(crate) fn count_for(id: u64, address: &str, handle: &Arc<Metrics>) {
     }
 }
 
-/// All that was counted for this node.
+/// Returns the sum over all handles that this node has had.
 pub(crate) fn sum(id: u64, address: &str) -> Snapshot {
     let nodes = NODES.get().lock();
     let Some(node) = nodes.iter().find(|node| node.is(id, address)) else {

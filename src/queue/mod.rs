@@ -40,23 +40,23 @@ impl Default for Workers {
     }
 }
 
-/// Of the requests of all queues.
+/// The next request id, shared by all queues.
 static IDS: AtomicU64 = AtomicU64::new(1);
 
-/// Results that are handed over at a time while there is no memory for more.
+/// The most results that a poll returns when memory is short.
 const FEW: usize = 64;
 
-/// Bit of the lanes that are no session's address.
+/// The bit that marks the lane of a request without a session. Other lanes are the address of their session.
 const ALONE: u64 = 1 << 63;
 
-/// What stands behind a queue's handle.
+/// The object behind a queue handle.
 pub(crate) struct Queue(Arc<QueueState>);
 
 struct QueueState {
     state: Mutex<State>,
     /// Readable while results wait.
     ready: EventFd,
-    /// Told when the last request has ended.
+    /// Notified when the last pending request has ended.
     ended: Condvar,
     capacity: usize,
 }
@@ -64,24 +64,24 @@ struct QueueState {
 #[derive(Default)]
 struct State {
     closed: bool,
-    /// Places that are taken and not yet filled.
+    /// The number of `Place`s that are reserved but not yet submitted.
     reserved: usize,
     pending: HashMap<u64, Pending>,
     done: VecDeque<Completion>,
 }
 
-/// What a queue knows of a request that has not ended.
+/// A request that has not ended yet.
 struct Pending {
     token: u64,
     closes: bool,
     by: Completer,
 }
 
-/// What ends a request.
+/// The event that will complete a request.
 enum Completer {
-    /// A thread that makes its call.
+    /// A pool thread finishes the call.
     Thread(Arc<Cancellation>),
-    /// A change of a database.
+    /// A database changes.
     Change(Subscription),
 }
 
@@ -91,13 +91,13 @@ struct Notice {
     queue: Arc<QueueState>,
 }
 
-/// What came of a request.
+/// The result of a request, with the caller's token.
 pub(crate) struct Completion {
     pub(crate) token: u64,
     pub(crate) outcome: Result<Outcome>,
 }
 
-/// A place in a queue, given back unless it is filled.
+/// Reserved room for one request. Dropping it without submitting releases the room.
 pub(crate) struct Place(Option<Arc<QueueState>>);
 
 struct Request {
@@ -130,12 +130,12 @@ impl Queue {
         })))
     }
 
-    /// Readable while results wait.
+    /// Returns a descriptor that is readable while results wait.
     pub(crate) fn fd(&self) -> i32 {
         self.0.ready.as_fd().as_raw_fd()
     }
 
-    /// A place for one more request.
+    /// Reserves room for one more request, or fails if the queue is full or closed.
     pub(crate) fn reserve(&self) -> Result<Place> {
         let mut state = self.0.state.lock();
         if state.closed {
@@ -160,7 +160,7 @@ impl Queue {
         Ok(Place(Some(Arc::clone(&self.0))))
     }
 
-    /// Up to `most` results, in the order in which they came.
+    /// Takes up to `most` results, oldest first.
     pub(crate) fn poll(&self, most: usize) -> Vec<Completion> {
         let mut state = self.0.state.lock();
         let mut count = most.min(state.done.len());
@@ -178,7 +178,8 @@ impl Queue {
         taken
     }
 
-    /// Ends the requests with this token: one that waits never runs, one that runs is interrupted. False if there is none.
+    /// Cancels the requests with this token: a waiting one never runs, and a running one is interrupted. Returns false
+    /// if there is none.
     pub(crate) fn cancel(&self, token: u64) -> bool {
         let mut state = self.0.state.lock();
         let found = state.pending.values().any(|it| it.token == token && !it.closes);
@@ -196,7 +197,7 @@ impl Queue {
         found
     }
 
-    /// Ends all requests, whose results nobody will fetch, and waits for those that run.
+    /// Cancels all requests, waits for the running ones, and discards all results.
     pub(crate) fn close(&self) {
         let mut state = self.0.state.lock();
         state.closed = true;
@@ -217,7 +218,8 @@ impl Queue {
 }
 
 impl State {
-    /// Ends what is meant: what runs is interrupted, and what waits is given to the caller.
+    /// Cancels the requests that `meant` selects. It interrupts the running ones, and removes and returns the waiting
+    /// ones.
     fn end(&self, meant: impl Fn(&Pending) -> bool) -> Vec<Request> {
         let meant = |pending: &&Pending| meant(pending) && !pending.closes;
         // All of them before the first is taken out: its place would be free, and what stood behind it would run without it.
@@ -231,7 +233,8 @@ impl State {
             .remove(|request| self.pending.get(&request.id).is_some_and(|it| meant(&it)))
     }
 
-    /// Takes out the requests that are meant and wait for a change. The caller ends their subscriptions without the lock.
+    /// Removes the selected requests that wait for a database change. The caller must end their subscriptions without
+    /// the lock.
     fn unsubscribe(&mut self, meant: impl Fn(&Pending) -> bool) -> Vec<Subscription> {
         let waits = |it: &Pending| matches!(it.by, Completer::Change(_)) && meant(it);
         let taken = self.pending.extract_if(|_, pending| waits(pending));
@@ -244,7 +247,7 @@ impl State {
 }
 
 impl QueueState {
-    /// A request has ended.
+    /// Stores the result of a request that has ended.
     fn complete(&self, state: &mut State, id: u64, outcome: Result<Outcome>) {
         let Some(pending) = self.forget(state, id) else {
             return;
@@ -261,7 +264,7 @@ impl QueueState {
         self.ready.signal();
     }
 
-    /// Nobody has to wait for a request any more.
+    /// Removes a request from the pending ones, and wakes `close` after the last.
     fn forget(&self, state: &mut State, id: u64) -> Option<Pending> {
         let pending = state.pending.remove(&id);
         if state.pending.is_empty() {
@@ -272,7 +275,7 @@ impl QueueState {
 }
 
 impl Place {
-    /// Fills the place. The result will come with `token`.
+    /// Submits a request. Its result will carry `token`.
     pub(crate) fn submit(mut self, token: u64, work: Work) -> Result<()> {
         let Some(queue) = self.0.take() else {
             return Err(closed());
@@ -307,7 +310,7 @@ impl Place {
 }
 
 impl Place {
-    /// Fills the place with a request that needs no thread: it ends when the session's database has a version above `since`.
+    /// Submits a request that needs no thread: it ends when the session's database has a version above `since`.
     pub(crate) fn await_change(mut self, token: u64, session: &SharedSession, since: u64) -> Result<()> {
         let Some(queue) = self.0.take() else {
             return Err(closed());

@@ -1,5 +1,5 @@
-//! Runs the calls of queues on threads. Tasks of one lane run one after the other, in order; lanes run beside each other, each
-//! on a thread, up to a cap. Threads come when they are needed and leave when they have had nothing to do for a while.
+//! Runs the calls of queues on threads. The tasks of one lane run in order, and different lanes run in parallel up to a
+//! limit. Threads start on demand and exit when idle.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -13,24 +13,25 @@ use crate::memory;
 use crate::net::sys;
 
 pub(super) trait Task: Send + 'static {
-    /// What has to run after each other has the same lane.
+    /// Returns the task's lane. Tasks of the same lane run one after the other.
     fn lane(&self) -> u64;
-    /// Others may be waiting for what this one does.
+    /// Returns true if other tasks may be waiting for this one.
     fn is_urgent(&self) -> bool;
-    /// Must not panic.
+    /// Runs the task. It must not panic.
     fn run(self);
 }
 
 pub(super) struct Pool<T> {
     inner: Mutex<Inner<T>>,
-    /// Told once for each lane that became ready.
+    /// Notified once for each lane that becomes ready.
     work: Condvar,
     idle: Duration,
 }
 
 struct Inner<T> {
     lanes: HashMap<u64, Lane<T>>,
-    /// Lanes with a task that may run, those with an urgent one apart. A lane may have vanished or begun to run since.
+    /// The lanes whose next task is urgent; `ready` has the other runnable lanes. A listed lane may have been removed
+    /// or started since.
     urgent: VecDeque<u64>,
     ready: VecDeque<u64>,
     threads: usize,
@@ -44,7 +45,7 @@ struct Lane<T> {
 }
 
 impl<T: Task> Pool<T> {
-    /// A pool whose threads leave after `idle` without work.
+    /// Creates a pool whose threads exit after `idle` without work.
     pub(super) fn new(idle: Duration) -> Arc<Self> {
         Arc::new(Self {
             inner: Mutex::new(Inner {
@@ -60,7 +61,7 @@ impl<T: Task> Pool<T> {
         })
     }
 
-    /// Puts a task behind those of its lane. It is given back if there is no thread and none can be had.
+    /// Appends a task to its lane. Returns the task with an error if there is no memory or no thread for it.
     pub(super) fn push(self: &Arc<Self>, task: T) -> Result<(), (Error, T)> {
         let mut inner = self.inner.lock();
         let key = task.lane();
@@ -94,7 +95,7 @@ impl<T: Task> Pool<T> {
         }
     }
 
-    /// For a task that may run: one that has nothing to do, or a new one.
+    /// Wakes an idle thread for a runnable task, or starts a new one.
     fn call_thread(self: &Arc<Self>, inner: &mut Inner<T>) -> std::io::Result<()> {
         if !inner.wants_thread() {
             self.work.notify_one();
@@ -106,8 +107,8 @@ impl<T: Task> Pool<T> {
         Ok(())
     }
 
-    /// Takes out the tasks that are meant and have not begun, in their lanes' order. Without memory for more the rest of
-    /// them stay.
+    /// Removes and returns the waiting tasks that `meant` selects, in order. If memory runs out, the remaining ones
+    /// stay.
     pub(super) fn remove(&self, meant: impl Fn(&T) -> bool) -> Vec<T> {
         let mut taken = Vec::new();
         self.inner.lock().lanes.retain(|_, lane| {
@@ -122,7 +123,7 @@ impl<T: Task> Pool<T> {
         self.inner.lock().threads
     }
 
-    /// What each thread does.
+    /// The loop of a pool thread: runs tasks until it has been idle for too long.
     fn serve(self: &Arc<Self>) {
         let mut inner = self.inner.lock();
         loop {
@@ -148,7 +149,7 @@ impl<T: Task> Pool<T> {
 }
 
 impl<T> Lane<T> {
-    /// Moves what is meant to `taken`; nothing else changes its place.
+    /// Moves the selected tasks to `taken`, and keeps the order of the others.
     fn sift(&mut self, meant: impl Fn(&T) -> bool, taken: &mut Vec<T>) {
         for _ in 0..self.tasks.len() {
             let Some(task) = self.tasks.pop_front() else { return };
@@ -215,7 +216,7 @@ impl<T: Task> Inner<T> {
         }
     }
 
-    /// A lane's task is over; the next one takes its turn behind the other lanes.
+    /// Marks a lane's task as finished, and queues the lane behind the others if it has more tasks.
     fn has_run(&mut self, key: u64) {
         let Some(lane) = self.lanes.get_mut(&key) else { return };
         lane.running = false;

@@ -54,7 +54,7 @@ fn script(session: &Arc<SharedSession>, sql: &str) -> Work {
     Work::Script(Arc::clone(session), sql.to_owned())
 }
 
-/// Waits as a host does: on the descriptor.
+/// Waits on the queue's descriptor, as a host does, and returns the next result.
 fn next(queue: &Queue) -> Completion {
     let epoll = Epoll::new().unwrap();
     epoll.add(&queue.0.ready, 0, Interest::READ_LEVEL).unwrap();
@@ -163,7 +163,7 @@ fn rows_are_loaded_part_by_part_and_never_waited_for() {
     assert_eq!(kind(next(&queue)), (6, None));
 }
 
-/// A request that runs, known from the session being in its call.
+/// Submits a request, and waits until its call is running.
 fn running(queue: &Queue, session: &Arc<SharedSession>, token: u64, work: Work) {
     submit(queue, token, work);
     until(|| session.wake().is_under_way());
@@ -371,7 +371,7 @@ fn what_waits_behind_a_direct_call_is_cancelled_at_once() {
     });
 }
 
-/// Tells that it began and waits until it may end.
+/// A task that reports its start and then blocks until its gate opens.
 #[derive(Debug)]
 struct Step {
     id: u64,
@@ -461,7 +461,7 @@ fn urgent_tasks_take_no_thread_from_the_others() {
     assert_eq!(begun.recv_timeout(DEADLINE), Ok(all));
 }
 
-/// The sessions that had all threads go on with what others wait for.
+/// All threads are busy with urgent tasks, and an ordinary task must still get one.
 #[test]
 fn who_waits_gets_the_thread_that_an_urgent_task_does_not_count_for() {
     let pool = Pool::new(Duration::from_millis(50));

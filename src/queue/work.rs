@@ -8,7 +8,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits::{self, Timeout};
 use crate::node::Node;
 
-/// A request with everything that it needs; nothing of it is the caller's any more.
+/// A request. It owns all its data, and borrows nothing from the caller.
 pub(crate) enum Work {
     OpenOnNode(Arc<Node>, String),
     OpenAt(Arc<Connector>, String),
@@ -24,7 +24,7 @@ pub(crate) enum Work {
     CloseSession(Arc<SharedSession>),
 }
 
-/// What a request gave.
+/// The result of a successful request.
 #[expect(
     clippy::large_enum_variant,
     reason = "rows are the usual outcome, and a box would cost each query an allocation"
@@ -33,23 +33,23 @@ pub(crate) enum Outcome {
     Done,
     Changed(Changes),
     Session(Box<SharedSession>),
-    /// The statement, if the text held one, and where the next one begins.
+    /// The statement, if the text held one, and the byte offset of the rest.
     Prepared(Option<PreparedStatement>, usize),
     Rows(ResultRows),
     /// The database has changed, and this is its version.
     Version(u64),
 }
 
-/// What a request can be ended by.
+/// The means to cancel one request.
 pub(super) struct Cancellation {
     cancel: Arc<Cancel>,
     session: Option<Arc<SharedSession>>,
-    /// Of the session that is being opened.
+    /// The slot that interrupts a request that opens a session.
     opening: Arc<WakeSlot>,
 }
 
 impl Work {
-    /// The session whose order it keeps.
+    /// Returns the session whose requests must run in order with this one.
     pub(super) fn session(&self) -> Option<&Arc<SharedSession>> {
         match self {
             Self::OpenOnNode(..) | Self::OpenAt(..) => None,
@@ -60,7 +60,7 @@ impl Work {
         }
     }
 
-    /// It gives something back, which has to be done in any case.
+    /// Returns true if the request releases a resource. Such a request cannot be cancelled.
     pub(super) fn closes(&self) -> bool {
         matches!(self, Self::CloseRows(_) | Self::CloseSession(_))
     }
@@ -113,7 +113,7 @@ impl Work {
     }
 }
 
-/// Whoever took them from a queue does not want to wait for the rest either.
+/// Makes rows non-blocking, because a caller that uses a queue must not wait for their later parts either.
 fn loaded(rows: ResultRows) -> Outcome {
     rows.never_wait();
     Outcome::Rows(rows)
@@ -128,7 +128,7 @@ impl Cancellation {
         }
     }
 
-    /// Ends the request, whether it runs or will.
+    /// Cancels the request, whether it is running or waiting.
     pub(super) fn request(&self) {
         match &self.session {
             Some(session) => session.wake().cancel(&self.cancel),
@@ -136,7 +136,7 @@ impl Cancellation {
         }
     }
 
-    /// What a request gave that was ended too late for it to notice.
+    /// Turns a session that was opened despite its cancellation into an error. Other outcomes are unchanged.
     pub(super) fn explain(&self, outcome: Result<Outcome>) -> Result<Outcome> {
         match outcome {
             Ok(Outcome::Session(session)) => self.opening.check().map(|()| Outcome::Session(session)),

@@ -32,8 +32,8 @@ impl BoundStatement {
         Self { session, sql, sets }
     }
 
-    /// The one statement in `text` with a value for each parameter in each set, which are copied. Whether it has so many
-    /// parameters turns out when it runs.
+    /// Copies the single statement in `text` and the sets of values. The number of parameters is checked only when it
+    /// runs.
     pub(crate) fn of_text<'a, S: Iterator<Item = Result<Value<'a>>>>(
         session: &Arc<SharedSession>,
         text: &str,
@@ -69,7 +69,7 @@ impl BoundStatement {
         query(&self.session, &self.sql, self.first())
     }
 
-    /// All sets or none; the sum of the rows affected.
+    /// Runs the statement for all sets atomically, and returns the total number of changed rows.
     pub(crate) fn exec_batch(&self) -> Result<i64> {
         exec_batch(&self.session, &self.sql, &self.sets)
     }
@@ -164,7 +164,7 @@ fn run_batch(core: &mut Session, statement: &Statement<'_>, sets: &[Vec<Owned>],
     Err(failure)
 }
 
-/// A transaction that the batch itself opened leaves nothing behind: to the caller it was one statement.
+/// Returns the error for a batch whose own transaction was lost. Nothing was applied, so the caller may retry.
 fn not_kept(failure: &Error, wake: &WakeSlot) -> Error {
     let kind = wake.check().err().map_or(Kind::Retry, |why| why.kind());
     Error::new(

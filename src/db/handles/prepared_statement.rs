@@ -18,14 +18,14 @@ use crate::error::{Error, Kind, Result};
 use crate::memory;
 use crate::wire::Value;
 
-/// What stands behind a statement's handle.
+/// The object behind a statement handle.
 pub(crate) struct PreparedStatement {
     session: Arc<SharedSession>,
     sql: Arc<OwnedStatement>,
-    /// One for each parameter; empty if they cannot be told from the text.
+    /// The name of each parameter. Empty if the names cannot be determined from the text.
     names: Vec<Option<String>>,
     parameters: usize,
-    /// Held through a run, so that two threads on one statement are noticed.
+    /// Locked during a run, so that concurrent use by two threads is detected.
     bound: Mutex<Bound>,
 }
 
@@ -68,7 +68,7 @@ impl PreparedStatement {
         Ok(self.names.get(at).and_then(Option::as_deref))
     }
 
-    /// The index, from 1 on, of the parameter that is called so in the SQL.
+    /// Returns the 1-based index of the parameter with this name.
     pub(crate) fn parameter_index(&self, name: &str) -> Result<usize> {
         let found = self.names.iter().position(|known| known.as_deref() == Some(name));
         found.map(|at| at + 1).ok_or_else(|| {
@@ -79,7 +79,7 @@ impl PreparedStatement {
         })
     }
 
-    /// Gives parameter `index`, from 1 on, a value, which is copied.
+    /// Binds a copy of `value` to the parameter with this 1-based index.
     pub(crate) fn bind(&self, index: i64, value: Value<'_>) -> Result<()> {
         let at = self.place(index)?;
         let value = Owned::copy(value, at + 1)?;
@@ -94,7 +94,7 @@ impl PreparedStatement {
         Ok(())
     }
 
-    /// Gives all parameters a value, or none if one cannot have it.
+    /// Binds all parameters. If one value is invalid, none is bound.
     pub(crate) fn bind_all<'a>(&self, values: impl ExactSizeIterator<Item = Result<Value<'a>>>) -> Result<()> {
         if values.len() != self.parameters {
             return Err(Error::invalid(format!(
@@ -114,7 +114,7 @@ impl PreparedStatement {
         Ok(())
     }
 
-    /// Forgets the sets of a batch that was not run; what is bound stays.
+    /// Discards the pending batch, and keeps the bound values.
     pub(crate) fn reset(&self) -> Result<()> {
         self.lock()?.batch.clear();
         Ok(())
@@ -128,13 +128,13 @@ impl PreparedStatement {
         bound_statement::query(&self.session, &self.sql, &self.lock()?.values)
     }
 
-    /// The statement with what is bound now, to be run later.
+    /// Returns a copy of the statement with its current values, to be run later.
     pub(crate) fn with_values(&self) -> Result<BoundStatement> {
         let sets = vec![copies(&self.lock()?.values)?];
         Ok(self.with(sets))
     }
 
-    /// The statement with the sets of its batch, which are used up, to be run later.
+    /// Moves the pending batch into a copy of the statement, to be run later.
     pub(crate) fn with_batch(&self) -> Result<BoundStatement> {
         let sets = std::mem::take(&mut self.lock()?.batch);
         Ok(self.with(sets))
@@ -144,7 +144,7 @@ impl PreparedStatement {
         BoundStatement::new(Arc::clone(&self.session), Arc::clone(&self.sql), sets)
     }
 
-    /// Keeps what is bound as one set of the next batch.
+    /// Adds the bound values to the pending batch as one set.
     pub(crate) fn add_batch(&self) -> Result<()> {
         let mut bound = self.lock()?;
         check_total(&bound.values, self.sql.text())?;
@@ -154,7 +154,7 @@ impl PreparedStatement {
         Ok(())
     }
 
-    /// Runs the statement for all sets, all or none of it; the sum of the rows affected. The sets are used up.
+    /// Runs and clears the pending batch, atomically. Returns the total number of changed rows.
     pub(crate) fn exec_batch(&self) -> Result<i64> {
         let mut bound = self.lock()?;
         let batch = std::mem::take(&mut bound.batch);

@@ -1,4 +1,5 @@
-//! Streams the rows of a result to their handle. Until the last part has come they hold the session's connection.
+//! Streams the rows of a result to their handle. The handle holds the session's connection until the last part has
+//! arrived.
 
 use std::ffi::CString;
 use std::sync::Arc;
@@ -20,28 +21,28 @@ use crate::limits;
 use crate::metrics::Count;
 use crate::wire::{Malformed, Params, Value};
 
-/// Takes the values of many rows: the row's number in this call, the column, the value.
+/// A callback that receives each fetched value with its row number in this fetch and its column.
 pub(crate) type TakeValue<'a> = &'a mut dyn FnMut(usize, usize, Value<'_>);
 
-/// Where a step led.
+/// The position of the cursor after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     Row,
-    /// Behind the last row.
+    /// The result has no more rows.
     Done,
-    /// Behind the rows that are here; more come, and these rows are not waited for by their reader but loaded.
+    /// The buffered rows are used up, and the caller must `load` the next part. Occurs only after `never_wait`.
     Later,
 }
 
-/// What stands behind the handle of rows.
+/// The object behind a rows handle.
 pub(crate) struct ResultRows {
-    /// Tells them from others of the same session.
+    /// Distinguishes this result from others of the same session.
     number: u64,
     session: Arc<SharedSession>,
-    /// Held through a step, so that two threads on the same rows are noticed.
+    /// Locked during a step, so that concurrent use by two threads is detected.
     stream: Mutex<Stream>,
     closing: AtomicBool,
-    /// Its reader never waits: further parts are asked for with `load`.
+    /// Steps never block; the caller requests further parts with `load`.
     loaded: AtomicBool,
 }
 
@@ -51,11 +52,11 @@ struct Stream {
     /// The connection, as long as more parts follow.
     conn: Option<Conn>,
     failed: Option<Error>,
-    /// Bytes of all parts that have come.
+    /// The total size of the received parts, in bytes.
     size: u64,
-    /// Nobody looks at what still comes.
+    /// The result is being closed, so further parts are discarded.
     closing: bool,
-    /// Rows that were handed out and are not counted yet.
+    /// The number of returned rows that are not yet added to the metrics.
     read: u64,
 }
 
@@ -64,7 +65,7 @@ fn next_number() -> u64 {
     GIVEN.fetch_add(1, Ordering::Relaxed) + 1
 }
 
-/// Runs a statement up to its first rows.
+/// Runs a statement and receives the first part of its result.
 pub(crate) fn start(
     session: &Arc<SharedSession>,
     sql: Arc<OwnedStatement>,
@@ -94,7 +95,7 @@ pub(crate) fn start(
 }
 
 impl ResultRows {
-    /// The rows of a text without any statement.
+    /// Creates the empty result of a text without a statement.
     pub(crate) fn empty(session: Arc<SharedSession>) -> Self {
         Self {
             number: next_number(),
@@ -117,7 +118,7 @@ impl ResultRows {
         &self.session
     }
 
-    /// What gives them may change the database.
+    /// Returns true if the statement of this result may change the database.
     pub(crate) fn may_change(&self) -> bool {
         self.stream
             .lock()
@@ -126,12 +127,12 @@ impl ResultRows {
             .is_some_and(|sql| may_change(&sql.get()))
     }
 
-    /// From now on reading never waits.
+    /// Makes steps return `Next::Later` instead of waiting for the next part.
     pub(crate) fn never_wait(&self) {
         self.loaded.store(true, Ordering::Relaxed);
     }
 
-    /// Waits for the next part, if the rows that are here have been read.
+    /// Waits for the next part if all buffered rows have been read.
     pub(crate) fn load(&self) -> Result<()> {
         let mut stream = self.lock()?;
         if stream.part.is_finished() && stream.conn.is_some() {
@@ -156,7 +157,7 @@ impl ResultRows {
         }
     }
 
-    /// Behind the rows that are here: None once further ones have come.
+    /// Handles the end of the buffered rows. Returns None if another part was received.
     fn follow(&self, stream: &mut Stream) -> Result<Option<Next>> {
         if stream.conn.is_some() && self.loaded.load(Ordering::Relaxed) {
             return Ok(Some(Next::Later));
@@ -165,8 +166,8 @@ impl ResultRows {
         Ok((!more).then_some(Next::Done))
     }
 
-    /// Hands up to `most` rows to `take`, as many of them as are here without waiting, but one if there is one. What a
-    /// value points to stays until the next call.
+    /// Passes up to `most` rows to `take`, and waits only if no row is buffered. The values stay valid until the next
+    /// call.
     pub(crate) fn fetch(&self, most: usize, take: TakeValue<'_>) -> Result<(usize, Next)> {
         let mut stream = self.lock()?;
         loop {
@@ -185,12 +186,12 @@ impl ResultRows {
         }
     }
 
-    /// Looks at the names of the columns and the row that `step` went to.
+    /// Calls `look` with the current part, which has the column names and the current row.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Part) -> Result<T>) -> Result<T> {
         look(&self.lock()?.part)
     }
 
-    /// The place of column `index`, from 0 on.
+    /// Checks a caller's 0-based column index.
     pub(crate) fn column(part: &Part, index: i64) -> Result<usize> {
         let columns = part.names().len();
         usize::try_from(index).ok().filter(|at| *at < columns).ok_or_else(|| {
@@ -200,7 +201,7 @@ impl ResultRows {
         })
     }
 
-    /// The name of a column as C has it; stays as long as the rows.
+    /// Returns a column's name, which stays valid as long as the result.
     pub(crate) fn name(part: &Part, index: i64) -> Result<&CString> {
         let at = Self::column(part, index)?;
         part.names()
@@ -208,7 +209,7 @@ impl ResultRows {
             .ok_or_else(|| Error::internal("a column without a name"))
     }
 
-    /// A value of the row that `step` went to.
+    /// Returns a value of the current row.
     pub(crate) fn value(part: &Part, index: i64) -> Result<Value<'_>> {
         let at = Self::column(part, index)?;
         part.value(at).ok_or_else(|| {
@@ -216,7 +217,7 @@ impl ResultRows {
         })
     }
 
-    /// Ends the rows, in the middle if need be. A write is carried through, a read is given up if its rest is long.
+    /// Closes the result, even if rows are unread. A write runs to its end; a read is abandoned if many rows remain.
     pub(crate) fn close(&self) -> Result<()> {
         self.closing.store(true, Ordering::Release);
         if let Some(mut stream) = self.stream.try_lock() {
@@ -272,8 +273,8 @@ impl Stream {
         Ok(true)
     }
 
-    /// The result is larger than the caller wants. The session goes on, and its transaction where there is time to read
-    /// the rest.
+    /// Fails a result that exceeds the session's size limit. The session stays usable, and so does its transaction if
+    /// the remaining rows can be discarded in time.
     fn refuse(&mut self, session: &SharedSession) -> Error {
         let error = self.close(session).err().unwrap_or_else(|| {
             let most = session.max_result();
@@ -286,7 +287,7 @@ impl Stream {
         error
     }
 
-    /// Rows that cannot be read end everything: the connection may be out of step.
+    /// Fails the result if its rows are malformed, and gives up the connection, which may be out of step.
     fn intact<T>(&mut self, session: &SharedSession, read: std::result::Result<T, Malformed>) -> Result<T> {
         read.map_err(|fault| {
             let mut error = Error::internal(format!("the rows make no sense: {fault}"));
@@ -311,7 +312,8 @@ impl Stream {
         error
     }
 
-    /// Now and then, because a row costs less than its count.
+    /// Adds the returned rows to the metrics. This happens once per part, because counting costs more than reading a
+    /// row.
     fn count(&mut self, session: &SharedSession) {
         session.metrics().add(Count::RowsRead, std::mem::take(&mut self.read));
     }

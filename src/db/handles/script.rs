@@ -37,7 +37,7 @@ struct Script<'a> {
     sql: &'a str,
     /// The offset of the end of the last successful statement.
     done: usize,
-    /// A change was committed.
+    /// Whether the script has committed a change.
     kept: bool,
 }
 

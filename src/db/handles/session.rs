@@ -20,12 +20,12 @@ use crate::metrics::Metrics;
 const SQLITE_ERROR: i32 = 1;
 const BUSY_IS_SET: u64 = u64::MAX;
 
-/// How long a call that can be cancelled waits for a lock, from which nobody can wake it, before it looks whether it was: at
-/// first, and at most, for whoever looks up goes to the end of the line.
+/// The first and the longest interval at which a call that waits for the session's lock checks whether it was
+/// cancelled. The interval grows because each check sends the call to the end of the lock's queue.
 const CANCEL_LOOK: Duration = Duration::from_millis(50);
 const LONGEST_LOOK: Duration = Duration::from_secs(1);
 
-/// How long who ends rows waits for the session, which nobody else has for long while they are read.
+/// How long `interrupt_rows` waits for the session's lock, which is only held briefly while rows are streamed.
 const ROWS_LOOK: Duration = Duration::from_millis(50);
 
 /// The kinds of BEGIN.
@@ -37,7 +37,7 @@ pub(crate) enum Mode {
     ReadOnly,
 }
 
-/// Somebody waits for a change of a database.
+/// A registered callback for the next change of a database.
 pub(crate) struct Subscription {
     index: Arc<ReadIndex>,
     database: String,
@@ -45,13 +45,13 @@ pub(crate) struct Subscription {
 }
 
 impl Subscription {
-    /// Nobody waits any more. What was to be called is dropped.
+    /// Drops the callback without calling it.
     pub(crate) fn end(&self) {
         self.index.replica().forget(&self.database, self.ticket);
     }
 }
 
-/// What stands behind a session's handle.
+/// The object behind a session handle.
 pub(crate) struct SharedSession {
     database: String,
     core: Mutex<Session>,
@@ -60,20 +60,19 @@ pub(crate) struct SharedSession {
     timeout: Timeout,
     /// A busy timeout that the next call has to set, or BUSY_IS_SET.
     busy_ms: AtomicU64,
-    /// Bytes of rows that one statement may give.
+    /// The largest result that one statement may return, in bytes.
     max_result: AtomicU64,
-    /// The number of the rows that the connection is lent to, as long as they are not read to their end; nothing else can run
-    /// until they are closed. 0: none.
+    /// The number of the unfinished result that holds the connection, or 0. No other statement can run meanwhile.
     streaming: AtomicU64,
-    /// What `core` says, for those who cannot wait for it.
+    /// A copy of the transaction state of `core`, readable without its lock.
     in_transaction: AtomicBool,
     closed: AtomicBool,
     reads: Arc<Reads>,
-    /// Of the node of this process that the session was opened on.
+    /// The read index of the local node on which the session was opened, or else `remote`.
     local: Weak<ReadIndex>,
-    /// Takes its place in a session without a node.
+    /// The session's own read index, if it has no local node.
     remote: Option<Arc<ReadIndex>>,
-    /// Statements that are open; so many are kept prepared.
+    /// The number of open statement handles. The cache of prepared statements grows by as many.
     statements: AtomicUsize,
     last_error: Mutex<Option<Error>>,
 }
@@ -112,7 +111,7 @@ impl SharedSession {
         })
     }
 
-    /// Ends the calls under way and the connection; an open transaction is rolled back with it.
+    /// Interrupts running calls and closes the connection, which rolls back an open transaction.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.wake
@@ -127,12 +126,12 @@ impl SharedSession {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Others may have to wait for what it does next: it is inside a transaction, or its rows are being read.
+    /// Returns true if other sessions may be waiting for this one: it is in a transaction or streams rows.
     pub(crate) fn is_engaged(&self) -> bool {
         self.in_transaction.load(Ordering::Acquire) || self.is_streaming()
     }
 
-    /// Ends the call under way, and rows that are being read; without them nothing happens.
+    /// Interrupts the running call and any streamed result. Does nothing if the session is idle.
     pub(crate) fn interrupt(&self) -> Result<()> {
         self.check_open()?;
         self.wake.interrupt();
@@ -140,21 +139,21 @@ impl SharedSession {
         Ok(())
     }
 
-    /// How long each later call may take; 0: as the process's.
+    /// Sets the timeout of later calls. 0 selects the process-wide value.
     pub(crate) fn set_timeout(&self, ms: u32) -> Result<()> {
         self.check_open()?;
         self.timeout.set(ms);
         Ok(())
     }
 
-    /// How long each later call waits for other sessions' transactions; zero: not at all.
+    /// Sets how long later calls wait for other sessions' transactions. Zero means no wait.
     pub(crate) fn set_busy_timeout(&self, busy: Duration) -> Result<()> {
         self.check_open()?;
         self.busy_ms.store(millis(busy), Ordering::Relaxed);
         Ok(())
     }
 
-    /// How many bytes of rows each later statement may give; zero: any number.
+    /// Sets the largest result of later statements, in bytes. Zero means no limit.
     pub(crate) fn set_max_result(&self, bytes: u64) -> Result<()> {
         self.check_open()?;
         let bytes = if bytes == 0 { u64::MAX } else { bytes };
@@ -162,14 +161,15 @@ impl SharedSession {
         Ok(())
     }
 
-    /// Where later reads are answered. `local_only`: one fails that this node's own copy cannot answer.
+    /// Sets where later reads are answered. With `local_only`, a read fails if this node's copy cannot answer it.
     pub(crate) fn set_read_mode(&self, mode: ReadMode, local_only: bool) -> Result<()> {
         self.check_open()?;
         self.reads.set(mode, local_only);
         Ok(())
     }
 
-    /// The version of the database when it is above `since`, which this waits for. Other calls on the session go on meanwhile.
+    /// Waits until the database's version is above `since`, and returns it. Other calls on the session can run
+    /// meanwhile.
     pub(crate) fn await_change(&self, since: u64) -> Result<u64> {
         let index = self.changes()?;
         let deadline = self.deadline();
@@ -190,8 +190,7 @@ impl SharedSession {
         self.changes()?.confirmed_version(&self.database)
     }
 
-    /// The version of the database if it is above `since`. Otherwise it will be told to what `changed` makes, unless the
-    /// subscription ends before.
+    /// Returns the database's version if it is above `since`. Otherwise subscribes the callback that `changed` creates.
     pub(crate) fn on_change(
         &self,
         since: u64,
@@ -220,7 +219,7 @@ impl SharedSession {
         self.max_result.load(Ordering::Relaxed)
     }
 
-    /// Inside a transaction, or in one that is lost and waits for its ROLLBACK.
+    /// Returns true inside a transaction, including a lost one that waits for its ROLLBACK.
     pub(crate) fn in_transaction(&self) -> Result<bool> {
         self.check_open()?;
         Ok(self.in_transaction.load(Ordering::Acquire))
@@ -230,12 +229,12 @@ impl SharedSession {
         self.call(|core, deadline| core.leader(deadline))
     }
 
-    /// Runs all statements of `sql` and reports what the last one of them that changes rows changed.
+    /// Runs all statements of `sql`, and returns the changes of the last one that changes rows.
     pub(crate) fn exec(&self, sql: &str) -> Result<Changes> {
         self.call(|core, deadline| core.exec_all(sql, deadline, |_, _| ()))
     }
 
-    /// Runs the one statement in `sql` for its rows.
+    /// Runs the single statement in `sql`, and returns its rows.
     pub(crate) fn query(self: &Arc<Self>, sql: &str) -> Result<ResultRows> {
         let mut all = statements(sql);
         let Some(statement) = all.next() else {
@@ -250,7 +249,7 @@ impl SharedSession {
         start(self, Arc::new(OwnedStatement::new(&statement)?), &[], Keep::No)
     }
 
-    /// Prepares the first statement of `sql`; None if it holds none. The number of bytes says where the next one begins.
+    /// Prepares the first statement of `sql`, if there is one. Also returns the byte offset of the rest.
     pub(crate) fn prepare(self: &Arc<Self>, sql: &str) -> Result<(Option<PreparedStatement>, usize)> {
         let Some(statement) = statements(sql).next() else {
             self.check_open()?;
@@ -328,7 +327,7 @@ impl SharedSession {
         self.statements.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// The frame around every call that needs the connection.
+    /// Runs `body` with the session locked, under the call's deadline, and so that another thread can interrupt it.
     pub(crate) fn call<T>(&self, body: impl FnOnce(&mut Session, Instant) -> Result<T>) -> Result<T> {
         self.check_free()?;
         let deadline = self.deadline();
@@ -347,7 +346,7 @@ impl SharedSession {
         done
     }
 
-    /// Waits for the calls that came before.
+    /// Locks the session, waiting for earlier calls until the deadline.
     fn turn(&self, deadline: Instant) -> Result<MutexGuard<'_, Session>> {
         let mut pause = CANCEL_LOOK;
         loop {
@@ -371,7 +370,8 @@ impl SharedSession {
         }
     }
 
-    /// Rows with this number begin: `start` gives the connection if there are more than the first ones.
+    /// Starts the result number `rows`. If `start` returns the connection, more parts follow and the session is marked
+    /// as streaming.
     pub(super) fn lend(
         &self,
         rows: u64,
@@ -385,12 +385,12 @@ impl SharedSession {
         })
     }
 
-    /// The rows that had the connection came to their end.
+    /// Takes the connection back from a result that is complete.
     pub(super) fn rows_ended(&self, conn: Conn) {
         self.take_back(|core| core.give_back(conn));
     }
 
-    /// The rows that had the connection failed, or nobody wants the rest of them.
+    /// Takes the connection back from a result that failed or was abandoned, and returns the caller's error.
     pub(crate) fn rows_failed(&self, conn: Conn, statement: &Statement<'_>, failed: Failed) -> Error {
         let deadline = self.deadline();
         self.take_back(|core| {
@@ -399,7 +399,7 @@ impl SharedSession {
         })
     }
 
-    /// Rows that only read were closed in the middle, and their rest is not worth reading.
+    /// Drops the connection of a read that was closed with too many rows left to discard.
     pub(super) fn rows_dropped(&self, conn: Conn) {
         self.take_back(|core| {
             drop(conn);
@@ -416,12 +416,13 @@ impl SharedSession {
         done
     }
 
-    /// Rows that are being read have its connection.
+    /// Returns true while an unfinished result holds the connection.
     fn is_streaming(&self) -> bool {
         self.streaming.load(Ordering::Acquire) != 0
     }
 
-    /// Wakes who waits for the rest of these rows; nothing happens if all have come.
+    /// Wakes the thread that waits for the next part of the result number `rows`. Does nothing if that result is
+    /// complete.
     pub(super) fn interrupt_rows(&self, rows: u64) {
         if self.streaming.load(Ordering::Acquire) != rows {
             return;
@@ -434,7 +435,7 @@ impl SharedSession {
         }
     }
 
-    /// The connection may be given up without a loss.
+    /// Returns true if dropping the connection loses no transaction and no connection state.
     pub(super) fn may_drop(&self) -> bool {
         !self.in_transaction.load(Ordering::Acquire) && !self.core.lock().is_tainted()
     }
@@ -489,7 +490,7 @@ impl Drop for SharedSession {
     }
 }
 
-/// A name as SQL writes it, whatever is in it.
+/// Quotes a name as an SQL identifier.
 pub(crate) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

@@ -1,9 +1,8 @@
 //! Splits and classifies SQL text with SQLite's lexical rules, without a parser.
 //!
-//! The engine wants to know more than a client usually says: a write that yields a row wedges the
-//! server when it is sent as EXEC, several statements have to go one by one, and a text of comments
-//! must not go at all. Everything here errs to the safe side: text that SQLite will refuse is
-//! called row-yielding, so that it travels by PREPARE and comes back as SQLite's own syntax error.
+//! The client must classify what it sends: a write that returns rows hangs the server when sent as EXEC, several
+//! statements must be sent one by one, and a text of only comments must not be sent. Text that SQLite will refuse is
+//! classified as returning rows, so that it is prepared and fails with SQLite's own syntax error.
 
 mod pragma;
 mod token;
@@ -18,31 +17,30 @@ use token::{Class, Token, Tokens};
 /// One statement of a text.
 #[derive(Clone, Debug)]
 pub(crate) struct Statement<'a> {
-    /// From its first token to its last; nothing inside is changed.
+    /// The unchanged text, from the first token to the last.
     pub(crate) text: &'a str,
     pub(crate) kind: Kind<'a>,
-    /// Stepping it may yield rows. May be true for a statement without rows, never false for one
+    /// Whether the statement may return rows. It can be true for a statement without rows, but is never false for one
     /// with rows.
     pub(crate) rows: bool,
-    /// It reads nothing that belongs to one connection only, so any connection of the session may
-    /// run it.
+    /// Whether the statement reads no connection state, so that a spare connection may run it.
     pub(crate) spare: bool,
     taints: bool,
 }
 
 impl Statement<'_> {
-    /// After it, this connection may see what another connection of the same session does not:
-    /// temporary objects, attached databases, settings.
+    /// Returns true if the statement may create state that only its connection sees: temporary objects, attached
+    /// databases or settings.
     pub(crate) fn taints_session(&self) -> bool {
         self.taints
     }
 
-    /// What it asks for, if it is a PRAGMA that the session answers itself.
+    /// Returns the request of a PRAGMA that the session answers itself.
     pub(super) fn setting(&self) -> Option<Setting> {
         (self.kind == Kind::Pragma).then(|| pragma::setting(Tokens::new(self.text).skip(1)))?
     }
 
-    /// How long the effect lasts of a statement that taints the session.
+    /// Returns how long the connection state lasts that this statement creates.
     pub(super) fn lifetime(&self, in_transaction: bool) -> Lifetime {
         match self.kind {
             Kind::Pragma => pragma::lifetime(Tokens::new(self.text).skip(1), in_transaction),
@@ -50,7 +48,7 @@ impl Statement<'_> {
         }
     }
 
-    /// Whether its text calls the function of this name. Views and triggers are not looked into.
+    /// Returns true if the text calls `function`. Views and triggers are not examined.
     pub(super) fn calls(&self, function: &str) -> bool {
         let tokens = || Tokens::new(self.text);
         let mut pairs = tokens().zip(tokens().skip(1));
@@ -58,7 +56,8 @@ impl Statement<'_> {
             && pairs.any(|(name, next)| next.class == Class::Open && Name(name.text) == Name(function))
     }
 
-    /// It begins or ends a transaction or savepoint: it has no parameters and no rows, and is not worth preparing.
+    /// Returns true if the statement begins or ends a transaction or a savepoint. Such statements are not worth
+    /// preparing.
     pub(super) fn controls_transaction(&self) -> bool {
         match self.kind {
             Kind::Begin | Kind::BeginReadOnly | Kind::Commit | Kind::Rollback => true,
@@ -67,7 +66,7 @@ impl Statement<'_> {
         }
     }
 
-    /// It changes neither the database nor the connection.
+    /// Returns true if the statement changes neither the database nor the connection.
     pub(super) fn only_reads(&self) -> bool {
         self.kind == Kind::Read || self.controls_transaction()
     }
@@ -80,7 +79,7 @@ impl Statement<'_> {
         words.next().is_some_and(|word| word.is("DROP")) && words.next().is_some_and(|word| word.is("TABLE"))
     }
 
-    /// The same text, where only what it reads counts.
+    /// Returns a copy that is classified as a read.
     pub(super) fn as_read(&self) -> Self {
         Self {
             kind: Kind::Read,
@@ -88,7 +87,8 @@ impl Statement<'_> {
         }
     }
 
-    /// The same without the text, so that it can be put together again. Savepoints have their name in it.
+    /// Returns the classification without the text, for `OwnedStatement` to store. Returns None for savepoint
+    /// statements, whose kind borrows a name from the text.
     fn detached(&self) -> Option<Statement<'static>> {
         let kind = match self.kind {
             Kind::Read => Kind::Read,
@@ -112,10 +112,10 @@ impl Statement<'_> {
     }
 }
 
-/// A statement with its text.
+/// A statement that owns its text.
 pub(crate) struct OwnedStatement {
     text: String,
-    /// None where it is made from the text each time.
+    /// The stored classification, or None if the text is classified again on each use.
     detached: Option<Statement<'static>>,
 }
 
@@ -143,7 +143,7 @@ impl OwnedStatement {
     }
 }
 
-/// What stands for a statement that is none.
+/// The placeholder for a text without a statement.
 const NOTHING: Statement<'static> = Statement {
     text: "",
     kind: Kind::Other,
@@ -152,9 +152,10 @@ const NOTHING: Statement<'static> = Statement {
     taints: false,
 };
 
-/// The names of a statement's parameters in the order of their index; None for those that are numbers or a bare `?`.
+/// Returns the names of a statement's parameters in the order of their index; None for those that are numbers or a bare
+/// `?`.
 ///
-/// SQLite's rules: a bare `?` takes the index behind the largest one so far, `?7` is the seventh, a name takes the next
+/// SQLite's rules: a bare `?` takes the index after the largest one so far, `?7` is the seventh, a name takes the next
 /// index the first time and the same one afterwards.
 pub(super) fn parameters(sql: &str) -> Vec<Option<String>> {
     let mut names: Vec<Option<String>> = Vec::new();
@@ -179,14 +180,14 @@ pub(super) fn parameters(sql: &str) -> Vec<Option<String>> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Kind<'a> {
-    /// SELECT, VALUES, the same behind WITH, and EXPLAIN of anything.
+    /// SELECT or VALUES, also after WITH, and any EXPLAIN.
     Read,
-    /// INSERT or REPLACE, also behind WITH.
+    /// INSERT or REPLACE, also after WITH.
     Insert,
-    /// UPDATE or DELETE, also behind WITH.
+    /// UPDATE or DELETE, also after WITH.
     Change,
     Begin,
-    /// BEGIN READ ONLY, as standard SQL has it and SQLite has not.
+    /// BEGIN READ ONLY, which standard SQL has but SQLite lacks.
     BeginReadOnly,
     /// COMMIT or END.
     Commit,
@@ -195,17 +196,16 @@ pub(crate) enum Kind<'a> {
     Release(Name<'a>),
     RollbackTo(Name<'a>),
     Pragma,
-    /// DDL, VACUUM, ANALYZE, REINDEX, ATTACH, DETACH, and what is no SQL.
+    /// DDL, VACUUM, ANALYZE, REINDEX, ATTACH, DETACH, and invalid SQL.
     Other,
 }
 
-/// The name of a savepoint as it was written; equal to another one if SQLite takes them for the
-/// same. Empty where the statement lacks it.
+/// An identifier as it was written, or empty if it is missing. Names compare equal if SQLite treats them as the same.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Name<'a>(&'a str);
 
 impl Name<'_> {
-    /// The form to keep when the text goes away: equal names have equal keys.
+    /// Returns an owned, normalised form: equal names have equal keys.
     pub(crate) fn key(&self) -> String {
         String::from_utf8_lossy(&self.folded().collect::<Vec<_>>()).into_owned()
     }
@@ -285,7 +285,7 @@ impl<'a> Iterator for Statements<'a> {
 }
 
 impl<'a> Statements<'a> {
-    /// Where the statement ends; its semicolon, if there is one, is used up.
+    /// Consumes the statement and its semicolon, and returns the offset of its end.
     fn through_plain(&mut self, first: Token<'a>, seen: &mut Seen) -> usize {
         let mut end = first.end();
         for token in self.tokens.by_ref().take_while(|t| t.class != Class::Semicolon) {
@@ -295,9 +295,8 @@ impl<'a> Statements<'a> {
         end
     }
 
-    /// The statements in a trigger's body end in semicolons too. None of them can begin with END,
-    /// so the END right behind a semicolon is the trigger's; other ENDs (of CASE) never stand
-    /// there.
+    /// Like `through_plain`, for CREATE TRIGGER, whose body contains semicolons. The trigger ends at the first END that
+    /// directly follows a semicolon; the END of a CASE never does.
     fn through_trigger(&mut self, first: Token<'a>, seen: &mut Seen) -> usize {
         let mut end = first.end();
         let (mut fresh, mut done) = (false, false);
@@ -368,10 +367,9 @@ fn verb_of(token: &Token<'_>) -> Verb {
         .map_or(Verb::Unknown, |(_, verb)| *verb)
 }
 
-/// The verb that decides: the first word, or behind WITH the one after the list of common tables.
-/// There, names may look like verbs (`WITH replace AS ...`), so the place decides: a word right
-/// behind a closing parenthesis of the outermost level is the verb, unless it is the AS behind a
-/// list of columns.
+/// Returns the statement's verb: its first word, or the word after the common table expressions of WITH. Their names
+/// may look like verbs (`WITH replace AS ...`), so the verb is the first word other than AS that follows an outermost
+/// closing parenthesis.
 fn main_verb(first: Token<'_>, rest: Tokens<'_>) -> Verb {
     let verb = verb_of(&first);
     if verb != Verb::With {
@@ -437,13 +435,13 @@ fn kind<'a>(verb: Verb, mut rest: impl Iterator<Item = Token<'a>>) -> Kind<'a> {
     }
 }
 
-/// `[TRANSACTION] READ ONLY`
+/// Returns true if the tokens are `[TRANSACTION] READ ONLY`.
 fn is_read_only<'a>(rest: impl Iterator<Item = Token<'a>>) -> bool {
     let mut rest = rest.skip_while(|t| t.is("TRANSACTION"));
     rest.next().is_some_and(|t| t.is("READ")) && rest.next().is_some_and(|t| t.is("ONLY")) && rest.next().is_none()
 }
 
-/// `[SAVEPOINT] name`
+/// Parses `[SAVEPOINT] name`.
 fn savepoint<'a>(mut rest: impl Iterator<Item = Token<'a>>) -> Name<'a> {
     let name = rest
         .next()
@@ -451,19 +449,19 @@ fn savepoint<'a>(mut rest: impl Iterator<Item = Token<'a>>) -> Name<'a> {
     Name(name.map_or("", |t| t.text))
 }
 
-/// What is worth knowing about the words of a statement, wherever they stand.
+/// The keywords and names that were found anywhere in a statement.
 #[derive(Default)]
 struct Seen {
     returning: bool,
-    /// A name of which each connection has its own meaning.
+    /// The statement uses one of `OWN_TO_CONNECTION`.
     own_to_connection: bool,
     /// The schema `temp.` is named.
     temp_schema: bool,
     temp_before: bool,
 }
 
-/// Names whose meaning differs between connections. A column called like one of them costs the
-/// statement no more than a wait for its own connection.
+/// Names whose meaning depends on the connection. A column with such a name only keeps its statement from using a spare
+/// connection.
 const OWN_TO_CONNECTION: [&str; 7] = [
     "last_insert_rowid",
     "changes",

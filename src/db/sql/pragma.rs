@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::db::sql::Name;
 use crate::db::sql::token::{Class, Token};
 
-/// What stands behind these is an argument, or is kept in the database.
+/// PRAGMAs that change no connection state: their value is an argument, or is stored in the database.
 const HARMLESS: [&str; 15] = [
     "application_id",
     "foreign_key_check",
@@ -24,7 +24,7 @@ const HARMLESS: [&str; 15] = [
     "wal_checkpoint",
 ];
 
-/// A PRAGMA that another connection does not see: one with a value, which is neither an argument nor kept in the database.
+/// Returns true if the PRAGMA changes a setting of its connection.
 pub(super) fn sets_connection<'a>(rest: impl Iterator<Item = Token<'a>>) -> bool {
     let mut name = Name("");
     for token in rest {
@@ -38,7 +38,7 @@ pub(super) fn sets_connection<'a>(rest: impl Iterator<Item = Token<'a>>) -> bool
     false
 }
 
-/// Settings of a connection that touch nothing else, so that they can be made again on another one.
+/// Connection settings without side effects, which the session can repeat on a new connection.
 const REPEATABLE: &str = "analysis_limit automatic_index cache_size cache_spill case_sensitive_like cell_size_check \
     checkpoint_fullfsync count_changes empty_result_callbacks foreign_keys full_column_names fullfsync \
     ignore_check_constraints journal_size_limit legacy_alter_table max_page_count mmap_size query_only recursive_triggers \
@@ -47,11 +47,11 @@ const REPEATABLE: &str = "analysis_limit automatic_index cache_size cache_spill 
 /// How long the effect of a statement on its connection lasts.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) enum Lifetime {
-    /// No longer than the open transaction.
+    /// The effect ends with the open transaction.
     Transaction,
-    /// It is lost with the connection.
+    /// The effect ends with the connection.
     Connection,
-    /// It is a setting of this name, which the session makes again on each connection.
+    /// The session repeats the setting of this name on each new connection.
     Session(String),
 }
 
@@ -73,11 +73,11 @@ pub(in crate::db) enum Setting {
     SetJournalMode,
     GetSynchronous,
     SetSynchronous,
-    /// With the new time, if it sets one.
+    /// Reads the busy timeout, or sets it to this value.
     BusyTimeout(Option<Duration>),
 }
 
-/// The tokens of the longest such PRAGMA: `main . busy_timeout ( - 1 )`.
+/// The number of tokens in the longest such PRAGMA: `main . busy_timeout ( - 1 )`.
 const MOST_TOKENS: usize = 7;
 
 /// Reads `[main.]name`, alone or with `= value` or `(value)`. Any other text is left to the leader.

@@ -3,8 +3,7 @@
 use super::{Kind, Name, statements};
 use proptest::prelude::*;
 
-/// What is left of `sql` without blanks, comments and semicolons between tokens, for texts in which
-/// no comment, quote, or bracket occurs.
+/// Removes whitespace and semicolons. The text must contain no comment, quote or bracket.
 fn significant(sql: &str) -> String {
     sql.chars()
         .filter(|c| !c.is_ascii_whitespace() && *c != '\x0b' && *c != ';')

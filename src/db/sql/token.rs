@@ -1,7 +1,7 @@
-//! Splits SQL into tokens, far enough to find the words and the end of a statement.
+//! Splits SQL into tokens, precisely enough to find the keywords and the end of a statement.
 //!
-//! Blanks and comments are skipped. Numbers, variables and operators are told apart only so that
-//! none of them hides or shows a quote, a parenthesis or a semicolon that SQLite sees differently.
+//! Whitespace and comments are skipped. Numbers, variables and operators are recognised only so that quotes,
+//! parentheses and semicolons are found exactly where SQLite finds them.
 
 use memchr::{memchr, memmem};
 
@@ -35,8 +35,7 @@ impl Token<'_> {
     }
 }
 
-/// Every byte of a character outside ASCII is part of a name, so a token always ends between two
-/// characters.
+/// An iterator over tokens. All non-ASCII bytes belong to names, so every token ends at a character boundary.
 #[derive(Clone)]
 pub(super) struct Tokens<'a> {
     sql: &'a str,
@@ -66,7 +65,7 @@ impl<'a> Iterator for Tokens<'a> {
     }
 }
 
-/// The length of the blanks and comments at the start.
+/// Returns the length of the leading whitespace and comments.
 fn blanks(z: &[u8]) -> usize {
     let mut i = 0;
     loop {
@@ -83,7 +82,7 @@ fn blanks(z: &[u8]) -> usize {
     }
 }
 
-/// The token at the start, if anything is there. `z` does not start with a blank.
+/// Returns the class and length of the first token. `z` must not start with whitespace.
 fn token(z: &[u8]) -> Option<(Class, usize)> {
     let other = |length| (Class::Other, length);
     Some(match *z.first()? {
@@ -115,7 +114,7 @@ fn quoted(z: &[u8], quote: u8) -> usize {
     z.len()
 }
 
-/// A number with whatever name sticks to it, which is an error, but SQLite's to report.
+/// Returns the length of a number, including any name attached to it. SQLite reports that error.
 fn number(z: &[u8]) -> usize {
     let digits = |i: usize| i + run(&z[i..], |b| b.is_ascii_digit() || b == b'_');
     let mut i = digits(0);
@@ -131,7 +130,7 @@ fn number(z: &[u8]) -> usize {
     i + run(&z[i..], is_name)
 }
 
-/// `$a`, `:a`, `@a`, `#a`, and Tcl's `$a::b(anything but blanks)`.
+/// Returns the length of a variable: `$a`, `:a`, `@a`, `#a`, or Tcl's `$a::b(anything but blanks)`.
 fn variable(z: &[u8]) -> usize {
     let mut i = 1;
     let mut named = false;
@@ -155,7 +154,7 @@ fn run(z: &[u8], belongs: impl Fn(u8) -> bool) -> usize {
     z.iter().position(|&b| !belongs(b)).unwrap_or(z.len())
 }
 
-/// What SQLite skips once it is among blanks; alone, a vertical tab is none.
+/// Returns true for bytes that continue whitespace in SQLite. A vertical tab continues it but cannot begin it.
 fn is_space(b: u8) -> bool {
     b.is_ascii_whitespace() || b == b'\x0b'
 }

@@ -6,10 +6,10 @@ use crate::memory;
 use crate::render;
 use crate::wire::Value;
 
-/// What SQLite says of a value that is too long.
+/// SQLITE_TOOBIG.
 pub(crate) const TOO_BIG: i32 = 18;
 
-/// A parameter with memory of its own.
+/// A parameter value that owns its bytes.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) enum Owned {
     #[default]
@@ -18,7 +18,7 @@ pub(crate) enum Owned {
     Real(f64),
     Text(Box<[u8]>),
     Blob(Box<[u8]>),
-    /// A time as text; on the wire it says so, in the database it is text.
+    /// A time as text. The protocol marks it as a time, and the database stores it as text.
     Time(Box<[u8]>),
     Boolean(bool),
 }
@@ -36,7 +36,7 @@ impl Owned {
         }
     }
 
-    /// Copies a value that parameter `index` is to have, if the engine can carry it.
+    /// Checks and copies the value for parameter `index`.
     pub(crate) fn copy(value: Value<'_>, index: usize) -> Result<Self> {
         let check = |bytes: &[u8]| check_size(bytes.len() as u64, index);
         Ok(match value {
@@ -71,7 +71,7 @@ impl Owned {
     }
 }
 
-/// Refuses what SQLite would refuse, before a byte of it is read or sent.
+/// Refuses a value that is too large for SQLite, before it is read or sent.
 pub(crate) fn check_size(size: u64, index: usize) -> Result<()> {
     if size <= limits::VALUE {
         return Ok(());
@@ -104,7 +104,8 @@ pub(crate) fn check_total(values: &[Owned], sql: &str) -> Result<()> {
     ))
 }
 
-/// A longer text SQLite refuses; and one of 2 GiB would hang the engine, whose buffer counts in 32 bits. [protocol 11]
+/// Refuses a text that is too long for SQLite. One of 2 GiB would hang the engine, whose buffer counts in 32 bits.
+/// [protocol 11]
 pub(crate) fn check_text(sql: &str) -> Result<()> {
     let size = sql.len() as u64;
     if size <= limits::VALUE {
@@ -129,7 +130,7 @@ fn without_nul(bytes: &[u8], index: usize) -> Result<&[u8]> {
     }
 }
 
-/// A statement with a parameter that was given no value would run with a NULL that nobody meant.
+/// Refuses a wrong number of values, because a parameter without a value would silently be NULL.
 pub(crate) fn check_count(parameters: u64, given: usize) -> Result<()> {
     if parameters == given as u64 {
         return Ok(());

@@ -24,15 +24,16 @@ pub(super) const MORE: u64 = 0xeeee_eeee_eeee_eeee;
 pub(super) const NUMBERS: &str = "SELECT last_insert_rowid(), changes()";
 pub(super) const QUESTION: &str = "RELEASE dqlitepy_nowhere";
 
-/// What a leader answers to a request of its connection 0, 1, ... under a condition (`When`); without an answer it closes that.
+/// Returns a fake leader's answer, given the connection's number, the request and its `When` condition. None closes the
+/// connection.
 type Script = dyn Fn(usize, &Request<'_>, u8) -> Option<Vec<u8>> + Send + Sync;
 
-/// A leader that looks at no condition.
+/// Starts a fake leader that ignores `When` conditions.
 fn leader(script: impl Fn(usize, &Request<'_>) -> Option<Vec<u8>> + Send + Sync + 'static) -> String {
     leader_when(move |connection, request, _| script(connection, request))
 }
 
-/// A leader at an address of its own, for as long as the test runs.
+/// Starts a fake leader for the rest of the test, and returns its address.
 pub(super) fn leader_when(
     script: impl Fn(usize, &Request<'_>, u8) -> Option<Vec<u8>> + Send + Sync + 'static,
 ) -> String {
@@ -119,7 +120,7 @@ fn prepared() -> Vec<u8> {
     statement(0, 0)
 }
 
-/// A statement that was prepared, with so many parameters.
+/// Encodes the answer to PREPARE.
 pub(crate) fn statement(id: u64, parameters: u64) -> Vec<u8> {
     message(5, |out| {
         number(id << 32, out);
@@ -127,7 +128,7 @@ pub(crate) fn statement(id: u64, parameters: u64) -> Vec<u8> {
     })
 }
 
-/// Holds a script up until the test lets it go on.
+/// Returns a sender, and a function that blocks a script until the test sends on it.
 fn gate() -> (Sender<()>, impl Fn()) {
     let (open, opened) = channel();
     let opened = Mutex::new(opened);
@@ -199,7 +200,7 @@ fn rows_of_an_attempt_that_failed_are_not_among_those_of_the_next() {
     }
 }
 
-/// What a leader of another make keeps, who looks at no condition.
+/// The state of a fake leader of upstream dqlite, which ignores `When` conditions.
 #[derive(Default)]
 struct Foreign {
     inside: bool,
@@ -261,7 +262,7 @@ fn a_group_that_meets_another_leader_asks_it_again_whether_it_heeds_conditions()
     assert_eq!(foreign.lock().kept, inserts);
 }
 
-/// Who is told that its text was applied in part must not go on without what the session had made.
+/// After a text was applied in part and the connection's settings were lost, the next call must report that loss.
 #[test]
 fn settings_that_are_lost_amid_a_text_are_missed_by_the_next_call() {
     let address = leader(|connection, request| {
@@ -357,8 +358,8 @@ fn what_nobody_asked_for_is_no_answer() {
     assert_eq!(one(&session, "SELECT 2"), 42);
 }
 
-/// Nor is it one to requests that are sent together: each of their answers would be taken for the next one's, and the last
-/// of them for that of the COMMIT.
+/// An unrequested message must not count as an answer in a pipeline either. It would shift all answers by one, so that
+/// the last statement's would be taken for the COMMIT's.
 #[test]
 fn what_nobody_asked_for_is_no_answer_to_a_batch() {
     let attempts = Arc::new(AtomicU32::new(0));
@@ -450,7 +451,7 @@ fn what_is_left_of_a_batch_that_breaks_does_not_run_alone() {
     );
 }
 
-/// The change of one that waits is too large, and so is their transaction.
+/// One waiting statement changes too much, so the whole group's transaction is too large.
 #[test]
 fn a_group_whose_commit_is_refused_is_run_one_by_one() {
     let large = "INSERT INTO t VALUES (1)";
@@ -512,7 +513,7 @@ fn who_closes_rows_of_a_write_that_another_thread_waits_for_hears_what_became_of
     drop(open);
 }
 
-/// How a call ends that gets no answer: by whom, and what else it would say.
+/// The ways in which a call without an answer can end.
 #[derive(Clone, Copy, Debug)]
 enum End {
     Closed,
@@ -520,7 +521,7 @@ enum End {
     TimedOut,
 }
 
-/// What is said of a statement whose answer does not come, alone, in a transaction, and as the end of one.
+/// Checks the error for a missing answer outside a transaction, inside one, and at its COMMIT.
 #[test]
 fn a_statement_without_an_answer_has_an_unknown_outcome_only_where_it_may_have_been_kept() {
     let lost = [Kind::Shutdown, Kind::TransactionLost, Kind::TransactionLost];
@@ -588,7 +589,7 @@ fn a_statement_without_an_answer_has_an_unknown_outcome_only_where_it_may_have_b
     }
 }
 
-/// Others may be asked meanwhile whether the leader still is one, and need not answer.
+/// While a call waits, it asks other nodes whether the leader was replaced. They may never answer.
 #[test]
 fn neither_an_answer_nor_an_interrupt_waits_for_those_who_are_silent() {
     let silent: Vec<TcpListener> = (0..12).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();

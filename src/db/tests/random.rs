@@ -14,7 +14,7 @@ use crate::db::*;
 use crate::net::parse_csv;
 use crate::wire::{Header, Request, Response};
 
-/// Numbers without an order, the same for the same seed.
+/// A seeded random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -26,12 +26,12 @@ impl Dice {
     }
 }
 
-/// A connection as the leader has it.
+/// The leader's state of one connection.
 #[derive(Default)]
 struct Side {
-    /// It looks at conditions, as our engine does.
+    /// Whether the leader checks `When` conditions, as our engine does.
     heeds: bool,
-    /// The lead was lost meanwhile, and with it what the connection had.
+    /// Whether leadership was lost, and with it the connection's state.
     dead: bool,
     inside: bool,
     open: Vec<u64>,
@@ -44,7 +44,7 @@ struct World {
     dice: Dice,
     sides: HashMap<usize, Side>,
     kept: HashMap<u64, u32>,
-    /// Of a hundred requests so many go wrong.
+    /// The percentage of requests that fail.
     faults: u64,
     /// Requests and answers, each with its connection and the rows that it writes.
     log: Vec<(usize, Vec<u64>, String)>,
@@ -74,7 +74,7 @@ impl Side {
     }
 }
 
-/// What a request does where nothing goes wrong.
+/// Applies a request without a fault, and returns the answer.
 fn apply(side: &mut Side, kept: &mut HashMap<u64, u32>, sql: &str, ids: &[u64]) -> Vec<u8> {
     let keep = |kept: &mut HashMap<u64, u32>, ids: &[u64]| ids.iter().for_each(|id| *kept.entry(*id).or_default() += 1);
     match sql {
@@ -162,7 +162,7 @@ impl World {
         }
     }
 
-    /// Prints what was said on the connections that wrote one of these rows.
+    /// Prints the traffic of the connections that wrote one of these rows.
     fn tell_of(&self, ids: &[u64]) {
         let wrote = self
             .log
@@ -263,7 +263,7 @@ impl World {
 const PATIENCE_MS: u32 = 400;
 const LATE: Duration = Duration::from_millis(500);
 
-/// What was said of statements.
+/// The outcome that the session reported for a write.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Said {
     Made,
@@ -317,7 +317,7 @@ fn returning(session: &Arc<SharedSession>, ids: &[u64]) -> Result<()> {
     Ok(())
 }
 
-/// One of the ways to write.
+/// Writes the rows through a randomly chosen API.
 fn write(session: &Arc<SharedSession>, dice: &mut Dice, ids: &[u64]) -> Result<()> {
     match dice.below(5) {
         0 => session.exec(&insert(ids)).map(drop),
@@ -333,7 +333,7 @@ fn is_inside(session: &SharedSession) -> bool {
     session.in_transaction().unwrap_or(false)
 }
 
-/// A transaction of some writes, and what it is said to have come to.
+/// Runs a transaction of random writes, and records its reported outcome.
 fn transaction(session: &Arc<SharedSession>, dice: &mut Dice, record: &Record) {
     let mut inside = Vec::new();
     let mut going = session.begin(Mode::Immediate).is_ok();
@@ -418,7 +418,7 @@ fn one_session(address: &str, seed: u64, rounds: u32, record: &Record) {
     });
 }
 
-/// Writers of one handle, who are committed together.
+/// Runs concurrent writers on one handle, so that they use group commits.
 fn group(address: &str, seed: u64, rounds: u32, record: &Record) {
     let connector = Arc::new(Connector::new(None, parse_csv(address).unwrap()));
     let deadline = || Instant::now() + Duration::from_millis(PATIENCE_MS.into());

@@ -105,7 +105,7 @@ fn an_error_behind_the_first_rows_is_reported_once_they_are_read() {
     assert_eq!(one(&session, "SELECT 6"), 6);
 }
 
-/// Its reader works on them while the next part is loaded.
+/// The caller may still use fetched values while the next part is loaded.
 #[test]
 fn values_stay_until_the_next_fetch() {
     let fixture = Fixture::new("stay");
@@ -165,7 +165,7 @@ fn closing_rows_that_somebody_looks_at_leaves_the_next_ones_alone() {
     }
 }
 
-/// Who gives up reading does not want to know what became of the rest.
+/// Closing an unfinished read reports no error about the unread rows.
 #[test]
 fn a_read_is_closed_in_silence() {
     let fixture = Fixture::new("silence");
@@ -212,7 +212,7 @@ fn a_result_beyond_the_callers_limit_is_refused_and_the_session_goes_on() {
     assert_eq!(read_all("SELECT zeroblob(300000)").unwrap(), 1);
 }
 
-/// The limit of a query that failed is not that of the statements behind it.
+/// The size limit that failed one query does not affect later statements.
 #[test]
 fn a_limit_ends_with_its_statement() {
     let fixture = Fixture::new("limit");

@@ -78,12 +78,12 @@ pub(crate) fn prepare(session: &Arc<SharedSession>, sql: &str) -> PreparedStatem
     session.prepare(sql).unwrap().0.unwrap()
 }
 
-/// Bytes that were sent on this session, and on others of its node.
+/// Returns the bytes sent by all sessions of this session's node.
 fn sent(session: &SharedSession) -> u64 {
     session.metrics().count(Count::BytesSent)
 }
 
-/// Waits until so many bytes more were sent than before.
+/// Waits until `more` bytes have been sent since the count `before`.
 fn until_sent(session: &SharedSession, before: u64, more: usize) {
     let until = Instant::now() + Duration::from_secs(20);
     while sent(session) < before + more as u64 {
@@ -212,7 +212,7 @@ fn writers_wait_for_each_other_instead_of_failing() {
     assert_eq!(one(&other, "SELECT count(*) FROM t"), 2);
 }
 
-/// Runs `body` in another thread and ends its call once that many bytes went out, so that what has no end is under way.
+/// Runs `body` on another thread, and interrupts it once `bytes` were sent, so that its endless statement is running.
 fn interrupted<T: Send>(session: &Arc<SharedSession>, bytes: usize, body: impl FnOnce() -> Result<T> + Send) -> Error {
     let sent = sent(session);
     std::thread::scope(|scope| {
@@ -323,7 +323,7 @@ fn nothing_of_a_batch_is_kept_when_one_of_it_ends_the_transaction() {
     }
 }
 
-/// The sets behind the one that failed are on their way already. What one of them ends must not go on in silence.
+/// The sets after a failed one are already sent. If one of them ends the transaction, the session must report that.
 #[test]
 fn a_batch_whose_later_set_ends_the_transaction_loses_it() {
     let fixture = Fixture::new("outlived");
@@ -367,7 +367,7 @@ fn a_large_set_behind_many_that_fail_is_no_deadlock() {
     assert_eq!(error.sqlite_code() & 0xff, 19, "{error}");
 }
 
-/// One of 2 GiB would have hung the engine's loop. The bytes are never written, and so take no memory.
+/// A statement of 2 GiB would hang the engine's loop. The test never writes the bytes, so they take no memory.
 #[test]
 fn a_statement_that_is_too_long_is_refused_here() {
     let fixture = Fixture::new("long");
