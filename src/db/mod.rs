@@ -60,8 +60,7 @@ pub(crate) struct Database {
     wake: Arc<WakeSlot>,
     session: Mutex<Session>,
     group: Group,
-    /// Whether the session has state that a spare session would not see: an open transaction, temporary objects or
-    /// settings.
+    /// Whether the session is in a transaction, which a spare session would not see.
     private: AtomicBool,
     tainted: AtomicBool,
     spares: Mutex<Vec<Session>>,

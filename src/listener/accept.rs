@@ -8,25 +8,25 @@ use socket2::Socket;
 use crate::net::Listening;
 use crate::net::sys::{Epoll, EventFd, Interest};
 
-/// How long to leave the queue of waiting connections alone when nothing can be done about it.
+/// How long accepting pauses after an error that it cannot resolve.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A listening socket, and a descriptor kept for bad times.
+/// A listening socket, with a spare descriptor for when the process runs out of them.
 pub(super) struct Acceptor {
     listener: Listening,
     token: u64,
-    /// Given up to accept, and so to turn away, a connection when the process has no descriptor
-    /// left. Otherwise the waiting connection would wake us again and again.
+    /// Closed to make room to accept and reject a connection when the process has no descriptor left. Otherwise the
+    /// pending connection would wake the listener forever.
     reserve: Option<EventFd>,
     paused_until: Option<Instant>,
 }
 
-/// What one attempt to accept gave.
+/// The result of one attempt to accept.
 pub(super) enum Arrival {
     Connection(Socket),
-    /// Accepted and closed for want of a descriptor.
+    /// The connection was accepted and closed, because no descriptor was left.
     TurnedAway,
-    /// Gone before it was accepted.
+    /// The connection ended before it was accepted.
     Vanished,
     Nothing,
 }
@@ -93,7 +93,7 @@ impl Acceptor {
         Arrival::Nothing
     }
 
-    /// Goes on after a pause that is over.
+    /// Resumes accepting if the pause is over.
     pub(super) fn resume(&mut self, now: Instant, epoll: &Epoll) {
         if self.paused_until.is_some_and(|until| until <= now) {
             self.paused_until = None;

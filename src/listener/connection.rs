@@ -17,17 +17,17 @@ use super::reactor::Context;
 use super::served;
 use super::socket::{End, Read};
 
-/// How much room is made at a time for a first request: a header may announce what never comes.
+/// The step by which the buffer of a first request grows. A header may announce bytes that never arrive.
 const GROWTH: usize = 4 << 10;
 
-/// The code of a JOIN that the node does not follow: SQLite's for an error without a better one.
+/// The error code of a refused JOIN: SQLITE_ERROR.
 const REFUSED: u64 = 1;
 
 pub(super) struct Connection {
     id: u64,
     client: End,
     phase: Phase,
-    /// The engine serves it, or has: it counts towards the listener's limit.
+    /// Whether the connection was handed to the engine, and so counts towards the listener's limit.
     is_counted: bool,
     manner: Encryption,
     deadline: Option<Instant>,
@@ -40,28 +40,29 @@ enum Encryption {
         takes_plain: bool,
     },
     Accepted,
-    /// The connection is not encrypted and should be. The client learns that with the answer to its first request.
+    /// The connection lacks the required TLS. The answer to its first request says so.
     Unwanted,
 }
 
 enum Phase {
-    /// It has yet to say something valid.
+    /// The first request has not arrived completely.
     Greeting(Greeting),
-    /// The engine serves it, on a descriptor of its own.
+    /// The engine serves the connection through its own descriptor.
     Served {
-        /// The client will send no more, and has perhaps gone.
+        /// The client has closed its sending side, and may be gone.
         ended: bool,
     },
-    /// The engine has closed, or never had it; the client takes our last words, of which so many are gone.
+    /// The engine has closed the connection or never had it. The listener is sending the final message, of which `sent`
+    /// bytes are written.
     Flushing { last_words: Vec<u8>, sent: usize },
-    /// The client has been told that it was all, and has time to read it.
+    /// The final message is sent, and the listener waits for the client to close.
     Lingering,
 }
 
-/// What becomes of a connection after it was served.
+/// What the reactor does with a connection after an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// Nothing to do until epoll says so.
+    /// Waits for the next event.
     Wait,
     Close,
 }
@@ -83,7 +84,7 @@ impl Connection {
         self.deadline
     }
 
-    /// Whether it has yet to say something valid.
+    /// Returns true until the first request has arrived and passed the checks.
     pub(super) fn in_handshake(&self) -> bool {
         matches!(self.phase, Phase::Greeting(_))
     }
@@ -92,7 +93,7 @@ impl Connection {
         self.is_counted
     }
 
-    /// Whether the engine serves somebody who will say no more.
+    /// Returns true if the engine serves a client that has closed its sending side.
     pub(super) fn has_ended(&self) -> bool {
         matches!(self.phase, Phase::Served { ended: true })
     }
@@ -102,7 +103,7 @@ impl Connection {
         self.client.is_locked_out(tls)
     }
 
-    /// Does what epoll's report makes possible.
+    /// Handles an epoll event of this connection.
     pub(super) fn client_ready(&mut self, ready: Ready, cx: &mut Context) -> Next {
         if ready.broken() {
             return Next::Close;
@@ -118,7 +119,7 @@ impl Connection {
         }
     }
 
-    /// Reads exactly up to the end of the first request, and looks at it.
+    /// Reads and checks the first request, and reads nothing beyond it.
     fn greet(&mut self, cx: &mut Context) -> Next {
         while let Phase::Greeting(greeting) = &mut self.phase {
             if let (Encryption::Unknown { takes_plain }, Some(first)) = (self.manner, greeting.buffer().first()) {
@@ -200,7 +201,7 @@ impl Connection {
         self.part(failure, cx)
     }
 
-    /// The client has been sent the reason, in TLS's own words, and needs time to read it.
+    /// Ends a connection whose TLS handshake failed, leaving the client time to read the alert.
     fn fail(&mut self, fault: &Fault, cx: &mut Context) -> Next {
         cx.count_refused();
         cx.count_handshake(Some(fault.reason));
@@ -208,7 +209,8 @@ impl Connection {
         self.part(Vec::new(), cx)
     }
 
-    /// From here on the engine reads and writes. Of the client's end epoll still tells.
+    /// Hands the socket to the engine, which reads and writes from now on. The listener only watches for the client's
+    /// close.
     fn hand_over(&mut self, cx: &mut Context) -> Next {
         let rights = match self.client.rights() {
             Ok(rights) => rights,
@@ -240,7 +242,7 @@ impl Connection {
         }
     }
 
-    /// The last words, after which the connection ends.
+    /// Sends a final message and then closes the connection.
     pub(super) fn part(&mut self, last_words: Vec<u8>, cx: &mut Context) -> Next {
         self.phase = Phase::Flushing {
             last_words: self.client.seal(last_words),

@@ -7,7 +7,7 @@ use crate::wire::{HEADER_LEN, Header, Request};
 const FIRST: u64 = 1 << 10;
 const LIMIT: u64 = 1 << 16;
 
-/// The first byte says how long the pieces are.
+/// Fuzzes the check of requests. The first byte of `data` sets the size of the pieces in which the rest arrives.
 pub(crate) fn door(data: &[u8]) {
     let Some((size, bytes)) = data.split_first() else {
         return;
@@ -35,7 +35,7 @@ fn greet(bytes: &[u8], size: usize) -> (usize, Step) {
     }
 }
 
-/// As the engine asks of what follows.
+/// Checks the requests after the first one, as the engine does.
 fn follow(mut rest: &[u8]) {
     let mut later = LaterRequests::default();
     while let Some((head, after)) = rest.split_first_chunk() {
@@ -53,7 +53,7 @@ fn follow(mut rest: &[u8]) {
     }
 }
 
-/// One request that decodes, and nothing behind it.
+/// Asserts that `request` is exactly one valid request.
 fn check(request: &[u8]) {
     let Some((head, body)) = request.split_first_chunk::<HEADER_LEN>() else {
         panic!("part of a header passed");

@@ -1,7 +1,7 @@
 //! Checks the requests that a client sends, without I/O.
 //!
-//! The engine trusts its clients. A few bytes can crash it, block it or take the vote from a member. A database whose name
-//! ends in `-wal` or `-journal` is another name of the one without, so that acknowledged writes are lost.
+//! The engine trusts its clients: a few bytes can crash it, block it or take a member's vote away. It also takes a
+//! database name ending in `-wal` or `-journal` for another database's file, which loses acknowledged writes.
 
 use super::permissions;
 use crate::tls::Rights;
@@ -13,36 +13,37 @@ const WORD: usize = 8;
 const TOO_BIG: u64 = 18;
 pub(super) const PARSE: u64 = 1005;
 
-/// What the bytes so far amount to.
+/// The verdict on the bytes that have arrived so far.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Nothing can be said before so many bytes more are there.
+    /// This many more bytes are needed for a verdict.
     More(usize),
-    /// A request of a client, whole and in order.
+    /// A complete and valid request of a client.
     Request,
-    /// The connection wants to be a raft link, or to carry heartbeats.
+    /// Another node opens a raft connection or a connection for heartbeats.
     Link { id: u64, address: String },
     /// The node is asked to join the cluster of that leader.
     Join { id: u64, leader: String },
     /// A request that must not reach the engine.
     Refused(Refused),
-    /// The first word is none that a client of dqlite sends.
+    /// The first word is not a version of dqlite's protocol.
     Stranger,
 }
 
-/// The version word and the first request. Not a byte of what follows is taken, so that the engine can go on from there.
+/// Collects the version word and the first request. It takes no further byte, so that the engine can read on from
+/// there.
 #[derive(Default)]
 pub(super) struct Greeting {
     bytes: Vec<u8>,
 }
 
 impl Greeting {
-    /// Where arriving bytes are to be appended, never more than [`Step::More`] asked for.
+    /// Returns the buffer for arriving bytes. Append no more than [`Step::More`] asked for.
     pub(super) fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
 
-    /// Fails if the request, which is whole and in order, needs more rights.
+    /// Fails if the complete first request needs more than `rights`.
     pub(super) fn check_rights(&self, rights: Rights) -> Result<(), Refused> {
         let head = self.bytes.get(WORD..).and_then(<[u8]>::first_chunk);
         head.map_or(Ok(()), |head| permissions::check_request(rights, Header::parse(head)))
@@ -88,14 +89,14 @@ impl Greeting {
     }
 }
 
-/// The requests behind the first.
+/// Checks the requests after the first one.
 #[derive(Default)]
 pub(super) struct LaterRequests {
     header: Option<Header>,
 }
 
 impl LaterRequests {
-    /// All that a header can be refused for, before there is room for its body.
+    /// Validates a request's header, before memory is allocated for its body.
     pub(super) fn header(&mut self, bytes: &[u8; HEADER_LEN], limit: u64, rights: Rights) -> Result<(), Refused> {
         let header = check_header(bytes, limit)?;
         if header.comes_first() {
@@ -108,7 +109,7 @@ impl LaterRequests {
         Ok(())
     }
 
-    /// The body that belongs to the last header.
+    /// Validates the body that belongs to the last header.
     pub(super) fn body(&mut self, body: &[u8]) -> Result<(), Refused> {
         self.header
             .take()

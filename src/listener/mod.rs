@@ -1,22 +1,22 @@
 //! Accepts a node's connections and checks their requests before the engine sees them.
 //!
-//! The engine can be killed by a handful of bytes, so the node's address belongs to the listener, and no byte reaches the engine
-//! unseen. A listener accepts connections and reads up to the end of the first request. If that is in order, the engine gets
-//! the socket and serves it from then on, without the listener in between; before it looks at a request it asks `visit`,
-//! on its own thread (docs/internals/adr/0008). A connection whose first request is CONNECT is a raft link: if the node expects that
-//! peer, nothing is asked any more.
+//! A few bytes can crash the engine, so the listener owns the node's address and checks every request. A listener
+//! accepts connections and reads up to the end of the first request. If that is valid, the engine gets
+//! the socket and serves it from then on, without the listener in between; it calls the checks of `served` for each
+//! request, on its own thread (docs/internals/adr/0008). A connection whose first request is CONNECT is a raft
+//! connection: if the node expects that peer, these checks are skipped.
 //!
 //! | file | holds |
 //! | --- | --- |
 //! | `inbound` | checking requests, without I/O |
 //! | `permissions` | what each kind of certificate allows |
-//! | `connection` | one client: its first request, the handing over, the last words |
-//! | `visit` | what the engine asks meanwhile |
+//! | `connection` | one client: its first request, the handover to the engine, the final error |
+//! | `served` | the checks that the engine calls for later requests |
 //! | `socket` | a client's socket |
-//! | `accept` | taking connections in, also when descriptors run out |
-//! | `reactor` | the thread: readiness, deadlines, who makes room |
+//! | `accept` | accepting connections, also when descriptors run out |
+//! | `reactor` | the thread: readiness, deadlines, eviction |
 //!
-//! One thread serves all connections, so that a thousand strangers cost a thousand small structs
+//! One thread serves all connections, so that a thousand unauthenticated clients cost a thousand small structs
 //! and nothing else.
 
 mod accept;
@@ -46,16 +46,16 @@ use crate::net::ListenSocket;
 use crate::net::sys::{self, EventFd};
 use crate::tls::{SharedSession, Tls};
 
-/// Whether a raft link from the node of this id and address may come in.
+/// Decides whether the node with this id and address may open a raft connection.
 pub(crate) type Admit = Box<dyn Fn(u64, &str) -> bool + Send + Sync>;
 
-/// Whether the node of this id, which is this one, follows the leader at that address into its cluster.
+/// Handles a JOIN request, which asks this node, under the given id, to join the cluster of the given leader.
 pub(crate) type Join = Box<dyn Fn(u64, &str) -> Result<()> + Send + Sync>;
 
-/// Takes a connection over, with the bytes that were read of it, and with its session if it is encrypted.
+/// Hands a connection to the engine, with the bytes already read and its TLS session, if any.
 pub(crate) type Engine = Box<dyn Fn(OwnedFd, &[u8], Check, Option<SharedSession>) -> Result<()> + Send + Sync>;
 
-/// The parts of a listener. The functions are called on the listener's thread while every other connection waits: they must be quick.
+/// A listener's settings and callbacks. The callbacks run on the listener's only thread, so they must be quick.
 pub(crate) struct Options {
     pub(crate) limits: Limits,
     pub(crate) admit: Admit,
@@ -65,36 +65,34 @@ pub(crate) struct Options {
     pub(crate) tls: Option<Arc<Tls>>,
 }
 
-/// What one listener spends on strangers, at most.
+/// The resources that a listener grants to its clients.
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
-    /// Connections at a time. Each can take two descriptors of the process (ours and the engine's), so a process with a
-    /// small `ulimit -n` gets fewer: the host keeps half of its descriptors for itself.
+    /// The most concurrent connections. Each takes up to two descriptors, and half of the process's descriptors are
+    /// left to the host, so a small `ulimit -n` lowers this limit.
     pub(crate) connections: usize,
-    /// Connections beyond that number which may become raft links and nothing else, so that no
-    /// number of clients cuts the node off from its cluster.
+    /// Extra connections that are reserved for raft, so that clients cannot cut the node off from its cluster.
     pub(crate) links: usize,
     /// The longest request body. SQLite takes values and SQL texts of up to 10^9 bytes, so 1 GiB
     /// holds the largest that can succeed; at 2 GiB the engine's 32-bit buffer size overflows and
     /// its loop spins for ever.
     pub(crate) request: u64,
-    /// The longest body of the first request. Nothing that makes sense before OPEN is larger than a
-    /// name.
+    /// The longest body of the first request. No valid request before OPEN holds more than a name.
     pub(crate) first_request: u64,
     /// Memory for requests that are still arriving, over all connections: two of the largest at a
     /// time.
     pub(crate) arriving: u64,
-    /// From accept to the end of the first request.
+    /// The time allowed from accept to the end of the first request.
     pub(crate) handshake: Duration,
     /// The longest pause inside a request.
     pub(crate) pause: Duration,
-    /// How long a client may leave its answer unread. As long as it reads, a host that is gone is noticed sooner; but to
-    /// the kernel's timer a program that pauses between two rows looks the same as a dead host.
+    /// How long a client may leave its answer unread. It is long because the kernel's timer cannot tell a program that
+    /// pauses between two rows from a dead host.
     pub(crate) unread: Duration,
-    /// How long our last words may take.
+    /// The time allowed for sending the final message.
     pub(crate) drain: Duration,
-    /// How long to wait for a client to close after our last words. Closing first, with bytes of it
-    /// unread, would reset the connection, and it might never see them.
+    /// How long to wait for the client to close after the final message. Closing first with unread input would reset
+    /// the connection, and the client might miss that message.
     pub(crate) linger: Duration,
 }
 
@@ -115,36 +113,36 @@ impl Default for Limits {
     }
 }
 
-/// What a listener has done so far.
+/// A listener's counters.
 #[cfg(test)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stats {
-    /// Connections taken in.
+    /// The number of accepted connections.
     pub(crate) accepted: u64,
-    /// Connections that were turned away or ended for what they sent or failed to send.
+    /// The number of connections that were refused or closed for bad input, a timeout or a limit.
     pub(crate) refused: u64,
-    /// Connections that exist now.
+    /// The number of currently open connections.
     pub(crate) open: u64,
 }
 
-/// A listener in service. Dropping it closes it.
+/// A running listener. Dropping it closes it.
 pub(crate) struct Listener {
     shared: Arc<ListenerState>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// What the listener's thread, its owner and the engine's thread see.
+/// The state that the listener's thread, its owner and the engine's thread share.
 struct ListenerState {
     wake: EventFd,
     stop: AtomicBool,
-    /// Connections that the engine has done with.
+    /// Connections that the engine has closed and the listener has yet to finish.
     left: Mutex<Vec<Closed>>,
     accepted: AtomicU64,
     refused: AtomicU64,
     open: AtomicU64,
 }
 
-/// The engine has closed its side of this connection; the listener says what is left to be said.
+/// A connection that the engine has closed, with the final message that the listener still has to send.
 struct Closed {
     id: u64,
     last_words: Vec<u8>,
@@ -170,7 +168,7 @@ impl Listener {
         })
     }
 
-    /// Stops listening and ends every connection before it returns. Later calls find nothing to do.
+    /// Stops listening and closes every connection before it returns. Later calls do nothing.
     pub(crate) fn close(&self) {
         self.shared.stop.store(true, Ordering::Release);
         self.shared.wake.signal();

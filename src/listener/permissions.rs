@@ -4,10 +4,10 @@ use crate::engine::visit::PragmaFilter;
 use crate::tls::Rights;
 use crate::wire::{Header, Refused};
 
-/// SQLite's code for what is not authorised.
+/// SQLITE_AUTH.
 pub(super) const NOT_AUTHORISED: u64 = 23;
 
-/// The fewest rights with which a request of this type may be sent.
+/// Returns the lowest rights that may send a request of this type.
 fn needed(kind: u8) -> Rights {
     match kind {
         // LEADER, CLIENT, DUMP, CLUSTER, DESCRIBE, STATUS, INDEX, and reading pages.
@@ -115,7 +115,7 @@ impl PragmaFilter for ReaderPragmas {
 mod tests {
     use super::*;
 
-    /// Fails for a new request until somebody has decided who may send it.
+    /// Fails for a new request type until `needed` lists it.
     #[test]
     fn the_list_agrees_with_the_table_of_requests() {
         for kind in 0..=u8::MAX {

@@ -20,22 +20,22 @@ use super::accept::{Acceptor, Arrival};
 use super::connection::{Connection, Next};
 use super::{Admit, Closed, Engine, Join, Limits, ListenerState, Options};
 
-/// Reports taken from epoll at a time.
+/// The most events that one call of epoll returns.
 const EVENTS: usize = 256;
 
-/// How often to look whether there still is an epoll instance to wait for.
+/// The longest wait in epoll, so that the thread notices if the host has closed the epoll descriptor.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// Connections accepted before those that exist get their turn.
+/// The most connections that are accepted in a row before existing ones are served.
 const ACCEPTS: usize = 64;
 
 /// Descriptors that a connection costs the process: ours and the engine's.
 const DESCRIPTORS: u64 = 2;
 
-/// How often the log says that connections are refused.
+/// The shortest interval between two log lines about refused connections.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
 
-/// What epoll's tokens mean that are not the number of a connection.
+/// The epoll tokens that are not a connection's id.
 const WAKE: u64 = 0;
 const LISTENERS: u64 = 1;
 
@@ -45,12 +45,12 @@ struct Told {
     since: u64,
 }
 
-/// Users that could read this process's key anyway.
+/// Returns true for users that could read this process's TLS key anyway.
 fn is_trusted(user: Option<u32>) -> bool {
     user.is_some_and(|user| user == 0 || (user == sys::user() && user != sys::NOBODY))
 }
 
-/// What the connections share.
+/// The settings and state that all connections of a listener share.
 pub(super) struct Context {
     pub(super) epoll: Epoll,
     pub(super) limits: Limits,
@@ -59,11 +59,11 @@ pub(super) struct Context {
     pub(super) engine: Engine,
     pub(super) tls: Option<Arc<Tls>>,
     told: Told,
-    /// Connections that the engine serves, or has served and that are still there.
+    /// The number of open connections that were handed to the engine.
     pub(super) served: usize,
-    /// Clients find room below so many. Those who have not said anything valid yet take none of it, however many they are.
+    /// The limit of `served`. Connections that have not sent a valid request do not count.
     most: usize,
-    /// The time of this turn of the loop.
+    /// The time at which this iteration of the loop began.
     pub(super) now: Instant,
     pub(super) shared: Arc<ListenerState>,
     wake_at: Option<Instant>,
@@ -74,13 +74,13 @@ impl Context {
         self.shared.refused.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// There is room only for raft links.
+    /// Returns true if only raft connections are still admitted.
     pub(super) fn is_full(&self) -> bool {
         self.served >= self.most
     }
 
-    /// Whether a client may do without TLS: while the cluster moves to it, and on the Unix socket beside a loopback port, where
-    /// the kernel says whose process it is.
+    /// Returns true if the client may connect without TLS: while the cluster moves to TLS, or as a trusted user on the
+    /// Unix socket.
     pub(super) fn takes_plain(&self, client: &Socket) -> bool {
         let Some(tls) = &self.tls else { return true };
         let is_neighbour = || client.local_addr().is_ok_and(|address| address.is_unix());
@@ -93,8 +93,7 @@ impl Context {
         }
     }
 
-    /// Writes to the log why a client was refused. A stranger can cause as many refusals as it likes, so there is a line in a
-    /// while.
+    /// Logs why a client was refused. The lines are rate-limited, because anybody can cause refusals.
     pub(super) fn tell_refused(&mut self, why: impl std::fmt::Display) {
         if self.told.at.is_some_and(|at| self.now - at < TELL_AGAIN) {
             self.told.since += 1;
@@ -110,7 +109,7 @@ impl Context {
         };
     }
 
-    /// Connections are looked at for deadlines no later than this.
+    /// Makes the reactor check the connections' deadlines at `deadline` or earlier.
     pub(super) fn wake_at(&mut self, deadline: Instant) {
         self.wake_at = earliest(self.wake_at, Some(deadline));
     }
@@ -120,7 +119,7 @@ pub(super) struct Reactor {
     cx: Context,
     acceptors: Vec<Acceptor>,
     connections: HashMap<u64, Connection>,
-    /// Never used twice, so that what is told of a connection that is gone finds nothing.
+    /// The next connection id. Ids are never reused, so a late event for a closed connection is ignored.
     next_id: u64,
     /// The generation of the certificates against which the connections were last checked.
     generation: u64,
@@ -202,7 +201,8 @@ impl Reactor {
         }
     }
 
-    /// How long nothing is to be done unless epoll says so. It says nothing any more if the host has closed our descriptors.
+    /// Returns how long to wait in epoll. The wait is bounded, because no event arrives if the host has closed our
+    /// descriptors.
     fn timeout(&self) -> Duration {
         let paused = self.acceptors.iter().map(Acceptor::paused_until);
         let next = paused.fold(self.cx.wake_at, earliest);
@@ -228,8 +228,7 @@ impl Reactor {
         }
     }
 
-    /// Serves one connection. A panic in there, be it of a decoder or of `admit`, costs that
-    /// connection only.
+    /// Runs `work` on one connection. A panic in it closes only that connection.
     fn serve(&mut self, id: u64, work: impl FnOnce(&mut Connection, &mut Context) -> Next) {
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
@@ -267,7 +266,7 @@ impl Reactor {
         }
     }
 
-    /// Takes a connection in, if there is room.
+    /// Registers a new connection, or closes it if there is no room.
     fn admit(&mut self, stream: Socket) {
         if self.cx.is_full() {
             self.evict(Connection::has_ended);
@@ -288,9 +287,8 @@ impl Reactor {
         }
     }
 
-    /// Makes room by closing the oldest connection of a kind: one whose client will say no more, though the engine has not
-    /// done what it asked for, or one that has said nothing valid yet. A real peer says it at once, so silent connections
-    /// cannot keep it out.
+    /// Closes the oldest connection that `kind` selects, and returns false if there is none. Real peers send their
+    /// first request at once, so idle connections cannot lock them out.
     fn evict(&mut self, kind: fn(&Connection) -> bool) -> bool {
         let candidates = self.connections.iter().filter(|(_, connection)| kind(connection));
         let Some(oldest) = candidates.map(|(id, _)| *id).min() else {

@@ -23,8 +23,8 @@ struct Served {
     shared: Arc<ListenerState>,
 }
 
-/// The checks that the engine asks for on the connection of this number. Its requests may be `limit` bytes long, and its
-/// client has these rights.
+/// Creates the checks that the engine calls for each request of connection `id`, with its size limit and its client's
+/// rights.
 pub(super) fn check(id: u64, limit: u64, rights: Rights, shared: Arc<ListenerState>) -> Check {
     let mut visit = Served {
         id,
@@ -63,7 +63,7 @@ impl Served {
 }
 
 impl Drop for Served {
-    /// The engine has closed its copy of the socket; what is left to be said is the listener's.
+    /// Tells the listener that the engine has closed its descriptor, and passes on the final message.
     fn drop(&mut self) {
         self.shared.left.lock().push(Closed {
             id: self.id,

@@ -15,20 +15,20 @@ use crate::tls::{Fault, Rights, Session, SharedSession, Tls};
 /// Size of one read from a TLS connection before the engine has it. Handshakes are short.
 const INCOMING: usize = 4 << 10;
 
-/// A non-blocking socket, registered once.
+/// A client's non-blocking socket, with its epoll token.
 pub(super) struct End {
     socket: Socket,
     token: u64,
-    /// None: what is sent is sent as it is.
+    /// The TLS session, or None for a plain connection.
     session: Option<SharedSession>,
 }
 
-/// What a read found.
+/// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Read {
     Some,
     Nothing,
-    /// No more will come: an orderly end, or an error.
+    /// The stream has ended, normally or with an error.
     End,
     /// The handshake failed.
     Failed(Fault),
@@ -48,7 +48,7 @@ impl End {
         epoll.modify(&self.socket, self.token, interest)
     }
 
-    /// Another descriptor of the same socket, for the engine.
+    /// Duplicates the descriptor, for the engine.
     pub(super) fn copy(&self) -> io::Result<OwnedFd> {
         self.socket.try_clone().map(OwnedFd::from)
     }
@@ -61,7 +61,7 @@ impl End {
         }
     }
 
-    /// From now on the connection is encrypted; `came` are the first bytes of the client's side of it.
+    /// Starts TLS on this connection. `came` holds the bytes that were already read from the client.
     pub(super) fn encrypt(&mut self, mut session: Session, came: &[u8]) -> Result<(), Fault> {
         session.receive(came)?;
         self.session = Some(Arc::new(Mutex::new(session)));
@@ -114,7 +114,7 @@ impl End {
         }
     }
 
-    /// Last bytes as the socket has to take them.
+    /// Returns the bytes to send for a final message. With TLS they are encrypted and end the session.
     pub(super) fn seal(&self, last_words: Vec<u8>) -> Vec<u8> {
         let Some(session) = &self.session else {
             return last_words;
@@ -125,7 +125,7 @@ impl End {
         session.take_outgoing()
     }
 
-    /// Reads as `read` does, and leaves the bytes as they came.
+    /// Like `read`, without decrypting.
     pub(super) fn read_plain(&self, buffer: &mut Vec<u8>, most: usize) -> Read {
         match sys::receive_more(&self.socket, buffer, most) {
             Ok(0) => Read::End,
@@ -135,7 +135,7 @@ impl End {
         }
     }
 
-    /// Writes what the socket takes now; how much that was.
+    /// Writes without blocking, and returns the number of bytes written.
     pub(super) fn write(&self, bytes: &[u8]) -> io::Result<usize> {
         match sys::send_now(&self.socket, bytes) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),

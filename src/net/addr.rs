@@ -13,8 +13,7 @@ use crate::net::sys;
 
 const FORMS: &str = "write host:port, for example 127.0.0.1:9001, [::1]:9001 or db1.example.com:9001";
 
-/// A resolver that never answers keeps its thread; more than this many are a sign that asking again
-/// is no use.
+/// The most concurrent look-ups. One that never returns keeps its thread, so their number must be bounded.
 const MAX_RESOLVERS: usize = 32;
 static RESOLVERS: PerProcess<AtomicUsize> = PerProcess::new();
 
@@ -33,7 +32,7 @@ enum Host {
 }
 
 impl Address {
-    /// An address to dial: it needs a real port and a real host.
+    /// Parses an address to connect to, which needs a specific host and a port other than 0.
     pub(crate) fn parse_peer(text: &str, what: &str) -> Result<Self> {
         let address = Self::parse_node(text, what)?;
         if address.port == 0 {
@@ -42,8 +41,7 @@ impl Address {
         Ok(address)
     }
 
-    /// An address under which others reach a node that listens on it; port 0 lets the kernel
-    /// choose.
+    /// Parses the address under which others reach a node. Port 0 lets the kernel choose.
     pub(crate) fn parse_node(text: &str, what: &str) -> Result<Self> {
         let address = Self::parse_listen(text, what)?;
         if address.is_unspecified() {
@@ -56,7 +54,7 @@ impl Address {
         Ok(address)
     }
 
-    /// An address to listen on: port 0 and the unspecified hosts are welcome.
+    /// Parses an address to listen on, which may have port 0 or an unspecified host.
     pub(crate) fn parse_listen(text: &str, what: &str) -> Result<Self> {
         split(text.trim())
             .and_then(|(host, port)| {
@@ -95,7 +93,7 @@ impl Address {
         matches!(self.host, Host::Ip(ip) if ip.is_unspecified())
     }
 
-    /// Whether only this host can reach it, as far as this host's resolver knows.
+    /// Returns true if the address resolves to loopback addresses only.
     pub(crate) fn is_loopback(&self, deadline: Instant) -> Result<bool> {
         Ok(self
             .resolve(deadline)?
@@ -103,7 +101,7 @@ impl Address {
             .all(|at| at.ip().to_canonical().is_loopback()))
     }
 
-    /// Whether only this host, or who is on the same cable, reaches it.
+    /// Returns true for loopback and link-local addresses and for `localhost`, without resolving.
     pub(crate) fn is_local(&self) -> bool {
         match &self.host {
             Host::Ip(IpAddr::V4(ip)) => ip.is_loopback() || ip.is_link_local(),
@@ -112,7 +110,7 @@ impl Address {
         }
     }
 
-    /// The numeric address, where no resolver is needed.
+    /// Returns the socket address, or None if the host is a name.
     #[cfg(test)]
     pub(crate) fn numeric(&self) -> Option<SocketAddr> {
         match self.host {
@@ -121,7 +119,7 @@ impl Address {
         }
     }
 
-    /// The socket addresses behind this address, at least one.
+    /// Resolves the address to at least one socket address.
     pub(crate) fn resolve(&self, deadline: Instant) -> Result<Vec<SocketAddr>> {
         match &self.host {
             Host::Ip(ip) => Ok(vec![SocketAddr::new(*ip, self.port)]),
@@ -133,7 +131,7 @@ impl Address {
     }
 }
 
-/// The C library's resolver has no deadline, so it runs on a thread that may be left behind.
+/// Runs `resolver` on another thread and waits until the deadline, because the C library's resolver has no timeout.
 fn look_up(
     name: &str,
     deadline: Instant,
@@ -172,8 +170,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// A comma-separated list of addresses to dial: without duplicates, in the order given, at least
-/// one.
+/// Parses a non-empty, comma-separated list of peer addresses. It keeps their order and drops duplicates.
 pub(crate) fn parse_csv(csv: &str) -> Result<Vec<Address>> {
     let mut list: Vec<Address> = Vec::new();
     for (index, entry) in csv.split(',').enumerate() {

@@ -12,13 +12,14 @@ use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
 
-/// A thread of the parent was inside SQLite's global state at the fork.
+/// Set if a thread of the parent held SQLite's global mutexes at the fork.
 static SQLITE_IS_LOST: AtomicBool = AtomicBool::new(false);
 
-/// Changes only in a child's fork handler, where the process has one thread.
+/// The number of forks since the library was loaded. It changes only in a child's fork handler, where the process has
+/// one thread.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 
-/// When the library is loaded: later a thread could fork while another one does it.
+/// Installs the fork handler when the library is loaded. Installing it later could race with a fork.
 #[used]
 // SAFETY: the loader calls what stands there, once, as a function without arguments that it needs.
 #[unsafe(link_section = ".init_array")]
@@ -45,7 +46,8 @@ pub(crate) fn lose_sqlite() {
     SQLITE_IS_LOST.store(true, Ordering::Relaxed);
 }
 
-/// Returns whether this process can start a node. Only a child cannot whose fork did not get SQLite's mutexes (`engine::fork`).
+/// Returns false in a child whose fork could not take SQLite's mutexes (`engine::fork`). Such a process cannot start a
+/// node.
 pub(crate) fn may_start_node() -> bool {
     !SQLITE_IS_LOST.load(Ordering::Relaxed)
 }

@@ -20,7 +20,7 @@ const RESOLVE: Duration = Duration::from_secs(10);
 /// The sockets on which one node accepts connections.
 #[derive(Debug)]
 pub(crate) struct ListenSocket {
-    /// For each address the port, then what is beside it.
+    /// For each address its TCP socket, followed by its Unix socket if it has one.
     sockets: Vec<Listening>,
 }
 
@@ -62,9 +62,8 @@ impl Drop for Listening {
 /// How many free ports are tried until one is free on all addresses of a name.
 const PORTS: usize = 20;
 
-/// Listens on all addresses that `address` stands for and this host has: a name often has one for IPv4 and one for IPv6, and a
-/// Debian host its own name at 127.0.1.1 beside the one that others know. The second result is the first of them, which
-/// tells the port if that was 0.
+/// Listens on every local address that `address` resolves to: a name often has one for IPv4 and one for IPv6, and
+/// Debian adds 127.0.1.1 for the host's own name. Also returns the first bound address, which shows the chosen port.
 pub(crate) fn listen(address: &Address) -> Result<(ListenSocket, SocketAddr)> {
     let candidates = address.resolve(Instant::now() + RESOLVE)?;
     let mut tries = if address.port() == 0 { PORTS } else { 1 };

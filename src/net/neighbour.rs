@@ -1,8 +1,8 @@
-//! Connects two processes of one host through a Unix socket, which a node opens beside a loopback port. TCP over loopback takes
-//! half as long again. (docs/internals/adr/0010)
+//! Connects two processes of one host through a Unix socket, which a node opens beside a loopback port
+//! (docs/internals/adr/0010). TCP over loopback takes 50 % longer.
 //!
-//! The socket's name is made of the address, in the namespace that vanishes with its owner; it is nothing to clean up, and
-//! only processes that share the loopback device see it.
+//! The socket's name is derived from the address and is in the abstract namespace. It needs no cleanup, and only
+//! processes in the same network namespace see it.
 
 use std::net::SocketAddr;
 
@@ -10,8 +10,8 @@ use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::net::sys;
 
-/// The socket beside a port. None: nobody on another host could be taken for a neighbour, and so nobody is; or the name is in
-/// use, or not allowed here. The port alone does as well.
+/// Opens the Unix socket for a port. Returns None if the address is not loopback or the name cannot be bound; clients
+/// then use TCP.
 pub(super) fn listen(at: SocketAddr, backlog: i32) -> Option<Socket> {
     let name = name(at)?;
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None).ok()?;
@@ -20,14 +20,15 @@ pub(super) fn listen(at: SocketAddr, backlog: i32) -> Option<Socket> {
     Some(socket)
 }
 
-/// Whose node is taken for a neighbour.
+/// The users whose Unix socket a client trusts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
     SameUser,
     SameUserOrRoot,
 }
 
-/// Connects if such a node listens there. Anybody may take a name that is free.
+/// Connects to the Unix socket of a port if it belongs to a `wanted` user. The check is needed because anybody can bind
+/// a free name.
 pub(super) fn connect(to: SocketAddr, wanted: Owner) -> Option<Socket> {
     let name = name(to)?;
     // With a full queue it would wait for as long as the node is busy.

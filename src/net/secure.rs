@@ -7,15 +7,15 @@ use parking_lot::Mutex;
 use crate::error::{Error, Kind, Result};
 use crate::tls::{Fault, NEEDS_TLS, NOT_ACCEPTED, Reason, Session, Tls};
 
-/// A record with its header and what encryption adds, so that one read takes a whole one.
+/// The size of one read: a whole TLS record with its overhead.
 const INCOMING: usize = (16 << 10) + 512;
 
 const HANDSHAKE: &str = "TLS handshake: ";
 
-/// The socket below.
+/// The unencrypted socket under a TLS session.
 pub(super) trait Raw {
     fn receive(&self, buffer: &mut [u8]) -> io::Result<usize>;
-    /// The same without waiting.
+    /// Like `receive`, without waiting.
     fn receive_now(&self, buffer: &mut [u8]) -> io::Result<usize>;
     fn send(&self, bytes: &[u8]) -> io::Result<()>;
 }
@@ -25,11 +25,12 @@ pub(super) struct Secure(Mutex<State>);
 struct State {
     session: Session,
     incoming: Box<[u8]>,
-    /// Why nothing more can come.
+    /// The TLS error that ended the session.
     fault: Option<Fault>,
 }
 
-/// Agrees on keys with the node that `host` leads to. None: it does not speak TLS, and the settings allow that.
+/// Performs the TLS handshake with the node at `host`. Returns None if the node does not speak TLS and the settings
+/// allow that.
 pub(super) fn shake_hands(socket: &impl Raw, tls: &Tls, host: &str) -> Result<Option<Session>> {
     tls.refresh();
     let mut session = tls.dial(host)?;
@@ -88,7 +89,7 @@ fn fault(error: &io::Error) -> Option<&Fault> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Whether the node has refused the connection as the first thing that it said: it has done nothing of what it was sent.
+/// Returns true if the node's first message was a TLS alert. It has then run none of the requests.
 pub(crate) fn was_refused(error: &io::Error) -> bool {
     fault(error).is_some_and(|fault| fault.is_first)
 }
@@ -109,7 +110,7 @@ impl Secure {
         }))
     }
 
-    /// At least one byte of data, if the socket does not fail.
+    /// Reads at least one byte of decrypted data.
     pub(super) fn read(&self, socket: &impl Raw, buffer: &mut [u8]) -> io::Result<usize> {
         let mut state = self.0.lock();
         loop {
@@ -138,8 +139,8 @@ impl Secure {
         Ok(())
     }
 
-    /// Whether data is there, or the stream has ended; None while there is neither. `peek` says the same of the socket, which
-    /// also brings what is for the session alone.
+    /// Returns Some(true) if data is available, Some(false) if the stream has ended, and None otherwise. `peek` reports
+    /// the same for the socket, which also carries TLS records without data.
     pub(super) fn speaks(&self, socket: &impl Raw, peek: impl Fn() -> Option<bool>) -> Option<bool> {
         let mut state = self.0.lock();
         loop {
@@ -160,7 +161,7 @@ impl Secure {
         self.0.lock().fault.clone()
     }
 
-    /// Tells the node that nothing more comes, if that goes without waiting.
+    /// Sends TLS's close notification, if that does not block.
     pub(super) fn end(&self, send: impl FnOnce(&[u8])) {
         let mut state = self.0.lock();
         state.session.end();

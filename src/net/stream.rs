@@ -16,29 +16,32 @@ use crate::net::secure::{Raw, Secure, shake_hands};
 use crate::net::{Address, sys};
 use crate::tls::{Session, Tls};
 
-/// A silent peer is probed after three idle seconds, and every three from then on. Where the kernel counts probes, the third
-/// is the last one; with a limit on what is unacknowledged it counts the time, so that decides.
+/// The idle time before the first TCP keepalive probe, and the interval between probes. `UNACKNOWLEDGED` decides when
+/// the connection fails; a kernel without that limit fails it after the third probe.
 const KEEPALIVE: Duration = Duration::from_secs(3);
 const PROBES: u32 = 3;
 
-/// How long bytes, or a probe, may stay unacknowledged, and so how long a vanished host keeps what nobody waits for (tests-c/locks.c).
-/// The same as go-dqlite's, so that both ends give up together.
+/// How long data or a probe may stay unacknowledged, and so how long a vanished client can keep its locks
+/// (tests-c/locks.c). go-dqlite uses the same value, so both ends time out together.
 pub(crate) const UNACKNOWLEDGED: Duration = Duration::from_secs(30);
 
-/// A few milliseconds of a quick network; the kernel would take 4 MB.
+/// The most unsent bytes that the kernel may buffer for a raft connection: a few milliseconds on a fast network. The
+/// default is 4 MB.
 const UNSENT: u32 = 256 << 10;
 
-/// What a request takes from its writer to its reader, in ns: an end of the connection in that time is seen by nobody.
+/// For this many ns after data has arrived, a request skips the check for a closed connection. It is about one
+/// request's transit time, in which a close cannot be seen anyway.
 const JUST: u64 = 20_000;
 
-/// Limit for sending an answer of the TLS session itself.
+/// The time limit for sending a TLS protocol message that carries no data.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// A way past the socket, where the other end is in this process.
+/// A direct path to a node in this process, which bypasses the socket.
 pub(crate) trait Shortcut: Send + Sync {
-    /// Has the other end begin with one whole request. None: it did not, and the stream is the way. Otherwise so many bytes
-    /// of the answer are there; what they lack comes by the stream. `sent` is the number of bytes that went by the stream
-    /// before: the other end begins only if it has read them all. `socket` is this end of the stream.
+    /// Passes one whole request to the node. Returns None if the node did not take it, and the request must use the
+    /// socket. Otherwise returns the number of bytes in `answer`; the rest arrives on the socket.
+    ///
+    /// The node takes the request only if it has read all `sent` bytes that were written to `socket` before.
     fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize>;
     /// Returns the last entry that the other end has applied, if that is known without a request; with `needs_lease` only on the leader.
     fn settled(&self, needs_lease: bool) -> Option<u64>;
@@ -50,7 +53,7 @@ pub(crate) struct Stream {
     tcp: bool,
     /// The receive timeout that the socket has, in ms; 0 = none set yet.
     receive_timeout: AtomicU32,
-    /// Bytes came since the last write, so a further read continues an answer.
+    /// Whether bytes have arrived since the last write, so that the next read continues an answer.
     continuing: AtomicBool,
     /// When bytes came last, in ns since `began`.
     heard: AtomicU64,
@@ -61,7 +64,7 @@ pub(crate) struct Stream {
     secure: Option<Secure>,
 }
 
-/// A stream below its encryption, until a deadline.
+/// A stream's unencrypted socket, with a deadline.
 struct Below<'a>(&'a Stream, Instant);
 
 impl Raw for Below<'_> {
@@ -97,11 +100,11 @@ pub(crate) enum Cause {
     Closed,
     /// Another thread ended it through a [`Waker`] or [`Stream::shutdown`].
     Woken,
-    /// More was announced than the reader takes. No error of the operating system is this.
+    /// The peer announced a larger message than the reader accepts.
     TooLong,
-    /// There is no memory for it. No error of the operating system is this.
+    /// Memory for the message could not be allocated.
     NoMemory,
-    /// Something else of the operating system.
+    /// Any other error of the operating system.
     Other,
 }
 
@@ -125,7 +128,7 @@ impl Cause {
     }
 }
 
-/// The settings that every TCP connection of this library gets.
+/// Applies the socket options that every TCP connection of this library gets.
 pub(crate) fn tune_tcp(socket: &impl AsFd) -> io::Result<()> {
     let socket = SockRef::from(socket);
     let keepalive = TcpKeepalive::new()
@@ -137,19 +140,19 @@ pub(crate) fn tune_tcp(socket: &impl AsFd) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED))
 }
 
-/// For a link whose end others wait for: what the kernel has not sent yet it still sends when the process is gone, and the
-/// end comes behind that.
+/// Limits the kernel's send buffer of a raft connection. After a crash the kernel sends that buffer before it closes,
+/// which would delay the peer's detection of the crash.
 pub(crate) fn keep_little_unsent(socket: &impl AsFd) -> io::Result<()> {
     SockRef::from(socket).set_tcp_notsent_lowat(UNSENT)
 }
 
-/// When to try anew for a connection. A host that is just closing the port may let an attempt pass without a word, and the
-/// kernel makes the next one after a second.
+/// The time after which a connection attempt is repeated. A host that is closing the port may drop the first attempt,
+/// and the kernel would retry only after a second.
 const AGAIN: Duration = Duration::from_millis(50);
 
 /// Why no connection was made.
 pub(crate) struct Undialled {
-    /// Nobody listens at any of the address's hosts.
+    /// Whether every host of the address refused the connection.
     pub(crate) refused: bool,
     pub(crate) error: Error,
 }
@@ -162,7 +165,8 @@ pub(crate) fn dial(address: &Address, deadline: Instant) -> std::result::Result<
     dial_hosts(address, &candidates, deadline)
 }
 
-/// The same for a raft connection, which the engine's loop encrypts later on.
+/// Like `dial`, and also performs the TLS handshake. It is for raft connections, whose session the engine's loop takes
+/// over.
 pub(crate) fn dial_secured(
     address: &Address,
     tls: Option<&Tls>,
@@ -249,7 +253,7 @@ fn connect(candidate: &SocketAddr, limit: Duration) -> io::Result<TcpStream> {
     }
 }
 
-/// Makes a fresh connection ready for use.
+/// Checks a new connection and sets its socket options.
 fn settle(stream: TcpStream) -> io::Result<TcpStream> {
     // A port that nobody listens on can be drawn as our own end's port, and then we talk to
     // ourselves.
@@ -261,8 +265,9 @@ fn settle(stream: TcpStream) -> io::Result<TcpStream> {
 }
 
 impl Stream {
-    /// Connects by the shortest way, with TLS if there are settings for it. A node of the same user on this host needs none:
-    /// each side sees whose process the other one is. That way would give a restricted certificate all rights, so it is not taken.
+    /// Connects to a node, with TLS if `tls` is given. A local node of the same user is reached through its Unix socket
+    /// without TLS, because the kernel identifies both sides. A restricted certificate never uses that socket, which
+    /// would grant it all rights.
     pub(crate) fn connect(address: &Address, tls: Option<&Tls>, deadline: Instant) -> Result<Self> {
         let hosts = address.resolve(deadline)?;
         let owner = if tls.is_some() {
@@ -291,7 +296,7 @@ impl Stream {
         Self::new(stream.into(), false)
     }
 
-    /// The same with a way past it.
+    /// Like `from_unix`, with a direct path to the engine.
     pub(crate) fn with_shortcut(stream: UnixStream, shortcut: Box<dyn Shortcut>) -> Self {
         let mut stream = Self::from_unix(stream);
         stream.shortcut = Some(shortcut);
@@ -324,8 +329,8 @@ impl Stream {
         self.shortcut.as_ref()?.settled(needs_lease)
     }
 
-    /// A whole request by the shortcut, if there is one and it is open; see [`Shortcut::ask`]. Nothing that was sent before
-    /// may be unanswered.
+    /// Sends a whole request through the shortcut, if there is one; see [`Shortcut::ask`]. All earlier requests must
+    /// have been answered.
     pub(crate) fn ask(&self, request: &[u8], answer: &mut [u8]) -> Option<usize> {
         let shortcut = self.shortcut.as_ref()?;
         if self.is_woken() {
@@ -339,8 +344,7 @@ impl Stream {
         )
     }
 
-    /// At least one byte into `buffer`, or an error of one of the causes that [`Cause`] tells
-    /// apart.
+    /// Reads at least one byte. [`Cause`] classifies the errors.
     pub(crate) fn read_some(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
         match &self.secure {
             Some(secure) => secure.read(&Below(self, deadline), buffer),
@@ -384,7 +388,7 @@ impl Stream {
         }
     }
 
-    /// All of `bytes`. After an error it is unknown how many went out.
+    /// Writes all of `bytes`. After an error it is unknown how many were sent.
     pub(crate) fn write_all(&self, bytes: &[u8], deadline: Instant) -> io::Result<()> {
         match &self.secure {
             Some(secure) => secure.write(&Below(self, deadline), bytes),
@@ -411,18 +415,19 @@ impl Stream {
         Ok(())
     }
 
-    /// Bytes came so short a time ago that its end would as likely come behind a look for it.
+    /// Returns true if data arrived within the last `JUST` ns, so that checking for a closed connection is pointless.
     pub(crate) fn was_just_heard(&self) -> bool {
         let heard = self.heard.load(Ordering::Relaxed);
         heard > 0 && self.age() - heard < JUST
     }
 
-    /// In ns.
+    /// Returns the time since the stream was created, in ns.
     fn age(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Whether the other side has sent more than was read, or has closed or reset the connection; None if neither.
+    /// Returns Some(true) if unread data is available, Some(false) if the peer has closed the connection, and None
+    /// otherwise.
     pub(crate) fn speaks(&self) -> Option<bool> {
         let peek = || sys::speaks(&self.shared.socket);
         match &self.secure {
@@ -432,7 +437,7 @@ impl Stream {
         }
     }
 
-    /// Why the other side has ended the connection, if it gave a reason: it does not trust this one.
+    /// Returns the TLS error with which the peer ended the connection, if any.
     pub(crate) fn refusal(&self) -> Option<String> {
         Some(self.secure.as_ref()?.fault()?.message)
     }
@@ -452,11 +457,10 @@ impl Stream {
         Waker(Arc::downgrade(&self.shared))
     }
 
-    /// Sees to it that the socket's receive timeout is not longer than what is left; false = do not
-    /// wait at all.
+    /// Makes the socket's receive timeout no longer than the remaining time. Returns false if the deadline has passed.
     ///
-    /// Setting it costs a system call, so it is set to a power of two and kept while it fits: a
-    /// timeout that ends early only makes the read look at the clock and wait again.
+    /// Setting the timeout costs a system call, so it is rounded down to a power of two and kept while it fits. If it
+    /// expires early, the read checks the clock and waits again.
     fn prepare_wait(&self, deadline: Instant) -> io::Result<bool> {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {

@@ -12,8 +12,7 @@ use std::time::{Duration, Instant};
 
 use crate::memory;
 
-/// Signals that a thread raises by its own doing. Blocking them would not stop the fault, only its
-/// report.
+/// Signals that a thread's own faults raise. Blocking them would only hide the fault from the host's handlers.
 const SYNCHRONOUS: [libc::c_int; 7] = [
     libc::SIGSEGV,
     libc::SIGBUS,
@@ -24,15 +23,15 @@ const SYNCHRONOUS: [libc::c_int; 7] = [
     libc::SIGSYS,
 ];
 
-/// As much as the threads of most programs have: statements run on the thread that asks only where there is stack for them
-/// (docs/internals/adr/0009). What nobody uses costs nothing but addresses.
+/// The stack size of the library's threads. Statements run on the calling thread only if it has enough stack
+/// (docs/internals/adr/0009). Unused stack costs only address space.
 const STACK: usize = 8 << 20;
 
-/// What a thread takes of the heap as it begins, and more.
+/// An upper bound of the heap memory that starting a thread needs.
 const THREAD: usize = 256 << 10;
 
 unsafe extern "C" {
-    /// False if somebody else has closed the descriptor. [vendor/glue/node/descriptors.h]
+    /// Returns false if the host has closed the descriptor. [vendor/glue/node/descriptors.h]
     fn glue_descriptor_is_ours(fd: libc::c_int) -> bool;
 }
 
@@ -59,7 +58,7 @@ pub(crate) fn since_boot() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
 }
 
-/// Keeps every asynchronous signal of the host away from the calling thread, for good.
+/// Blocks all asynchronous signals in the calling thread permanently.
 #[cfg(test)]
 pub(crate) fn block_signals() {
     let _ = mask_signals();
@@ -118,14 +117,13 @@ pub(crate) fn spawn<T: Send + 'static>(
         .spawn(body)
 }
 
-/// Tells threads from each other. One that is ending has no `thread::current` any more, and calls us from the host's
-/// destructors.
+/// Returns an id of the calling thread. Unlike `thread::current`, it also works in the host's thread destructors.
 pub(crate) fn this_thread() -> RawPthread {
     // SAFETY: it takes nothing and cannot fail.
     unsafe { libc::pthread_self() }
 }
 
-/// What to be told about a descriptor, besides errors.
+/// The epoll events to wait for, in addition to errors.
 #[derive(Clone, Copy)]
 pub(crate) struct Interest(u32);
 
@@ -133,11 +131,11 @@ impl Interest {
     pub(crate) const NOTHING: Self = Self(0);
     pub(crate) const READ_LEVEL: Self = Self(libc::EPOLLIN as u32);
     pub(crate) const WRITE_LEVEL: Self = Self(libc::EPOLLOUT as u32);
-    /// That the other side will send no more, told once.
+    /// The peer has closed its sending side. Reported once.
     pub(crate) const END: Self = Self(libc::EPOLLRDHUP as u32 | libc::EPOLLET as u32);
 }
 
-/// One report of epoll.
+/// One epoll event.
 #[derive(Clone, Copy)]
 pub(crate) struct Ready {
     pub(crate) token: u64,
@@ -149,18 +147,18 @@ impl Ready {
         self.flags & flags as u32 != 0
     }
 
-    /// The other side will send no more.
+    /// Returns true if the peer will send no more.
     pub(crate) fn ended(self) -> bool {
         self.has(libc::EPOLLRDHUP | libc::EPOLLHUP | libc::EPOLLERR)
     }
 
-    /// Neither direction works any more.
+    /// Returns true if neither direction works any more.
     pub(crate) fn broken(self) -> bool {
         self.has(libc::EPOLLHUP | libc::EPOLLERR)
     }
 }
 
-/// Room for the reports of one wait.
+/// A buffer for the events of one wait.
 pub(crate) struct Events {
     slots: Vec<libc::epoll_event>,
     filled: usize,
@@ -187,7 +185,6 @@ impl Events {
     }
 }
 
-/// An epoll instance.
 pub(crate) struct Epoll(OwnedFd);
 
 impl Epoll {
@@ -213,12 +210,12 @@ impl Epoll {
         self.control(libc::EPOLL_CTL_ADD, fd, token, interest)
     }
 
-    /// Changing an interest also reports anew what is ready already, so no edge is lost by it.
+    /// Changes the events to wait for. Epoll then reports the current readiness again, so no edge is lost.
     pub(crate) fn modify(&self, fd: impl AsFd, token: u64, interest: Interest) -> io::Result<()> {
         self.control(libc::EPOLL_CTL_MOD, fd, token, interest)
     }
 
-    /// Waits for reports, at most for `timeout`; none within it is not an error.
+    /// Waits for events, at most for `timeout`. A timeout is not an error.
     pub(crate) fn wait(&self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
         events.filled = 0;
         let slots = libc::c_int::try_from(events.slots.len()).unwrap_or(libc::c_int::MAX);
@@ -240,7 +237,7 @@ impl Epoll {
     }
 }
 
-/// Rounded up, so that a wait never ends just before the moment it is for and spins.
+/// Converts a timeout for epoll. It rounds up, so that a wait never ends just before its deadline and spins.
 fn milliseconds(timeout: Option<Duration>) -> libc::c_int {
     timeout.map_or(-1, |timeout| {
         let whole = timeout.as_nanos().div_ceil(1_000_000);
@@ -259,8 +256,8 @@ impl EventFd {
         Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
     }
 
-    /// A failure can only be a full counter, and then the reader is awake already. If the host has closed the descriptor, its
-    /// number may be that of a file of the host's.
+    /// Wakes the reader. It writes nothing if the host has closed the descriptor, whose number may now be a file of the
+    /// host. The write can only fail if the counter is full, which wakes the reader too.
     pub(crate) fn signal(&self) {
         let one = 1_u64;
         // SAFETY: it takes any number.
@@ -271,7 +268,7 @@ impl EventFd {
         let _ = unsafe { libc::write(self.0.as_raw_fd(), (&raw const one).cast(), size_of::<u64>()) };
     }
 
-    /// Back to zero; a counter that is zero already is fine.
+    /// Resets the counter to zero.
     pub(crate) fn clear(&self) {
         let mut count = 0_u64;
         // SAFETY: eight writable bytes, the size that an eventfd fills.
@@ -285,13 +282,12 @@ impl AsFd for EventFd {
     }
 }
 
-/// Waits until `fd` takes bytes again (or has failed, which the next send tells); false at the
-/// deadline.
+/// Waits until `fd` is writable or has failed. Returns false at the deadline.
 pub(crate) fn wait_writable(fd: impl AsFd, deadline: Instant) -> io::Result<bool> {
     wait_for(fd, libc::POLLOUT, deadline)
 }
 
-/// The same for bytes to be read, or the end of the stream.
+/// Waits until `fd` is readable or has ended. Returns false at the deadline.
 pub(crate) fn wait_readable(fd: impl AsFd, deadline: Instant) -> io::Result<bool> {
     wait_for(fd, libc::POLLIN, deadline)
 }
@@ -315,7 +311,7 @@ fn wait_for(fd: impl AsFd, events: libc::c_short, deadline: Instant) -> io::Resu
     }
 }
 
-/// Whether a byte is there to be read, or the stream has ended; None while there is neither.
+/// Returns Some(true) if a byte is readable, Some(false) if the stream has ended, and None otherwise.
 pub(crate) fn speaks(fd: impl AsFd) -> Option<bool> {
     let mut byte = 0_u8;
     let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
@@ -383,7 +379,7 @@ fn retry(mut call: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
     }
 }
 
-/// Whose process listens at the other end of a Unix socket.
+/// Returns the user id of the process at the other end of a Unix socket.
 pub(crate) fn peer_user(fd: impl AsFd) -> Option<u32> {
     let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
     let mut size = size_of_val(&peer) as libc::socklen_t;
@@ -403,17 +399,18 @@ pub(crate) fn peer_user(fd: impl AsFd) -> Option<u32> {
 /// The user id that the kernel reports for users of another user namespace.
 pub(crate) const NOBODY: u32 = 65_534;
 
-/// Whose process this is.
+/// Returns this process's effective user id.
 pub(crate) fn user() -> u32 {
     // SAFETY: it takes nothing and cannot fail.
     unsafe { libc::geteuid() }
 }
 
-/// Whether a process has the file open for writing, whatever container it runs in. `file` is open for reading.
+/// Returns true if any process, in any container, has the file open for writing. `file` must be open for reading.
 ///
-/// The kernel refuses a lease then. Network file systems refuse it for reasons of their own, and others know no leases: false.
+/// The kernel refuses a read lease in that case. Returns false on network file systems and on those without leases,
+/// where this cannot be determined.
 pub(crate) fn has_writer(file: &File) -> bool {
-    /// In libc for few systems only. [linux/magic.h]
+    /// Constants that the crate libc defines only for some targets. [linux/magic.h]
     const F_SETSIG: libc::c_int = 10;
     const CIFS: i64 = 0xff53_4d42;
     const SMB2: i64 = 0xfe53_4d42;

@@ -461,7 +461,7 @@ fn urgent_tasks_take_no_thread_from_the_others() {
     assert_eq!(begun.recv_timeout(DEADLINE), Ok(all));
 }
 
-/// All threads are busy with urgent tasks, and an ordinary task must still get one.
+/// All threads go on to urgent tasks, and the waiting ordinary task must still get a thread.
 #[test]
 fn who_waits_gets_the_thread_that_an_urgent_task_does_not_count_for() {
     let pool = Pool::new(Duration::from_millis(50));

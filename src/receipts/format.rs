@@ -4,7 +4,7 @@ const MARK: u32 = u32::from_le_bytes(*b"rcpt");
 const WORD: usize = 8;
 /// Bytes of a receipt before its payload.
 const FIXED: usize = 5 * WORD;
-/// The size of a payload that was too large to keep.
+/// The length that marks a payload that was too large to keep.
 const LOST: u32 = u32::MAX;
 
 /// The result of a request that has committed a transaction.
@@ -18,7 +18,7 @@ pub(crate) struct Receipt<'a> {
     pub(crate) changes: u64,
     /// SQLite's extended code. INSERT OR FAIL fails and still commits.
     pub(crate) code: u32,
-    /// The message of an error; else the body of a query's answer without its last word. None: the rows were too large.
+    /// An error's message, or the body of a query's answer without its last word. None if the rows were too large.
     pub(crate) payload: Option<&'a [u8]>,
 }
 
@@ -97,7 +97,7 @@ pub(super) fn read_command<'a>(command: &'a [u8], mut take: impl FnMut(Receipt<'
     Some(())
 }
 
-/// The bytes after the last page. They are found from the beginning, because a page may end with anything.
+/// Returns the bytes after a command's last page. It parses from the start, because a page may end with any bytes.
 fn trailer(command: &[u8]) -> Option<&[u8]> {
     const FRAMES: u8 = 2;
     let (header, rest) = command.split_first_chunk::<WORD>()?;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use super::format::{Receipt, read_command};
 
-/// Bytes of a table, about 65,000 writers without rows. Beyond that it forgets the older half.
+/// The table's size limit in bytes: about 65,000 writers without rows. Beyond it the older half is forgotten.
 const CAPACITY: usize = 8 << 20;
 /// Bytes that a writer takes in the map, at its lowest load.
 const OVERHEAD: usize = 128;
@@ -19,7 +19,7 @@ pub(crate) struct Question {
     pub(crate) request: u64,
     /// An entry that was committed before the request was sent.
     pub(crate) since: u64,
-    /// From an earlier `Outcome::NotYet`; 0: none.
+    /// The fence of an earlier `Outcome::NotYet`, or 0.
     pub(crate) fence: u64,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct Standing {
     pub(crate) applied_index: u64,
     pub(crate) applied_term: u64,
     pub(crate) last_index: u64,
-    /// The term in which the node leads; 0: it does not.
+    /// The term in which the node is the leader, or 0.
     pub(crate) leads_in: u64,
     /// The writer's connection still exists, so the request may yet arrive or be running.
     pub(crate) is_connected: bool,
@@ -38,7 +38,7 @@ pub(crate) struct Standing {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome<'a> {
-    /// Ask again, with this fence.
+    /// The outcome is not decided yet. The client must ask again, with this fence.
     NotYet {
         fence: u64,
     },
@@ -50,7 +50,7 @@ pub(crate) enum Outcome<'a> {
 
 struct Kept {
     index: u64,
-    /// Without its payload, which follows.
+    /// The receipt without its payload, which the next field holds.
     receipt: Receipt<'static>,
     payload: Option<Box<[u8]>>,
 }
@@ -83,12 +83,12 @@ impl Table {
         }
     }
 
-    /// Notes that the entries up to this one were not seen, because a snapshot stands for them.
+    /// Records that the entries up to `index` were skipped, because a snapshot replaced them.
     pub(crate) fn skip_to(&mut self, index: u64) {
         self.gap_until = self.gap_until.max(index);
     }
 
-    /// Returns None if memory is short.
+    /// Stores a receipt. Returns None if memory runs out.
     fn keep(&mut self, index: u64, receipt: Receipt<'_>) -> Option<()> {
         let payload = receipt.payload.and_then(|payload| {
             let mut copy = Vec::new();
@@ -119,7 +119,8 @@ impl Table {
         self.skip_to(mean);
     }
 
-    /// `command` returns an applied entry of the log if it is still in memory, and no bytes for one that is no command.
+    /// Decides whether the request in `question` was committed. `command` returns an applied log entry if it is still
+    /// in memory; the entry is empty if it is no command.
     pub(crate) fn outcome<'a>(
         &'a self,
         question: &Question,
@@ -160,7 +161,8 @@ impl Table {
     }
 }
 
-/// Returns None if every entry that can ever be committed with this receipt has been applied on the node.
+/// Returns the fence for `Outcome::NotYet`, or None if the node has applied every entry that could ever hold the
+/// receipt.
 fn pending_fence(question: &Question, node: &Standing) -> Option<u64> {
     // Terms rise along the log. Merely knowing a later leader is not enough: if it commits nothing, the old one may return.
     if node.applied_term > question.term {

@@ -15,7 +15,7 @@ pub(crate) fn json(data: &[u8]) {
     assert!(rest == Some(&[]), "not JSON: {:?}", String::from_utf8_lossy(&out));
 }
 
-/// What stands behind the JSON value at the start of `at`; None if there is none. Blanks are not expected.
+/// Skips one JSON value without whitespace, and returns the rest. Returns None if the value is invalid.
 fn value(at: &[u8]) -> Option<&[u8]> {
     match at.first()? {
         b'[' => list(&at[1..], b']', value),
@@ -59,7 +59,7 @@ fn escape(at: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// As JSON defines it, and never empty.
+/// Skips one JSON number, and returns the rest.
 fn number(at: &[u8]) -> Option<&[u8]> {
     let digits = |at: &'_ [u8]| at.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let at = at.strip_prefix(b"-").unwrap_or(at);

@@ -1,8 +1,7 @@
 //! Writes rows as a JSON array of objects.
 //!
-//! The output is always valid UTF-8 and loses nothing: a byte that is no part of valid UTF-8
-//! becomes an escape from `\udc80` to `\udcff`, of which Python's surrogateescape makes the byte
-//! again.
+//! The output is always valid UTF-8 and loses nothing: an invalid byte becomes an escape from `\udc80` to `\udcff`,
+//! which Python's surrogateescape turns back into that byte.
 
 use super::number::{integer, real, whole};
 use super::text::{Text, copy};
@@ -13,12 +12,12 @@ use crate::wire::{Malformed, Rows, Value};
 #[derive(Default)]
 pub(crate) struct JsonArray {
     out: Text,
-    /// What stands before the value of each column: `,{"first":`, then `,"next":`.
+    /// The text before each column's value: `,{"first":`, then `,"next":`.
     keys: Vec<Vec<u8>>,
     rows: u64,
 }
 
-/// Twice the usual part of a result.
+/// The initial capacity: twice the usual size of a part of a result.
 const EXPECTED: usize = 128 << 10;
 
 impl JsonArray {
@@ -26,17 +25,17 @@ impl JsonArray {
         Self::default()
     }
 
-    /// Whether there is memory for the text of a part, if its values are not mostly escapes.
+    /// Returns true if there is memory for the JSON of this part, unless its values are mostly escapes.
     pub(crate) fn can_take(&mut self, rows: &Rows<'_>) -> bool {
         self.out.can_take(rows.body().len().saturating_mul(2))
     }
 
-    /// False if memory ran out all the same.
+    /// Returns false if memory ran out while the text was written.
     pub(crate) fn is_whole(&self) -> bool {
         !self.out.is_cut()
     }
 
-    /// Takes all rows of one part. After an error the array is of no use any more.
+    /// Appends all rows of one part. After an error the array must be discarded.
     pub(crate) fn part(&mut self, rows: &mut Rows<'_>) -> Result<(), Malformed> {
         // Every part repeats the names, which do not change within one result.
         if self.keys.len() != rows.columns() {
@@ -71,7 +70,7 @@ impl JsonArray {
         self.out.len()
     }
 
-    /// None if memory ran out.
+    /// Returns the JSON text, or None if memory ran out.
     pub(crate) fn finish(mut self) -> Option<Vec<u8>> {
         match self.out.first_mut() {
             // The comma before the first row.
@@ -83,7 +82,7 @@ impl JsonArray {
     }
 }
 
-/// The members of a cluster as dqlitepy reads them: id, address, role.
+/// Writes a cluster's members as the JSON that dqlitepy reads: id, address and role.
 pub(crate) fn members<'a>(list: impl IntoIterator<Item = (u64, &'a str, u64)>) -> Vec<u8> {
     let mut out = Text::from(b"[");
     for (id, address, role) in list {
@@ -102,7 +101,7 @@ pub(crate) fn members<'a>(list: impl IntoIterator<Item = (u64, &'a str, u64)>) -
     out.into_vec()
 }
 
-/// None without memory for it: a name may be as long as the statement.
+/// Returns the text before a column's value, or None if memory runs out. A name may be as long as the statement.
 fn key(name: &[u8], first: bool) -> Option<Vec<u8>> {
     let mut key = Text::default();
     if !key.can_take(name.len().saturating_mul(2)) {
@@ -157,8 +156,8 @@ pub(super) fn string(out: &mut Text, bytes: &[u8]) {
     }
 }
 
-/// ASCII that JSON takes as it is. The loops have no early exit, so they compile to vector instructions; the last bytes
-/// are looked at together with some before them.
+/// Returns true if the bytes are ASCII that needs no escapes. The loops have no early exit, so that they are
+/// vectorised; the last block overlaps the one before it.
 #[inline]
 fn is_plain(bytes: &[u8]) -> bool {
     let (blocks, rest) = bytes.as_chunks::<16>();
@@ -183,7 +182,7 @@ fn all_plain<const N: usize>(bytes: &[u8; N]) -> bool {
     })
 }
 
-/// Kept apart so that the loop over rows stays small.
+/// Writes a text that needs escapes. It is a separate function so that the loop over rows stays small.
 #[inline(never)]
 fn escaped(out: &mut Text, bytes: &[u8]) {
     // Looking at the whole first is several times faster than going chunk by chunk.
@@ -198,7 +197,7 @@ fn escaped(out: &mut Text, bytes: &[u8]) {
     }
 }
 
-/// Valid UTF-8, of which only ASCII needs escapes.
+/// Writes valid UTF-8, and escapes the ASCII characters that need it.
 fn valid(out: &mut Text, mut bytes: &[u8]) {
     while let Some(n) = first_special(bytes) {
         out.put(&bytes[..n]);
@@ -211,8 +210,8 @@ fn valid(out: &mut Text, mut bytes: &[u8]) {
     out.put(bytes);
 }
 
-/// Where the first byte stands that needs an escape. It is often near; looking at whole blocks pays
-/// only behind a run without any.
+/// Returns the position of the first byte that needs an escape. It is often near the start, so whole blocks are scanned
+/// only after 16 plain bytes.
 fn first_special(bytes: &[u8]) -> Option<usize> {
     let special = |b: &u8| ESCAPE[usize::from(*b)] != 0;
     let (near, far) = bytes.split_at(bytes.len().min(16));

@@ -9,8 +9,8 @@ pub(super) fn integer(out: &mut Text, n: i64) {
     whole(out, n.unsigned_abs());
 }
 
-/// Digits where they are to stand: taken from a buffer of their own just after they were written there in pairs, they would
-/// have to be waited for.
+/// Writes an unsigned integer. The digits go directly into the output, because copying them from a scratch buffer would
+/// stall the CPU on the preceding stores.
 #[inline(always)]
 pub(super) fn whole(out: &mut Text, mut n: u64) {
     const PAIRS: &[u8; 200] = &pairs();
@@ -53,8 +53,8 @@ const fn pairs() -> [u8; 200] {
     pairs
 }
 
-/// The shortest digits that read back as the same number. JSON has no infinity, but Python's parser makes one of a number
-/// that is too large.
+/// Writes the shortest digits that parse back to the same number. JSON has no infinity, so it is written as a number
+/// that overflows in Python's parser.
 pub(super) fn real(out: &mut Text, x: f64) {
     if let Some(thousandths) = short(x.abs()) {
         decimal(out, x.is_sign_negative(), thousandths);
@@ -67,9 +67,9 @@ pub(super) fn real(out: &mut Text, x: f64) {
     }
 }
 
-/// The number in thousandths, if three decimals say it all. A division of whole numbers gives the double that is nearest to
-/// the quotient, so these digits read back as the same number; no two numbers of fifteen digits or less do, so they are the
-/// shortest.
+/// Returns the number in thousandths if three decimals represent it exactly. The division checks that these digits
+/// parse back to the same double. They are also the shortest, because numbers of up to 15 digits map to distinct
+/// doubles.
 #[inline(always)]
 fn short(x: f64) -> Option<u64> {
     let thousandths = (x * 1000.0 + 0.5) as i64;

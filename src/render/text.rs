@@ -1,27 +1,27 @@
 //! Builds a text from many small pieces.
 
-/// The bytes up to `len`; what the vector holds behind them is room, so that a piece is written without a look at the
-/// capacity and without a call.
+/// A growing byte buffer. The text is `bytes[..len]`; the rest of the vector is initialised room, so that most writes
+/// need no call.
 #[derive(Default)]
 pub(super) struct Text {
     bytes: Vec<u8>,
     len: usize,
-    /// There was no memory for all of it; what is here means nothing.
+    /// Memory ran out, and the content is invalid.
     cut: bool,
 }
 
-/// So much room is made at a time: what is filled with zeros first should still be in the cache when it is written.
+/// The room that is zeroed at a time. It is small enough to be still in the cache when it is written.
 const STEP: usize = 16 << 10;
 
-/// The least room, so that a short text needs one allocation.
+/// The smallest capacity, so that a short text needs only one allocation.
 const FIRST: usize = 64;
 
-/// Past `LONG` bytes a text takes what the allocator has for large buffers, room without copies and in huge pages: the
-/// fourth part of one in small pages costs as much.
+/// A text longer than `LONG` reserves `LARGE` bytes. The allocator grows such buffers without copying and backs them
+/// with huge pages, which are cheaper to fault in.
 const LONG: usize = 256 << 10;
 const LARGE: usize = 1 << 20;
 
-/// What stands behind the last row, and the NUL that C wants there.
+/// The room reserved for the closing bracket and C's NUL.
 const END: usize = 16;
 
 impl Text {
@@ -35,13 +35,13 @@ impl Text {
         text
     }
 
-    /// Expects about so many bytes in all.
+    /// Reserves room for about `size` bytes, if there is memory.
     pub(super) fn expect(&mut self, size: usize) {
         // Without the memory it is made in steps.
         let _ = self.bytes.try_reserve(size.max(FIRST));
     }
 
-    /// Whether there is memory for so many bytes more, and for an end.
+    /// Returns true if there is memory for `more` bytes and the end of the text.
     pub(super) fn can_take(&mut self, more: usize) -> bool {
         let missing = (self.len + more + END).saturating_sub(self.bytes.len());
         let short = more < LARGE && self.bytes.capacity() < LARGE;
@@ -58,7 +58,7 @@ impl Text {
         self.next(1)[0] = byte;
     }
 
-    /// The next `size` bytes, to be overwritten.
+    /// Appends `size` bytes and returns them for the caller to overwrite.
     #[inline]
     pub(super) fn next(&mut self, size: usize) -> &mut [u8] {
         if self.len + size > self.bytes.len() {
@@ -115,7 +115,7 @@ pub(super) fn copy(to: &mut [u8], from: &[u8]) {
     }
 }
 
-/// The first N and the last N bytes, which overlap where there are fewer than twice as many.
+/// Copies the first N and the last N bytes, which overlap if there are fewer than 2N.
 #[inline(always)]
 fn ends<const N: usize>(to: &mut [u8], from: &[u8]) {
     if let (Some(start), Some(end)) = (from.first_chunk::<N>(), from.last_chunk::<N>()) {

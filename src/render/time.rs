@@ -1,5 +1,4 @@
-//! Dates and times as Go's JSON encoder writes them, which is what dqlitepy's users have been
-//! reading.
+//! Writes dates and times as Go's JSON encoder does, because dqlitepy's users rely on that format.
 
 use time::{Date, Month, UtcDateTime};
 
@@ -40,7 +39,7 @@ fn put(digits: &mut [u8], mut number: u16) {
     }
 }
 
-/// A date and time taken apart and checked: what RFC 3339 needs, still as text.
+/// A validated date and time, as the pieces of text that RFC 3339 needs.
 pub(super) struct Stamp<'a> {
     date: &'a [u8],
     hour: [u8; 2],
@@ -51,9 +50,9 @@ pub(super) struct Stamp<'a> {
 }
 
 impl<'a> Stamp<'a> {
-    /// Reads one of the forms in which the engine and its clients keep times: `YYYY-MM-DD`, then
-    /// maybe a blank or `T` and `hh:mm`, then maybe `:ss` with a fraction, and behind seconds maybe
-    /// `±hh:mm`. One `Z` at the end is no offset but ignored, as is the fraction's tenth digit.
+    /// Parses the time formats of the engine and its clients: `YYYY-MM-DD`, optionally followed by a space or `T` and
+    /// `hh:mm`, then `:ss` with a fraction, then `±hh:mm`. A final `Z` and digits after the ninth of the fraction are
+    /// ignored.
     pub(super) fn parse(text: &'a [u8]) -> Option<Self> {
         let text = text.strip_suffix(b"Z").unwrap_or(text);
         let (date, rest) = text.split_at_checked(10)?;
@@ -95,7 +94,7 @@ impl<'a> Stamp<'a> {
         })
     }
 
-    /// Writes it as RFC 3339 with as many digits of the fraction as matter.
+    /// Writes the time as RFC 3339, without trailing zeros in the fraction.
     pub(super) fn write(&self, out: &mut Text) {
         out.put(self.date);
         out.push(b'T');
@@ -127,7 +126,7 @@ fn is_date(text: &[u8]) -> bool {
     Month::try_from(month).is_ok_and(|month| Date::from_calendar_date(year, month, day).is_ok())
 }
 
-/// The hour is the one number that may have a single digit.
+/// Parses the hour, the only field that may have a single digit. Also returns the rest.
 fn hour(time: &[u8]) -> Option<([u8; 2], &[u8])> {
     let (hour, rest) = match time {
         [tens @ b'0'..=b'9', ones @ b'0'..=b'9', rest @ ..] => ([*tens, *ones], rest),
@@ -137,7 +136,7 @@ fn hour(time: &[u8]) -> Option<([u8; 2], &[u8])> {
     two(hour[0], hour[1]).filter(|h| *h < 24).map(|_| (hour, rest))
 }
 
-/// `:nn`, below the limit, is at the start.
+/// Returns true if the text begins with `:nn` and the number is below `limit`.
 fn colon_pair(text: &[u8], limit: u8) -> bool {
     matches!(text, &[b':', tens, ones, ..] if two(tens, ones).is_some_and(|n| n < limit))
 }

@@ -5,7 +5,6 @@ use super::number::whole;
 use super::text::Text;
 
 pub(crate) enum Tree {
-    /// Not known.
     Null,
     Flag(bool),
     Number(u64),

@@ -8,7 +8,7 @@ use std::fmt;
 /// A message that does not have the shape its header promises.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed {
-    /// The field that could not be read, or that holds what it may not.
+    /// The name of the field that is missing or invalid.
     pub(crate) what: &'static str,
     /// How much of the body had been read, in bytes.
     pub(crate) at: usize,
@@ -24,8 +24,7 @@ impl fmt::Display for Malformed {
     }
 }
 
-/// The unread part of a body. After a read that fails there is none, so that no later read can
-/// find something to decode in what is out of step.
+/// The unread part of a body. A failed read empties it, so that no later read decodes misaligned bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cursor<'a> {
     len: usize,
@@ -40,7 +39,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Goes on in a body where another cursor stopped; behind its end there is nothing to read.
+    /// Creates a cursor at `position` in a body. It is empty if the position is past the end.
     #[inline]
     pub(super) fn at(body: &'a [u8], position: usize) -> Self {
         Self {
@@ -88,7 +87,7 @@ impl<'a> Cursor<'a> {
         Ok(u32::from_le_bytes(*half))
     }
 
-    /// `count` bytes as they are; the length comes from the peer and may be anything.
+    /// Reads `count` bytes. The count comes from the peer and may have any value.
     #[inline]
     pub(super) fn bytes(&mut self, count: u64, what: &'static str) -> Result<&'a [u8], Malformed> {
         let split = usize::try_from(count).ok();
@@ -99,7 +98,7 @@ impl<'a> Cursor<'a> {
         Ok(bytes)
     }
 
-    /// A text without its NUL; the padding behind the NUL must be there, its content is ignored.
+    /// Reads a text without its NUL. The padding must be present, but its content is ignored.
     #[inline]
     pub(super) fn text(&mut self, what: &'static str) -> Result<&'a [u8], Malformed> {
         let Some(len) = first_nul(self.rest) else {
@@ -113,7 +112,7 @@ impl<'a> Cursor<'a> {
         Ok(&padded[..len])
     }
 
-    /// A blob. The server leaves old memory in the padding, so its content says nothing.
+    /// Reads a blob. Its padding is ignored, because the server leaves old memory there.
     #[inline]
     pub(super) fn blob(&mut self, what: &'static str) -> Result<&'a [u8], Malformed> {
         let len = self.u64(what)?;
@@ -124,7 +123,8 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Where the first NUL stands. Most texts are short and end before a search that is made for long ones has begun.
+/// Returns the position of the first NUL. It scans the first words inline, because most texts are too short for a
+/// vectorised search to pay.
 #[inline]
 fn first_nul(bytes: &[u8]) -> Option<usize> {
     const NEAR: usize = 8;
@@ -149,8 +149,8 @@ pub(super) fn begin(kind: u8, schema: u8, out: &mut Vec<u8>) -> usize {
     start
 }
 
-/// Writes the length of the message that began at `start` into its header. A body that the 32 bits
-/// cannot count is over every limit of the engine: the caller has to look at the length first.
+/// Writes the length of the message that began at `start` into its header. The caller must have checked the length
+/// against the engine's limits.
 pub(super) fn finish(start: usize, out: &mut [u8]) {
     let words = (out.len() - start) / 8 - 1;
     let words = u32::try_from(words).unwrap_or(u32::MAX);
@@ -165,7 +165,8 @@ pub(super) fn put_u32(value: u32, out: &mut Vec<u8>) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
-/// A NUL inside the text would end it early and shift all that follows: callers check.
+/// Appends a text with its NUL and padding. The caller must ensure that the text contains no NUL, which would shift all
+/// later fields.
 pub(super) fn put_text(text: &[u8], out: &mut Vec<u8>) {
     debug_assert!(!text.contains(&0), "a text cannot carry a NUL");
     out.extend_from_slice(text);

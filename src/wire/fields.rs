@@ -1,8 +1,7 @@
 //! Defines the kinds of field in the table of requests.
 //!
-//! A kind knows how its field is laid out, and what the listener demands of one that comes from the
-//! network. Whatever the engine would abort, hang or go wrong on is refused here, next to the type,
-//! so that the table alone says which request is checked for what.
+//! Each kind has a layout and a check for values from the network. The checks refuse every value on which the engine
+//! would abort, hang or misbehave, so the table alone shows what each request is checked for.
 
 use super::cursor::{Cursor, put_blob, put_text, put_u32, put_u64};
 use super::params::Params;
@@ -11,10 +10,10 @@ use super::response::Role;
 
 /// One kind of field.
 pub(crate) trait Field<'a> {
-    /// What the field is in [`super::Request`].
+    /// The field's type in [`super::Request`].
     type Value: Copy;
 
-    /// The lowest schema of the request that can say `value`.
+    /// Returns the lowest schema of the request that can encode `value`.
     fn schema(_value: Self::Value) -> u8 {
         0
     }
@@ -22,11 +21,11 @@ pub(crate) trait Field<'a> {
     /// Appends the field as schema `schema` lays it out.
     fn put(value: Self::Value, schema: u8, out: &mut Vec<u8>);
 
-    /// Reads the field, or says why a peer may not send it so.
+    /// Reads and validates the field.
     fn get(from: &mut Cursor<'a>, schema: u8) -> Result<Self::Value, Refused>;
 }
 
-/// Eight bytes; every value will do.
+/// Any 64-bit value.
 pub(crate) struct Word;
 
 impl<'a> Field<'a> for Word {
@@ -41,7 +40,7 @@ impl<'a> Field<'a> for Word {
     }
 }
 
-/// Four bytes; they come in pairs. Every value will do.
+/// Any 32-bit value. Such fields come in pairs.
 pub(crate) struct Half;
 
 impl<'a> Field<'a> for Half {
@@ -86,7 +85,7 @@ impl<'a> Field<'a> for Blob {
     }
 }
 
-/// Words that are laid out like another kind, with more demanded of what arrives.
+/// Defines a kind that has another kind's layout and an additional check.
 macro_rules! stricter {
     ($(#[$doc:meta])* $kind:ident: $base:ident $(at schema $schema:literal)?, $value:ident => $check:block) => {
         $(#[$doc])*
@@ -113,8 +112,8 @@ macro_rules! stricter {
 }
 
 stricter! {
-    /// SQL of which the first statement is wanted and the rest is the caller's: schema 1 of PREPARE
-    /// allows a rest and says where it starts. [protocol 5]
+    /// SQL of which only the first statement is prepared. Schema 1 of PREPARE allows further text and returns its
+    /// offset. [protocol 5]
     Script: Text at schema 1, _sql => {}
 }
 
@@ -139,12 +138,12 @@ stricter! {
 /// Bytes of the longest database name that may be opened.
 const LONGEST_NAME: usize = 200;
 
-/// To the engine these are other names of the database without them, or one of its own for each connection.
+/// Suffixes that a database name must not have, because the engine takes such names for files of another database.
 pub(super) const ENDINGS: [&str; 2] = ["-wal", "-journal"];
 
 stricter! {
-    /// The name of a database to open. To the engine it is a key, but it becomes part of file names
-    /// and SQLite URIs elsewhere, and one near the limit of 512 ends the connection. [protocol 5.1]
+    /// The name of a database to open. It becomes part of file names and SQLite URIs, and the engine closes the
+    /// connection for one of nearly 512 bytes. [protocol 5.1]
     Database: Text, name => {
         if name.is_empty() || name.len() > LONGEST_NAME {
             return Err(Refused::new(ERROR, format!(
@@ -163,7 +162,7 @@ stricter! {
 }
 
 stricter! {
-    /// The layout of the members; the engine answers 1005 to others itself. [protocol 5.1]
+    /// The format number of CLUSTER. The engine also answers 1005 to unknown ones. [protocol 5.1]
     ClusterFormat: Word, format => {
         if format > 1 {
             return Err(Refused::new(PARSE, "unrecognized cluster format"));
@@ -172,7 +171,7 @@ stricter! {
 }
 
 stricter! {
-    /// The layout of the metadata; the engine aborts after its answer to others. [protocol 5.1]
+    /// The format number of DESCRIBE. The engine aborts after it has answered an unknown one. [protocol 5.1]
     DescribeFormat: Word, format => {
         if format != 0 {
             return Err(Refused::new(PROTOCOL, "bad format version"));

@@ -4,16 +4,16 @@ use super::Header;
 use super::cursor::Malformed;
 use super::response::FILES;
 
-/// The longest name of a file that makes sense; the engine's own buffer for it.
+/// The longest file name, which is the size of the engine's buffer for it.
 const NAME: usize = 1024;
 
-/// Takes the body of FILES as it comes.
+/// Parses the body of FILES incrementally.
 #[derive(Debug)]
 pub(crate) struct Files {
-    /// How many begin behind the present one; None until the body has said so.
+    /// The number of files after the current one, or None until the count has arrived.
     files: Option<u64>,
     state: State,
-    /// The bytes of a word of which the rest is to come.
+    /// The bytes of an incomplete word.
     word: Vec<u8>,
     name: Vec<u8>,
     position: usize,
@@ -27,7 +27,7 @@ enum State {
     Content(u64),
 }
 
-/// What the bytes mean.
+/// One item of a FILES body.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Piece<'a> {
     /// A file begins.
@@ -37,7 +37,7 @@ pub(crate) enum Piece<'a> {
 }
 
 impl Files {
-    /// None if the header announces another response.
+    /// Creates a parser, or returns None if the header announces another response.
     pub(crate) fn new(header: Header) -> Option<Self> {
         (header.kind == FILES && header.schema == 0).then(|| Self {
             files: None,
@@ -48,7 +48,7 @@ impl Files {
         })
     }
 
-    /// The next piece in `input`, which loses what was read of it; None if more bytes are needed.
+    /// Consumes and returns the next piece of `input`. Returns None if more bytes are needed.
     pub(crate) fn next<'a>(&mut self, input: &mut &'a [u8]) -> Result<Option<Piece<'a>>, Malformed> {
         while !input.is_empty() {
             if let State::Content(left) = self.state {
@@ -163,7 +163,7 @@ mod tests {
 
     type Found = Vec<(String, Vec<u8>)>;
 
-    /// The files as they come out when the body comes in steps of so many bytes, and whether they are all.
+    /// Parses a body in chunks of `step` bytes. Returns the files, and whether all have arrived.
     fn read(body: &[u8], step: usize) -> Result<(Found, bool), Malformed> {
         let mut files = Files::new(HEADER).unwrap();
         let mut found = Found::new();

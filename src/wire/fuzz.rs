@@ -2,7 +2,7 @@
 
 use super::{HEADER_LEN, Header, Response, Rows};
 
-/// A message: header and body, which need not fit each other.
+/// Fuzzes the decoding of a response, whose header and body need not match.
 pub(crate) fn reply(data: &[u8]) {
     let Some((head, body)) = data.split_first_chunk::<HEADER_LEN>() else {
         return;
@@ -34,7 +34,7 @@ fn read(response: Response<'_>) {
     }
 }
 
-/// The body of a part of a result.
+/// Fuzzes the decoding of a part of a result.
 pub(crate) fn rows(data: &[u8]) {
     if let Ok(rows) = Rows::parse(data) {
         read_rows(rows);

@@ -1,8 +1,8 @@
-//! Checks that the messages between nodes, after CONNECT, are complete. [C src/raft/uv_encoding.c]
+//! Checks that the messages between nodes, after CONNECT, are well-formed. [C src/raft/uv_encoding.c]
 //!
-//! A message is a preamble (type and length of what follows, a word each), a header, and for two types a payload. The
-//! engine decodes it, and believes what it says of its own lengths; a link is only as good as whoever opened it. So this
-//! comes first. What a message may mean at this moment is another question, which vendor/glue/raft/message_checks.c answers.
+//! A message has a preamble (a word each for type and length), a header, and for two types a payload. The engine trusts
+//! the lengths in a message, so they are checked here first. vendor/glue/raft/message_checks.c checks whether a message
+//! is valid in the node's current state.
 
 use super::cursor::{Cursor, Malformed};
 use super::fields::ENDINGS;
@@ -20,16 +20,16 @@ const COMMAND: u16 = 1;
 const BARRIER: u16 = 2;
 const CHANGE: u16 = 3;
 
-/// No log gets so long in the life of a host; the names of its files have sixteen digits.
+/// The highest log index that is accepted. No real log reaches it, and the names of log files have sixteen digits.
 const LAST_INDEX: u64 = 1_000_000_000_000_000;
 
-/// The engine looks at each pair of them.
+/// The most members in a configuration. The engine compares every pair of them.
 const MOST_MEMBERS: u64 = 1000;
 
 /// The only size of pages that databases of the engine have. [protocol 5.1]
 const PAGE: u64 = 4096;
 
-/// The header of a message, all of it. Of a type that is not known nothing is said: the engine ends the link.
+/// Checks a message's complete header. An unknown type passes, because the engine closes the connection for it.
 pub(crate) fn check_message(kind: u16, header: &[u8]) -> Result {
     let from = &mut Cursor::new(header);
     match kind {
@@ -51,8 +51,8 @@ fn of_words(from: &mut Cursor<'_>, lengths: &[usize]) -> Result {
     }
 }
 
-/// Term, the entry before (index, term), how far is committed; then of each entry its term, its kind and its length, which
-/// decides where the next one begins in the payload. A word more follows, which means nothing.
+/// Checks the header of APPEND_ENTRIES: term, previous index and term, commit index, then each entry's term, kind and
+/// length. One unused word follows.
 fn append_entries(from: &mut Cursor<'_>) -> Result {
     let leads_in = term(from, u64::MAX)?;
     if from.u64("the index before")? > LAST_INDEX {
@@ -82,8 +82,8 @@ fn append_entries(from: &mut Cursor<'_>) -> Result {
     Ok(())
 }
 
-/// Term, index and term of the last entry that is in it, index and length of the configuration, the configuration, and
-/// the length of the payload.
+/// Checks the header of INSTALL_SNAPSHOT: term, last index and term, the configuration with its index and length, and
+/// the payload's length.
 fn install_snapshot(from: &mut Cursor<'_>) -> Result {
     let leads_in = term(from, u64::MAX)?;
     let last = from.u64("the last index")?;
@@ -111,7 +111,7 @@ fn term(from: &mut Cursor<'_>, most: u64) -> Result<u64> {
     }
 }
 
-/// One entry of the log.
+/// Checks one log entry.
 pub(crate) fn check_entry(kind: u16, bytes: &[u8]) -> Result {
     match kind {
         COMMAND => check_command(bytes),
@@ -121,8 +121,8 @@ pub(crate) fn check_entry(kind: u16, bytes: &[u8]) -> Result {
     }
 }
 
-/// A format of one byte, the number of members, and of each its id, its address and its role, without padding between them.
-/// [C src/raft/configuration.c]
+/// Checks a configuration: a format byte, the number of members, then each member's id, address and role, without
+/// padding. [C src/raft/configuration.c]
 fn check_configuration(bytes: &[u8]) -> Result {
     const FORMAT: u8 = 1;
     let from = &mut Cursor::new(bytes);
@@ -159,7 +159,7 @@ fn byte(from: &mut Cursor<'_>) -> Result<u8> {
     from.bytes(1, "a byte").map(|byte| byte[0])
 }
 
-/// A change of a database: its pages, as one transaction wrote them. [C src/command.c]
+/// Checks a command, which holds the pages that one transaction wrote. [C src/command.c]
 fn check_command(bytes: &[u8]) -> Result {
     const FORMAT: u8 = 1;
     const OPEN: u8 = 1;
@@ -206,7 +206,7 @@ fn check_frames(from: &mut Cursor<'_>) -> Result {
 }
 
 fn database(from: &mut Cursor<'_>) -> Result {
-    /// Behind it stands an ending of the engine's, and both together have 511 bytes. [C src/vfs.c]
+    /// The longest database name. The engine appends a suffix, and allows 511 bytes for both. [C src/vfs.c]
     const LONGEST: usize = 500;
     let name = from.text("a database's name")?;
     if name.is_empty() || name.len() > LONGEST || ENDINGS.iter().any(|ending| name.ends_with(ending.as_bytes())) {
@@ -215,8 +215,8 @@ fn database(from: &mut Cursor<'_>) -> Result {
     Ok(())
 }
 
-/// A snapshot as it travels, without compression: a format and a number of databases; of each the name, two lengths, and
-/// its pages and its WAL. [C src/fsm.c]
+/// Checks an uncompressed snapshot: a format and the number of databases, then each one's name, two lengths, pages and
+/// WAL. [C src/fsm.c]
 pub(crate) fn check_snapshot(bytes: &[u8]) -> Result {
     const FORMAT: u64 = 1;
     let from = &mut Cursor::new(bytes);
@@ -239,8 +239,8 @@ pub(crate) fn check_snapshot(bytes: &[u8]) -> Result {
     Ok(())
 }
 
-/// Only engines before 1.17 send one: a header, and frames with a page each, of which the last one says how many pages the
-/// database has.
+/// Checks a snapshot's WAL, which only engines before 1.17 send: a header and frames of one page each. The last frame
+/// must be a commit.
 fn check_wal(wal: &[u8]) -> Result {
     const HEADER: usize = 32;
     const FRAME: usize = 24 + PAGE as usize;

@@ -7,11 +7,11 @@
 //! | file | holds |
 //! | --- | --- |
 //! | `table` | every request once: type, name, schemas, fields, who may send it |
-//! | `fields` | the kinds of field that the table names, and what the listener demands of each |
-//! | `request`, `params` | encoding requests, and checking those of a stranger |
+//! | `fields` | the kinds of field that the table names, and the listener's check of each |
+//! | `request`, `params` | encoding requests, and checking those from the network |
 //! | `response`, `rows`, `files` | decoding answers |
-//! | `profile` | what a node says about itself behind its answer to LEADER |
-//! | `link` | what nodes send each other, and whether that is whole |
+//! | `profile` | the profile that a node appends to its answer to LEADER |
+//! | `link` | checking raft's messages between nodes |
 //! | `value`, `cursor` | single values, and the primitives below them |
 //!
 //! Nothing here trusts a byte. A decoder never reads past the body it was given, never panics and
@@ -69,7 +69,7 @@ pub(crate) const HEADER_LEN: usize = 8;
 /// doubles to zero and its loop spins for ever. [protocol 11]
 pub(crate) const MAX_REQUEST_BODY: u64 = (1 << 31) - 8;
 
-/// What stands in front of every body. [protocol 2]
+/// The header that precedes every body. [protocol 2]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     /// Length of the body in words of 8 bytes.
@@ -81,7 +81,7 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// Every 8 bytes are a header. The last two carry no meaning and are not looked at.
+    /// Parses a header. Any 8 bytes are valid; the last two are ignored.
     pub(crate) fn parse(bytes: &[u8; HEADER_LEN]) -> Self {
         let [a, b, c, d, kind, schema, _, _] = *bytes;
         Self {

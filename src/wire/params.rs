@@ -46,12 +46,12 @@ impl<'a> Params<'a> {
         slice.iter().copied().chain(decoded)
     }
 
-    /// Bytes that `write` appends at most.
+    /// Returns an upper bound of the bytes that `write` appends.
     pub(super) fn room(&self) -> usize {
         self.iter().map(|value| value.room()).sum::<usize>() + 16
     }
 
-    /// The oldest schema that can count the values.
+    /// Returns the oldest schema whose count field can hold the number of values.
     pub(super) fn schema(&self) -> u8 {
         u8::from(self.len() > usize::from(u8::MAX))
     }
@@ -72,7 +72,7 @@ impl<'a> Params<'a> {
         self.iter().for_each(|value| value.write(out));
     }
 
-    /// Takes the tuple off the body only if every value of it is whole and can be bound.
+    /// Reads a tuple, and refuses it unless every value is complete and can be bound.
     pub(super) fn read(schema: u8, from: &mut Cursor<'a>) -> Result<Self, Refused> {
         if from.is_empty() {
             return Ok(Self::NONE);
@@ -88,7 +88,7 @@ impl<'a> Params<'a> {
     }
 }
 
-/// The head of a tuple: the count, the type codes and their padding.
+/// Reads the head of a tuple (count, type codes and padding), and returns the codes.
 fn read_codes<'a>(schema: u8, from: &mut Cursor<'a>) -> Result<&'a [u8], Malformed> {
     let rest = from.rest();
     let (width, count) = match (schema, rest) {

@@ -13,16 +13,16 @@ const EMPTY: u64 = 2;
 const TLS: u64 = 4;
 const PLAIN: u64 = 8;
 
-/// What a node says about itself.
+/// A node's description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Profile {
-    /// It started with an empty directory and has not found a cluster to join yet.
+    /// The node started with an empty directory and has not found a cluster to join yet.
     pub(crate) is_new: bool,
-    /// It has no data and knows no other member.
+    /// The node has no data and knows no other member.
     pub(crate) is_empty: bool,
     /// When its certificate expires, in seconds since 1970; None without TLS.
     pub(crate) certificate_expiry: Option<u64>,
-    /// It accepts connections without TLS.
+    /// The node accepts connections without TLS.
     pub(crate) accepts_plain: bool,
     /// Its cluster's identity as text; empty if it knows none.
     pub(crate) identity: String,

@@ -25,7 +25,7 @@ impl Owned {
     }
 }
 
-/// Lengths on both sides of the words, and of where text is searched another way.
+/// Generates texts whose lengths cross word boundaries and the threshold of the NUL search.
 fn text() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![vec(1u8.., 0..20), vec(1u8.., 20..100)]
 }
@@ -42,7 +42,7 @@ fn value() -> impl Strategy<Value = Owned> {
     ]
 }
 
-/// As they come in rows. The engine binds no UNIXTIME, but it sends some.
+/// Generates values as they occur in rows, including UNIXTIME, which the engine sends but cannot bind.
 fn column() -> impl Strategy<Value = Owned> {
     prop_oneof![7 => value(), 1 => any::<i64>().prop_map(|n| Owned::Plain(Value::UnixTime(n)))]
 }
@@ -293,7 +293,7 @@ proptest! {
         }
     }
 
-    /// A failure behind any rows is found, and rows are never taken for one.
+    /// A failure after any rows is found, and rows are never mistaken for a failure.
     #[test]
     fn failures_behind_rows(
         owned in vec(value(), 1..20),

@@ -220,7 +220,7 @@ fn a_refusal_says_where() {
     assert_eq!(refused.message, expected);
 }
 
-/// The field that decoding a response stumbles over, and where.
+/// Returns the field at which decoding a response fails, and its offset.
 fn stumbles(kind: u8, schema: u8, body: &[u8]) -> (&'static str, usize) {
     let error = match Response::decode(header(kind, schema, body), body) {
         Ok(Response::Rows(mut rows)) => loop {
@@ -276,7 +276,7 @@ fn responses_that_lie() {
     }
 }
 
-/// Memory for the names of so many would be taken before the first one is read.
+/// A false column count must be refused before memory is allocated for the names.
 #[test]
 fn more_columns_than_sqlite_has() {
     let with = |columns: usize| {
@@ -297,7 +297,7 @@ fn half_a_row_header() {
     assert_eq!(stumbles(7, 0, &words(&body)), ("row header", 18 * 8));
 }
 
-/// Rows that end behind the failure, not in front of it: then it is none.
+/// Bytes that look like a failure but lie inside a row are not one.
 #[test]
 fn failure_inside_a_row() {
     let abc = u64::from_le_bytes(*b"abc\0\0\0\0\0");

@@ -6,21 +6,22 @@ use super::response::{EMPTY, FAILURE};
 use super::table::{Request, request_name, spec};
 use super::{Header, MAX_REQUEST_BODY};
 
-/// SQLite's code for an error without a better one. [protocol 8]
+/// SQLITE_ERROR, for errors without a more specific code. [protocol 8]
 pub(super) const ERROR: u64 = 1;
-/// SQLite's code for a broken locking protocol, which the engine gives for a format. [protocol 8]
+/// SQLITE_PROTOCOL, which the engine returns for an unknown format. [protocol 8]
 pub(super) const PROTOCOL: u64 = 15;
 /// The engine's code for a request that it cannot parse. [protocol 8]
 pub(super) const PARSE: u64 = 1005;
 
-/// More than a header with all fields of a fixed size and paddings.
+/// An upper bound of a request's header, fixed fields and padding.
 const LEAST: usize = 128;
 
-/// Where the half word lies in a header that carries no meaning in the protocol. [protocol 2]
+/// The offset of the header's two unused bytes. [protocol 2]
 const EXTRA: usize = 6;
 
-/// What EXEC and EXEC_SQL demand of their connection, in the half word of the header that others ignore: where it does not
-/// hold, our engine (vendor/glue/gateway/requests.c) knows no such statement, code 12.
+/// The transaction state that EXEC or EXEC_SQL requires of its connection. It is sent in the header's unused bytes,
+/// which other engines ignore. If it does not hold, our engine (vendor/glue/gateway/requests.c) answers with code 12,
+/// as for an unknown statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum When {
     Always = 0,
@@ -30,10 +31,10 @@ pub(crate) enum When {
     Bulk = 3,
 }
 
-/// Why a request must not reach the engine, as a FAILURE says it.
+/// The code and message of the FAILURE for a request that must not reach the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refused {
-    /// The code that the engine itself would use for it, where it has one.
+    /// The code that the engine would use for this fault, if it has one.
     pub(crate) code: u64,
     pub(crate) message: String,
 }
@@ -46,12 +47,12 @@ impl Refused {
         }
     }
 
-    /// The engine's own words, which other clients may look for.
+    /// Refuses an unknown request type, with the engine's own message, which other clients may match.
     pub(super) fn unknown_type() -> Self {
         Self::new(PARSE, "unrecognized request type")
     }
 
-    /// The same, with the field or request that it happened in put in front.
+    /// Prefixes the message with the name of a field or request.
     pub(super) fn within(mut self, place: &str) -> Self {
         self.message.insert_str(0, ": ");
         self.message.insert_str(0, place);
@@ -66,7 +67,7 @@ impl From<Malformed> for Refused {
 }
 
 impl Header {
-    /// What can be said of a request before its body is there: the type, the schema and the size.
+    /// Validates type, schema and size before the body arrives.
     pub(crate) fn check_request(self) -> Result<(), Refused> {
         let Some(spec) = spec(self.kind) else {
             let refused = Refused::unknown_type();
@@ -87,27 +88,26 @@ impl Header {
         Ok(())
     }
 
-    /// Whether it may only be the first request of a connection.
+    /// Returns true if the request is allowed only as the first one of a connection.
     pub(crate) fn comes_first(self) -> bool {
         spec(self.kind).is_some_and(|spec| !spec.client)
     }
 
-    /// Whether it changes the cluster: its members, their roles, or who leads.
+    /// Returns true if the request changes the members, their roles or the leader.
     pub(crate) fn administers(self) -> bool {
         spec(self.kind).is_some_and(|spec| spec.administers)
     }
 }
 
 impl<'a> Request<'a> {
-    /// Appends the request with its header, in the oldest schema that can say it.
+    /// Appends the request with its header, in the oldest schema that can encode it.
     ///
-    /// The limits are the caller's: no text may hold a NUL, and what is appended may not be longer
-    /// than [`MAX_REQUEST_BODY`] and the header.
+    /// The caller must ensure that no text contains a NUL and that the body is at most [`MAX_REQUEST_BODY`] bytes.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         self.encode_as(self.schema(), out);
     }
 
-    /// The same for a request that our engine runs under a condition only. Others do not look at it.
+    /// Like `encode`, with a condition that our engine checks and others ignore.
     pub(crate) fn encode_when(&self, when: When, out: &mut Vec<u8>) {
         let start = out.len();
         self.encode(out);
@@ -125,7 +125,7 @@ impl<'a> Request<'a> {
         finish(start, out);
     }
 
-    /// Bytes that `encode` appends at most.
+    /// Returns an upper bound of the bytes that `encode` appends.
     pub(crate) fn room(&self) -> usize {
         let (text, params) = match *self {
             Self::Exec { params, .. } | Self::Query { params, .. } => (0, params),
@@ -144,7 +144,7 @@ impl<'a> Request<'a> {
         LEAST + text + params.room()
     }
 
-    /// Decodes a request of a stranger, and refuses it if the engine could come to harm by it.
+    /// Decodes an untrusted request, and refuses it if it could harm the engine.
     pub(crate) fn decode(header: Header, body: &'a [u8]) -> Result<Self, Refused> {
         header.check_request()?;
         let name = request_name(header.kind);

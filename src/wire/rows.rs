@@ -3,9 +3,9 @@
 use super::cursor::{Cursor, Malformed};
 use super::value::Value;
 
-/// The word behind the last row of the last part.
+/// The word that ends the last part.
 const COMPLETE: u64 = u64::MAX;
-/// The word behind the last row of any other part.
+/// The word that ends any other part.
 const MORE: u64 = 0xeeee_eeee_eeee_eeee;
 
 /// Type codes in one word of a row header. [protocol 4.2]
@@ -14,13 +14,14 @@ const CODES_PER_WORD: usize = 16;
 /// What follows the part that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// Nothing: this was the last part. Only now is a write by the same request certain.
+    /// This was the last part. Only now is a write by the same request known to have succeeded.
     Complete,
     /// Another ROWS message, or a FAILURE.
     More,
 }
 
-/// SQLite has no more. [sqlite.org/limits.html, 2] A count could claim any amount of memory.
+/// SQLite's highest column limit. Without a bound, a false count could claim any amount of memory.
+/// [sqlite.org/limits.html, 2]
 const MOST_COLUMNS: usize = 32767;
 
 /// One part of a result: a cursor over its rows and, within the row, over its values. Nothing is
@@ -37,7 +38,7 @@ pub(crate) struct Rows<'a> {
     header: Cursor<'a>,
     /// The type codes of the next values, the next one lowest.
     codes: u64,
-    /// The column that comes next; the number of columns between two rows.
+    /// The index of the next column. Between rows it equals the number of columns.
     column: usize,
     end: Option<End>,
 }
@@ -68,7 +69,7 @@ impl<'a> Rows<'a> {
         })
     }
 
-    /// Goes on in a body that was read up to `position`, in front of a row. The names are left out.
+    /// Resumes reading a body at `position`, which is the start of a row. The column names are not available.
     #[inline]
     pub(crate) fn resume(body: &'a [u8], columns: usize, position: usize) -> Self {
         Self {
@@ -83,12 +84,12 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Whether nothing follows the part with this body, told without reading its rows.
+    /// Returns true if this body is the last part, without reading its rows.
     pub(crate) fn is_last(body: &[u8]) -> bool {
         body.ends_with(&COMPLETE.to_le_bytes())
     }
 
-    /// What the positions count in.
+    /// Returns the body, to which `position` refers.
     pub(crate) fn body(&self) -> &'a [u8] {
         self.body
     }
@@ -154,7 +155,7 @@ impl<'a> Rows<'a> {
         Value::read(code, &mut self.cursor)
     }
 
-    /// A mistake of the caller, and the only one that leaves the rest readable.
+    /// Returns the error for reading past the last column. Unlike other errors, it leaves the remaining rows readable.
     #[cold]
     fn past_the_last(&self) -> Malformed {
         Malformed {

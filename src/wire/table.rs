@@ -15,19 +15,19 @@ pub(crate) struct Spec {
     pub(crate) kind: u8,
     /// The name in the protocol.
     pub(crate) name: &'static str,
-    /// The newest schema; all from 0 on are known.
+    /// The newest schema. All earlier ones are valid too.
     pub(crate) schema: u8,
     /// Whether only the leader serves it; other nodes answer 10250.
     pub(crate) leader_only: bool,
     /// Whether a client may send it at any time. Anything else is the first request of a connection, or refused.
     pub(crate) client: bool,
-    /// Whether it changes the cluster: its members, their roles, or who leads.
+    /// Whether the request changes the members, their roles or the leader.
     pub(crate) administers: bool,
-    /// The code that the engine answers a schema with that it does not know.
+    /// The engine's error code for an unknown schema.
     pub(super) bad_schema: u64,
 }
 
-/// Turns the words of the table's columns into what they mean.
+/// Converts the keywords in the table's columns to booleans.
 macro_rules! column {
     (leader) => {
         true
@@ -46,7 +46,7 @@ macro_rules! column {
     };
 }
 
-/// Whether only administrators send it.
+/// Returns true for the sender `administrator`.
 macro_rules! administers {
     (administrator) => {
         true
@@ -75,7 +75,7 @@ macro_rules! requests {
             )*
         }
 
-        /// What the table knows of a type; nothing of those that the engine does not serve.
+        /// Returns the table's row for a request type, or None if the engine does not serve it.
         pub(crate) fn spec(kind: u8) -> Option<&'static Spec> {
             match kind {
                 $( $kind => Some(&Spec {
@@ -106,7 +106,7 @@ macro_rules! requests {
                 match self { $( Self::$variant { .. } => $kind, )* }
             }
 
-            /// The schema that the request is sent in: the oldest that can say it.
+            /// Returns the oldest schema that can encode this request.
             pub(super) fn schema(&self) -> u8 {
                 match *self {
                     $( Self::$variant $( { $( $field ),* } )? =>

@@ -24,7 +24,7 @@ fn framed(kind: u8, schema: u8, body: &[u8]) -> (Header, &[u8]) {
     (Header { words, kind, schema }, body)
 }
 
-/// `request` and the vector are the same, in both directions.
+/// Asserts that `request` encodes to the vector and that the vector decodes to `request`.
 fn same_as(schema: u8, request: Request<'_>, hex: &str) {
     // Something in front: a message must not depend on where in the buffer it starts.
     let mut out = b"abc".to_vec();
@@ -35,7 +35,7 @@ fn same_as(schema: u8, request: Request<'_>, hex: &str) {
     assert_eq!(Request::decode(header, body), Ok(request));
 }
 
-/// The same, in the schema that we send.
+/// Like `same_as`, in the schema that this library sends.
 fn sent_as(request: Request<'_>, hex: &str) {
     same_as(request.schema(), request, hex);
 }
@@ -152,7 +152,7 @@ fn other_requests() {
     sent_as(Request::Connect { id: 2, address }, v::R29);
 }
 
-/// What a response says, in the words of `Debug`.
+/// Decodes a response and returns its `Debug` text.
 fn reads(hex: &str) -> String {
     let bytes = bytes(hex);
     let (header, body) = message(&bytes);
@@ -360,8 +360,7 @@ fn a_row_may_be_left_early() {
     }
 }
 
-/// Short texts and long ones are searched for their NUL in different ways, and 0x80 and 0x01 are what the quick one could
-/// take for it.
+/// Short and long texts use different NUL searches, and the fast one could mistake 0x80 or 0x01 for a NUL.
 #[test]
 fn texts_of_every_length() {
     for len in 0..150 {

@@ -12,7 +12,7 @@ const UNIXTIME: u8 = 9;
 const ISO8601: u8 = 10;
 const BOOLEAN: u8 = 11;
 
-/// A value whose bytes stand elsewhere. Text is whatever SQLite holds, UTF-8 or not, up to a NUL.
+/// A borrowed SQL value. A text has no NUL, but need not be valid UTF-8.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Value<'a> {
     Null,
@@ -62,7 +62,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Bytes that the value takes at most, its type code and padding among them.
+    /// Returns an upper bound of the value's encoded size, including its type code and padding.
     pub(super) fn room(&self) -> usize {
         match self {
             Self::Text(bytes) | Self::Iso8601(bytes) | Self::Blob(bytes) => bytes.len() + 24,

@@ -6,7 +6,7 @@ use super::*;
 
 const LIMIT: u64 = 1 << 10;
 
-/// Gives a greeting what it asks for, in pieces of at most `size`; how much it took, and what came of it.
+/// Feeds a `Greeting` in pieces of at most `size`. Returns the bytes consumed and the verdict.
 fn greet(bytes: &[u8], size: usize) -> (usize, Step) {
     let mut greeting = Greeting::default();
     loop {

@@ -20,7 +20,7 @@ fn exec(sql: &str) -> Request<'_> {
     }
 }
 
-/// Writes, whose answers take their time, and reads, shorter and longer than what is read ahead.
+/// Returns slow writes and quick reads, both shorter and longer than the read-ahead buffer.
 fn texts() -> Vec<String> {
     let lengths = [0, 1, 400, 470, 480, 490, 500, 2000, 9000, 3];
     lengths

@@ -19,7 +19,7 @@ use crate::wire::{self, Header, Request};
 
 pub(super) const DEADLINE: Duration = Duration::from_secs(40);
 
-/// What the stand-in saw.
+/// What the fake engine has observed.
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) connections: AtomicUsize,
@@ -38,7 +38,7 @@ impl Log {
     }
 }
 
-/// A connection that the stand-in was given: what the listener had read of it comes first.
+/// A connection that was handed to the fake engine, with the bytes that the listener had read.
 pub(super) struct Taken {
     first: Cursor<Vec<u8>>,
     socket: TcpStream,
@@ -77,7 +77,7 @@ pub(super) fn echo(stream: &mut Taken, log: &Log) {
     }
 }
 
-/// Reads and says nothing.
+/// Reads and never answers.
 pub(super) fn listen_only(stream: &mut Taken, log: &Log) {
     let mut buffer = vec![0; 1 << 16];
     while let Ok(count @ 1..) = stream.read(&mut buffer) {
@@ -124,8 +124,8 @@ impl Setup {
         client(self.at)
     }
 
-    /// By its return the listener has looked at all that was sent to it before, because it takes events
-    /// in turn.
+    /// Makes one request. The listener handles events in order, so afterwards it has seen everything that was sent
+    /// before.
     pub(super) fn round_trip(&self) {
         let mut client = self.client();
         client.write_all(&hello(&[Request::Leader])).unwrap();
@@ -194,7 +194,7 @@ pub(super) fn raw(words: u32, kind: u8, schema: u8, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// All bytes until the other side closes; how it closes does not matter.
+/// Reads until the peer closes or resets the connection.
 pub(super) fn read_to_end(client: &mut TcpStream) -> Vec<u8> {
     let mut all = Vec::new();
     match client.read_to_end(&mut all) {

@@ -15,7 +15,7 @@ use crate::wire::{self, Request};
 
 const SHORT: Duration = Duration::from_millis(150);
 
-/// What takes less is not waited for, on however busy a machine, where the listener's usual limits are longer.
+/// A time that is generous for a busy machine, but shorter than the listener's default timeouts.
 const SOON: Duration = Duration::from_secs(8);
 
 fn expect_answer(mut client: &TcpStream) {
@@ -128,7 +128,7 @@ fn clients_never_keep_a_link_out() {
     }
 }
 
-/// With TLS it takes longer until a client has said something.
+/// Idle connections must not evict a client that is still sending its first request, which takes longer with TLS.
 #[test]
 fn silent_connections_never_keep_a_client_out() {
     let limits = Limits {
@@ -171,7 +171,7 @@ fn who_will_say_no_more_makes_room() {
     wait_until("all is over", || setup.log.ended() == setup.log.connections());
 }
 
-/// Hears and says nothing until the test ends it.
+/// Neither reads nor answers until the test ends.
 fn deaf(_: &mut Taken, log: &Log) {
     wait_until("the test ends it", || log.blocked.load(Ordering::SeqCst));
 }

@@ -57,7 +57,7 @@ impl engine::Owner for Owner {
     fn changed(&self) {}
 }
 
-/// An engine that leads itself, and its listener.
+/// The engine of a one-node cluster, and its listener.
 pub(super) struct Live {
     pub(super) listener: Listener,
     at: SocketAddr,
@@ -117,7 +117,7 @@ impl Live {
         Self::open(self.client())
     }
 
-    /// The same by the socket beside the port.
+    /// Like `opened`, through the Unix socket.
     pub(super) fn neighbour(&self) -> TcpStream {
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None).unwrap();
         let name = format!("\0dqlitepy/{}", self.at);
@@ -176,14 +176,14 @@ pub(super) fn query(sql: &str) -> Request<'_> {
     }
 }
 
-/// So many rows of a kilobyte and a little.
+/// Returns a query for `count` rows of about 1 KiB.
 pub(super) fn kilobytes(count: usize) -> String {
     format!(
         "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count}) SELECT hex(zeroblob(512)) FROM n"
     )
 }
 
-/// Reads all parts of a result; how many bytes they were.
+/// Reads all parts of a result, and returns their size.
 pub(super) fn read_rows(client: &mut TcpStream) -> usize {
     let mut total = 0;
     loop {

@@ -19,7 +19,7 @@ fn closed_after(client: &mut TcpStream) -> Duration {
     start.elapsed()
 }
 
-/// What the process has, and had at most, in memory, in bytes.
+/// Returns a memory figure of /proc/self/status, in bytes.
 fn memory(key: &str) -> usize {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with(key)).unwrap();

@@ -13,7 +13,7 @@ fn setup() -> Setup {
     Setup::new(Limits::default(), echo)
 }
 
-/// Sends `bytes` and expects a FAILURE with `code`, the end, and that the engine never heard of it.
+/// Sends `bytes`, and expects a FAILURE with `code`, a closed connection, and that nothing reached the engine.
 fn refused(bytes: &[u8], code: u64, says: &str) {
     let linger = DEADLINE / 2;
     let limits = Limits {

@@ -11,7 +11,7 @@ use crate::testing::quickly;
 
 const SHORT: Duration = Duration::from_millis(80);
 
-/// What a busy machine may add: less than `soon`, which whatever ignores its deadline would take.
+/// The delay that a busy machine may add. A call that ignored its deadline would wait for `soon`, which is longer.
 const SLACK: Duration = Duration::from_secs(7);
 
 use crate::testing::{soon, wait_until};
@@ -85,7 +85,7 @@ fn a_long_wait_is_not_cut_short() {
     }
 }
 
-/// A number that the kernel tells about the calling thread.
+/// Returns a number from /proc/thread-self/status.
 fn status(name: &str, radix: u32) -> u64 {
     let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
     let value = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
@@ -242,7 +242,7 @@ fn connecting_to_nobody_says_so() {
     assert!(dial(&address, soon()).err().unwrap().refused);
 }
 
-/// Who takes a peer for dead by that must not do so for a fault of its own.
+/// Callers take a refusal as proof that the peer is dead, so a local error must not look like one.
 #[test]
 fn what_fails_otherwise_is_no_refusal() {
     let broadcast = Address::parse_peer("255.255.255.255:9001", "address").unwrap();
@@ -301,8 +301,8 @@ fn our_threads_block_the_hosts_signals() {
     assert_eq!(permanent.join().unwrap(), inside);
 }
 
-/// A port whose host swallows the attempt, because its queue is full, and is then closed: that is known long before the
-/// kernel's next attempt, which comes after a second.
+/// A host drops the first attempt because its queue is full, and then closes the port. The refusal must be seen before
+/// the kernel's retry after one second.
 #[test]
 fn an_attempt_that_is_swallowed_is_made_again_soon() {
     quickly(Duration::from_millis(800), || {

@@ -193,7 +193,7 @@ fn strings() {
     }
 }
 
-/// Every length and place, because texts are looked at and copied in blocks that overlap.
+/// Tries every length and position, because texts are scanned and copied in overlapping blocks.
 #[test]
 fn what_is_special_is_found_anywhere() {
     for len in 1..70 {

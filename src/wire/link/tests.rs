@@ -21,7 +21,7 @@ pub(crate) fn message(kind: u64, header: &[u8]) -> Vec<u8> {
     [&words(&[kind, header.len() as u64]), header].concat()
 }
 
-/// Entries with their terms, kinds and contents, behind the one of this index and term.
+/// Encodes APPEND_ENTRIES with these entries (term, kind, content), after the entry whose index and term are `before`.
 pub(crate) fn entries(term: u64, before: (u64, u64), entries: &[(u64, u64, Vec<u8>)]) -> Vec<u8> {
     let mut header = words(&[
         term,
@@ -51,7 +51,7 @@ pub(crate) fn configuration(members: &[(u64, &str, u8)]) -> Vec<u8> {
     bytes
 }
 
-/// A transaction's pages, of which each is a number and how it begins.
+/// Encodes a FRAMES command with these page numbers.
 pub(crate) fn frames(name: &str, count: u32, size: u16, numbers: &[u64], commits: u8) -> Vec<u8> {
     let mut bytes = vec![1, 2, 0, 0, 0, 0, 0, 0];
     bytes.extend(name.as_bytes());
@@ -72,7 +72,7 @@ pub(crate) fn snapshot(term: u64, last: (u64, u64), configured: (u64, &[u8]), da
     [message(INSTALL_SNAPSHOT, &header), data.to_vec()].concat()
 }
 
-/// A snapshot with one database: how many bytes it and its WAL are said to have, and how many there are.
+/// Encodes a snapshot of one database, with the announced lengths of its file and WAL, and `rest` actual bytes.
 pub(crate) fn database(length: u64, wal: u64, rest: usize) -> Vec<u8> {
     let mut bytes = words(&[1, 1]);
     bytes.extend(b"test.db\0");
@@ -87,7 +87,7 @@ pub(crate) fn members() -> Vec<u8> {
     configuration(&[(1, "127.0.0.1:1", 1), (2, "127.0.0.1:2", 1)])
 }
 
-/// Each is torn in one place. `term` and `last` are those of the node that receives it.
+/// Returns messages that each have one defect. `term` and `last` are the receiver's term and last index.
 pub(crate) fn torn(term: u64, last: u64) -> Vec<(&'static str, Vec<u8>)> {
     let next = term + 1;
     let with = |kind, content: Vec<u8>| entries(next, (last, term), &[(next, kind, content)]);
@@ -209,7 +209,7 @@ pub(crate) fn torn(term: u64, last: u64) -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// As vendor/glue asks: the header, then each entry, or the snapshot.
+/// Runs the checks in the order in which vendor/glue does: the header, then each entry or the snapshot.
 fn is_whole(message: &[u8]) -> bool {
     let word = |at: usize| u64::from_le_bytes(message[at..at + 8].try_into().unwrap());
     let (kind, length) = (word(0), word(8) as usize);
