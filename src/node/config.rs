@@ -9,7 +9,7 @@ use crate::limits::{self, Timeout};
 use crate::net::Address;
 use crate::tls::Tls;
 
-/// What a node is made of. The options can be set until it starts.
+/// A node's identity and settings. The settings can change until it starts.
 #[derive(Clone)]
 pub(crate) struct Config {
     pub(crate) id: u64,
@@ -20,9 +20,9 @@ pub(crate) struct Config {
     /// Where to listen, if not at the address.
     pub(crate) bind: Option<Address>,
     pub(crate) options: Options,
-    /// None: the node does not use TLS. A start that finds none looks for it elsewhere (`secure`).
+    /// The TLS settings. If they are None, the start looks for some elsewhere (`tls_settings::decide`).
     pub(crate) tls: Option<Arc<Tls>>,
-    /// Whether connections without TLS are accepted, too; None: nobody has decided.
+    /// Whether connections without TLS are accepted too, or None if that was not set.
     pub(crate) accepts_plain: Option<bool>,
     pub(crate) goal: Goal,
 }
@@ -34,15 +34,15 @@ pub(crate) struct Options {
     pub(crate) snapshot_compression: bool,
     pub(crate) network_latency_ms: Option<u32>,
     pub(crate) call_timeout: Timeout,
-    /// How many members vote and stand by.
+    /// The wanted numbers of voters and stand-bys.
     pub(crate) targets: Targets,
     pub(crate) failure_domain: u64,
     pub(crate) weight: u64,
-    /// In bytes. None: the limit of the cgroup.
+    /// The memory limit in bytes. None selects the cgroup's limit.
     pub(crate) memory_limit: Option<u64>,
     pub(crate) snapshots: Option<Snapshots>,
     pub(crate) block_size: Option<u32>,
-    /// Statements of this process may run on the thread that calls.
+    /// Whether statements of this process may run on the calling thread.
     pub(crate) caller_threads: bool,
     pub(crate) bootstrap: Bootstrap,
     /// The only cluster that the node may belong to.
@@ -70,19 +70,19 @@ impl Default for Options {
     }
 }
 
-/// The way in which a node with data starts.
+/// The purpose of a start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Goal {
-    /// The member that it was.
+    /// Serve as the same member as before.
     Serve,
-    /// The only member of its cluster.
+    /// Become the only member of the cluster.
     Recover,
-    /// The member that it was, at another address.
+    /// Serve as the same member at a new address.
     ChangeAddress,
 }
 
 impl Goal {
-    /// The operator's first step if the node runs.
+    /// Returns the advice for an error message if the node is already running.
     pub(crate) fn advice(self) -> &'static str {
         match self {
             Self::Serve => "",
@@ -95,12 +95,12 @@ impl Goal {
 /// Whether a node whose directory is empty may found a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Bootstrap {
-    /// If it is alone or the first of its list.
+    /// The node may found one if it is alone or the first of its list.
     #[default]
     Auto,
     Never,
-    /// Wherever it stands in its list.
+    /// The node may found one wherever it is in its list.
     Force,
-    /// If it is alone, or the first of a list whose other nodes all say that they are empty.
+    /// The node may found one if it is alone, or the first of a list whose other nodes all report that they are empty.
     Unanimous,
 }

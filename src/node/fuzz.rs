@@ -17,7 +17,7 @@ use crate::wire::Request;
 use super::{Config, Node};
 use crate::node::directory::files;
 
-/// The text of info.yaml or cluster.yaml: what is read and written again reads the same.
+/// Fuzzes the reader of info.yaml and cluster.yaml: entries that it accepts must survive being written and read again.
 pub(crate) fn yaml(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(entries) = files::parse(text) {
@@ -28,7 +28,8 @@ pub(crate) fn yaml(data: &[u8]) {
     }
 }
 
-/// How long one input may keep the node, and how many of them one node takes: what they leave in it adds up.
+/// The time limit of one input, and the number of inputs after which the node is replaced, because their effects
+/// accumulate.
 const LIMIT_MS: u32 = 500;
 const PATIENCE: Duration = Duration::from_secs(10);
 const INPUTS_EACH: u64 = 5000;
@@ -46,7 +47,7 @@ impl Live {
         Self::with(|_| ())
     }
 
-    /// With a member besides, which never was there.
+    /// Starts a node with a second member that does not exist.
     fn of_two() -> Option<Self> {
         // Whoever passes for a leader is soon forgotten.
         let live = Self::with(|config| config.options.network_latency_ms = Some(4))?;
@@ -80,7 +81,7 @@ impl Live {
         })
     }
 
-    /// It serves, at the latest when what was interrupted has ended.
+    /// Asserts that the node serves queries, at the latest once an interrupted statement has ended.
     fn check_alive(&self) {
         let began = Instant::now();
         while let Err(error) = self.node.query("SELECT 1") {
@@ -88,7 +89,7 @@ impl Live {
         }
     }
 
-    /// Nobody else writes, so nobody holds the lock.
+    /// Asserts that the write lock is free.
     fn check_lock(&self) {
         let began = Instant::now();
         while let Err(error) = self.node.exec("BEGIN IMMEDIATE; ROLLBACK") {
@@ -104,7 +105,7 @@ impl Live {
         }
     }
 
-    /// Clients may change the members, and then it cannot be told what the node still owes.
+    /// Returns true if an input has changed the members. The node may then rightly stop serving.
     fn was_changed(&self, members: &[(u64, Role)]) -> bool {
         let now = self.node.running().map(|running| running.instance.members());
         matches!(now, Ok(Ok(now)) if !now.iter().map(|it| (it.id, it.role)).eq(members.iter().copied()))
@@ -122,7 +123,7 @@ static PORT: Mutex<Option<Live>> = Mutex::new(None);
 static STATEMENT: Mutex<Option<Live>> = Mutex::new(None);
 static LINK: Mutex<Option<Live>> = Mutex::new(None);
 
-/// Who is listed and absent in the last one.
+/// The id of the member of `LINK` that does not exist.
 const ABSENT: u64 = 2;
 const NOWHERE: &str = "127.0.0.1:1";
 
@@ -134,7 +135,7 @@ pub(crate) fn close() {
     *LINK.lock() = None;
 }
 
-/// `run` says whether the node can go on.
+/// Calls `run` with the node in `place`, starting one if necessary. `run` returns false if the node must be replaced.
 fn with_node(place: &Mutex<Option<Live>>, new: fn() -> Option<Live>, run: impl FnOnce(&Live) -> bool) {
     let mut place = place.lock();
     if place.as_ref().is_some_and(|live| live.inputs >= INPUTS_EACH) {
@@ -154,8 +155,8 @@ fn with_node(place: &Mutex<Option<Live>>, new: fn() -> Option<Live>, run: impl F
     }
 }
 
-/// What a stranger sends to the node's address. The first byte says where it begins: at the very start, behind a good
-/// version word, or behind OPEN.
+/// Fuzzes the node's port. The first byte selects whether the input begins the connection, follows the version word, or
+/// follows OPEN.
 pub(crate) fn port(data: &[u8]) {
     const VERSION: &[u8] = &[1, 0, 0, 0, 0, 0, 0, 0];
     const OPEN: &[u8] = b"\x04\0\0\0\x03\0\0\0test.db\0\0\0\0\0\0\0\0\0volatile\0\0\0\0\0\0\0\0";
@@ -177,7 +178,7 @@ pub(crate) fn port(data: &[u8]) {
     });
 }
 
-/// Sends everything, says that it was all, and reads what comes until the node closes or is silent for long.
+/// Sends `bytes`, closes the sending side, and reads until the node closes or stays silent.
 fn talk(address: &str, bytes: &[u8]) {
     let Ok(mut stream) = TcpStream::connect(address) else {
         panic!("the node's port is closed");
@@ -198,7 +199,7 @@ fn read_to_end(stream: &mut TcpStream) {
     }
 }
 
-/// SQL, by query and by exec.
+/// Fuzzes query and exec with arbitrary SQL.
 pub(crate) fn statement(data: &[u8]) {
     // `ffi` takes no text with a NUL.
     let Ok(sql) = std::str::from_utf8(data) else { return };
@@ -219,7 +220,7 @@ pub(crate) fn statement(data: &[u8]) {
     });
 }
 
-/// What comes on a link of a member behind CONNECT: its messages, as the input makes them up.
+/// Fuzzes a member's raft connection with messages that are generated from the input.
 pub(crate) fn link(data: &[u8]) {
     const MOST: usize = 20;
     with_node(&LINK, Live::of_two, |live| {
@@ -255,7 +256,7 @@ pub(crate) fn link(data: &[u8]) {
     });
 }
 
-/// What the input says, and nothing behind its end.
+/// The unused part of a fuzzer's input.
 struct Input<'a>(&'a [u8]);
 
 impl Input<'_> {
@@ -273,7 +274,7 @@ impl Input<'_> {
         taken.to_vec()
     }
 
-    /// Mostly one that means something to the node at this moment.
+    /// Generates a number, mostly one close to `near`.
     fn number(&mut self, near: u64) -> u64 {
         match self.byte() % 4 {
             0 => near,
@@ -287,9 +288,9 @@ impl Input<'_> {
         }
     }
 
-    /// An entry, a configuration or a snapshot; perhaps with another byte somewhere.
+    /// Generates an entry, a configuration or a snapshot, sometimes with one byte changed.
     fn content(&mut self) -> Vec<u8> {
-        /// The node as the voter, and the other one.
+        /// A configuration with the node as a voter, and the absent member.
         const MEMBERS: &[u8] =
             b"\x01\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0a\0\x01\x02\0\0\0\0\0\0\x00127.0.0.1:1\0\x02\0\0\0\0\0";
         const PAGES: &[u8] = b"\x01\x02\0\0\0\0\0\0other.db\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\0\0\0\x01\0\0\0\0\x10\0\0\x02\0\0\0\0\0\0\0";

@@ -23,13 +23,13 @@ pub(crate) enum Probe {
     Ready,
 }
 
-/// What a node knows about itself without asking anybody.
+/// A node's state, as it knows it without asking other nodes.
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) name: &'static str,
-    /// Why it has failed.
+    /// The error of a failed node.
     pub(crate) error: Option<Error>,
-    /// Its start has created the cluster.
+    /// Whether the node's start has founded the cluster.
     pub(crate) founded: bool,
     pub(crate) cluster_id: Option<ClusterId>,
 }
@@ -59,7 +59,8 @@ impl Node {
         }
     }
 
-    /// Returns the leader's address, which is empty for `Probe::Live`, or why the node does not pass.
+    /// Runs a health check. Returns the leader's address, which is empty for `Probe::Live`, or the reason for the
+    /// failure.
     pub(crate) fn probe(&self, probe: Probe) -> Result<String> {
         if let Phase::Starting(launch, _) = &*self.phase() {
             let starting = || Error::new(Kind::NoLeader, "the node is still starting");
@@ -85,7 +86,7 @@ impl Node {
     }
 }
 
-/// The node's connector accepts only a leader that lists the node.
+/// Connects to the leader, which proves membership: the node's connector accepts only a leader that lists the node.
 fn find_leader(node: &Arc<Instance>, slot: &Arc<WakeSlot>, deadline: Instant) -> Result<(Conn, String)> {
     if let Some(reason) = node.background().why_unjoined() {
         let message = format!("the node has not joined a cluster yet: {reason}");
@@ -132,8 +133,8 @@ fn check_caught_up(node: &Instance, leader: &mut Conn, slot: &WakeSlot, deadline
     Ok(())
 }
 
-/// The role that the leader is about to give to a member like this one. A member that has lost its data is a spare until it
-/// has caught up, and stopping another member meanwhile would cost the majority.
+/// Returns the role to which the leader is about to promote this member. Such a member is not ready: it may be a spare
+/// that catches up after losing its data, and stopping another member meanwhile would cost the majority.
 fn awaited_role(role: Role, members: &[Member], targets: Targets) -> Option<&'static str> {
     let count = |role: Role| members.iter().filter(|member| member.role == role).count();
     match role {

@@ -18,13 +18,14 @@ const ROLES: [&str; 3] = ["voter", "standby", "spare"];
 
 type Labels = Vec<(&'static str, String)>;
 
-/// The counters of this handle, and the state of its node.
+/// Adds this handle's counters and its node's state to `into`.
 pub(crate) fn figures(node: &Node, into: &mut Families) {
     let (id, address) = node.name();
     node.describe(&labels(id, &address), &node.metrics.snapshot(), into);
 }
 
-/// The same of all nodes behind some handles. Those of one node are one, with what handles counted that are gone.
+/// Adds the metrics of the nodes behind `handles`. Each node appears once, with the sum of all its current and past
+/// handles.
 pub(crate) fn metrics_of_all(handles: &[Arc<Node>], into: &mut Families) {
     let mut seen: Vec<(u64, String, &Node)> = Vec::new();
     for node in handles {
@@ -87,7 +88,7 @@ impl Node {
     }
 }
 
-/// Handshakes, of clients and of raft connections in both directions, and how long the certificate is valid.
+/// Adds the counts of all TLS handshakes, and the certificate's expiry.
 fn tls(used: &Tls, labels: &Labels, into: &mut Families) {
     let failures = Reason::ALL.map(|reason| (reason.name(), used.failures(reason)));
     for (result, number) in [("ok", used.handshakes())].into_iter().chain(failures) {
@@ -106,7 +107,7 @@ fn tls(used: &Tls, labels: &Labels, into: &mut Families) {
     );
 }
 
-/// How raft stands; nothing if the engine does not answer.
+/// Adds the node's raft state, unless the engine does not answer.
 fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
     let Ok(status) = instance.status() else { return };
     for (role, name) in ROLES.iter().enumerate() {
@@ -225,7 +226,7 @@ fn databases(instance: &Instance, labels: &Labels, into: &mut Families) {
 /// The bytes and the number of the files of each kind.
 type Sizes = [(&'static str, u64, u64); 3];
 
-/// What lies in the data directory; None if it cannot be read.
+/// Sums the files in the data directory by kind. Returns None if it cannot be read.
 fn sizes(dir: &Path) -> Option<Sizes> {
     let mut sizes = [("segments", 0, 0), ("snapshots", 0, 0), ("other", 0, 0)];
     for name in files::list(dir).ok()? {

@@ -30,21 +30,21 @@ pub(crate) struct Node {
     changing: Mutex<()>,
     start_timeout: Timeout,
     stop_timeout: Timeout,
-    /// The calls that wait for a start, each in a child.
+    /// The parent slot of the calls that wait for a start.
     starts: WakeSlot,
-    /// What its calls did, over all starts.
+    /// The counters of this handle's calls, kept across restarts.
     metrics: Arc<Metrics>,
-    /// The id and address that it ran under last, which its figures keep when it is stopped.
+    /// The id and address of the last run, which label the metrics while the node is stopped.
     ran_as: Mutex<Option<(u64, String)>>,
-    /// At its directory, for the metrics.
+    /// Reads the data directory for the metrics, with a time limit.
     look: DiskProbe,
-    /// Where its own reads are answered.
+    /// The read mode of this handle's own queries.
     reads: Arc<Reads>,
 }
 
 enum Phase {
     Configured,
-    /// The phase before it is what a failure leads back to.
+    /// A start is in progress. If it fails, the handle returns to the phase `Before`.
     Starting(Arc<Launch>, Before),
     Running(Arc<Running>),
     Stopped,
@@ -61,9 +61,9 @@ enum Before {
 pub(super) struct Running {
     pub(super) instance: Arc<Instance>,
     connector: Arc<Connector>,
-    /// Ends all that is done through the handle, sessions included.
+    /// Interrupts all calls through this handle, including those of its sessions.
     wake: Arc<WakeSlot>,
-    /// Ends what is done on the handle itself.
+    /// Interrupts only the calls on the handle itself.
     own: Arc<WakeSlot>,
     databases: Mutex<HashMap<String, Arc<Database>>>,
     like_indexes: Arc<LikeIndexes>,
@@ -71,14 +71,14 @@ pub(super) struct Running {
     call_timeout: Timeout,
     busy_timeout: Duration,
     reads: Arc<Reads>,
-    /// A call of `start` has said so.
+    /// Whether a call of `start` has reported this run as started.
     announced: AtomicBool,
     /// Read-held by every call, so that stop and destroy can wait for the last one to leave.
     calls: RwLock<()>,
 }
 
 impl Node {
-    /// Checks what can be checked without touching the disk or the network.
+    /// Creates a configured node. It checks the arguments without using the disk or the network.
     pub(crate) fn new(id: u64, address: &str, dir: &str, cluster: Vec<Address>) -> Result<Self> {
         if id == 0 {
             return Err(Error::invalid(
@@ -128,23 +128,23 @@ impl Node {
         change(&mut config)
     }
 
-    /// How long each later start may take; 0: as the process's.
+    /// Sets the timeout of later starts. 0 selects the process-wide value.
     pub(crate) fn set_start_timeout(&self, ms: u32) {
         self.start_timeout.set(ms);
     }
 
-    /// The same for stop and destroy.
+    /// Sets the timeout of stop and destroy. 0 selects the process-wide value.
     pub(crate) fn set_stop_timeout(&self, ms: u32) {
         self.stop_timeout.set(ms);
     }
 
-    /// Where later reads of the handle are answered, not those of its sessions. `local_only`: one fails that the node's own copy
-    /// cannot answer.
+    /// Sets where the handle's later reads are answered; its sessions are not affected. With `local_only`, a read fails
+    /// if the node's copy cannot answer it.
     pub(crate) fn set_read_mode(&self, mode: ReadMode, local_only: bool) {
         self.reads.set(mode, local_only);
     }
 
-    /// Ends the calls that are under way on the handle; a start goes on in the background.
+    /// Interrupts the handle's running calls. A start continues in the background.
     pub(crate) fn interrupt(&self) {
         self.starts.interrupt_children();
         if let Phase::Running(running) = &*self.phase() {
@@ -183,13 +183,13 @@ impl Node {
         })
     }
 
-    /// What whoever started it should know, although it runs.
+    /// Returns a warning from the start of the running node, if there is one.
     pub(crate) fn warning(&self) -> Option<String> {
         let running = self.running().ok()?;
         running.instance.warning().map(str::to_owned)
     }
 
-    /// The start that is under way, or begins now; None if it is over and the node waits to join.
+    /// Returns the start in progress, or begins one. Returns None if the node has started and waits to join.
     fn launch(&self, goal: Goal, deadline: Instant) -> Result<Option<Arc<Launch>>> {
         let _changing = self.change(deadline)?;
         let mut phase = self.phase();
@@ -222,7 +222,7 @@ impl Node {
         Ok(Some(launch))
     }
 
-    /// Nobody else starts, stops or destroys the node.
+    /// Takes the lock that keeps other threads from starting, stopping or destroying the node.
     fn change(&self, deadline: Instant) -> Result<MutexGuard<'_, ()>> {
         self.changing.try_lock_until(deadline).ok_or_else(|| {
             let address = &self.config.lock().address;
@@ -231,7 +231,7 @@ impl Node {
         })
     }
 
-    /// Where the node stands now: a start that is over has made it run, or has failed.
+    /// Locks and returns the phase, after applying the outcome of a start that has finished.
     fn phase(&self) -> MutexGuard<'_, Phase> {
         let mut phase = self.phase.lock();
         if let Phase::Starting(launch, before) = &*phase
@@ -271,7 +271,7 @@ impl Node {
         }
     }
 
-    /// Gives the lead and the vote away, if there is anybody to take them.
+    /// Transfers this node's leadership and vote to other members, if any can take them.
     pub(crate) fn handover(&self) -> Result<()> {
         self.call(|running| {
             let instance = &running.instance;
@@ -325,7 +325,7 @@ impl Node {
         }
     }
 
-    /// The start that is under way, which nobody waits for any more.
+    /// If a start is in progress, detaches and returns it, and sets the phase to `then`.
     fn unstarted(&self, then: Phase) -> Option<Arc<Launch>> {
         let mut phase = self.phase();
         let Phase::Starting(launch, _) = &*phase else {
@@ -358,7 +358,7 @@ impl Node {
         self.call(|running| running.database()?.query(sql, running.deadline()))
     }
 
-    /// A session with a transaction of its own; it ends with this handle's share of the node.
+    /// Opens a session with its own transaction. It is closed when this handle is stopped or destroyed.
     pub(crate) fn open_session(&self, name: &str, wake: Arc<WakeSlot>) -> Result<SharedSession> {
         self.call(|running| {
             running.wake.adopt(&wake)?;
@@ -370,7 +370,7 @@ impl Node {
         })
     }
 
-    /// Returns the way to the leader through this node. Fails if the node does not run.
+    /// Returns the connector that finds the leader through this node. Fails if the node is not running.
     pub(crate) fn connector(&self) -> Result<Arc<Connector>> {
         self.call(|running| Ok(Arc::clone(&running.connector)))
     }
@@ -380,7 +380,7 @@ impl Node {
         self.call(|running| running.wake.watch(wake))
     }
 
-    /// Returns the way to the cluster while another process runs this node.
+    /// Returns a connector for reaching the cluster while another process runs this node.
     pub(crate) fn outside_connector(&self) -> Result<Connector> {
         let config = tls_settings::decide(&self.config.lock())?;
         let others = config.cluster.iter().filter(|other| **other != config.address);
@@ -388,12 +388,12 @@ impl Node {
         Ok(Connector::new(None, addresses).secured(config.tls))
     }
 
-    /// Whether a node runs on the directory. Ask only while this one does not.
+    /// Returns true if another node has locked the data directory. Call it only while this node is not running.
     pub(crate) fn is_held_elsewhere(&self) -> bool {
         files::check_unlocked(&self.config.lock().dir).is_err()
     }
 
-    /// The frame around every call on a running node.
+    /// Runs `call` on the running node, and makes stop and destroy wait for it.
     fn call<T>(&self, call: impl FnOnce(&Running) -> Result<T>) -> Result<T> {
         let running = self.running()?;
         let _inside = running.calls.read();
@@ -444,7 +444,7 @@ impl Running {
         current.ok_or_else(|| Error::misuse("no database is open on this node: call dqlitepy_node_open_db first"))
     }
 
-    /// So that the others do not have to notice that the leader is gone. Whatever comes of it, the node stops.
+    /// Tries to transfer leadership before a stop, which spares the others an election. A failure is only logged.
     fn give_lead_away(&self, deadline: Instant) {
         let (me, deadline) = (self.instance.me(), deadline.min(Instant::now() + limits::GIVE_LEAD));
         let (heir, lacks) = self
@@ -471,7 +471,7 @@ impl Running {
     }
 }
 
-/// What a call says that has found the node starting or running before.
+/// Converts `Stopped` to `Shutdown`, for a call that began while the node was starting or running.
 fn stopped_meanwhile(error: Error) -> Error {
     match error.kind() {
         Kind::Stopped => Error::new(Kind::Shutdown, format!("{} since this call began", error.message())),
@@ -483,7 +483,8 @@ fn destroyed() -> Error {
     Error::new(Kind::Shutdown, "the node was destroyed")
 }
 
-/// Who waits for a cluster that waits for him should know it.
+/// Adds a hint to `error` if the node is missing from its own member list, so that it and a new cluster would wait for
+/// each other.
 fn unlisted(config: &Config, error: Error) -> Error {
     let me = config.address.to_string();
     let listed = config.cluster.iter().any(|address| address.to_string() == me);

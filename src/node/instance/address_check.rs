@@ -12,12 +12,12 @@ use crate::node::instance::Instance;
 use crate::tls::Tls;
 use crate::wire::{Request, VERSION};
 
-/// How long each of both questions may take; on the way there may be more than one host.
+/// The time limit of each of the check's two requests, which may pass through several hosts.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// Knows a link to this node that the node itself has opened.
+/// Recognises the raft connection that the node opens to its own advertised address.
 pub(crate) struct AddressCheck {
-    /// What such a link gives for an id.
+    /// The node id that this test connection announces.
     word: u64,
     seen: AtomicBool,
 }
@@ -30,7 +30,7 @@ impl AddressCheck {
         }
     }
 
-    /// Whether it is one. There is nothing to be said on it.
+    /// Returns true, and records it, if `id` is that of the test connection.
     pub(crate) fn sees(&self, id: u64) -> bool {
         let own = id == self.word;
         self.seen.fetch_or(own, Ordering::AcqRel);
@@ -42,7 +42,8 @@ impl AddressCheck {
     }
 }
 
-/// Refuses a node behind whose address another one is. Where nobody answers it may be a way that others can go.
+/// Fails if another node answers at this node's advertised address. No answer is accepted, because the address may be
+/// reachable from other hosts only.
 pub(crate) fn check(node: &Instance) -> Result<()> {
     let (check, me, Some(bind)) = (node.callbacks().address_check(), node.me(), &node.config().bind) else {
         return Ok(());
@@ -63,7 +64,7 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
     )))
 }
 
-/// Opens a link to the address, and waits for its end: whoever is there does not let it in.
+/// Opens the test connection to `address`, and waits until the other side refuses it.
 fn look(word: u64, name: &str, address: &Address, tls: Option<&Tls>) {
     let deadline = Instant::now() + LOOK;
     let mut bytes = VERSION.to_le_bytes().to_vec();
@@ -80,7 +81,7 @@ fn look(word: u64, name: &str, address: &Address, tls: Option<&Tls>) {
     }
 }
 
-/// Whether a node is there, of any cluster or none.
+/// Returns true if any node answers at `address`.
 fn answers(address: &Address, tls: Option<&Tls>) -> bool {
     let deadline = Instant::now() + LOOK;
     Stream::connect(address, tls, deadline)

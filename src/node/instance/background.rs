@@ -14,34 +14,35 @@ use crate::net::{self};
 use crate::node::directory::files::{self};
 use crate::node::instance::Instance;
 
-/// Between such a change and the next look. Who adds a member also gives it a role, and must not be overtaken.
+/// The delay between a change of the members and the thread's next check. A client that adds a member also assigns its
+/// role, and the thread must not do that first.
 const AFTER_NEWS: Duration = Duration::from_millis(500);
 
 /// How long the leader may take to list the members.
 const ASK: Duration = Duration::from_secs(1);
 
-/// The thread that does it, and what others wait for.
+/// The state of a node's background thread, which joins the cluster and maintains the roles.
 pub(crate) struct Background {
     state: Mutex<State>,
     changed: Condvar,
-    /// What the thread asks of other nodes ends with it.
+    /// Interrupts the thread's requests when the node stops.
     calls: WakeSlot,
-    /// Whether the node gave its vote away before it was stopped, and has not asked for it again. Held while a vote is asked for
-    /// or given away.
+    /// Whether the node handed over its vote before its last stop and has not reclaimed it. Locked while the vote is
+    /// reclaimed or handed over.
     returns: Mutex<bool>,
 }
 
 struct State {
-    /// None once it has ended.
+    /// The thread, or None after it has ended.
     thread: Option<RawPthread>,
     stopping: bool,
-    /// There is something new to do: the pause is over.
+    /// The thread must end its pause now.
     hurry: bool,
-    /// The pause ends no later than this.
+    /// The thread must end its pause by this time.
     news_at: Option<Instant>,
-    /// How often who waits was to look whether he still does.
+    /// Incremented to make threads in `wait_joined` check for an interrupt.
     wakeups: u64,
-    /// None once the node belongs to a cluster; else why it does not yet.
+    /// Why the node has not joined a cluster yet, or None once it has.
     unjoined: Option<Error>,
 }
 
@@ -78,7 +79,7 @@ impl Background {
         state.thread = thread.ok().map(|thread| thread.as_pthread_t());
     }
 
-    /// The node was told to leave its cluster of one for another.
+    /// Marks the node as not joined, because it was told to leave its one-node cluster for another.
     pub(crate) fn expect_join(&self) {
         let mut state = self.state.lock();
         state.unjoined = Some(not_tried());
@@ -86,13 +87,13 @@ impl Background {
         self.changed.notify_all();
     }
 
-    /// The members may have changed.
+    /// Wakes the thread at once, because the members may have changed.
     pub(crate) fn hurry(&self) {
         self.state.lock().hurry = true;
         self.changed.notify_all();
     }
 
-    /// The leader or the members have changed.
+    /// Wakes the thread after `AFTER_NEWS`, because the leader or the members have changed.
     pub(crate) fn expect_news(&self) {
         let mut state = self.state.lock();
         if state.news_at.is_none() {
@@ -101,7 +102,7 @@ impl Background {
         }
     }
 
-    /// Waits until the node belongs to a cluster, for a call that another thread may interrupt.
+    /// Waits until the node has joined a cluster. `call` can interrupt the wait.
     pub(crate) fn wait_joined(self: &Arc<Self>, call: &WakeSlot, deadline: Instant) -> Result<()> {
         call.watch(Box::new(JoinWaker(Arc::downgrade(self))))?;
         loop {
@@ -141,12 +142,13 @@ impl Background {
         {}
     }
 
-    /// The node is being stopped.
+    /// Returns true if the node is being stopped.
     pub(crate) fn is_ending(&self) -> bool {
         self.state.lock().stopping
     }
 
-    /// The vote is given away as long as this is held, and not taken back before the next start. None if that takes too long.
+    /// Prepares a handover: the node will not reclaim its vote before its next start. Hold the returned guard during
+    /// the handover. Returns None at the deadline.
     pub(crate) fn give_vote_away(&self, node: &Instance, deadline: Instant) -> Option<MutexGuard<'_, bool>> {
         let mut returns = self.returns.try_lock_until(deadline)?;
         *returns = false;
@@ -161,9 +163,9 @@ impl Background {
         Some(returns)
     }
 
-    /// Of two nodes that were listed together both vote, so that both have the data (`Client::enter`). A handover takes the
-    /// vote of the one that is stopped, and nobody deals out roles among two, as the leader does among more: so it asks for it
-    /// when it is back. What it knows of its role itself may be from before.
+    /// Reclaims the vote that this node handed over, in a cluster of two members. Both vote there so that both hold the
+    /// data (`Client::enter`), but the leader reassigns roles only in larger clusters. The node's own view of its role
+    /// may be outdated, so it is not consulted.
     pub(crate) fn take_vote_back(&self, node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
         // Who gives it away meanwhile may take long; the next look comes soon.
         let Some(mut returns) = self.returns.try_lock().filter(|returns| **returns) else {
@@ -208,7 +210,7 @@ impl Background {
         self.changed.notify_all();
     }
 
-    /// False when the node stops.
+    /// Sleeps for `time`, or until the thread is woken. Returns false if the node stops.
     pub(crate) fn pause(&self, time: Duration) -> bool {
         let mut state = self.state.lock();
         let latest = Instant::now() + time;
@@ -224,7 +226,7 @@ impl Background {
     }
 }
 
-/// Wakes who waits for the node to join.
+/// Wakes the threads in `wait_joined`.
 struct JoinWaker(Weak<Background>);
 
 impl Wake for JoinWaker {
@@ -244,7 +246,7 @@ fn not_tried() -> Error {
     Error::new(Kind::NoLeader, "no leader was asked yet")
 }
 
-/// Trying again would not change it.
+/// Returns true if retrying the join cannot help.
 fn final_word(reason: &Error) -> bool {
     matches!(reason.kind(), Kind::Invalid | Kind::Internal | Kind::Stopped)
 }

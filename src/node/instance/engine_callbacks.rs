@@ -31,11 +31,11 @@ use crate::wire::{Profile, link};
 /// How long the engine may take to dial a peer; its pool has a thread for each.
 const DIAL_PEER: Duration = Duration::from_secs(5);
 
-/// How often to look whether the data directory is still there, and how long the disk may take to say so.
+/// The interval between checks that the data directory still exists, and the time limit of one check.
 const LOOK_AGAIN: Duration = Duration::from_secs(3);
 const LOOK_AT_DIR: Duration = Duration::from_millis(200);
 
-/// How often the log says that members send what is not taken.
+/// The shortest interval between two log lines about refused raft messages.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
 
 pub(crate) struct EngineCallbacks {
@@ -44,15 +44,15 @@ pub(crate) struct EngineCallbacks {
     /// The contents of info.yaml when the start read it.
     known: Option<Entry>,
     plan: Mutex<Plan>,
-    /// The directory was empty, and whatever the members know of this node is from before.
+    /// The directory was empty at the start, so whatever the members know of this node is outdated.
     is_new: AtomicBool,
-    /// The lock on the directory was ours, so what is in it now is ours as well.
+    /// The node has held the directory's lock, so the files in it are its own.
     prepared: AtomicBool,
     lost: OnceLock<Error>,
     wakes: Mutex<Vec<Weak<WakeSlot>>>,
-    /// The other members, as last heard.
+    /// The last known addresses of the other members.
     others: Mutex<Vec<Address>>,
-    /// The members of another cluster that was founded of the same list, as last seen.
+    /// The last known members of a split cluster: another one that was founded from the same list.
     other_clusters: Mutex<Vec<String>>,
     /// How often the node was told to leave its cluster for another.
     moves: Mutex<u64>,
@@ -61,28 +61,28 @@ pub(crate) struct EngineCallbacks {
     foreign: Mutex<Vec<String>>,
     /// The leader does not list this node any more.
     removed: AtomicBool,
-    /// A database was written.
+    /// Whether any database has been written.
     has_data: AtomicBool,
     traffic: Arc<Traffic>,
     address_check: AddressCheck,
     newcomers: Newcomers,
     /// Parts of the log that the last start left out.
     damage: Mutex<Vec<String>>,
-    /// What was not taken of the members' messages.
+    /// The count of refused raft messages, for the log.
     refused: Mutex<Refused>,
-    /// Which directory it is that the node took over.
+    /// The device and inode of the data directory at the start.
     place: OnceLock<(u64, u64)>,
     looked_at_place: Mutex<Instant>,
     look: DiskProbe,
     outage: Mutex<Outage>,
     tls: Option<Arc<Tls>>,
     unreached: Arc<Unreached>,
-    /// How new the databases are, for those who read them here.
+    /// Tracks how current the databases are, for local reads.
     reads: Arc<ReadIndex>,
     background: Arc<Background>,
 }
 
-/// A member can send as many of them as it likes; the log gets one line in a while.
+/// Rate-limits the log lines about refused raft messages, of which a member can send any number.
 #[derive(Default)]
 struct Refused {
     told: Option<Instant>,
@@ -143,7 +143,7 @@ impl EngineCallbacks {
         self.is_new.load(Ordering::Acquire)
     }
 
-    /// The members know nothing of this node but what it asks them from now on. A crash does not bring the question back.
+    /// Records durably that the node has begun to join, so that after a crash it is not treated as a new node again.
     pub(crate) fn begin_joining(&self) -> Result<()> {
         files::store_join(&self.dir, Join::Pending)?;
         self.is_new.store(false, Ordering::Release);
@@ -163,7 +163,7 @@ impl EngineCallbacks {
             .collect();
     }
 
-    /// They.
+    /// Returns the other members' addresses.
     pub(crate) fn others(&self) -> Vec<Address> {
         self.others.lock().clone()
     }
@@ -172,7 +172,7 @@ impl EngineCallbacks {
         *self.other_clusters.lock() = members;
     }
 
-    /// Whoever has become a member here since is none.
+    /// Returns true if the node at `address` was seen in a split cluster and has not become a member of ours since.
     pub(crate) fn is_other_cluster(&self, address: &str) -> bool {
         self.other_clusters.lock().iter().any(|other| other == address)
             && !self.others.lock().iter().any(|other| other.to_string() == address)
@@ -224,7 +224,7 @@ impl EngineCallbacks {
         self.removed.load(Ordering::Relaxed)
     }
 
-    /// Returns the value before.
+    /// Records whether the node was removed from its cluster, and returns the previous value.
     pub(crate) fn set_removed(&self, removed: bool) -> bool {
         self.removed.swap(removed, Ordering::Relaxed)
     }
@@ -249,7 +249,8 @@ impl EngineCallbacks {
         *self.moves.lock()
     }
 
-    /// Keeps the members, also for the next start; false if the node has left them since `moves` was asked for.
+    /// Stores the member list in memory and on disk. Returns false if the node has changed its cluster since `moves`
+    /// was read.
     pub(crate) fn keep(&self, members: &[Entry], moves: u64) -> Result<bool> {
         self.unless_moved(moves, || {
             self.learn(members);
@@ -260,7 +261,7 @@ impl EngineCallbacks {
         })
     }
 
-    /// Stores something about the cluster; false if the node has left it since `moves` was asked for.
+    /// Calls `store`, unless the node has changed its cluster since `moves` was read. Returns whether it was called.
     pub(crate) fn unless_moved(&self, moves: u64, store: impl FnOnce() -> Result<()>) -> Result<bool> {
         let now = self.moves.lock();
         if *now != moves {
@@ -269,7 +270,7 @@ impl EngineCallbacks {
         store().map(|()| true)
     }
 
-    /// From now on these are the members whom it asks to take it in.
+    /// Forgets the current cluster, and stores the members of the one that the node will join.
     pub(crate) fn leave_for(&self, members: &[Entry]) -> Result<()> {
         let mut now = self.moves.lock();
         *now += 1;
@@ -278,7 +279,7 @@ impl EngineCallbacks {
         files::store_cluster(&self.dir, members)
     }
 
-    /// Whom to ask for the leader: the members as last heard, then the list that the caller gave.
+    /// Returns the addresses to ask for the leader: the last known members, then the configured list.
     pub(crate) fn peers(&self, config: &Config) -> Vec<Address> {
         let mut peers = self.others();
         let listed = config
@@ -306,14 +307,14 @@ impl EngineCallbacks {
         }
     }
 
-    /// Takes the node out of service for a reason that only a person can mend.
+    /// Marks the node as failed and ends its calls, for a fault that only an operator can repair.
     pub(crate) fn lose(&self, why: Error) {
         let why = self.lost.get_or_init(|| why);
         log::error(format_args!("node {} at {}: {why}", self.me.id, self.me.address));
         self.wake_all(why);
     }
 
-    /// Tells the operator what the node cannot mend itself.
+    /// Examines the raft state: it logs a missing leader, and fails the node if its directory is gone.
     pub(crate) fn see(&self, status: &Status) {
         self.reads.set_leads(status.leads);
         let due = {
@@ -347,7 +348,7 @@ impl EngineCallbacks {
         }
     }
 
-    /// Whether the directory was deleted, moved or replaced. What is written then goes to files that nobody finds again.
+    /// Returns true if the data directory was deleted, moved or replaced. Later writes would be lost.
     fn is_dir_gone(&self) -> bool {
         let dir = self.dir.clone();
         let now = self.look.within(LOOK_AT_DIR, move || files::identity(&dir));
@@ -374,13 +375,13 @@ impl EngineCallbacks {
         };
     }
 
-    /// Tells why a raft connection to that address ends.
+    /// Returns a callback that logs why a raft connection to `address` ended.
     fn tell_ended(&self, address: &Address) -> Ended {
         let (unreached, me, address) = (Arc::clone(&self.unreached), self.me.clone(), address.to_string());
         Box::new(move |fault| unreached.tell(&me, &format_args!("the raft connection to {address} ended: {fault}")))
     }
 
-    /// Its engine met an assertion, or could not go on.
+    /// Returns true if the engine hit an assertion or another internal error.
     pub(crate) fn has_failed(&self) -> bool {
         self.lost.get().is_some_and(|why| why.kind() == Kind::Internal)
     }
@@ -539,9 +540,9 @@ impl engine::Owner for EngineCallbacks {
     }
 }
 
-/// What an operator reads of a member that catches up.
+/// Returns the log message for a member that catches up.
 fn told(progress: &Progress) -> String {
-    /// What the engine as others have it accepts in one message.
+    /// The largest message that an unpatched engine accepts.
     const OTHERS_TAKE: u64 = 500 << 20;
     let Progress { stage, done, total } = *progress;
     let megabytes = |bytes: u64| (bytes + 500_000) / 1_000_000;

@@ -9,7 +9,7 @@ use crate::error::{Error, Kind, Result};
 use crate::net::{Address, Shortcut, Stream};
 use crate::node::instance::Instance;
 
-/// Past the socket of a connection that does not leave the process.
+/// Passes requests of this process directly to the engine, bypassing the socket.
 pub(super) struct DirectPath(pub(crate) engine::visit::Path);
 
 impl Shortcut for DirectPath {
@@ -22,7 +22,7 @@ impl Shortcut for DirectPath {
     }
 }
 
-/// The way to the engine for sessions of this process. It does not keep the node running.
+/// Gives the sessions of this process access to the engine. It does not keep the node running.
 pub(super) struct LocalNode(pub(crate) Weak<Instance>, pub(crate) String);
 
 impl Local for LocalNode {

@@ -36,7 +36,7 @@ use crate::node::instance::engine_callbacks::EngineCallbacks;
 use crate::node::start::plan::Plan;
 use crate::tls::Tls;
 
-/// How long the engine may take to say who belongs to the cluster or how raft stands; it answers from memory.
+/// How long the engine may take to report its members or its raft state. It answers from memory.
 const ASK_ENGINE: Duration = Duration::from_millis(500);
 
 /// Makes a node join the leader at an address, under an id, when a client tells it to.
@@ -46,31 +46,32 @@ pub(crate) struct Instance {
     me: Entry,
     dir: PathBuf,
     config: Config,
-    /// Where the listener listens, with the port that it really has.
+    /// The listener's address, with the port that was actually bound.
     bound: Address,
     callbacks: Arc<EngineCallbacks>,
-    /// None from stop on.
+    /// The engine and its listener, or None once the node is stopped.
     core: Mutex<Option<Arc<Core>>>,
-    /// Held by whoever takes it out, until it has ended or another one is there.
+    /// Held while the core is stopped or replaced.
     changing: Mutex<()>,
-    /// Another one comes: the node runs all the while.
+    /// Whether the core is being replaced. The node counts as running meanwhile.
     rejoins: AtomicBool,
-    /// What whoever started it should know, although it runs.
+    /// A warning for the caller that started the node.
     warning: OnceLock<String>,
     background: Arc<Background>,
     follow: Follow,
-    /// Handles that stand for this node; it stops with the last one.
+    /// The number of handles of this node. It stops with the last one.
     users: Mutex<usize>,
 }
 
-/// What is replaced when a node gives up its own history to join another one's.
+/// The engine and its listener. They are replaced when an empty node discards its log to join another cluster.
 pub(crate) struct Core {
     engine: Arc<Engine>,
     listener: Listener,
 }
 
 impl Instance {
-    /// The part of a start that may have to be taken back; with the error comes whether the directory was ours.
+    /// Performs the steps of a start that the caller may have to undo. An error comes with whether this node had locked
+    /// the directory.
     pub(crate) fn open(
         config: &Config,
         me: Entry,
@@ -171,7 +172,7 @@ impl Instance {
         Ok(())
     }
 
-    /// The engine takes what is damaged out of the way without a word. A start that fails has changed nothing.
+    /// Logs the damaged files that the engine set aside during this start, which it does not report itself.
     fn tell_damage(&self, before: &[String]) {
         let mut names = files::list_set_aside(&self.dir).unwrap_or_default();
         names.retain(|name| !before.contains(name));
@@ -275,14 +276,14 @@ impl Instance {
         &self.background
     }
 
-    /// One more handle stands for this node; false if the last one has just left.
+    /// Registers another handle. Returns false if the last one has just left.
     pub(crate) fn enter(&self) -> bool {
         let mut users = self.users.lock();
         *users += usize::from(*users > 0);
         *users > 0
     }
 
-    /// A handle leaves; with the last one the node stops.
+    /// Unregisters a handle, and stops the node with the last one.
     pub(crate) fn leave(&self, deadline: Instant) {
         let mut users = self.users.lock();
         *users = users.saturating_sub(1);
@@ -293,19 +294,19 @@ impl Instance {
         }
     }
 
-    /// Finds the leader, this node first; what is done through it is counted there.
+    /// Creates a connector that asks this node first and counts its work in `metrics`.
     pub(crate) fn connector(self: &Arc<Self>, metrics: Arc<Metrics>) -> Connector {
         let inside = LocalNode(Arc::downgrade(self), self.me.address.clone());
         Connector::counted(Some(Arc::new(inside)), Vec::new(), metrics).secured(self.config.tls.clone())
     }
 
-    /// Calls that wait on this slot are ended when the node is lost or stopped.
+    /// Makes the calls on this slot end when the node fails or stops.
     pub(crate) fn register(&self, wake: &Arc<WakeSlot>) -> Result<()> {
         self.callbacks.register(wake);
         self.check()
     }
 
-    /// Whether the node still runs, and if not, why.
+    /// Returns an error if the node has failed or stopped.
     pub(crate) fn check(&self) -> Result<()> {
         self.callbacks.check()?;
         if self.is_stopped() { Err(self.stopped()) } else { Ok(()) }
@@ -316,7 +317,7 @@ impl Instance {
         core.is_none() && !self.rejoins.load(Ordering::Acquire)
     }
 
-    /// What a failed call says if the node was lost meanwhile.
+    /// Adds the node's failure, if it has failed, to the error of a call.
     pub(crate) fn explain(&self, error: Error) -> Error {
         let lost = match self.callbacks.check() {
             Err(lost) if !error.message().starts_with(lost.message()) => lost,
@@ -337,7 +338,8 @@ impl Instance {
         members(&mut self.dial()?, deadline)
     }
 
-    /// How raft stands on this node. The thread of the duties asks after every change, so the watch sees it.
+    /// Returns the node's raft state, and lets the callbacks examine it. The background thread calls this after every
+    /// change.
     pub(crate) fn status(&self) -> Result<Status> {
         let status = self.core()?.engine.inspect(ASK_ENGINE)?;
         self.callbacks.see(&status);
@@ -350,13 +352,13 @@ impl Instance {
             .map_or(Ok(()), |core| core.engine.inspect(timeout).map(drop))
     }
 
-    /// Who asks this node from outside for the members is told these; none: what its log says.
+    /// Sets the member list that this node reports to clients. An empty list restores that of its log.
     pub(crate) fn tell(&self, members: &[Entry]) -> Result<()> {
         let list: Vec<_> = members.iter().map(|it| (it.id, it.address.as_str(), it.role)).collect();
         self.core()?.engine.tell(&list)
     }
 
-    /// A connection to the engine that does not leave the process.
+    /// Opens an in-process connection to the engine.
     pub(crate) fn dial(&self) -> Result<Conn> {
         Ok(Conn::new(self.dial_stream()?))
     }
@@ -366,15 +368,15 @@ impl Instance {
         Ok(Stream::with_shortcut(stream, Box::new(DirectPath(path))))
     }
 
-    /// Nobody gets in from outside any more.
+    /// Closes the listener and all connections from outside.
     pub(crate) fn close_listener(&self) {
         if let Ok(core) = self.core() {
             core.listener.close();
         }
     }
 
-    /// Gives up a history of its own that holds nothing, so that the node can be added to another cluster, whose members
-    /// are `peers`. A crash at any point is made good by the next start.
+    /// Discards this empty node's log, so that it can be added to the cluster whose members are `peers`. The next start
+    /// completes this after a crash.
     pub(crate) fn rejoin(&self, peers: &[Entry]) -> Result<()> {
         let _changing = self.changing.lock();
         // Somebody else may have asked it just before.
@@ -443,7 +445,8 @@ impl Instance {
         files::store_join(&self.dir, files::Join::Pending)
     }
 
-    /// Stops for everybody who is attached. Returns at the deadline at the latest; the engine then goes on stopping.
+    /// Stops the node for all its handles. Returns by the deadline; the engine then continues stopping in the
+    /// background.
     pub(crate) fn stop(&self, deadline: Instant) -> Result<()> {
         self.background.end(deadline);
         // An engine that is about to start again would be there behind this.
@@ -525,7 +528,7 @@ fn upgrade(engine: &Weak<Engine>) -> Result<Arc<Engine>> {
         .ok_or_else(|| Error::new(Kind::Stopped, "the engine is stopped"))
 }
 
-/// What the engine holds them to once the listener has handed them over.
+/// Returns the limits that the engine enforces on connections that the listener has handed over.
 fn strangers(limits: &listener::Limits) -> engine::visit::Limits {
     engine::visit::Limits {
         arriving: limits.arriving,

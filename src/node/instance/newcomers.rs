@@ -1,8 +1,8 @@
-//! Remembers members that joined while this node was away. Its log does not name them yet, and one of them may be the leader.
-//! Their raft connections are accepted once the cluster has confirmed that they are members.
+//! Remembers members that joined while this node was down. Its log does not name them yet, and one of them may be the
+//! leader. Their raft connections are accepted once the cluster has confirmed that they are members.
 //!
-//! A node that is a cluster of its own may be added to another one without being asked, as go-dqlite's clients do it. The first
-//! that it notices is the leader's raft connection. Without data it joins that leader.
+//! go-dqlite's clients add a node to a cluster without asking it first. A one-node cluster notices that only by the new
+//! leader's raft connection, and joins that leader if it has no data.
 
 use parking_lot::Mutex;
 
@@ -11,13 +11,14 @@ pub(crate) struct Newcomers(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The last node that asked to be let in and is not known. One place only: anybody may ask.
+    /// The last unknown node that tried to connect. Only one is kept, because anybody can try.
     waiting: Option<(u64, String)>,
     confirmed: Vec<(u64, String)>,
 }
 
 impl Newcomers {
-    /// Whether the cluster has confirmed this node. Otherwise it is asked soon; raft connects again until then.
+    /// Returns true if the cluster has confirmed this node. Otherwise queues it for confirmation; raft retries the
+    /// connection meanwhile.
     pub(crate) fn admit(&self, id: u64, address: &str) -> bool {
         let mut state = self.0.lock();
         let known = state
@@ -38,7 +39,7 @@ impl Newcomers {
         self.0.lock().confirmed.push((id, address));
     }
 
-    /// The log names all members now.
+    /// Forgets the confirmed nodes, because the log now names all members.
     pub(crate) fn forget(&self) {
         self.0.lock().confirmed.clear();
     }

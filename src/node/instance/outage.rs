@@ -12,14 +12,14 @@ use crate::net::Address;
 use crate::node::directory::files::Entry;
 use crate::tls::Tls;
 
-/// An election takes a few seconds at most; on networks where it takes longer the first line comes too early, and says so little.
+/// How long the leader may be missing before the first log line. Elections usually take less.
 const FIRST: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_secs(30);
 
 /// How long a member may take to answer.
 const ASK: Duration = Duration::from_millis(500);
 
-/// Since when this node knows of no leader.
+/// Tracks how long this node has known no leader.
 #[derive(Default)]
 pub(super) struct Outage {
     since: Option<Instant>,
@@ -34,7 +34,7 @@ pub(super) enum News {
 }
 
 impl Outage {
-    /// Called about once a second.
+    /// Updates the state and returns the log message that is due, if any. Called about once a second.
     pub(crate) fn see(&mut self, status: &Status, now: Instant) -> Option<News> {
         let since = *self.since.get_or_insert(now);
         let lasted = now.saturating_duration_since(since);

@@ -16,7 +16,7 @@ use crate::node::config::{Config, Goal};
 use crate::node::directory::node_id;
 use crate::node::instance::Instance;
 
-/// The nodes that run in this process. A handle to a directory that runs already attaches to what runs there.
+/// The nodes that run in this process.
 static RUNNING: PerProcess<Mutex<Vec<Weak<Instance>>>> = PerProcess::new();
 
 impl Instance {
@@ -45,7 +45,7 @@ impl Instance {
         known
     }
 
-    /// Those that were stopped and that a handle still stands for are among them.
+    /// Returns all nodes of this process, including stopped ones that still have a handle.
     fn known() -> Vec<Arc<Self>> {
         let mut running = RUNNING.get().lock();
         running.retain(|instance| instance.strong_count() > 0);
@@ -71,7 +71,7 @@ impl Instance {
         }
     }
 
-    /// It is joined, not started a second time, if it is the one that was asked for.
+    /// Attaches to this running node if it matches `config`. Otherwise releases it and fails.
     fn attach(self: Arc<Self>, config: &Config) -> Result<Arc<Self>> {
         let refusal = self.refusal(config);
         if let Some(error) = refusal {
@@ -81,7 +81,7 @@ impl Instance {
         Ok(self)
     }
 
-    /// Why it is not the one that was asked for.
+    /// Returns the reason why this running node does not match `config`, if there is one.
     fn refusal(&self, config: &Config) -> Option<Error> {
         let is_here = |mine: Address| {
             config.address == mine || (config.address.port() == 0 && config.address.host() == mine.host())

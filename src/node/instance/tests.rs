@@ -5,7 +5,7 @@ use crate::node::tests::{Dir, node, soon, started};
 use crate::testing::free_address;
 use crate::wire::{Params, Request, Response};
 
-/// That one has seen no listener, and was not there yet when it was asked whether anybody is.
+/// A client that connected before the node discarded its log must not be able to write to that log.
 #[test]
 fn who_came_in_before_a_log_was_given_up_writes_nothing_to_it() {
     let dir = Dir::new("given-up");
@@ -49,7 +49,7 @@ fn a_node_that_joins_another_cluster_is_not_stopped() {
     });
 }
 
-/// A handover that hangs must not keep the thread that a stop waits for.
+/// A handover that hangs must not block the background thread, which a stop waits for.
 #[test]
 fn nobody_waits_for_a_vote_that_is_being_given_away() {
     let dir = Dir::new("giving");
@@ -62,7 +62,7 @@ fn nobody_waits_for_a_vote_that_is_being_given_away() {
     assert_eq!(waits.recv_timeout(Duration::from_secs(20)), Ok(true));
 }
 
-/// The look at the lock comes before, so that it takes two who start at once.
+/// The lock is checked before the engine starts, so this failure needs two concurrent starts.
 #[test]
 fn a_directory_that_is_locked_costs_no_descriptor() {
     let dir = Dir::new("locked");

@@ -32,12 +32,12 @@ pub(crate) struct Launch {
 #[derive(Default)]
 struct State {
     outcome: Option<Result<()>>,
-    /// Until it is taken.
+    /// The started node, until `take` removes it.
     instance: Option<Arc<Instance>>,
     unwanted: bool,
-    /// What the start waits for.
+    /// The error of the last attempt, which names what the start is waiting for.
     obstacle: Option<Error>,
-    /// How often somebody was to look whether he still waits.
+    /// Incremented to make waiting threads check for an interrupt.
     rung: u64,
 }
 
@@ -103,7 +103,7 @@ impl Launch {
         }
     }
 
-    /// What the start waited for last, if anything.
+    /// Returns the error of the last attempt that is being retried, if any.
     pub(crate) fn obstacle(&self) -> Option<Error> {
         self.state.lock().obstacle.clone()
     }
@@ -115,17 +115,17 @@ impl Launch {
         )
     }
 
-    /// What came of it, if it is over.
+    /// Returns the result of the start, or None while it is in progress.
     pub(crate) fn outcome(&self) -> Option<Result<()>> {
         self.state.lock().outcome.clone()
     }
 
-    /// What runs now, for the first who asks.
+    /// Returns the started node to the first caller.
     pub(crate) fn take(&self) -> Option<Arc<Instance>> {
         self.state.lock().instance.take()
     }
 
-    /// Waits for its end, for a call that another thread may interrupt.
+    /// Waits until the start has finished. `call` can interrupt the wait.
     pub(crate) fn wait(self: &Arc<Self>, call: &WakeSlot, deadline: Instant) -> Result<()> {
         call.watch(Box::new(LaunchWaker(Arc::downgrade(self))))?;
         loop {
@@ -156,7 +156,7 @@ impl Launch {
         }
     }
 
-    /// If it is not over, the node stops as soon as it has started. Waits for that until the deadline.
+    /// Cancels the start: the node stops as soon as it has started. Waits for that until the deadline.
     pub(crate) fn give_up(&self, deadline: Instant) -> Result<()> {
         self.state.lock().unwanted = true;
         self.changed.notify_all();
@@ -184,7 +184,7 @@ impl Launch {
     }
 }
 
-/// Wakes who waits for a start.
+/// Wakes the threads that wait for a start.
 struct LaunchWaker(Weak<Launch>);
 
 impl Wake for LaunchWaker {
