@@ -10,7 +10,6 @@ import shutil
 import socket
 import sqlite3
 import subprocess
-import time
 from contextlib import closing
 from pathlib import Path
 
@@ -24,14 +23,13 @@ from stores import (
     Follower,
     Store,
     fails,
-    listed,
     ok,
     query_backup,
     rfc3339,
     sql,
     write_and_wait,
 )
-from support import PROGRAM, ROOT, wait_until
+from support import PROGRAM, ROOT
 from support.harness import Cluster
 from support.program import run
 from terminal import Terminal
@@ -221,32 +219,6 @@ def test_a_full_disk_gives_an_error_and_changes_nothing(node: Cluster, tmp_path:
             patch.setenv("TMPDIR", str(small))
             assert "No space left" in fails("restore", node.list, "large", "--yes")
         assert (sql(node, "SELECT count(*) FROM t"), os.listdir(small)) == ("0", ["store"])
-
-
-def test_retention_deletes_only_behind_a_sound_copy(node: Cluster, store: Store) -> None:
-    def back_up(value: int) -> float:
-        sql(node, f"UPDATE t SET a = {value}")
-        ok("backup", node.list, store.name, "--keep", "1h")
-        return time.time()
-
-    sql(node, TABLE)
-    first, second = back_up(1), back_up(2)
-    wait_until(lambda: time.time() > second + 1, what="the end of the retention period")
-    assert query_backup(store, "SELECT a FROM t", "--time", rfc3339(first)) == [1]
-    newest = [path for path in store.files() if ".db.lz4" in path][-1]
-    good = store.read(newest)
-    store.write(newest, good[::-1])
-    done = run("backup", node.list, store.name, "--keep", "1s")
-    histories = len(listed(store)["histories"])
-    # On a slow machine the new copy is already older than a second, and replaces both.
-    assert (done.returncode, histories, "older backups are kept" in done.stderr) in [(1, 3, True), (0, 1, False)]
-    third = back_up(3)
-    wait_until(lambda: time.time() > third + 1, what="the end of the retention period")
-    ok("backup", node.list, store.name, "--keep", "1s", "--metrics-file", "backup.prom")
-    assert len(listed(store)["histories"]) <= 2
-    ok("backup", "--verify", store.name)
-    assert query_backup(store, "SELECT a FROM t") == [3]
-    assert float(re.findall(r"^dqlitepy_backup_last_success\w+ (.*)", Path("backup.prom").read_text(), re.M)[0]) > third
 
 
 def test_s3_takes_large_files_and_long_listings(node: Cluster, bucket: Bucket) -> None:

@@ -7,6 +7,7 @@
 //! | store to cluster | `catalog`, `plan`, `rebuild`, `founding` |
 //! | both | `format`, `codec`, `store` |
 
+mod ages;
 mod catalog;
 mod clock;
 mod codec;

@@ -1,5 +1,6 @@
 //! Deletes histories that are no longer needed to restore any time within `--keep`.
 
+use super::ages::minimum_ages;
 use super::catalog::{History, history_ids};
 use super::clock::Time;
 use super::codec::Identities;
@@ -15,8 +16,14 @@ pub(super) fn apply(target: &Target, database: &str) -> Result<usize> {
     let Some(keep) = target.keep else {
         return Ok(0);
     };
-    let (store, limit) = (&*target.store, Time::now().minus(keep));
+    let store = &*target.store;
     let mut ids = history_ids(store, database)?;
+    let times: Vec<Time> = ids.iter().map(|id| id.began).collect();
+    let mut ages = times.iter().zip(minimum_ages(&times, Time::now()));
+    let Some((began, age)) = ages.rfind(|(_, age)| *age >= keep) else {
+        return Ok(0);
+    };
+    let limit = Time(began.0 + (age - keep).as_millis() as u64);
     ids.retain(|id| id.began <= limit);
     if ids.len() < 2 {
         return Ok(0);
