@@ -11,9 +11,9 @@ use crate::net::sys::{Interest, Ready};
 use crate::tls::{FIRST_BYTE, Fault, NEEDS_TLS, Reason, Tls};
 use crate::wire::{self, Refused};
 
+use super::context::Context;
 use super::inbound::{Greeting, PARSE, Step};
 use super::permissions::NOT_AUTHORISED;
-use super::reactor::Context;
 use super::served;
 use super::socket::{End, Read};
 

@@ -11,6 +11,7 @@
 //! | `inbound` | checking requests, without I/O |
 //! | `permissions` | what each kind of certificate allows |
 //! | `connection` | one client: its first request, the handover to the engine, the final error |
+//! | `context` | what all connections share |
 //! | `served` | the checks that the engine calls for later requests |
 //! | `socket` | a client's socket |
 //! | `accept` | accepting connections, also when descriptors run out |
@@ -21,6 +22,7 @@
 
 mod accept;
 mod connection;
+mod context;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod inbound;

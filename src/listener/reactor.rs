@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use socket2::Socket;
 
 use crate::error::{Error, Result};
-use crate::log;
 use crate::net::sys::{self, Epoll, Events, Ready};
 use crate::net::{ListenSocket, tune_tcp};
-use crate::tls::{Reason, Tls};
+use crate::tls::Tls;
 
 use super::accept::{Acceptor, Arrival};
 use super::connection::{Connection, Next};
-use super::{Admit, Closed, Engine, Join, Limits, ListenerState, Options};
+use super::context::{Context, Told, earliest};
+use super::{Closed, ListenerState, Options};
 
 /// The most events that one call of epoll returns.
 const EVENTS: usize = 256;
@@ -32,88 +32,9 @@ const ACCEPTS: usize = 64;
 /// Descriptors that a connection costs the process: ours and the engine's.
 const DESCRIPTORS: u64 = 2;
 
-/// The shortest interval between two log lines about refused connections.
-const TELL_AGAIN: Duration = Duration::from_secs(10);
-
 /// The epoll tokens that are not a connection's id.
 const WAKE: u64 = 0;
 const LISTENERS: u64 = 1;
-
-#[derive(Default)]
-struct Told {
-    at: Option<Instant>,
-    since: u64,
-}
-
-/// Returns true for users that could read this process's TLS key anyway.
-fn is_trusted(user: Option<u32>) -> bool {
-    user.is_some_and(|user| user == 0 || (user == sys::user() && user != sys::NOBODY))
-}
-
-/// The settings and state that all connections of a listener share.
-pub(super) struct Context {
-    pub(super) epoll: Epoll,
-    pub(super) limits: Limits,
-    pub(super) admit: Admit,
-    pub(super) join: Join,
-    pub(super) engine: Engine,
-    pub(super) tls: Option<Arc<Tls>>,
-    told: Told,
-    /// The number of open connections that were handed to the engine.
-    pub(super) served: usize,
-    /// The limit of `served`. Connections that have not sent a valid request do not count.
-    most: usize,
-    /// The time at which this iteration of the loop began.
-    pub(super) now: Instant,
-    pub(super) shared: Arc<ListenerState>,
-    wake_at: Option<Instant>,
-}
-
-impl Context {
-    pub(super) fn count_refused(&self) {
-        self.shared.refused.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Returns true if only raft connections are still admitted.
-    pub(super) fn is_full(&self) -> bool {
-        self.served >= self.most
-    }
-
-    /// Returns true if the client may connect without TLS: while the cluster moves to TLS, or as a trusted user on the
-    /// Unix socket.
-    pub(super) fn takes_plain(&self, client: &Socket) -> bool {
-        let Some(tls) = &self.tls else { return true };
-        let is_neighbour = || client.local_addr().is_ok_and(|address| address.is_unix());
-        tls.accepts_plain() || (is_neighbour() && is_trusted(sys::peer_user(client)))
-    }
-
-    pub(super) fn count_handshake(&self, failure: Option<Reason>) {
-        if let Some(tls) = &self.tls {
-            tls.count(failure);
-        }
-    }
-
-    /// Logs why a client was refused. The lines are rate-limited, because anybody can cause refusals.
-    pub(super) fn tell_refused(&mut self, why: impl std::fmt::Display) {
-        if self.told.at.is_some_and(|at| self.now - at < TELL_AGAIN) {
-            self.told.since += 1;
-            return;
-        }
-        log::warn(format_args!(
-            "a connection was refused: {why} ({} more since the last line)",
-            self.told.since
-        ));
-        self.told = Told {
-            at: Some(self.now),
-            since: 0,
-        };
-    }
-
-    /// Makes the reactor check the connections' deadlines at `deadline` or earlier.
-    pub(super) fn wake_at(&mut self, deadline: Instant) {
-        self.wake_at = earliest(self.wake_at, Some(deadline));
-    }
-}
 
 pub(super) struct Reactor {
     cx: Context,
@@ -316,12 +237,5 @@ impl Reactor {
             }
             self.remove(id);
         }
-    }
-}
-
-fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
-    match (a, b) {
-        (Some(a), Some(b)) => Some(a.min(b)),
-        (a, b) => a.or(b),
     }
 }

@@ -7,7 +7,7 @@
 //! | `process` | what is used where nothing else was set |
 //! | `certificate` | what a certificate says of names and dates |
 //! | `algorithm` | names of algorithms |
-//! | `trust` | whose certificates are accepted |
+//! | `pool`, `trust` | whose certificates are accepted |
 //! | `pools` | which rights they give |
 //! | `loaded`, `configured` | the configurations of rustls, and their renewal when files change |
 //! | `session` | one connection |
@@ -25,6 +25,7 @@ mod fault;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod loaded;
+mod pool;
 mod pools;
 mod process;
 mod session;

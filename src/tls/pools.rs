@@ -11,7 +11,7 @@ use rustls::{CertificateError, Error};
 
 use super::certificate::Facts;
 use super::fault::Rights;
-use super::trust::{Pool, Usage, unix};
+use super::pool::{Pool, Usage, unix};
 use crate::log;
 
 pub(super) type Certificates = Vec<CertificateDer<'static>>;

@@ -9,8 +9,8 @@ use rustls::{Connection, HandshakeKind};
 use super::explain::explain;
 use super::fault::{Fault, Reason, Rights};
 use super::loaded::Identity;
+use super::pool::Usage;
 use super::pools::Pools;
-use super::trust::Usage;
 
 /// The state of one connection. Its memory is bounded: rustls takes handshake messages of up to 64 KiB, and of the data that
 /// follows at most what one call of `receive` brings, and one record.

@@ -5,7 +5,7 @@
 
 use super::cursor::{Cursor, put_blob, put_text, put_u32, put_u64};
 use super::params::Params;
-use super::request::{ERROR, PARSE, PROTOCOL, Refused};
+use super::refused::{ERROR, PARSE, PROTOCOL, Refused};
 use super::response::Role;
 
 /// One kind of field.

@@ -31,6 +31,7 @@ mod profile;
 mod properties;
 #[cfg(test)]
 mod refusals;
+mod refused;
 mod request;
 mod response;
 mod rows;
@@ -45,7 +46,8 @@ pub(crate) use cursor::Malformed;
 pub(crate) use files::{Files, Piece};
 pub(crate) use params::Params;
 pub(crate) use profile::Profile;
-pub(crate) use request::{Refused, When, encode_empty, encode_failure};
+pub(crate) use refused::Refused;
+pub(crate) use request::{When, encode_empty, encode_failure};
 pub(crate) use response::{Response, Role, Update, Writer};
 pub(crate) use rows::{End, Rows};
 pub(crate) use table::Request;

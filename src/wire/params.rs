@@ -4,7 +4,7 @@
 //! byte, schema 1 in four. Without parameters there is no tuple at all: the body just ends.
 
 use super::cursor::{Cursor, Malformed, pad, put_u32};
-use super::request::{ERROR, Refused};
+use super::refused::{ERROR, Refused};
 use super::value::Value;
 
 /// The values bound to a statement: a slice to be sent, or a tuple that arrived and was checked.

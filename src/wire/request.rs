@@ -1,17 +1,11 @@
 //! Encodes requests, and checks those that come from the network.
 
-use super::cursor::{Cursor, Malformed, begin, finish, put_text, put_u64};
+use super::cursor::{Cursor, begin, finish, put_text, put_u64};
 use super::params::Params;
+use super::refused::{PARSE, Refused};
 use super::response::{EMPTY, FAILURE};
 use super::table::{Request, request_name, spec};
 use super::{Header, MAX_REQUEST_BODY};
-
-/// SQLITE_ERROR, for errors without a more specific code. [protocol 8]
-pub(super) const ERROR: u64 = 1;
-/// SQLITE_PROTOCOL, which the engine returns for an unknown format. [protocol 8]
-pub(super) const PROTOCOL: u64 = 15;
-/// The engine's code for a request that it cannot parse. [protocol 8]
-pub(super) const PARSE: u64 = 1005;
 
 /// An upper bound of a request's header, fixed fields and padding.
 const LEAST: usize = 128;
@@ -29,41 +23,6 @@ pub(crate) enum When {
     OutsideTransaction = 2,
     /// Inside a transaction, and the values hold further statements. [protocol 5.4]
     Bulk = 3,
-}
-
-/// The code and message of the FAILURE for a request that must not reach the engine.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refused {
-    /// The code that the engine would use for this fault, if it has one.
-    pub(crate) code: u64,
-    pub(crate) message: String,
-}
-
-impl Refused {
-    pub(super) fn new(code: u64, message: impl Into<String>) -> Self {
-        Self {
-            code,
-            message: message.into(),
-        }
-    }
-
-    /// Refuses an unknown request type, with the engine's own message, which other clients may match.
-    pub(super) fn unknown_type() -> Self {
-        Self::new(PARSE, "unrecognized request type")
-    }
-
-    /// Prefixes the message with the name of a field or request.
-    pub(super) fn within(mut self, place: &str) -> Self {
-        self.message.insert_str(0, ": ");
-        self.message.insert_str(0, place);
-        self
-    }
-}
-
-impl From<Malformed> for Refused {
-    fn from(malformed: Malformed) -> Self {
-        Self::new(PARSE, malformed.to_string())
-    }
 }
 
 impl Header {

@@ -6,7 +6,7 @@ use super::fields::{
     Address, Blob, ClusterFormat, Database, DescribeFormat, Field, Half, NodeId, RoleNumber, Script, Text, Tuple, Word,
 };
 use super::params::Params;
-use super::request::Refused;
+use super::refused::Refused;
 
 /// What the table says about a request besides its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::client::connection::Conn;
 use crate::client::connection::cluster_id::{ClusterId, Identity};
 use crate::client::connection::queries::members;
-use crate::client::leader::connector::Dialer;
+use crate::client::leader::dialer::Dialer;
 use crate::client::leader::survey::{Introduction, Report, survey};
 use crate::error::{Error, Result};
 use crate::log;

@@ -12,61 +12,27 @@ use crate::client::connection::Conn;
 use crate::client::connection::FindSuccessor;
 use crate::client::connection::cluster_id::ClusterId;
 use crate::client::connection::interrupt::{Wake, WakeSlot, interrupted};
-use crate::client::connection::queries::members;
 use crate::client::leader::cluster_choice::{ClusterChoice, parse_list};
-use crate::client::leader::read_index::ReadIndex;
+use crate::client::leader::dialer::{Dialer, Local};
+use crate::client::leader::inquirer::{Answer, Inquirer};
+use crate::client::leader::read_index::{FindLeader, ReadIndex};
 use crate::client::leader::search::{Found, Search};
-use crate::client::leader::survey::{Introduction, introduce};
+use crate::client::leader::survey::{Report, Survey, survey};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::metrics::{Count, Metrics};
-use crate::net::{self, Address, Stream};
+use crate::net::{self, Address};
 use crate::tls::Tls;
-
-/// The node in this process, reached without its listener.
-pub(crate) trait Local: Send + Sync {
-    /// Returns the node's address in the cluster.
-    fn address(&self) -> &str;
-    fn dial(&self) -> Result<Stream>;
-    /// Returns the addresses to ask for the leader: the other members and the configured addresses.
-    fn peers(&self) -> Vec<Address>;
-    /// Returns the other members' addresses.
-    fn members(&self) -> Vec<Address>;
-    /// Returns true if the node at `address` is known to belong to another cluster, even if that cluster lists members
-    /// of ours.
-    fn is_other_cluster(&self, address: &str) -> bool;
-    /// Returns the id of the node's cluster, if it knows one.
-    fn cluster_id(&self) -> Option<ClusterId>;
-    /// Returns the tracker of how current the node's databases are, or None if the node has stopped.
-    fn read_index(&self) -> Option<Arc<ReadIndex>>;
-}
 
 /// Finds the leader of one cluster, and remembers it for the next call.
 pub(crate) struct Connector {
     dialer: Dialer,
+    choice: Arc<ClusterChoice>,
     addresses: Arc<[Address]>,
     /// The address of the last leader that was found.
     remembered: Arc<Mutex<Option<String>>>,
     /// The last leader's address, kept even after a failed search, to count changes of the leader.
     led_last: Arc<Mutex<String>>,
-}
-
-/// Opens connections to nodes. Each thread that asks a node gets a clone.
-#[derive(Clone)]
-pub(crate) struct Dialer {
-    local: Option<Arc<dyn Local>>,
-    metrics: Arc<Metrics>,
-    tls: Option<Arc<Tls>>,
-    choice: Arc<ClusterChoice>,
-    /// The slot that interrupts work on these connections, unless the caller passes another.
-    call: Arc<WakeSlot>,
-}
-
-/// A node's answer to LEADER, with the connection on which it answered.
-pub(crate) enum Answer {
-    Leads(Conn),
-    Follows(Conn, String),
-    Unknown(Conn),
 }
 
 /// The number of nodes that are asked in sequence before the parallel search begins: the local node, the last leader,
@@ -86,7 +52,7 @@ impl Connector {
 
     /// Makes the connector accept only a leader of the cluster `id`.
     pub(crate) fn pinned(mut self, id: Option<ClusterId>) -> Self {
-        self.dialer.choice = Arc::new(ClusterChoice::new(&self.addresses, id));
+        self.choice = Arc::new(ClusterChoice::new(&self.addresses, id));
         self
     }
 
@@ -97,9 +63,9 @@ impl Connector {
                 local,
                 metrics,
                 tls: None,
-                choice: Arc::new(ClusterChoice::new(&addresses, None)),
                 call: Arc::default(),
             },
+            choice: Arc::new(ClusterChoice::new(&addresses, None)),
             addresses: addresses.into(),
             remembered: Arc::default(),
             led_last: Arc::default(),
@@ -119,6 +85,7 @@ impl Connector {
                 call: Arc::clone(call),
                 ..self.dialer.clone()
             },
+            choice: Arc::clone(&self.choice),
             addresses: Arc::clone(&self.addresses),
             remembered: Arc::clone(&self.remembered),
             led_last: Arc::clone(&self.led_last),
@@ -143,7 +110,7 @@ impl Connector {
     pub(crate) fn leader_for(&self, waiting: &WakeSlot, deadline: Instant) -> Result<(Conn, String)> {
         let found = match self.quickly(waiting, deadline)? {
             Some(found) => Ok(found),
-            None => Search::new(&self.dialer, self.candidates(), deadline).run(waiting),
+            None => Search::new(&self.inquirer(), self.candidates(), deadline).run(waiting),
         };
         if let Ok(Found { address, .. }) = &found {
             self.note_leader(address);
@@ -209,6 +176,24 @@ impl Connector {
         self.dialer.clone()
     }
 
+    pub(crate) fn inquirer(&self) -> Inquirer {
+        Inquirer {
+            dialer: self.dialer(),
+            choice: Arc::clone(&self.choice),
+        }
+    }
+
+    /// Asks the nodes at `addresses` in parallel. Returns when all have answered, when `enough` accepts the reports, or
+    /// at the deadline. Fails only if the call is interrupted.
+    pub(crate) fn survey(
+        &self,
+        addresses: &[String],
+        deadline: Instant,
+        enough: impl Fn(&[Report]) -> bool,
+    ) -> Result<Survey> {
+        survey(&self.dialer, addresses, deadline, enough)
+    }
+
     /// Asks the local node and the last leader, on the caller's thread. They usually know the leader.
     fn quickly(&self, waiting: &WakeSlot, deadline: Instant) -> Result<Option<Found>> {
         // This process's node first: it notices sooner than anybody who asks that the last leader is gone.
@@ -228,7 +213,7 @@ impl Connector {
                 continue;
             }
             waiting.check()?;
-            match self.dialer.ask_for(waiting, &address, limits::QUICK, deadline) {
+            match self.inquirer().ask_for(waiting, &address, limits::QUICK, deadline) {
                 Ok(Answer::Leads(conn)) => {
                     let hearsay = false;
                     return Ok(Some(Found { conn, address, hearsay }));
@@ -254,6 +239,12 @@ impl Connector {
     }
 }
 
+impl FindLeader for Connector {
+    fn find_leader(&self, deadline: Instant) -> Result<Conn> {
+        Ok(self.leader(deadline)?.0)
+    }
+}
+
 impl FindSuccessor for Connector {
     /// Returns the leader that has replaced the one at `address`, if another node names it and it confirms. Asks the
     /// local node, or else the listed nodes in turn, while `wanted` returns true.
@@ -262,7 +253,7 @@ impl FindSuccessor for Connector {
             Some(local) => vec![local.address().to_owned()],
             None => self.addresses.iter().map(ToString::to_string).collect(),
         };
-        let ask = |informant: &str| self.dialer.ask(informant, limits::QUICK, deadline);
+        let ask = |informant: &str| self.inquirer().ask(informant, limits::QUICK, deadline);
         for informant in informants.iter().filter(|informant| *informant != address) {
             if !wanted() {
                 return None;
@@ -279,78 +270,6 @@ impl FindSuccessor for Connector {
             }
         }
         None
-    }
-}
-
-impl Dialer {
-    pub(crate) fn call(&self) -> &WakeSlot {
-        &self.call
-    }
-
-    pub(crate) fn dial(&self, address: &str, deadline: Instant) -> Result<Conn> {
-        let stream = match &self.local {
-            Some(local) if local.address() == address => local.dial()?,
-            _ => Stream::connect(&Address::parse_peer(address, "address")?, self.tls.as_deref(), deadline)?,
-        };
-        Ok(Conn::counted(stream, Arc::clone(&self.metrics)))
-    }
-
-    /// Checks whether the node at `address` closed the connection with `error` because it expects TLS, and returns an
-    /// error that says so.
-    pub(crate) fn expects_tls(&self, address: &str, error: &Error, deadline: Instant) -> Option<Error> {
-        let is_local = self.local.as_ref().is_some_and(|local| local.address() == address);
-        let place = Address::parse_peer(address, "address").ok()?;
-        let deadline = deadline.min(Instant::now() + limits::PROBE);
-        let found =
-            self.tls.is_none() && error.kind() == Kind::Retry && !is_local && net::expects_tls(&place, deadline);
-        found.then(|| Error::invalid("it expects TLS, and this connection was made without it: see dqlitepy_set_tls"))
-    }
-
-    /// Asks the node at `address` for the leader. It must answer within `limit`.
-    pub(crate) fn ask(&self, address: &str, limit: Duration, deadline: Instant) -> Result<Answer> {
-        self.ask_for(&self.call, address, limit, deadline)
-    }
-
-    fn ask_for(&self, waiting: &WakeSlot, address: &str, limit: Duration, deadline: Instant) -> Result<Answer> {
-        let deadline = deadline.min(Instant::now() + limit);
-        let conn = self.dial(address, deadline)?;
-        waiting.watch(Box::new(conn.waker()))?;
-        self.ask_on(conn, address, deadline)
-    }
-
-    /// Like `ask`, on an existing connection to that node.
-    pub(super) fn ask_on(&self, mut conn: Conn, address: &str, deadline: Instant) -> Result<Answer> {
-        let node = introduce(&mut conn, deadline)?;
-        self.choice.check_node(&node)?;
-        match &node.leader {
-            None => Ok(Answer::Unknown(conn)),
-            Some(leader) if leader == address => {
-                self.choice.check_leader(self, &mut conn, address, &node, deadline)?;
-                self.check_ours(conn, address, &node, deadline).map(Answer::Leads)
-            }
-            Some(leader) => Ok(Answer::Follows(conn, leader.clone())),
-        }
-    }
-
-    /// Refuses a leader of another cluster than the local node's, so that no write goes to the wrong cluster.
-    ///
-    /// A member that has lost its data may have founded a new cluster at its old address. If that member is the local
-    /// node, its former cluster still lists it, so the leader must also list another member that the local node knows.
-    fn check_ours(&self, mut leader: Conn, address: &str, node: &Introduction, deadline: Instant) -> Result<Conn> {
-        if let Some(local) = self.local.as_ref().filter(|local| local.address() != address) {
-            let its_members = members(&mut leader, deadline)?;
-            let lists = |address: &str| its_members.iter().any(|member| member.address == address);
-            let known = local.members();
-            let is_known = lists(local.address()) && known.iter().any(|member| lists(&member.to_string()));
-            let ids = local.cluster_id().zip(node.cluster_id());
-            if !is_known || local.is_other_cluster(address) || ids.is_some_and(|(ours, theirs)| ours != theirs) {
-                return Err(Error::internal(format!(
-                    "leads a cluster to which {} does not belong",
-                    local.address()
-                )));
-            }
-        }
-        Ok(leader)
     }
 }
 

@@ -2,6 +2,8 @@
 
 pub(super) mod cluster_choice;
 pub(super) mod connector;
+pub(super) mod dialer;
+pub(super) mod inquirer;
 pub(super) mod read_index;
 pub(super) mod search;
 pub(super) mod survey;

@@ -14,7 +14,6 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::client::connection::Conn;
 use crate::client::connection::queries::unexpected;
-use crate::client::leader::connector::Connector;
 use crate::client::replica::Replica;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
@@ -78,12 +77,17 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
+/// Connects to the leader. `Connector` implements this, and itself leads to the local node's `ReadIndex`.
+pub(crate) trait FindLeader: Send + Sync {
+    fn find_leader(&self, deadline: Instant) -> Result<Conn>;
+}
+
 pub(crate) struct ReadIndex {
     /// This node's id.
     member: u64,
     replica: Replica,
     /// Finds the leader, asking this node first.
-    connector: OnceLock<Connector>,
+    connector: OnceLock<Box<dyn FindLeader>>,
     /// Every write that was acknowledged before this moment is applied here; 0: unknown.
     current_at: LatestBootTime,
     /// Whether this node was last seen as the leader. Its sessions then use the leader's read path.
@@ -138,8 +142,8 @@ impl ReadIndex {
         &self.replica
     }
 
-    pub(crate) fn set_connector(&self, connector: Connector) {
-        let _ = self.connector.set(connector);
+    pub(crate) fn set_connector(&self, connector: impl FindLeader + 'static) {
+        let _ = self.connector.set(Box::new(connector));
     }
 
     pub(crate) fn set_leads(&self, leads: bool) {
@@ -277,7 +281,9 @@ impl ReadIndex {
             let is_new = kept.is_none();
             let mut conn = match kept.take() {
                 Some(conn) => conn,
-                None => connector.leader(deadline).map_err(|error| behind(error.message()))?.0,
+                None => connector
+                    .find_leader(deadline)
+                    .map_err(|error| behind(error.message()))?,
             };
             let request = Request::Index {
                 member: self.member,

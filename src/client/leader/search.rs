@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crate::client::connection::Conn;
 use crate::client::connection::interrupt::{Wake, WakeSlot};
 use crate::client::connection::queries::{Member, members};
-use crate::client::leader::connector::{Answer, Dialer};
+use crate::client::leader::inquirer::{Answer, Inquirer};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::net::fork;
@@ -28,7 +28,7 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 const MOST_CANDIDATES: usize = 100;
 
 pub(super) struct Search<'a> {
-    dialer: &'a Dialer,
+    inquirer: &'a Inquirer,
     began: Instant,
     deadline: Instant,
     candidates: Vec<Candidate>,
@@ -90,10 +90,10 @@ struct Denial {
 }
 
 impl<'a> Search<'a> {
-    pub(crate) fn new(dialer: &'a Dialer, addresses: Vec<String>, deadline: Instant) -> Self {
+    pub(crate) fn new(inquirer: &'a Inquirer, addresses: Vec<String>, deadline: Instant) -> Self {
         let (reply, replies) = mpsc::channel();
         let mut search = Self {
-            dialer,
+            inquirer,
             began: Instant::now(),
             deadline,
             candidates: Vec::new(),
@@ -163,14 +163,14 @@ impl<'a> Search<'a> {
 
     /// Asks one node on another thread, so that the search stays interruptible.
     fn ask(&mut self, index: usize) {
-        let (dialer, deadline) = (self.dialer.clone(), self.deadline);
+        let (inquirer, deadline) = (self.inquirer.clone(), self.deadline);
         let (reply, over) = (self.reply.clone(), Arc::clone(&self.over));
         let candidate = &mut self.candidates[index];
         let (address, conn) = (candidate.address.clone(), candidate.conn.take());
         let listed_with = candidate.hearsay.then(|| self.cluster.clone());
         let ask = move || {
             // Nobody may be listening any more; a leader's connection is closed then.
-            let said = question(&dialer, &address, conn, listed_with.as_deref(), &over, deadline);
+            let said = question(&inquirer, &address, conn, listed_with.as_deref(), &over, deadline);
             let _ = reply.send(News::Reply(Box::new(Reply { from: index, said })));
         };
         if let Err(error) = sys::spawn("dqlite-probe", ask) {
@@ -331,7 +331,7 @@ impl Denial {
 /// Asks one node for the leader and, unless it leads itself, for its members. With `listed_with`, the node must belong
 /// to the cluster of those members.
 fn question(
-    dialer: &Dialer,
+    inquirer: &Inquirer,
     address: &str,
     conn: Option<Conn>,
     listed_with: Option<&[Member]>,
@@ -339,10 +339,10 @@ fn question(
     deadline: Instant,
 ) -> std::result::Result<Conn, Denial> {
     let limit = deadline.min(Instant::now() + limits::PROBE);
-    let answer = match conn.map(|conn| dialer.ask_on(conn, address, limit)) {
-        Some(Err(error)) if error.kind() != Kind::Timeout => dialer.ask(address, limits::PROBE, deadline),
+    let answer = match conn.map(|conn| inquirer.ask_on(conn, address, limit)) {
+        Some(Err(error)) if error.kind() != Kind::Timeout => inquirer.ask(address, limits::PROBE, deadline),
         Some(answer) => answer,
-        None => dialer.ask(address, limits::PROBE, deadline),
+        None => inquirer.ask(address, limits::PROBE, deadline),
     };
     let (mut conn, leads, leader) = match answer {
         Ok(Answer::Leads(conn)) if listed_with.is_none() => return Ok(conn),
@@ -350,7 +350,7 @@ fn question(
         Ok(Answer::Follows(conn, leader)) => (conn, false, Some(leader)),
         Ok(Answer::Unknown(conn)) => (conn, false, None),
         Err(why) => {
-            let expects_tls = dialer.expects_tls(address, &why, deadline);
+            let expects_tls = inquirer.dialer.expects_tls(address, &why, deadline);
             return Err(Denial {
                 is_final: expects_tls.is_some() || crate::net::is_tls_mismatch(&why) || why.kind() == Kind::Misuse,
                 ..Denial::silent(expects_tls.unwrap_or(why))

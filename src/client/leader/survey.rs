@@ -9,7 +9,7 @@ use crate::client::connection::interrupt::Wake;
 use crate::client::connection::queries::{Member, members};
 use crate::client::connection::queries::{text, unexpected};
 use crate::client::connection::{Broken, Conn};
-use crate::client::leader::connector::{Connector, Dialer};
+use crate::client::leader::dialer::Dialer;
 use crate::error::{Error, Kind, Result};
 use crate::net::sys;
 use crate::wire::{Profile, Response};
@@ -77,19 +77,6 @@ pub(crate) struct Survey {
 
 /// One node's address and report, or None if the caller was interrupted.
 type Reply = Option<(String, Result<Report>)>;
-
-impl Connector {
-    /// Asks the nodes at `addresses` in parallel. Returns when all have answered, when `enough` accepts the reports, or
-    /// at the deadline. Fails only if the call is interrupted.
-    pub(crate) fn survey(
-        &self,
-        addresses: &[String],
-        deadline: Instant,
-        enough: impl Fn(&[Report]) -> bool,
-    ) -> Result<Survey> {
-        survey(&self.dialer(), addresses, deadline, enough)
-    }
-}
 
 pub(crate) fn survey(
     dialer: &Dialer,

@@ -13,7 +13,7 @@ use crate::db::handles::rows::ResultRows;
 use crate::db::handles::session::SharedSession;
 use crate::db::session::Changes;
 use crate::db::sql::value::{Owned, check_total};
-use crate::db::sql::{OwnedStatement, Statement, parameters};
+use crate::db::sql::{OwnedStatement, Statement, parameters, statements};
 use crate::error::{Error, Kind, Result};
 use crate::memory;
 use crate::wire::Value;
@@ -32,6 +32,32 @@ pub(crate) struct PreparedStatement {
 struct Bound {
     values: Vec<Owned>,
     batch: Vec<Vec<Owned>>,
+}
+
+impl SharedSession {
+    /// Prepares the first statement of `sql`, if there is one. Also returns the byte offset of the rest.
+    pub(crate) fn prepare(self: &Arc<Self>, sql: &str) -> Result<(Option<PreparedStatement>, usize)> {
+        let Some(statement) = statements(sql).next() else {
+            self.check_open()?;
+            return Ok((None, sql.len()));
+        };
+        let parameters = self.call(|core, deadline| core.prepare(&statement, deadline))?;
+        let end = statement.text.as_ptr() as usize - sql.as_ptr() as usize + statement.text.len();
+        let rest = &sql[end..];
+        let blanks = rest.len() - rest.trim_start().len();
+        let tail = if rest.trim_start().starts_with(';') {
+            end + blanks + 1
+        } else {
+            end
+        };
+        // Comments and blanks at the end are not worth another round.
+        let tail = if statements(&sql[tail..]).next().is_none() {
+            sql.len()
+        } else {
+            tail
+        };
+        Ok((Some(PreparedStatement::new(self, &statement, parameters)?), tail))
+    }
 }
 
 impl PreparedStatement {

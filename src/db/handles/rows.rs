@@ -14,12 +14,14 @@ use crate::db::session::Keep;
 use crate::db::session::attempt::receive_part;
 use crate::db::session::failure::{self, Failed, may_change};
 use crate::db::session::part::Part;
-use crate::db::sql::OwnedStatement;
 use crate::db::sql::value::TOO_BIG;
+use crate::db::sql::{OwnedStatement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::metrics::Count;
 use crate::wire::{Malformed, Params, Value};
+
+const SQLITE_ERROR: i32 = 1;
 
 /// A callback that receives each fetched value with its row number in this fetch and its column.
 pub(crate) type TakeValue<'a> = &'a mut dyn FnMut(usize, usize, Value<'_>);
@@ -92,6 +94,23 @@ pub(crate) fn start(
         closing: AtomicBool::new(false),
         loaded: AtomicBool::new(false),
     })
+}
+
+impl SharedSession {
+    /// Runs the single statement in `sql`, and returns its rows.
+    pub(crate) fn query(self: &Arc<Self>, sql: &str) -> Result<ResultRows> {
+        let mut all = statements(sql);
+        let Some(statement) = all.next() else {
+            return Ok(ResultRows::empty(Arc::clone(self)));
+        };
+        if all.next().is_some() {
+            return Err(Error::sql(
+                SQLITE_ERROR,
+                "a query is one statement, and this text holds more: use prepare with the offset of the rest for scripts",
+            ));
+        }
+        start(self, Arc::new(OwnedStatement::new(&statement)?), &[], Keep::No)
+    }
 }
 
 impl ResultRows {

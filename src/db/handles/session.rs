@@ -7,17 +7,14 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::{Cancel, Change, Changed, Conn, Connector, ReadIndex, WakeSlot};
-use crate::db::handles::prepared_statement::PreparedStatement;
-use crate::db::handles::rows::{ResultRows, start};
 use crate::db::session::failure::Failed;
 use crate::db::session::local_reads::{ReadMode, Reads};
-use crate::db::session::{Changes, Keep, Session};
-use crate::db::sql::{OwnedStatement, Statement, statements};
+use crate::db::session::{Changes, Session};
+use crate::db::sql::Statement;
 use crate::error::{Error, Kind, Result};
 use crate::limits::{self, Timeout};
 use crate::metrics::Metrics;
 
-const SQLITE_ERROR: i32 = 1;
 const BUSY_IS_SET: u64 = u64::MAX;
 
 /// The first and the longest interval at which a call that waits for the session's lock checks whether it was
@@ -234,45 +231,6 @@ impl SharedSession {
         self.call(|core, deadline| core.exec_all(sql, deadline, |_, _| ()))
     }
 
-    /// Runs the single statement in `sql`, and returns its rows.
-    pub(crate) fn query(self: &Arc<Self>, sql: &str) -> Result<ResultRows> {
-        let mut all = statements(sql);
-        let Some(statement) = all.next() else {
-            return Ok(ResultRows::empty(Arc::clone(self)));
-        };
-        if all.next().is_some() {
-            return Err(Error::sql(
-                SQLITE_ERROR,
-                "a query is one statement, and this text holds more: use prepare with the offset of the rest for scripts",
-            ));
-        }
-        start(self, Arc::new(OwnedStatement::new(&statement)?), &[], Keep::No)
-    }
-
-    /// Prepares the first statement of `sql`, if there is one. Also returns the byte offset of the rest.
-    pub(crate) fn prepare(self: &Arc<Self>, sql: &str) -> Result<(Option<PreparedStatement>, usize)> {
-        let Some(statement) = statements(sql).next() else {
-            self.check_open()?;
-            return Ok((None, sql.len()));
-        };
-        let parameters = self.call(|core, deadline| core.prepare(&statement, deadline))?;
-        let end = statement.text.as_ptr() as usize - sql.as_ptr() as usize + statement.text.len();
-        let rest = &sql[end..];
-        let blanks = rest.len() - rest.trim_start().len();
-        let tail = if rest.trim_start().starts_with(';') {
-            end + blanks + 1
-        } else {
-            end
-        };
-        // Comments and blanks at the end are not worth another round.
-        let tail = if statements(&sql[tail..]).next().is_none() {
-            sql.len()
-        } else {
-            tail
-        };
-        Ok((Some(PreparedStatement::new(self, &statement, parameters)?), tail))
-    }
-
     pub(crate) fn begin(&self, mode: Mode) -> Result<()> {
         self.run(match mode {
             Mode::Deferred => "BEGIN DEFERRED",
@@ -463,7 +421,7 @@ impl SharedSession {
         self.in_transaction.store(core.in_transaction(), Ordering::Release);
     }
 
-    fn check_open(&self) -> Result<()> {
+    pub(super) fn check_open(&self) -> Result<()> {
         if self.closed.load(Ordering::Acquire) {
             return Err(Error::misuse("the session is closed"));
         }

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use crate::db::session::cache::Prepared;
 use crate::db::session::failure::{Failed, ended, refused, senseless};
-use crate::db::session::pipeline::size_of_set;
 use crate::db::session::{Attempt, Session, Sets};
 use crate::db::sql::value::check_count;
 use crate::db::sql::{Kind as Sql, Statement};
@@ -23,6 +22,14 @@ const CODE_BITS: u32 = 32;
 /// Whether the statement may be part of a bulk request.
 pub(crate) fn fits(statement: &Statement<'_>) -> bool {
     matches!(statement.kind, Sql::Insert | Sql::Change) && !statement.rows && statement.text.len() <= limits::BULK_BYTES
+}
+
+pub(super) fn size_of_set(set: &[Value<'_>]) -> usize {
+    let size = |value: &Value<'_>| match value {
+        Value::Text(bytes) | Value::Blob(bytes) | Value::Iso8601(bytes) => 8 + bytes.len(),
+        _ => 8,
+    };
+    set.iter().map(size).sum()
 }
 
 impl Session {

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use crate::client::Conn;
 use crate::db::session::attempt::{changes, take_rows};
-use crate::db::session::bulk;
+use crate::db::session::bulk::{self, size_of_set};
 use crate::db::session::cache::Prepared;
 use crate::db::session::failure::{Failed, code, ended, may_end_transaction, not_run};
 use crate::db::session::{Attempt, Changes, Session, Sets};
@@ -216,14 +216,6 @@ impl Session {
             _ => None,
         })
     }
-}
-
-pub(super) fn size_of_set(set: &[Value<'_>]) -> usize {
-    let size = |value: &Value<'_>| match value {
-        Value::Text(bytes) | Value::Blob(bytes) | Value::Iso8601(bytes) => 8 + bytes.len(),
-        _ => 8,
-    };
-    set.iter().map(size).sum()
 }
 
 fn exec_sql(sql: &str) -> Request<'_> {

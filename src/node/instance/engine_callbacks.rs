@@ -24,7 +24,7 @@ use crate::node::instance::background::Background;
 use crate::node::instance::newcomers::Newcomers;
 use crate::node::instance::outage::{self, News, Outage};
 use crate::node::instance::traffic::Traffic;
-use crate::node::start::plan::Plan;
+use crate::node::start::Plan;
 use crate::tls::Tls;
 use crate::wire::{Profile, link};
 

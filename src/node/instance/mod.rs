@@ -33,7 +33,7 @@ use crate::node::directory::busy::DirectoryGuard;
 use crate::node::directory::files::{self, Entry};
 use crate::node::instance::background::Background;
 use crate::node::instance::engine_callbacks::EngineCallbacks;
-use crate::node::start::plan::Plan;
+use crate::node::start::Plan;
 use crate::tls::Tls;
 
 /// How long the engine may take to report its members or its raft state. It answers from memory.

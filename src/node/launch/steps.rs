@@ -15,8 +15,8 @@ use crate::node::membership::member_checks;
 use crate::node::membership::split_cluster;
 use crate::node::start::new_files::{NewFiles, listen};
 use crate::node::start::occupied;
-use crate::node::start::plan::{self, Plan};
 use crate::node::start::reachability;
+use crate::node::start::{Plan, plan};
 
 /// Starts a node, or attaches to the one that runs in this process on its directory.
 pub(crate) fn start_or_attach(config: &Config) -> Result<Arc<Instance>> {

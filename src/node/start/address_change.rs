@@ -16,7 +16,7 @@ use crate::node::config::Config;
 use crate::node::config::Goal;
 use crate::node::directory::files::{self, Entry, Join};
 use crate::node::directory::inspect::inspect;
-use crate::node::start::plan::Plan;
+use crate::node::start::Plan;
 
 /// How long a node may take to say who the members of its cluster are.
 const ANSWER: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@ use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::node::config::Bootstrap;
 use crate::node::config::Config;
-use crate::node::start::plan::Plan;
+use crate::node::start::Plan;
 
 /// How long the listed nodes may take to say whether they belong to a cluster.
 const SURVEY: Duration = Duration::from_secs(2);

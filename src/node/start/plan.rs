@@ -11,25 +11,12 @@ use crate::node::config::Config;
 use crate::node::config::Goal;
 use crate::node::directory::cluster_identity::ClusterIdentity;
 use crate::node::directory::files::{self, Entry, Join};
+use crate::node::start::Plan;
 use crate::node::start::address_change;
 use crate::node::start::founding;
 
 /// How long another member may take to say who leads, before a recovery.
 const SURVEY: Duration = Duration::from_secs(2);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Plan {
-    /// Go on with what is on disk.
-    Restart,
-    /// Found a cluster, with this node as its only member.
-    Bootstrap,
-    /// Go on with what is on disk, as the only member from now on.
-    Recover,
-    /// Wait to be added to a cluster; never found one.
-    Join,
-    /// The same, after giving up a blank history; the start before this one crashed while it did.
-    Reset,
-}
 
 impl Plan {
     pub(crate) fn joins(self) -> bool {

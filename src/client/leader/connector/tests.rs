@@ -5,6 +5,7 @@ use std::thread;
 use super::*;
 use crate::client::fake::{Fake, Fault, connector, nobody, parsed, soon};
 use crate::client::{Member, Role};
+use crate::net::Stream;
 use crate::testing::quickly;
 
 /// What a busy machine may add. Waiting for a node that hangs would take two seconds.

@@ -9,11 +9,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::{BootTime, ReadIndex, UNKNOWN_REQUEST};
+use super::{BootTime, FindLeader, ReadIndex, UNKNOWN_REQUEST};
 use crate::client::connection::queries::members;
 use crate::client::connection::queries::unexpected;
 use crate::client::connection::{Broken, Conn};
-use crate::client::leader::connector::Connector;
 use crate::error::{Error, Kind, Result};
 use crate::net::sys;
 use crate::wire::{Params, Request, Response, Role, Value};
@@ -55,7 +54,7 @@ struct Poll {
 
 impl ReadIndex {
     /// Creates the index for a session that has no node in this process.
-    pub(crate) fn without_node(connector: Connector) -> Self {
+    pub(crate) fn without_node(connector: impl FindLeader + 'static) -> Self {
         let index = Self::new(NO_NODE);
         index.set_connector(connector);
         index.set_feed(Feed::Polling);
@@ -153,7 +152,11 @@ impl ReadIndex {
         let (poll, version) = match databases.remove(name).map(ask) {
             Some(Ok(answer)) => answer,
             // The connection that was kept may lead to a former leader.
-            Some(Err(_)) | None => ask(Poll::open(self.connector.get().ok_or_else(silent)?, name, deadline)?)?,
+            Some(Err(_)) | None => ask(Poll::open(
+                self.connector.get().ok_or_else(silent)?.as_ref(),
+                name,
+                deadline,
+            )?)?,
         };
         databases.insert(name.to_owned(), poll);
         if let Some(version) = version {
@@ -166,8 +169,8 @@ impl ReadIndex {
 }
 
 impl Poll {
-    fn open(connector: &Connector, name: &str, deadline: Instant) -> Result<Self> {
-        let (mut conn, _) = connector.leader(deadline)?;
+    fn open(connector: &dyn FindLeader, name: &str, deadline: Instant) -> Result<Self> {
+        let mut conn = connector.find_leader(deadline)?;
         let request = Request::Open {
             name: name.as_bytes(),
             flags: 0,

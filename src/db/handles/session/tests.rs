@@ -1,7 +1,9 @@
 //! Tests sessions, statements and rows on a real node.
 
 use super::*;
-use crate::db::handles::rows::Next;
+use crate::db::handles::prepared_statement::PreparedStatement;
+use crate::db::handles::rows::{Next, ResultRows};
+use crate::db::sql::statements;
 use crate::metrics::Count;
 use crate::node::Node;
 use crate::testing::Dir;

@@ -1,0 +1,99 @@
+//! Holds what the connections of one listener share.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use socket2::Socket;
+
+use crate::log;
+use crate::net::sys::{self, Epoll};
+use crate::tls::{Reason, Tls};
+
+use super::{Admit, Engine, Join, Limits, ListenerState};
+
+/// The shortest interval between two log lines about refused connections.
+const TELL_AGAIN: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct Told {
+    at: Option<Instant>,
+    since: u64,
+}
+
+/// Returns true for users that could read this process's TLS key anyway.
+fn is_trusted(user: Option<u32>) -> bool {
+    user.is_some_and(|user| user == 0 || (user == sys::user() && user != sys::NOBODY))
+}
+
+/// The settings and state that all connections of a listener share.
+pub(super) struct Context {
+    pub(super) epoll: Epoll,
+    pub(super) limits: Limits,
+    pub(super) admit: Admit,
+    pub(super) join: Join,
+    pub(super) engine: Engine,
+    pub(super) tls: Option<Arc<Tls>>,
+    pub(super) told: Told,
+    /// The number of open connections that were handed to the engine.
+    pub(super) served: usize,
+    /// The limit of `served`. Connections that have not sent a valid request do not count.
+    pub(super) most: usize,
+    /// The time at which this iteration of the loop began.
+    pub(super) now: Instant,
+    pub(super) shared: Arc<ListenerState>,
+    pub(super) wake_at: Option<Instant>,
+}
+
+impl Context {
+    pub(super) fn count_refused(&self) {
+        self.shared.refused.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns true if only raft connections are still admitted.
+    pub(super) fn is_full(&self) -> bool {
+        self.served >= self.most
+    }
+
+    /// Returns true if the client may connect without TLS: while the cluster moves to TLS, or as a trusted user on the
+    /// Unix socket.
+    pub(super) fn takes_plain(&self, client: &Socket) -> bool {
+        let Some(tls) = &self.tls else { return true };
+        let is_neighbour = || client.local_addr().is_ok_and(|address| address.is_unix());
+        tls.accepts_plain() || (is_neighbour() && is_trusted(sys::peer_user(client)))
+    }
+
+    pub(super) fn count_handshake(&self, failure: Option<Reason>) {
+        if let Some(tls) = &self.tls {
+            tls.count(failure);
+        }
+    }
+
+    /// Logs why a client was refused. The lines are rate-limited, because anybody can cause refusals.
+    pub(super) fn tell_refused(&mut self, why: impl std::fmt::Display) {
+        if self.told.at.is_some_and(|at| self.now - at < TELL_AGAIN) {
+            self.told.since += 1;
+            return;
+        }
+        log::warn(format_args!(
+            "a connection was refused: {why} ({} more since the last line)",
+            self.told.since
+        ));
+        self.told = Told {
+            at: Some(self.now),
+            since: 0,
+        };
+    }
+
+    /// Makes the reactor check the connections' deadlines at `deadline` or earlier.
+    pub(super) fn wake_at(&mut self, deadline: Instant) {
+        self.wake_at = earliest(self.wake_at, Some(deadline));
+    }
+}
+
+pub(super) fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some(a.min(b)),
+        (a, b) => a.or(b),
+    }
+}

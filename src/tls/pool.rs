@@ -1,0 +1,129 @@
+//! Checks a certificate against one pool of trusted certificates.
+
+use std::sync::Arc;
+
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{CertificateError, Error, RootCertStore};
+
+use super::certificate::{Facts, Moment};
+
+/// The side of a connection for which a certificate is presented.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Usage {
+    Client,
+    Node,
+}
+
+/// Certificates that are trusted, and what they have signed.
+#[derive(Debug)]
+pub(super) struct Pool {
+    certificates: Vec<CertificateDer<'static>>,
+    roots: Arc<RootCertStore>,
+    clients: Arc<dyn ClientCertVerifier>,
+    provider: Arc<CryptoProvider>,
+}
+
+impl Pool {
+    pub(super) fn new(
+        certificates: Vec<CertificateDer<'static>>,
+        provider: &Arc<CryptoProvider>,
+    ) -> Result<Self, String> {
+        let mut roots = RootCertStore::empty();
+        for certificate in &certificates {
+            roots.add(certificate.clone()).map_err(|error| error.to_string())?;
+        }
+        let roots = Arc::new(roots);
+        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
+        Ok(Self {
+            certificates,
+            roots,
+            clients: clients.build().map_err(|error| error.to_string())?,
+            provider: Arc::clone(provider),
+        })
+    }
+
+    pub(super) fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.certificates.iter()
+    }
+
+    pub(super) fn lists(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.certificates().any(|own| own.as_ref() == certificate.as_ref())
+    }
+
+    /// Whether the pool lists this certificate or, by its name, its issuer. No signature is verified: the certificate comes from
+    /// the operator.
+    pub(super) fn covers(&self, certificate: &CertificateDer<'_>) -> bool {
+        let issuer = Facts::read(certificate).filter(|facts| facts.issuer != facts.subject);
+        let mut listed = self.certificates().filter_map(|own| Facts::read(own));
+        self.lists(certificate) || issuer.is_some_and(|signed| listed.any(|own| own.subject == signed.issuer))
+    }
+
+    /// Whether the certificate itself is in the pool. go-dqlite's instructions make one that is its own authority, which
+    /// rustls takes for an authority only; as its issuer is itself, there is nothing to check but its dates.
+    fn holds(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Result<bool, Error> {
+        if !self.lists(certificate) {
+            return Ok(false);
+        }
+        let facts = Facts::read(certificate).ok_or(CertificateError::BadEncoding)?;
+        let (not_before, not_after) = (unix(facts.not_before), unix(facts.not_after));
+        if now > not_after {
+            return Err(CertificateError::ExpiredContext { time: now, not_after }.into());
+        }
+        if now < not_before {
+            return Err(CertificateError::NotValidYetContext { time: now, not_before }.into());
+        }
+        Ok(true)
+    }
+
+    /// Accepts a certificate that is in the pool, or that `rest` leads from to one in the pool.
+    pub(super) fn check(
+        &self,
+        own: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+        usage: Usage,
+    ) -> Result<(), Error> {
+        if self.holds(own, now)? {
+            return Ok(());
+        }
+        self.check_path(own, rest, now, usage)
+    }
+
+    /// Accepts only a certificate that `rest` leads from to one in the pool.
+    pub(super) fn check_path(
+        &self,
+        own: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+        usage: Usage,
+    ) -> Result<(), Error> {
+        let checked = match usage {
+            Usage::Client => self.clients.verify_client_cert(own, rest, now).map(drop),
+            Usage::Node => {
+                let algorithms = self.provider.signature_verification_algorithms.all;
+                let parsed = ParsedCertificate::try_from(own)?;
+                verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, rest, now, algorithms)
+            }
+        };
+        checked.map_err(as_unknown)
+    }
+}
+
+pub(super) fn unix(moment: Moment) -> UnixTime {
+    let seconds = u64::try_from(moment.0).unwrap_or_default();
+    UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds))
+}
+
+/// Authorities of two clusters may have the same name.
+fn as_unknown(error: Error) -> Error {
+    match error {
+        Error::InvalidCertificate(CertificateError::BadSignature) => CertificateError::UnknownIssuer.into(),
+        // An authority's own certificate, that is not in the pool itself.
+        Error::InvalidCertificate(CertificateError::Other(_)) => CertificateError::UnknownIssuer.into(),
+        other => other,
+    }
+}
