@@ -1,7 +1,7 @@
 //! Allocates memory that callers own.
 //!
-//! Every allocation of this library is libc's malloc, so a finished `Vec` can be handed over as it is and goes back
-//! through `dqlitepy_free`, or `free`; but for what comes from the reserve when malloc has nothing, which is copied then.
+//! The library allocates with libc's malloc, so a finished `Vec` can be handed over without a copy and freed with
+//! `dqlitepy_free` or `free`. Only a block from the emergency reserve has to be copied first.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::{c_char, c_void};
@@ -16,18 +16,18 @@ struct Malloc;
 #[global_allocator]
 static MALLOC: Malloc = Malloc;
 
-/// malloc's own alignment; what needs more takes the other way.
+/// The alignment that malloc guarantees. Larger alignments use an aligned allocation.
 const NATURAL: usize = 16;
 
-/// A buffer that grows to this size (`render::text` knows it) gets `ROOM` at once, of which only what is touched is memory (unless the host has asked
-/// for mlockall).
+/// A buffer that grows to this size gets `ROOM` at once (`render::text` relies on that). Untouched pages use no memory,
+/// unless the host has called mlockall.
 const LARGE: usize = 1 << 20;
 
-/// Above the largest size that glibc ever serves from its heap (DEFAULT_MMAP_THRESHOLD_MAX): what is larger is a mapping, which
-/// shrinks and goes without a copy. A heap would keep a hole of each size that the buffer had.
+/// A size above glibc's DEFAULT_MMAP_THRESHOLD_MAX, so that the block is a mapping. A mapping is resized without a
+/// copy, whereas the heap would keep a hole for each size that the buffer had.
 const ROOM: usize = (32 << 20) + HUGE;
 
-/// A huge page: to touch one costs as much as 25 small ones, and 10 MB in small ones are 5 ms.
+/// The size of a huge page. Faulting one in costs as much as 25 small pages; 10 MB of small pages take 5 ms.
 const HUGE: usize = 2 << 20;
 
 // SAFETY: malloc, calloc, realloc and free keep the promises of GlobalAlloc for alignments up to NATURAL; beyond that
@@ -95,7 +95,7 @@ unsafe impl GlobalAlloc for Malloc {
     }
 }
 
-/// realloc, with the room for more where a buffer grows large.
+/// Like realloc, but gives a buffer that grows large `ROOM` at once.
 ///
 /// # Safety
 /// The block came from malloc with at least `had` bytes, and is not used again unless the result is NULL.
@@ -119,8 +119,8 @@ unsafe fn resize(block: *mut c_void, had: usize, size: usize) -> *mut c_void {
     unsafe { libc::realloc(block, size) }
 }
 
-/// `ROOM` or more from malloc, in huge pages if the host has them for those who ask; NULL if memory is short. malloc's own
-/// word in front lies outside: once a small page is touched there, the rest of a huge page is small as well.
+/// Allocates at least `ROOM` bytes and asks for huge pages. Returns NULL if memory is short. The block is aligned so
+/// that malloc's header lies outside its first huge page, which touching the header would split.
 fn roomy(size: usize) -> *mut c_void {
     let size = size.max(ROOM).next_multiple_of(HUGE);
     // SAFETY: the alignment is a power of two and divides the size.
@@ -132,10 +132,10 @@ fn roomy(size: usize) -> *mut c_void {
     room
 }
 
-/// Copies `size` bytes and gives back, as it goes, the huge pages that they came from: what moves is not there twice.
+/// Copies `size` bytes and releases each source page once it is copied, so that the data is never in memory twice.
 ///
 /// # Safety
-/// Both blocks have so many bytes and are distinct; those of `from` are lost.
+/// Both blocks have `size` bytes and are distinct; those of `from` are lost.
 unsafe fn carry(from: *mut u8, to: *mut u8, size: usize) {
     for start in (0..size).step_by(HUGE) {
         let piece = HUGE.min(size - start);
@@ -149,7 +149,7 @@ unsafe fn carry(from: *mut u8, to: *mut u8, size: usize) {
     }
 }
 
-/// Hands the bytes over as a C string; they hold no NUL (JSON and messages never do). NULL without memory for it.
+/// Converts bytes without a NUL into a C string that the caller owns. Returns NULL if memory runs out.
 pub(super) fn into_c_string(mut bytes: Vec<u8>) -> *mut c_char {
     debug_assert!(!bytes.contains(&0));
     bytes.push(0);
@@ -166,7 +166,7 @@ pub(super) fn into_c_string(mut bytes: Vec<u8>) -> *mut c_char {
     if shrunk.is_null() { block.cast() } else { shrunk.cast() }
 }
 
-/// The same for the result of a call.
+/// Like `into_c_string`, but returns an error if memory runs out.
 pub(super) fn handed_over(bytes: Vec<u8>) -> Result<*mut c_char> {
     let size = bytes.len();
     let text = into_c_string(bytes);
@@ -176,7 +176,7 @@ pub(super) fn handed_over(bytes: Vec<u8>) -> Result<*mut c_char> {
     Ok(text)
 }
 
-/// A copy that the caller can free; NULL without memory for it.
+/// Copies bytes from the reserve into a block that the caller can free. Returns NULL if memory runs out.
 #[cold]
 fn from_reserve(bytes: &[u8]) -> *mut c_char {
     let block = reserve::host_malloc(bytes.len());
@@ -187,7 +187,8 @@ fn from_reserve(bytes: &[u8]) -> *mut c_char {
     block.cast()
 }
 
-/// How much room a finished text may keep: it does not live long, and to take a huge page apart costs as much as the page.
+/// Returns the capacity that a finished text of this size may keep. Shrinking it further is not worth the cost of
+/// splitting a huge page.
 fn worth(size: usize) -> usize {
     const SHORT: usize = 128;
     if size < HUGE / 4 {

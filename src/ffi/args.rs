@@ -7,7 +7,7 @@ use crate::db::{Changes, ReadMode, Value, check_size};
 use crate::error::{Error, Result};
 use crate::ffi::{dqlitepy_value, ret};
 
-/// A text of the caller.
+/// Borrows a caller's UTF-8 string.
 ///
 /// # Safety
 /// `pointer` is NULL or points to a NUL-terminated string that stays unchanged through the call.
@@ -22,7 +22,7 @@ pub(super) unsafe fn text<'a>(pointer: *const c_char, name: &str) -> Result<&'a 
         .map_err(|error| Error::invalid(format!("{name} is not valid UTF-8 (at byte {})", error.valid_up_to())))
 }
 
-/// A read mode with its flag and its age: where to read, and whether nowhere else.
+/// Parses a read mode and its age. Also returns whether DQLITEPY_READ_LOCAL_ONLY is set.
 pub(super) fn read_mode(mode: c_int, max_age_ms: c_uint) -> Result<(ReadMode, bool)> {
     let local_only = mode & ret::DQLITEPY_READ_LOCAL_ONLY != 0;
     let where_to = match mode & !ret::DQLITEPY_READ_LOCAL_ONLY {
@@ -38,7 +38,7 @@ pub(super) fn read_mode(mode: c_int, max_age_ms: c_uint) -> Result<(ReadMode, bo
     Ok((where_to, local_only))
 }
 
-/// A place for a result that the caller must give. It is cleared at once, so that a failure leaves no garbage in it.
+/// Borrows a required output parameter. It is cleared at once, so that a failure leaves no garbage in it.
 ///
 /// # Safety
 /// `pointer` is NULL or points to a writable place that nobody else uses through the call.
@@ -53,7 +53,7 @@ pub(super) unsafe fn out<'a, T: Default>(pointer: *mut T, name: &str) -> Result<
     }
 }
 
-/// A place for a string result; like `out`, for a type without a default.
+/// Like `out`, for a string that the caller will own.
 ///
 /// # Safety
 /// As for `out`.
@@ -68,7 +68,7 @@ pub(super) unsafe fn out_text<'a>(pointer: *mut *mut c_char, name: &str) -> Resu
     }
 }
 
-/// A place for a result that the caller may leave out.
+/// Borrows and clears an output parameter that may be NULL.
 ///
 /// # Safety
 /// As for `out`.
@@ -80,7 +80,7 @@ pub(super) unsafe fn optional_out<'a, T: Default>(pointer: *mut T) -> Option<&'a
     })
 }
 
-/// The same for a pointer that the caller borrows.
+/// Like `out`, for a pointer that the caller will borrow.
 ///
 /// # Safety
 /// As for `out`.
@@ -102,7 +102,7 @@ pub(super) fn set<T>(place: Option<&mut T>, value: T) {
     }
 }
 
-/// Where the numbers of a change go.
+/// The optional output parameters for the changes of a statement.
 pub(super) struct Numbers<'a> {
     last_insert_id: Option<&'a mut i64>,
     rows_affected: Option<&'a mut i64>,
@@ -130,7 +130,7 @@ impl Numbers<'_> {
     }
 }
 
-/// A text of the caller with a length, or up to its NUL if the length is negative. A NUL inside is refused.
+/// Borrows a caller's text of `length` bytes, or up to its NUL if the length is negative. A NUL inside is refused.
 ///
 /// # Safety
 /// `pointer` is NULL or points to `length` bytes, or to a NUL-terminated string, that stay unchanged through the call.
@@ -148,7 +148,7 @@ pub(super) unsafe fn text_of<'a>(pointer: *const c_char, length: i64, name: &str
         .map_err(|error| Error::invalid(format!("{name} is not valid UTF-8 (at byte {})", error.valid_up_to())))
 }
 
-/// Bytes of the caller; none of them may be NULL.
+/// Borrows a caller's bytes. The pointer may be NULL only if `size` is 0.
 ///
 /// # Safety
 /// `pointer` is NULL or points to `size` bytes that stay unchanged through the call.
@@ -166,7 +166,7 @@ pub(super) unsafe fn bytes<'a>(pointer: *const c_void, size: u64, name: &str) ->
     Ok(unsafe { std::slice::from_raw_parts(pointer.cast(), length.unsigned_abs()) })
 }
 
-/// The bytes of parameter `index`. A size that SQLite would refuse is refused before a byte is read.
+/// Borrows the bytes of parameter `index`. A size that SQLite would refuse is refused before a byte is read.
 ///
 /// # Safety
 /// As for `bytes`.
@@ -176,10 +176,10 @@ pub(super) unsafe fn parameter<'a>(pointer: *const c_void, size: u64, index: c_i
     unsafe { bytes(pointer, size, &format!("the value of parameter {index}")) }
 }
 
-/// A value of the caller for parameter `index`.
+/// Borrows a caller's value for parameter `index`.
 ///
 /// # Safety
-/// `value.data` is as `bytes` wants it, if the type has bytes.
+/// `value.data` meets the requirements of `bytes`, if the type has bytes.
 pub(super) unsafe fn value<'a>(value: &dqlitepy_value, index: c_int) -> Result<Value<'a>> {
     // SAFETY: the caller's promise.
     let bytes = || unsafe { parameter(value.data, value.size, index) };
@@ -200,10 +200,10 @@ pub(super) unsafe fn value<'a>(value: &dqlitepy_value, index: c_int) -> Result<V
     })
 }
 
-/// `count` things of the caller.
+/// Borrows a caller's array of `count` items.
 ///
 /// # Safety
-/// `pointer` is NULL or points to `count` readable things that stay unchanged through the call.
+/// `pointer` is NULL or points to `count` readable items that stay unchanged through the call.
 pub(super) unsafe fn list<'a, T>(pointer: *const T, count: u64, name: &str) -> Result<&'a [T]> {
     if count == 0 {
         return Ok(&[]);
@@ -213,7 +213,7 @@ pub(super) unsafe fn list<'a, T>(pointer: *const T, count: u64, name: &str) -> R
     Ok(unsafe { std::slice::from_raw_parts(pointer, count) })
 }
 
-/// `count` places for results.
+/// Borrows a caller's output array of `count` items.
 ///
 /// # Safety
 /// `pointer` is NULL or points to `count` writable places that nobody else uses through the call.

@@ -22,7 +22,7 @@ use crate::ffi::{args, dqlitepy_handle, object};
 pub type dqlitepy_progress_callback = Option<unsafe extern "C" fn(data: *mut c_void, done: u64, total: u64) -> c_int>;
 
 /// # Safety
-/// `progress` is NULL or good to be called with `data` until this returns.
+/// `progress` is NULL or safe to call with `data` until this returns.
 unsafe fn watched(
     session: dqlitepy_handle,
     progress: dqlitepy_progress_callback,
@@ -56,7 +56,7 @@ unsafe fn watched(
 /// @since 0.2.0
 ///
 /// # Safety
-/// `path` is NULL or a NUL-terminated string, `progress` NULL or good to be called with `data` until this returns.
+/// `path` is NULL or a NUL-terminated string, `progress` NULL or safe to call with `data` until this returns.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_dump(
     session: dqlitepy_handle,
@@ -198,7 +198,7 @@ pub unsafe extern "C" fn dqlitepy_session_load_file(
 /// @since 0.2.0
 ///
 /// # Safety
-/// `sql` is NULL or as said, `progress` NULL or good to be called with `data` until this returns.
+/// `sql` is NULL or as described above, `progress` NULL or safe to call with `data` until this returns.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_load_script(
     session: dqlitepy_handle,
@@ -236,7 +236,7 @@ pub unsafe extern "C" fn dqlitepy_session_load_script(
 /// @since 0.2.0
 ///
 /// # Safety
-/// `sql` is NULL or as said, `progress` NULL or good to be called with `data` until this returns.
+/// `sql` is NULL or as described above, `progress` NULL or safe to call with `data` until this returns.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_exec_script(
     session: dqlitepy_handle,

@@ -95,7 +95,7 @@ pub extern "C" fn dqlitepy_set_default_timeout(what: c_int, msecs: c_uint) -> c_
 /// @since 0.1.0
 ///
 /// # Safety
-/// As said.
+/// `ptr` is NULL or a string that this library returned and that was not freed yet.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_free(ptr: *mut c_void) {
     if ptr.cast_const() != VERSION.as_ptr().cast() {

@@ -23,7 +23,7 @@ pub const DQLITEPY_LOG_ERROR: c_int = 4;
 /// @since 0.2.0
 pub type dqlitepy_log_callback = Option<unsafe extern "C" fn(data: *mut c_void, level: c_int, message: *const c_char)>;
 
-/// The host's pointer; what it points to is the host's business.
+/// The host's opaque pointer for the log callback.
 struct Data(*mut c_void);
 
 // SAFETY: the pointer is only passed on to the host's callback, and the host promises that it may be used on our thread.
@@ -46,7 +46,7 @@ unsafe impl Sync for Data {}
 /// @since 0.2.0
 ///
 /// # Safety
-/// `callback` is NULL or a function of that type, good to be called with `data` from another thread until it is removed.
+/// `callback` is NULL or a function of that type, safe to call with `data` from another thread until it is removed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_set_log_callback(callback: dqlitepy_log_callback, data: *mut c_void) -> c_int {
     guard_always(|| {

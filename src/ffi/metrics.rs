@@ -14,7 +14,7 @@ use crate::node::{self, Node};
 use crate::queue::Queue;
 use crate::render;
 
-/// Writes figures in the format that the caller wants.
+/// Collects metrics and writes them in the caller's format.
 fn write(format: c_int, out: &mut *mut c_char, collect: impl FnOnce(&mut Families) -> Result<()>) -> Result<()> {
     let render = match format {
         ret::DQLITEPY_METRICS_JSON => render::metrics::json,

@@ -1,4 +1,4 @@
-//! Defines the C ABI. Each reads its arguments, makes one call into the domain, and writes its results.
+//! Defines the C ABI. Each function reads its arguments, makes one call into the library, and writes its results.
 
 // The names are C's, and `pub` is what cbindgen looks for.
 #![allow(non_camel_case_types, unreachable_pub)]
@@ -96,12 +96,12 @@ pub struct dqlitepy_completion {
     pub tail: u64,
 }
 
-/// What a handle stands for.
+/// Returns the object that a handle refers to.
 fn object<T: Object>(handle: dqlitepy_handle) -> Result<Arc<T>> {
     handle::get(handle)
 }
 
-/// A handle for rows. Without memory for it they are closed, and what gave them is not undone.
+/// Gives rows a handle. If that fails they are closed, and their statement's changes stay.
 fn rows_handle(rows: ResultRows) -> Result<dqlitepy_handle> {
     let changes = rows.may_change();
     handle::insert(rows).map_err(|error| without_rows(changes, error))

@@ -109,7 +109,7 @@ pub extern "C" fn dqlitepy_node_start(handle: dqlitepy_handle) -> c_int {
     })
 }
 
-/// A start that was a success may have something to say all the same.
+/// Stores the warning of a successful start, if there is one, as the thread's last error.
 fn tell_warning(node: &Node) {
     if let Some(warning) = node.warning() {
         warn(&warning);

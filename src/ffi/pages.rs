@@ -62,7 +62,7 @@ pub type dqlitepy_pages_callback =
 /// @since 0.2.0
 ///
 /// # Safety
-/// `take` is NULL or good to be called with `data` until this returns.
+/// `take` is NULL or safe to call with `data` until this returns.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_read_pages(
     session: dqlitepy_handle,

@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::queue::{Completion, Outcome, Queue, Work};
 use crate::tls;
 
-/// Puts what `work` gives into the queue, if there is a place for it.
+/// Reserves room in the queue, then submits the request that `work` creates.
 fn submit(queue: dqlitepy_handle, token: u64, work: impl FnOnce() -> Result<Work>) -> Result<()> {
     let place = object::<Queue>(queue)?.reserve()?;
     place.submit(token, work()?)
@@ -280,7 +280,7 @@ pub extern "C" fn dqlitepy_queue_session_close(queue: dqlitepy_handle, token: u6
 /// @since 0.2.0
 ///
 /// # Safety
-/// `sql` is NULL or as said; `values` points to `count` values, each with `size` readable bytes at `data` if its type has
+/// `sql` is NULL or as described above; `values` points to `count` values, each with `size` readable bytes at `data` if its type has
 /// bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_queue_session_exec(
@@ -388,7 +388,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_query(
 /// @since 0.2.0
 ///
 /// # Safety
-/// `sql` is NULL or as said; `values` points to so many values, each with `size` readable bytes at `data` if its type has
+/// `sql` is NULL or as described above; `values` points to `sets` times `columns` values, each with `size` readable bytes at `data` if its type has
 /// bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_queue_session_exec_batch(
@@ -425,7 +425,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_exec_batch(
 /// @since 0.2.0
 ///
 /// # Safety
-/// `sql` is NULL or as said for dqlitepy_session_exec.
+/// `sql` is NULL or as described for dqlitepy_session_exec.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_queue_session_prepare(
     queue: dqlitepy_handle,
@@ -544,7 +544,7 @@ pub extern "C" fn dqlitepy_queue_rows_close(queue: dqlitepy_handle, token: u64, 
     })
 }
 
-/// The text, and if there are values the statement that they are bound to.
+/// Returns the SQL text and, if there are values, the statement with those values bound.
 ///
 /// # Safety
 /// As for dqlitepy_queue_session_exec_batch.
@@ -572,7 +572,7 @@ unsafe fn text_and_values<'a>(
     BoundStatement::of_text(session, text, sets).map(|bound| (text, Some(bound)))
 }
 
-/// Writes a result as C has it; what it holds gets handles.
+/// Converts a result to its C struct, and gives a handle to the object that it holds.
 fn write(completion: Completion, place: &mut MaybeUninit<dqlitepy_completion>) {
     let mut c = dqlitepy_completion {
         token: completion.token,

@@ -143,7 +143,8 @@ pub(super) fn code(error: &Error) -> c_int {
     }
 }
 
-/// dqlite's own codes lie above 1000 and have no primary part. [protocol 8]
+/// Converts an extended SQL code to a return code. dqlite's own codes lie above 1000 and have no primary part.
+/// [protocol 8]
 fn sql_code(extended: c_int) -> c_int {
     match extended {
         0 | 1001..=1005 => DQLITEPY_SQL + 1,

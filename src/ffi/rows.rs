@@ -14,7 +14,7 @@ fn rows<T>(handle: dqlitepy_handle, call: impl FnOnce(&ResultRows) -> Result<T>)
     call(&rows).inspect_err(|error| rows.session().note(error))
 }
 
-/// Looks at a value of the row that the last step went to.
+/// Calls `look` with a value of the current row.
 fn value<T>(handle: dqlitepy_handle, column: c_int, look: impl FnOnce(Value<'_>) -> Result<T>) -> Result<T> {
     rows(handle, |rows| {
         rows.look(|part| look(ResultRows::value(part, column.into())?))
@@ -213,7 +213,7 @@ pub unsafe extern "C" fn dqlitepy_rows_column_blob(
     guard_always(unsafe { bytes(rows, column, data_out, size_out) })
 }
 
-/// The body of the two.
+/// Implements dqlitepy_rows_column_text and dqlitepy_rows_column_blob.
 ///
 /// # Safety
 /// As for dqlitepy_rows_column_text.

@@ -129,7 +129,7 @@ pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
 /// @since 0.2.0
 ///
 /// # Safety
-/// `sql` is NULL or as said, the other pointers are NULL or writable.
+/// `sql` is NULL or as described above, the other pointers are NULL or writable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_exec(
     session: dqlitepy_handle,
@@ -163,7 +163,7 @@ pub unsafe extern "C" fn dqlitepy_session_exec(
 /// @since 0.2.0
 ///
 /// # Safety
-/// `sql` is NULL or as said, `rows_out` is NULL or writable.
+/// `sql` is NULL or as described above, `rows_out` is NULL or writable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_query(
     session: dqlitepy_handle,
@@ -196,7 +196,7 @@ pub unsafe extern "C" fn dqlitepy_session_query(
 /// @since 0.2.0
 ///
 /// # Safety
-/// `sql` is NULL or as said, the other pointers are NULL or writable.
+/// `sql` is NULL or as described above, the other pointers are NULL or writable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_prepare(
     session: dqlitepy_handle,

@@ -162,7 +162,7 @@ pub extern "C" fn dqlitepy_statement_bind_bool(statement: dqlitepy_handle, index
 /// @since 0.2.0
 ///
 /// # Safety
-/// `text` is as said, or NULL with a size of 0.
+/// `text` is as described above, or NULL with a size of 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_statement_bind_text(
     statement: dqlitepy_handle,
