@@ -3,6 +3,11 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+/// Returns `limit`. The simulator replaces this function and draws lower limits, so that its small databases reach them.
+pub(crate) const fn tunable(limit: usize) -> usize {
+    limit
+}
+
 /// A bound that the host can change for the process.
 pub(crate) struct Settable {
     usual_ms: u32,

@@ -1,4 +1,4 @@
-//! Reads and commits pages for the SQLite extension. [protocol 5.8]
+//! Reads and commits pages for the SQLite extension (docs/reference/protocol.md, "Versions").
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,10 +18,10 @@ use crate::wire::{Request, Response, Update};
 const WANTS_VERSION: u64 = 2;
 /// Pages in one request: a megabyte.
 const PAGES_OF_REQUEST: usize = 256;
-/// The answer to FETCH of a node that has given up the version.
+/// The code with which FETCH fails if the node no longer has the pages of the requested state.
 const FORGOTTEN: i32 = 4;
 
-/// The node that has answered.
+/// Which node has answered: the leader, or the follower in this process.
 #[derive(Clone, Copy)]
 pub(crate) enum Source {
     Leader,
@@ -36,7 +36,7 @@ pub(crate) struct Wait {
     pub(crate) more: Duration,
 }
 
-/// Takes a node's description of the newest state.
+/// A callback that receives a node's description of the newest state.
 pub(crate) type Learn<'a> = &'a mut dyn FnMut(Source, &Update<'_>);
 
 pub(crate) struct PagedSession {
@@ -72,38 +72,43 @@ impl PagedSession {
     /// Asks for a state that is as new as the read mode demands, and for its differences from `known`. `learn` is not called if
     /// the node runs in this process and `known` is as new as its answer would be.
     pub(crate) fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
-        let Position { lineage, index, term } = known;
-        let (request, read) = (Request::Version { lineage, index, term }, &self.read);
+        let read = &self.read;
         // An earlier user may have lost the write lock with the connection.
         self.session.take_back(deadline);
         self.session.run(read, deadline, |session| {
-            let needs_lease = !session.is_on_copy();
+            let (needs_lease, cluster) = (!session.is_on_copy(), cluster_of(session, &known, deadline)?);
             match session.conn()?.unchanged_version(needs_lease) {
-                Some(applied) if applied <= index => Ok(()),
-                _ => ask(session, &request, read, learn, deadline),
+                Some(applied) if applied <= known.index && cluster == known.cluster => Ok(()),
+                _ => ask(
+                    session,
+                    &version_request(&known, cluster),
+                    cluster,
+                    read,
+                    learn,
+                    deadline,
+                ),
             }
         })
     }
 
-    /// The same for the newest state, with the write lock. Fails with SQLITE_BUSY if another writer keeps it for too long.
+    /// Takes the write lock, and asks for the newest state and its differences from `known`. Fails with SQLITE_BUSY if another
+    /// writer keeps the lock for too long.
     pub(crate) fn lock(&mut self, known: Position, wait: Wait, learn: Learn<'_>, deadline: Instant) -> Result<()> {
-        let Position { lineage, index, term } = known;
         let [wait_ms, waited_ms] =
             [wait.more, wait.so_far].map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-        let (request, begin) = (
-            Request::Lock {
+        let (begin, deadline) = (&self.begin, deadline + wait.more);
+        self.session.take_back(deadline);
+        self.session.run(begin, deadline, |session| {
+            let cluster = cluster_of(session, &known, deadline)?;
+            let [lineage, index, term] = known.words_for(cluster);
+            let request = Request::Lock {
                 lineage,
                 index,
                 term,
                 wait_ms,
                 waited_ms,
-            },
-            &self.begin,
-        );
-        let deadline = deadline + wait.more;
-        self.session.take_back(deadline);
-        self.session.run(begin, deadline, |session| {
-            ask(session, &request, begin, learn, deadline)
+            };
+            ask(session, &request, cluster, begin, learn, deadline)
         })
     }
 
@@ -120,17 +125,16 @@ impl PagedSession {
         take: &mut dyn FnMut(&[Page]),
         deadline: Instant,
     ) -> Result<()> {
-        let Position { lineage, index, term } = position;
-        let request = Request::Fetch {
-            lineage,
-            index,
-            term,
-            first: first.into(),
-            count: count.into(),
-        };
         let read = &self.read;
         let mut attempt = |session: &mut Session| {
-            check_leader(session)?;
+            let [lineage, index, term] = position.words_for(cluster_of(session, &position, deadline)?);
+            let request = Request::Fetch {
+                lineage,
+                index,
+                term,
+                first: first.into(),
+                count: count.into(),
+            };
             match session
                 .conn()?
                 .call(&request, deadline)
@@ -156,8 +160,8 @@ impl PagedSession {
         fetched.map_err(|error| match error.sqlite_code() {
             FORGOTTEN => Error::new(
                 Kind::Stale,
-                "the state that this transaction reads is gone: more than 64 MiB of pages have changed since, or another node \
-                 leads and the database has changed. Close its cursors and begin again",
+                "the state that this transaction reads is gone: more than 64 MiB of pages have changed since, another node \
+                 leads and the database has changed, or the cluster was replaced. Close its cursors and begin again",
             ),
             _ => error,
         })
@@ -168,6 +172,7 @@ impl PagedSession {
     pub(crate) fn commit(&mut self, pages: &[(u32, &Page)], learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let commit = &self.commit;
         let committed = self.session.run(commit, deadline, |session| {
+            let cluster = cluster_of(session, &Position::default(), deadline)?;
             let (mut numbers, mut bytes) = (Vec::new(), Vec::new());
             let mut parts = pages.chunks(PAGES_OF_REQUEST).peekable();
             while let Some(part) = parts.next() {
@@ -189,11 +194,30 @@ impl PagedSession {
                 numbers: &numbers,
                 pages: &bytes,
             };
-            ask(session, &request, commit, learn, deadline)
+            ask(session, &request, cluster, commit, learn, deadline)
                 .or_else(|failed| session.resolve(commit, failed, deadline).map(drop))
         });
         self.unlock(deadline);
         committed
+    }
+
+    /// Ends a transaction that has changed no page, and releases the write lock. No entry proves that the lock was still valid, so
+    /// the leader has to answer a read. `Kind::TransactionLost` means that it has not.
+    pub(crate) fn commit_nothing(&mut self, known: Position, deadline: Instant) -> Result<()> {
+        let read = &self.read;
+        let proven = self.session.attempts(read, deadline, |session| {
+            let cluster = cluster_of(session, &known, deadline)?;
+            ask(
+                session,
+                &version_request(&known, cluster),
+                cluster,
+                read,
+                &mut |_, _| {},
+                deadline,
+            )
+        });
+        self.unlock(deadline);
+        proven
     }
 
     /// Returns the address of a member that runs go-dqlite or an earlier release.
@@ -225,22 +249,27 @@ fn stage(session: &mut Session, request: &Request<'_>, commit: &Statement<'_>, d
     }
 }
 
-/// Sends a request whose answer is a version.
+fn version_request(known: &Position, cluster: u64) -> Request<'static> {
+    let [lineage, index, term] = known.words_for(cluster);
+    Request::Version { lineage, index, term }
+}
+
+/// Sends a request whose answer is a version to a node of `cluster`, and passes the answer to `learn`.
 fn ask(
     session: &mut Session,
     request: &Request<'_>,
+    cluster: u64,
     statement: &Statement<'_>,
     learn: Learn<'_>,
     deadline: Instant,
 ) -> Attempt<()> {
-    check_leader(session)?;
     let source = if session.is_on_copy() {
         Source::OwnCopy
     } else {
         Source::Leader
     };
     let conn = session.conn()?;
-    let update = match conn
+    let mut update = match conn
         .call(request, deadline)
         .map_err(|broken| ended(statement, broken))?
     {
@@ -248,15 +277,18 @@ fn ask(
         Response::Failure { code, message } => return Err(refused(statement, code, message)),
         other => return Err(senseless(statement, request.name(), &other)),
     };
+    update.position.cluster = cluster;
     learn(source, &update);
     let index = update.position.index;
     conn.note_version(index);
     Ok(())
 }
 
-fn check_leader(session: &Session) -> Attempt<()> {
+/// Returns the short id of the cluster that the session is connected to. Fails if the node cannot serve pages.
+fn cluster_of(session: &mut Session, known: &Position, deadline: Instant) -> Attempt<u64> {
     if session.is_on_copy() || session.has_current_leader() {
-        return Ok(());
+        let cluster = session.conn()?.cluster(known.cluster, deadline);
+        return cluster.map_err(|broken| not_run(&broken));
     }
     // Ending the connection lets the next statement find a later leader.
     Err(Failed::Ended(Error::invalid(

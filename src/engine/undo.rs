@@ -94,7 +94,13 @@ unsafe extern "C" fn describe(
     // SAFETY: the glue calls this with a version and with room of this size.
     unsafe {
         let sys::glue_version { lineage, index, term } = *now;
-        let (now, room) = (Position { lineage, index, term }, slice::from_raw_parts_mut(room, ROOM));
+        let now = Position {
+            lineage,
+            index,
+            term,
+            ..Position::default()
+        };
+        let room = slice::from_raw_parts_mut(room, ROOM);
         with(database, |undo, name, current| {
             Some(pages::describe(undo.get(name)?, since, now, current, room))
         })

@@ -1,22 +1,34 @@
 //! Caches the pages of one database for all connections of a process. A commit drops only the pages that it has changed.
 
 use crate::db::Source;
-use crate::pages::{PAGE_SIZE, Page, Position, new_page};
+use crate::limits::tunable;
+use crate::pages::{Field, PAGE_SIZE, Page, Position, new_page};
 use crate::wire::Update;
 
 /// 64 MiB.
 const MOST_PAGES: usize = (64 << 20) / PAGE_SIZE;
 
-/// A state of the database. Indexes can be compared within one epoch only.
+/// A state of the database, as the cache knows it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct State {
     pub(super) position: Position,
     /// No entry after this one and up to the position has changed the database.
     last_change: u64,
+    /// Grows whenever the cache starts over. Indexes of different epochs may belong to different logs.
     epoch: u64,
 }
 
 impl State {
+    /// Returns the state that `update` describes. `self` is what the cache returned for `update`, and may be newer.
+    pub(super) fn back_at(self, update: &Update<'_>) -> Self {
+        Self {
+            position: update.position,
+            last_change: update.last_change,
+            epoch: self.epoch,
+        }
+    }
+
+    /// Returns true if the database is known to have the same pages in both states.
     pub(super) fn has_content_of(&self, other: &Self) -> bool {
         self.epoch == other.epoch
             && self.last_change <= other.position.index
@@ -33,9 +45,10 @@ struct Entry {
 #[derive(Default)]
 pub(super) struct Cache {
     state: State,
-    /// The records of the leader and of the own copy. Another record may belong to another log, so it begins a new epoch.
+    /// The lineages in the last answers of the leader and of the own copy. Another lineage may belong to another log, so it begins
+    /// a new epoch.
     lineages: [u64; 2],
-    /// By page number.
+    /// By page number. Holds no page beyond the database's size, because nodes list no change when such a page returns.
     pages: Vec<Option<Entry>>,
     count: usize,
     /// Where the search for a page to drop continues.
@@ -47,10 +60,12 @@ impl Cache {
         self.state
     }
 
-    /// Takes the answer to a question about `asked`. Returns the newest known state, which another thread may have brought.
+    /// Applies a node's list of the changes since `asked`. Returns the newest known state, which is newer than the answer if
+    /// another thread has learned more meanwhile.
     pub(super) fn learn(&mut self, asked: &State, source: Source, update: &Update<'_>) -> State {
         let (now, known) = (update.position, self.state);
-        if std::mem::replace(&mut self.lineages[source as usize], now.lineage) != now.lineage {
+        let lineage = std::mem::replace(&mut self.lineages[source as usize], now.lineage);
+        if lineage != now.lineage || known.position.cluster != now.cluster {
             self.clear();
             self.state = State {
                 position: now,
@@ -71,28 +86,30 @@ impl Cache {
             self.clear();
             return self.state;
         };
+        let mut size = u32::MAX;
         for (at, word) in changed.iter().enumerate() {
-            self.replace(u64::from_le_bytes(*word) as u32, update.pages.get(at));
+            let (number, page) = (u64::from_le_bytes(*word) as u32, update.pages.get(at));
+            if number == 1 {
+                size = page.map_or(0, |first| Field::Size.get(first));
+            }
+            // A node of 0.2 also sends the pages that were cut off.
+            self.replace(number, page.filter(|_| number <= size));
         }
         self.state
     }
 
-    /// Takes the answer to a commit of `pages` on top of `base`, after which the database has `size` pages.
+    /// Applies this process's commit of `pages` on top of `base`, after which the database has `size` pages. Returns the state
+    /// right after the commit.
     pub(super) fn learn_own(&mut self, base: &State, update: &Update<'_>, pages: &[(u32, &Page)], size: u32) -> State {
-        let is_next =
-            self.state.has_content_of(base) && self.lineages[Source::Leader as usize] == update.position.lineage;
+        let is_next = self.state.has_content_of(base)
+            && self.state.position.cluster == update.position.cluster
+            && self.lineages[Source::Leader as usize] == update.position.lineage;
         if !is_next {
-            let newest = self.learn(base, Source::Leader, update);
-            // The connection continues from its own commit, even if the cache is further.
-            return State {
-                position: update.position,
-                last_change: update.last_change,
-                ..newest
-            };
+            return self.learn(base, Source::Leader, update).back_at(update);
         }
         (self.state.position, self.state.last_change) = (update.position, update.last_change);
         for (at, (number, page)) in pages.iter().enumerate() {
-            self.replace(*number, Some(*page).filter(|_| at < MOST_PAGES / 4));
+            self.replace(*number, Some(*page).filter(|_| at < tunable(MOST_PAGES / 4)));
         }
         for number in size.saturating_add(1)..self.pages.len() as u32 {
             self.replace(number, None);
@@ -100,6 +117,7 @@ impl Cache {
         self.state
     }
 
+    /// Returns a page if the cache has the content that it had in `state`.
     pub(super) fn get(&self, number: u32, state: &State) -> Option<&Page> {
         let entry = self.pages.get(number as usize)?.as_ref()?;
         let is_valid = state.epoch == self.state.epoch
@@ -122,7 +140,7 @@ impl Cache {
         (self.pages, self.count) = (Vec::new(), 0);
     }
 
-    /// Without memory the page is only dropped.
+    /// Drops a page, and stores its new `content` if there is any and memory allows it.
     fn replace(&mut self, number: u32, content: Option<&Page>) {
         let at = number as usize;
         let old = self.take(at);
@@ -147,9 +165,10 @@ impl Cache {
         Some(entry.page)
     }
 
-    /// Drops pages in the order of their numbers. The host's own cache keeps those that are used most.
+    /// Takes a page out of a full cache. Pages go in the order of their numbers, because the host's own cache keeps those that are
+    /// used most.
     fn evict(&mut self) -> Option<Box<Page>> {
-        if self.count < MOST_PAGES {
+        if self.count < tunable(MOST_PAGES) {
             return None;
         }
         (0..self.pages.len()).find_map(|_| {
@@ -168,6 +187,7 @@ mod tests {
             lineage,
             index,
             term: 1,
+            cluster: 1,
         };
         Update {
             position,
@@ -203,6 +223,19 @@ mod tests {
             let new = cache.learn(&old, Source::Leader, &answer);
             assert!(cache.get(1, &new).is_none() && !new.has_content_of(&old));
         }
+    }
+
+    #[test]
+    fn pages_beyond_the_size_are_not_kept_even_if_a_node_sends_them() {
+        let (mut cache, old) = filled(7);
+        let (changed, mut pages) = ([1, 2, 3].map(u64::to_le_bytes), [[2; PAGE_SIZE]; 3]);
+        Field::Size.set(&mut pages[0], 2);
+        let shrunk = Update {
+            pages: &pages,
+            ..update(7, 11, 11, Some(&changed))
+        };
+        let new = cache.learn(&old, Source::Leader, &shrunk);
+        assert!(cache.get(2, &new).is_some() && cache.get(3, &new).is_none());
     }
 
     #[test]

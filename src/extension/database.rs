@@ -18,7 +18,7 @@ use crate::net::fork::PerProcess;
 /// Web frameworks connect for each request, so databases stay open without connections, but only so many.
 const MOST_UNUSED: usize = 8;
 
-/// The one that was opened last is at the end.
+/// The open databases of this process, with the most recently opened one last.
 static OPEN: PerProcess<Mutex<Vec<Arc<Database>>>> = PerProcess::new();
 
 pub(super) struct Database {
@@ -31,7 +31,7 @@ pub(super) struct Database {
     pub(super) cache: Mutex<Cache>,
 }
 
-/// A session, and the number of the keeper's route that it uses.
+/// A session, and the value of `Keeper::changes` when it was created. Another value means that the way to the cluster has changed.
 pub(super) struct Session(Box<PagedSession>, u64);
 
 impl Deref for Session {
@@ -114,7 +114,7 @@ impl Database {
         }
     }
 
-    /// Returns true once.
+    /// Returns true at the first call only, so that the process warns once about members of earlier releases.
     pub(super) fn should_look_for_older_members(&self) -> bool {
         !self.has_looked_for_older.swap(true, Ordering::Relaxed)
     }

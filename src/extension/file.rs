@@ -258,7 +258,7 @@ impl File {
         let others = others.map(|(number, page)| (*number, &**page));
         let pages: Vec<(u32, &Page)> = first.iter().map(|first| (1, first)).chain(others).collect();
         let snapshot = self.snapshot.as_mut().ok_or_else(unlocked)?;
-        let is_placed = pages.is_empty() || snapshot.commit(&self.database, &pages, size)?;
+        let is_placed = snapshot.commit(&self.database, &pages, size)?;
 
         // A backup copies the header of its source. If that says WAL, the host has to forget it.
         self.counter = Field::ChangeCounter

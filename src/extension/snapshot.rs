@@ -24,14 +24,14 @@ pub(super) struct Snapshot {
     pub(super) state: State,
     /// Pages of the database; 0 until page 1 was read.
     size: u32,
-    /// The page behind the last fetch, and that fetch's length. A scan doubles it each time.
+    /// The number of the page that follows the last fetch, and how many pages that fetched. A scan doubles the count each time.
     read_ahead: (u32, u32),
-    /// The last fetch and its first page, if the cache has moved on and does not take it.
+    /// The first page number and the pages of the last fetch, if the cache has refused them because it holds a newer state.
     fetched: (u32, Vec<Page>),
 }
 
 impl Snapshot {
-    /// Takes a state as the read mode demands; with `lock_wait` the newest one and the write lock.
+    /// Takes a snapshot that is as new as the read mode demands. With `lock_wait` it takes the write lock and the newest state.
     pub(super) fn take(database: &Database, lock_wait: Option<Wait>) -> Result<Self> {
         let deadline = database.deadline();
         let mut session = database.take_session(deadline)?;
@@ -67,14 +67,15 @@ impl Snapshot {
     /// Takes the write lock, if the database is still in this state.
     pub(super) fn lock(&mut self, database: &Database, wait: Wait) -> Result<()> {
         database.renew(&mut self.session)?;
-        let (known, mut newest) = (self.state, None);
+        let (known, mut granted) = (self.state, None);
         let mut learn = |source, update: &Update<'_>| {
-            let state = database.cache.lock().learn(&known, source, update);
-            newest = update.changed.is_some_and(<[_]>::is_empty).then_some(state);
+            // The answer may be late. Then the cache has changes of a later writer, which this transaction has not read.
+            let state = database.cache.lock().learn(&known, source, update).back_at(update);
+            granted = update.changed.is_some_and(<[_]>::is_empty).then_some(state);
         };
         self.session
             .lock(known.position, wait, &mut learn, database.deadline())?;
-        let Some(state) = newest else {
+        let Some(state) = granted else {
             self.unlock(database);
             return Err(Error::sql(
                 BUSY_SNAPSHOT,
@@ -128,6 +129,7 @@ impl Snapshot {
             .fetch(state.position, number, count, &mut take, database.deadline())
     }
 
+    /// Returns the number of pages of the database.
     pub(super) fn size(&mut self, database: &Database) -> Result<u32> {
         if self.size == 0 {
             let mut word = [0; 4];
@@ -139,7 +141,7 @@ impl Snapshot {
     }
 
     /// Commits pages, whose numbers rise, and moves on to the new state. Returns false if the commit is certain but its place in
-    /// the log is not, in which case the snapshot stays before it.
+    /// the log is not, in which case the snapshot stays before it. Without pages it only checks that the state is still the newest.
     pub(super) fn commit(&mut self, database: &Database, pages: &[(u32, &Page)], size: u32) -> Result<bool> {
         // A large commit gets a second for each 4 MiB on top of the limit for calls.
         let allowance = Duration::from_millis((pages.len() * PAGE_SIZE / (4 << 10)) as u64);
@@ -157,7 +159,12 @@ impl Snapshot {
             let (base, mut next) = (self.state, None);
             let mut learn =
                 |_, update: &Update<'_>| next = Some(database.cache.lock().learn_own(&base, update, pages, size));
-            match self.session.commit(pages, &mut learn, database.deadline() + allowance) {
+            let deadline = database.deadline() + allowance;
+            let committed = match pages {
+                [] => self.session.commit_nothing(base.position, deadline),
+                _ => self.session.commit(pages, &mut learn, deadline),
+            };
+            match committed {
                 Err(error)
                     if matches!(error.kind(), Kind::TransactionLost | Kind::Retry) && repeats.next().is_some() =>
                 {
@@ -169,7 +176,7 @@ impl Snapshot {
                 (self.state, self.size) = (state, size);
                 self.fetched.1.clear();
             }
-            return Ok(next.is_some());
+            return Ok(next.is_some() || pages.is_empty());
         }
     }
 

@@ -1,7 +1,8 @@
 //! Writes a node's answers to VERSION and FETCH (docs/reference/protocol.md, 5.8).
 
 use super::undo::{Current, Record};
-use super::{PAGE_SIZE, Position};
+use super::{Field, PAGE_SIZE, Position};
+use crate::limits::tunable;
 
 /// Pages in the answer to one FETCH.
 pub(crate) const MOST_FETCHED: u32 = 64;
@@ -39,10 +40,12 @@ impl Output<'_> {
 /// Describes the state `now` and its changes after the entry `since`, which is 0 if it is not known. Returns the answer's size.
 pub(crate) fn describe(record: &Record, since: u64, now: Position, current: Current, room: &mut [u8]) -> usize {
     let mut out = Output { room, size: 0 };
-    let changed = (since != 0).then(|| record.changed(since, MOST_LISTED)).flatten();
+    let changed = (since != 0)
+        .then(|| record.changed(since, tunable(MOST_LISTED)))
+        .flatten();
     let count = changed.as_ref().map_or(UNKNOWN, |numbers| numbers.len() as u64);
     let numbers = changed.unwrap_or_default();
-    let sent = if numbers.len() <= MOST_SENT { numbers.len() } else { 0 };
+    let sent = count_to_send(record, &numbers, now.index, current);
     out.words([
         now.lineage,
         now.index,
@@ -53,9 +56,24 @@ pub(crate) fn describe(record: &Record, since: u64, now: Position, current: Curr
     ]);
     out.words(numbers.iter().copied().map(u64::from));
     if sent > 0 {
-        out.pages(record, &numbers, now.index, current);
+        out.pages(record, &numbers[..sent], now.index, current);
     }
     out.size
+}
+
+/// Returns how many of the changed pages `numbers` come with the list. Pages that the database has lost by the entry `index` stay
+/// out: no change is listed when they return, so a client of 0.2 would keep them.
+fn count_to_send(record: &Record, numbers: &[u32], index: u64, current: Current) -> usize {
+    if numbers.len() > tunable(MOST_SENT) {
+        return 0;
+    }
+    // Only a change of page 1 changes the size.
+    if numbers.first() != Some(&1) {
+        return numbers.len();
+    }
+    let first = record.page_at(1, index).or_else(|| current(&[1])[0]);
+    let size = first.map_or(0, |page| Field::Size.get(page));
+    numbers.partition_point(|number| *number <= size)
 }
 
 /// Writes `count` pages from `first` on as they were after the entry `index`. Returns the answer's size.

@@ -25,10 +25,23 @@ pub(crate) type Page = [u8; PAGE_SIZE];
 /// The state of a database after an entry of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// The record of the node that has named this state. Other nodes recognize it by index and term.
+    /// The short id of the cluster whose log it is; 0 if the node knew none. It is not sent: a client learns it once for each
+    /// connection.
+    pub(crate) cluster: u64,
+    /// Identifies the undo record that the position came from, which belongs to one database on one node. Other members of the
+    /// cluster recognize the position by its index and term.
     pub(crate) lineage: u64,
     pub(crate) index: u64,
     pub(crate) term: u64,
+}
+
+impl Position {
+    /// Returns the lineage, index and term to send to a node of `cluster`. Another cluster's log may have another entry with the
+    /// same index and term. So it gets the term 0, which no log has.
+    pub(crate) fn words_for(&self, cluster: u64) -> [u64; 3] {
+        let term = if cluster == self.cluster { self.term } else { 0 };
+        [self.lineage, self.index, term]
+    }
 }
 
 /// Returns a page of zeros, or None if memory is short.

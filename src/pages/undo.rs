@@ -4,6 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use super::{Field, PAGE_SIZE, Page};
+use crate::limits::tunable;
 use crate::net::fork;
 
 /// Pages that one node keeps for all its databases together: 64 MiB.
@@ -14,8 +15,9 @@ pub(crate) type Current<'a, 'b> = &'b dyn Fn(&[u32]) -> Vec<Option<&'a Page>>;
 
 /// The changes of one database after the entry `oldest`.
 pub(crate) struct Record {
-    /// Names this record. Indexes of one lineage belong to one log.
+    /// A random number that identifies this record. All indexes of one lineage belong to the same log.
     pub(crate) lineage: u64,
+    /// The earliest entry whose state the record can reproduce.
     pub(crate) oldest: u64,
     /// The entry and the page of each change, in the order of the log.
     changes: VecDeque<(u64, u32)>,
@@ -33,13 +35,14 @@ impl Record {
         }
     }
 
-    /// The last entry that may have changed the database, up to `applied`.
+    /// Returns the last entry up to `applied` that may have changed the database.
     pub(crate) fn last_change(&self, applied: u64) -> u64 {
         let last = self.changes.iter().rev().find(|(index, _)| *index <= applied);
         last.map_or(self.oldest, |(index, _)| *index)
     }
 
-    /// The rising numbers of the pages that have changed after `since`; None if there were more than `most` changes.
+    /// Returns the sorted numbers of the pages that entries after `since` have overwritten or cut off, or None if there were more
+    /// than `most` changes. Pages that an entry has added are not listed.
     pub(crate) fn changed(&self, since: u64, most: usize) -> Option<Vec<u32>> {
         let first = self.changes.partition_point(|(index, _)| *index <= since);
         if self.changes.len() - first > most {
@@ -51,7 +54,7 @@ impl Record {
         Some(numbers)
     }
 
-    /// The content of a page after the entry `index`; None: it is the present one.
+    /// Returns the content of a page after the entry `index`, or None if the page has not changed since.
     pub(crate) fn page_at(&self, number: u32, index: u64) -> Option<&Page> {
         let contents = self.before.get(&number)?;
         let (_, page) = contents.get(contents.partition_point(|(changed, _)| *changed <= index))?;
@@ -70,7 +73,7 @@ impl Record {
     }
 }
 
-/// The records of one node.
+/// The undo records of all databases of one node.
 #[derive(Default)]
 pub(crate) struct Undo {
     /// By the names of the databases.
@@ -108,7 +111,8 @@ impl Undo {
         Some((name, record))
     }
 
-    /// Call it before the entry `index` writes these pages. `first` is the new page 1, if that is among them.
+    /// Saves the present content of the pages that the entry `index` is about to overwrite or cut off. `first` is the new page 1, if
+    /// that is among the `written` ones.
     pub(crate) fn keep(
         &mut self,
         database: &[u8],
@@ -137,15 +141,15 @@ impl Undo {
         }
         numbers.sort_unstable();
         numbers.dedup();
-        if numbers.len() > MOST_KEPT || self.add(database, index, &numbers, &current(&numbers)).is_none() {
+        if numbers.len() > tunable(MOST_KEPT) || self.add(database, index, &numbers, &current(&numbers)).is_none() {
             self.restart(database, index);
         }
     }
 
-    /// Returns None if memory is short.
+    /// Adds copies of `pages` to the record and drops the oldest copies beyond the limit. Returns None if memory is short.
     fn add(&mut self, database: &[u8], index: u64, numbers: &[u32], pages: &[Option<&Page>]) -> Option<()> {
         let mut unused = Vec::new();
-        for _ in MOST_KEPT..self.order.len() + numbers.len() {
+        for _ in tunable(MOST_KEPT)..self.order.len() + numbers.len() {
             let oldest = self.order.pop_front()?;
             unused.push(self.records.get_mut(&oldest)?.drop_oldest()?);
         }
@@ -164,7 +168,7 @@ impl Undo {
         Some(())
     }
 
-    /// Gives up all states before the entry `index`.
+    /// Empties the record, so that it begins after the entry `index`.
     fn restart(&mut self, database: &[u8], index: u64) {
         if let Some((name, record)) = self.remove(database) {
             self.records.insert(name, Record::new(record.lineage, index));

@@ -195,6 +195,7 @@ fn update<'a>(from: &mut Cursor<'a>) -> Result<Update<'a>, Malformed> {
         lineage: from.u64("lineage")?,
         index: from.u64("index")?,
         term: from.u64("term")?,
+        ..Position::default()
     };
     let last_change = from.u64("last change")?;
     let (count, sent) = (from.u64("number of changed pages")?, from.u64("number of pages")?);

@@ -23,6 +23,11 @@ impl ClusterId {
         Self((half(0) << 64 | half(1)).max(1))
     }
 
+    /// Returns 64 of the id's random bits, never 0.
+    pub(super) fn short(self) -> u64 {
+        (self.0 as u64).max(1)
+    }
+
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let number = u128::from_str_radix(text, 16).ok().filter(|_| is_hex);

@@ -43,6 +43,8 @@ pub(crate) struct Conn {
     requests_sent: u64,
     /// The index in the node's last answer with a version; 0: there was none.
     version: u64,
+    /// The last result of `cluster`; None until the node was asked.
+    cluster: Option<u64>,
 }
 
 /// Whom a connection leads to as the leader, and who can tell whether it still is.
@@ -127,6 +129,7 @@ impl Conn {
             requests_queued: 0,
             requests_sent: 0,
             version: 0,
+            cluster: None,
         }
     }
 
@@ -175,10 +178,23 @@ impl Conn {
         let name = Request::Leader.name();
         self.make_room_for(&Request::Leader)?;
         Profile::encode_request(&mut self.out);
+        self.requests_queued += 1;
         if !self.took_shortcut() {
             self.flush(name, deadline)?;
         }
         self.answer(name, deadline)
+    }
+
+    /// Returns the short id of the node's cluster, or 0 if the node knows none. Asks the node once, and again while it knows none
+    /// although the caller has `expected` one: a member learns the id some time after its start.
+    pub(crate) fn cluster(&mut self, expected: u64, deadline: Instant) -> Result<u64, Broken> {
+        if let Some(cluster) = self.cluster.filter(|cluster| *cluster != 0 || expected == 0) {
+            return Ok(cluster);
+        }
+        self.ask_for_profile(deadline)?;
+        let profile = Profile::decode(self.last_body()).map_err(|fault| garbled("LEADER", &fault))?;
+        let identity = profile.and_then(|profile| cluster_id::Identity::parse(&profile.identity));
+        Ok(*self.cluster.insert(identity.map_or(0, |it| it.id.short())))
     }
 
     /// The body of the answer that was just received.
