@@ -16,8 +16,15 @@ const LEFT_OUT: [&str; 3] = [".git", "build", "target"];
 /// Names a finished libdqlitepy.a. Inside this repository .cargo/config.toml sets it.
 const STATIC_LIBRARY: &str = "DQLITEPY_STATIC_LIBRARY";
 
+/// Leaves fixes out of the library, for the tests of those fixes.
+const WITHOUT: &str = "DQLITEPY_WITHOUT";
+
 fn main() -> Result<()> {
     println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rerun-if-env-changed={WITHOUT}");
+    if env::var_os(WITHOUT).is_some_and(|fixes| !fixes.is_empty()) {
+        return Err(format!("a program must have all fixes of the engine. What to do: unset {WITHOUT}").into());
+    }
     println!("cargo::rerun-if-env-changed={STATIC_LIBRARY}");
     if let Some(archive) = env::var_os(STATIC_LIBRARY).filter(|path| !path.is_empty()) {
         return link_finished(Path::new(&archive));
