@@ -4,7 +4,7 @@ import fcntl
 import re
 import time
 from collections import Counter
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from pathlib import Path
 
 import pytest
@@ -14,6 +14,8 @@ from .paths import ROOT
 DURATIONS = Path(__file__).with_name("durations.txt")
 SHORTEST_LISTED = 3.0
 UNKNOWN_LONG = 120.0  # the estimate for a long test that is not listed
+# scripts/test sets them for each build of scripts/build-released.
+RELEASED_BUILD = re.compile("CLUSTER_EARLIER_LIBRARY|DQLITEPY_EARLIER_PROGRAM|DQLITEPY_OLD_PROGRAM")
 BEGAN = time.monotonic()
 measured: dict[str, float] = {}
 
@@ -21,6 +23,7 @@ measured: dict[str, float] = {}
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("libdqlitepy")
     group.addoption("--patches", choices=["only", "without"], help="the tests that the engine's fixes name, or all others")
+    group.addoption("--mixed-versions", choices=["only", "without"], help="the tests that need a released build, or all others")
     group.addoption("--budget", type=float, metavar="SECONDS", help="skip the tests that would end later; shortest first")
     group.addoption("--write-durations", action="store_true", help=f"update {DURATIONS.name} from this run")
 
@@ -56,6 +59,17 @@ def is_test_of_a_fix(item: pytest.Item, named: set[str]) -> bool:
     return function_of(item.nodeid) in named or item.nodeid.partition("::")[0] in named
 
 
+def needs_released_build(item: pytest.Item) -> bool:
+    """Such a test names its variable in the reason for which it would be skipped."""
+    return any(RELEASED_BUILD.search(mark.kwargs.get("reason", "")) for mark in item.iter_markers("skipif"))
+
+
+def choose(config: pytest.Config, items: list[pytest.Item], choice: str, is_meant: Callable[[pytest.Item], bool]) -> None:
+    left_out = {item for item in items if is_meant(item) != (choice == "only")}
+    config.hook.pytest_deselected(items=list(left_out))
+    items[:] = [item for item in items if item not in left_out]
+
+
 def group_of(item: pytest.Item) -> str:
     """Tests that share a module's cluster stay together, so that it is started once."""
     if named := item.get_closest_marker("xdist_group"):
@@ -69,9 +83,9 @@ def group_of(item: pytest.Item) -> str:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
     if choice := config.getoption("patches"):
         named = tests_of_fixes()
-        left_out = {item for item in items if is_test_of_a_fix(item, named) != (choice == "only")}
-        config.hook.pytest_deselected(items=list(left_out))
-        items[:] = [item for item in items if item not in left_out]
+        choose(config, items, choice, lambda item: is_test_of_a_fix(item, named))
+    if choice := config.getoption("mixed_versions"):
+        choose(config, items, choice, needs_released_build)
     is_worker = hasattr(config, "workerinput")
     groups = {item: group_of(item) for item in items}
     for item, group in groups.items():
