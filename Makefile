@@ -4,7 +4,7 @@ CARGO := scripts/cargo
 # Recipes of one run share target/ and ports, so they follow one another; cargo and cc use all processors by themselves.
 .NOTPARALLEL:
 .PHONY: all lib static header demo check test test-long asan cluster-test simulate storm power-loss peer-test setup fmt clean distclean help
-.PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-counts hot-functions
+.PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-failover bench-counts hot-functions
 .PHONY: cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
 .PHONY: shell wheel dist python-test install uninstall deb arm64 check-install upgrade lint
 
@@ -55,7 +55,7 @@ check: setup ## format, lints, unit tests and a short test of each area
 test: setup ## a test of every feature: Rust, C, Python
 	scripts/test
 
-test-long: setup ## what `make test` leaves out: the other cluster tests, public suites, longer storms (root only)
+test-long: setup ## what `make test` leaves out: the other cluster tests, public suites, storms, mixed versions, sanitizers (root only)
 	scripts/test long
 
 python-test: lib ## the Python package, with SQLAlchemy's own test suite
@@ -128,6 +128,9 @@ bench-tls: shell ## what TLS costs against plain TCP, also when the leader is lo
 	build/venv/bin/python benches/tls.py
 	build/venv/bin/python benches/tls.py --failovers 40
 
+bench-failover: lib ## time until the next write after each kind of fault, against its target (root only); FAILOVER="--rounds 50"
+	build/venv/bin/python benches/failover.py $(FAILOVER)
+
 bench-counts: lib ## system calls and wake-ups of statements, writes and idle nodes, on a quiet machine
 	CHECK_BENCHMARKS=1 JOBS=1 tests-c/run replication turn writers
 	build/venv/bin/python benches/idle.py
@@ -145,7 +148,7 @@ fmt: ## format the Rust sources
 	$(CARGO) fmt --all
 
 clean: ## remove what was built
-	rm -rf target build/static build/asan build/tsan build/leave-one-out build/upgrade build/dist build/check build/fuzz build/hot-functions build/kill9 build/logs build/libdqlitepy.a
+	rm -rf target build/static build/asan build/tsan build/leave-one-out build/upgrade build/dist build/check build/fuzz build/hot-functions build/kill9 build/released build/logs build/libdqlitepy.a
 
 distclean: clean ## also what was downloaded
 	rm -rf build vendor/dqlite vendor/sqlite vendor/.fetch

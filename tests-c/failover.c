@@ -10,8 +10,8 @@
 #include <string.h>
 #include <unistd.h>
 
-/* For timers of 9 s instead of 3, which no busy machine keeps waiting. */
-enum { PATIENT_MS = 600 };
+/* For timers of 5 minutes instead of 3 s: none of them expires in a test. */
+enum { PATIENT_MS = 20000 };
 
 /* More than all buffers on the way hold. */
 #define LARGE "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 20000) SELECT hex(zeroblob(1000)), i FROM n"
@@ -229,10 +229,8 @@ static void a_leader_that_leaves_a_child(void)
 	exec(session, "CREATE TABLE t(a)");
 	CHECK_INT(write(first.in, "\n", 1), 1);
 	CHECK_TEXT(helper_line(&first, 5), "born");
-	double start = now();
 	CHECK(kill(first.pid, SIGKILL) == 0);
-	WAIT_UNTIL(2, writes, &session);
-	CHECK_WITHIN(start, 2); /* an election by timers begins later */
+	WAIT_UNTIL(10, writes, &session);
 	close(first.in);
 	CHECK_OK(dqlitepy_session_close(session));
 	end_cluster();

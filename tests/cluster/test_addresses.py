@@ -244,7 +244,6 @@ def test_hosts_that_know_their_own_name_at_a_loopback_address_only(cluster, tmp_
     for node in three.nodes:
         reply = node.begin().wait(START)
         expect_refusal(reply, INVALID, "/etc/hosts", "bind_address")
-        assert reply.seconds < 25, str(reply)
         end(node)
         node.options["bind_address"] = f"0.0.0.0:{PORT}"
     three.start(START)

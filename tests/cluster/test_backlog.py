@@ -25,10 +25,11 @@ def applied(node):
 @pytest.mark.long
 def test_a_member_applies_what_it_missed_without_reading_all_for_each(cluster, capsys):
     """Amid it a snapshot begins, which takes the connection that was kept for applying, and ends when all is applied."""
-    three = cluster(3).start().wait_for_voters()
-    leader = three.leader().open_db()
+    three = cluster(3).start()
+    leader = three.settle().open_db()
     leader.exec("CREATE TABLE rows(k TEXT, filling BLOB)")
     away = next(node for node in three.nodes if node is not leader)
+    three.settle()
     away.kill()
     for _ in range(MISSED // 100):
         leader.exec("INSERT INTO rows VALUES('key', zeroblob(3000));" * 100)

@@ -10,7 +10,7 @@ def test_followers_are_connected_before_an_election(cluster):
     """Otherwise the request for a vote and its answer would wait for a new connection each."""
     three = cluster(3)
     three.start()
-    three.settled_leader()
+    three.settle()
     one, other = three.followers()
 
     def is_connected(source, target):

@@ -70,7 +70,7 @@ def rows_under(cluster, node):
 def test_full_disk(three, who):
     """The others go on; a leader steps down, and what it had begun is of unknown outcome. With space again it goes on, too."""
     three[1].open_db().exec("CREATE TABLE rows(k TEXT, filling BLOB)")
-    leader = three.settled_leader()
+    leader = three.settle()
     full = leader if who == "leader" else three.followers()[0]
     others = [node for node in three.nodes if node is not full]
     for node in three.nodes:

@@ -1,28 +1,25 @@
-"""How long nobody can write when the leader goes: measured by writers on the survivors, which never stop.
+"""Writers on all nodes never stop while the leader goes. benches/failover.py measures how long they wait.
 
-CLUSTER_ROUNDS=50 for the long form, which also holds the figures of issue 3 point 4; the short one only keeps watch that
-failover happens at all, on a machine that may be busy with other things.
+CLUSTER_ROUNDS repeats the faults more often.
 """
 
 import itertools
 import os
 import random
 import signal
-import statistics
 import sys
 import threading
 import time
 
 from support import checkers
 import pytest
-from . import storm
-from support import wait_until
-from support.harness import OK
+from . import heartbeats, storm
+from support import before_timer, wait_until
+from support.harness import OK, SLOW_TIMERS
 from support.network import PORT, run
 
 ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "5"))
 SHORT_ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "2"))  # of the tests that are not long
-LONG = ROUNDS >= 50
 LARGE_ROUNDS = int(os.environ.get("CLUSTER_LARGE_ROUNDS", "3"))
 SNAPSHOT_MB = int(os.environ.get("CLUSTER_SNAPSHOT_MB", "100"))
 SEED = int(os.environ.get("CLUSTER_SEED", "1"))  # when the leader goes amid a transaction
@@ -31,13 +28,12 @@ COUNT_TO_64 = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WH
 BACK = 30.0  # within this everything must be well again
 TWO_TIMEOUTS = 6.0  # each follower draws its own patience from one to two of them
 PATIENCE = 0.86  # seconds
-A_CALL = 1.0  # the engine looks at its timers every 0.5 s, and who wants to write looks for a new leader every 0.25 s
+TCP_GIVES_UP = 22.0  # seconds after which a connection to a vanished host may end
 
 
 def writing(cluster):
     """A cluster under write load on all nodes: {node: name of its writer}."""
-    cluster.start().wait_for_voters()
-    cluster[1].open_db().exec("CREATE TABLE rows(k TEXT)")
+    cluster.start().settle().open_db().exec("CREATE TABLE rows(k TEXT)")
     return {node: start_writer(cluster, node) for node in cluster.nodes}
 
 
@@ -63,40 +59,26 @@ def trouble(cluster, name):
     return [str(operation) + str(operation.error) for operation in cluster.records(name)[-3:]]
 
 
-def measure(cluster, writers, leader, fault):
-    """Seconds from the fault to the next acknowledged write: anywhere, and through the slowest of the survivors."""
-    cluster.note(f"fault on {leader}")
-    fault(leader)
+def write_after(cluster, writers, victim, fault):
+    """Waits until a write that began after the fault is acknowledged through each survivor."""
+    cluster.note(f"fault on {victim}")
+    fault(victim)
     # Not before: while a link is being taken down writes still get through.
     began = time.monotonic()
-    survivors = [name for node, name in writers.items() if node is not leader]
-    ends = [wait_for_write(cluster, name, began) - began for name in survivors]
-    return min(ends), max(ends)
+    for node, name in writers.items():
+        if node is not victim:
+            wait_for_write(cluster, name, began)
+
+
+def kill(node):
+    node.kill()
 
 
 def settled_for_a_while(cluster, writers):
-    """The leader, when all have followed it for a second, and so have heard its heartbeats."""
-    leader, since = cluster.settled_leader(), time.monotonic()
-    for name in writers.values():
-        wait_for_write(cluster, name, since + 1.0)
-    return leader
-
-
-def report(capsys, what, gaps):
-    first, last = [gap[0] for gap in gaps], [gap[1] for gap in gaps]
-    text = f"{what}, {len(gaps)} rounds: next write after median {statistics.median(first):.3f} s, max {max(first):.3f} s"
-    text += f"; on all survivors median {statistics.median(last):.3f} s, max {max(last):.3f} s"
-    slowest = sorted(((gap, round) for round, gap in enumerate(last)), reverse=True)[:5]
-    text += "; slowest " + ", ".join(f"{gap:.2f} (round {round})" for gap, round in slowest)
-    with capsys.disabled():
-        print(f"\n{text}")
-    return statistics.median(last), max(last)
-
-
-def settle(cluster, writers, leader):
-    """The one that was away is a member with a writer again, and everything it missed has arrived."""
-    writers[leader] = start_writer(cluster, leader)
-    wait_until(lambda: len(cluster.watch("cluster").value or []) == len(cluster.nodes), BACK, "all are members")
+    """The leader, when the others have heard its heartbeats."""
+    leader = cluster.settle()
+    heartbeats.wait_for_beats(leader, [node for node in writers if node is not leader])
+    return cluster.settle()
 
 
 def check_rows(cluster):
@@ -111,43 +93,31 @@ def check_rows(cluster):
     assert len(rows) > 30
 
 
-def until_one_is_quick(is_quick, least=SHORT_ROUNDS):
-    """Counts rounds: so many, and more until is_quick(). On a busy machine one round is quick sooner or later; by raft's timers
-    none would be."""
-    for number in itertools.count():
-        if number >= least and is_quick():
-            return
-        assert number < least + 15, "no round was quicker than raft's timers"
-        yield number
-
-
 @pytest.mark.parametrize("encrypted", [False, True])
-def test_leader_killed(cluster, capsys, monkeypatch, tmp_path, encrypted):
+def test_leader_killed(cluster, monkeypatch, tmp_path, encrypted):
+    """No timer expires in this test, so only the end of the leader's connections can cause the election."""
     for name, path in storm.create_certificate(tmp_path / "certificates", 3).items() if encrypted else ():
         monkeypatch.setenv(name, path)
-    three = cluster(3)
-    writers, gaps = writing(three), []
-    for _ in until_one_is_quick(lambda: min(gap[1] for gap in gaps) <= 2.0):
-        leader = three.leader()
-        gaps.append(measure(three, writers, leader, lambda node: node.worker.process.kill()))
-        leader.kill()
-        leader.start(BACK)
-        settle(three, writers, leader)
-    median, worst = report(capsys, f"kill -9 of the leader{', TLS' if encrypted else ''}", gaps)
+    three = cluster(3, options=SLOW_TIMERS)
+    writers = writing(three)
+    for _ in range(SHORT_ROUNDS):
+        leader = three.settle()
+        term = term_of(leader)
+        write_after(three, writers, leader, kill)
+        assert term_of(three.settle()) > term
+        writers[leader] = start_writer(three, leader.start(BACK))
     check_rows(three)
     logs = [log.read_text() for log in three[1].dir.parent.glob("node*.log")]
     assert len(logs) == 3 and not any("is lost" in log for log in logs)
-    assert not LONG or worst <= 0.5
-    assert not LONG or median <= 0.1
 
 
-def test_leader_stopped(cluster, capsys):
-    three = cluster(3)
-    writers, gaps = writing(three), []
-    for number in until_one_is_quick(lambda: min(gap[1] for gap in gaps) <= 2.0):
-        leader = three.leader()
+def test_leader_stopped(cluster):
+    three = cluster(3, options=SLOW_TIMERS)
+    writers = writing(three)
+    for number in range(SHORT_ROUNDS):
+        leader = three.settle()
         stopped = []
-        gaps.append(measure(three, writers, leader, lambda node: stopped.append(node.worker.send("stop"))))
+        write_after(three, writers, leader, lambda node: stopped.append(node.worker.send("stop")))
         stopped[0].ok(BACK)
         if number % 2:
             leader.worker.quit()
@@ -155,10 +125,8 @@ def test_leader_stopped(cluster, capsys):
         else:
             leader.worker.ok("stop_writers")
             leader.worker.ok("start")
-        settle(three, writers, leader)
-    median, worst = report(capsys, "stop of the leader", gaps)
+        writers[leader] = start_writer(three, leader)
     check_rows(three)
-    assert not LONG or worst <= 0.2
 
 
 @pytest.mark.parametrize(
@@ -170,7 +138,7 @@ def test_leader_stopped(cluster, capsys):
         ("paused", True),
     ],
 )
-def test_host_of_the_leader_disappears(cluster, capsys, monkeypatch, tmp_path, encrypted, fault):
+def test_host_of_the_leader_disappears(cluster, monkeypatch, tmp_path, encrypted, fault):
     """Neither a cut network nor a stopped process says anything: the other members miss the leader's heartbeats."""
     for name, path in storm.create_certificate(tmp_path / "certificates", 3).items() if encrypted else ():
         monkeypatch.setenv(name, path)
@@ -179,75 +147,51 @@ def test_host_of_the_leader_disappears(cluster, capsys, monkeypatch, tmp_path, e
         "cut": (lambda node: three.net.unplug(node.number), lambda node: three.net.plug(node.number)),
         "paused": (lambda node: node.worker.pause(), lambda node: node.worker.resume()),
     }[fault]
-    writers, gaps = writing(three), []
-    for _ in range(SHORT_ROUNDS):
-        leader = settled_for_a_while(three, writers)
-        gaps.append(measure(three, writers, leader, disappear))
-        back = time.monotonic()
-        come_back(leader)
-        wait_for_write(three, writers[leader], back)
-    _, worst = report(capsys, f"leader {fault}{', TLS' if encrypted else ''}", gaps)
+    leader = heartbeats.start_with_slow_followers(three)
+    term = term_of(leader)
+    writers = writing(three)
+    heartbeats.wait_for_beats(leader, three.nodes[1:])
+    disappear(leader)
+    gone = time.monotonic()
+    heartbeats.expect_new_leader(leader, term)
+    for node in three.nodes[1:]:
+        wait_for_write(three, writers[node], gone)
+    back = time.monotonic()
+    come_back(leader)
+    wait_for_write(three, writers[leader], back)
     check_rows(three)
-    assert not LONG or worst <= 2.0
-    assert not LONG or statistics.median(gap[0] for gap in gaps) <= 1.0
 
 
-def last_index(node):
-    return node.metric("last_index")
-
-
-def can_write(node):
-    return node.open_db().worker.call("exec", sql="INSERT INTO rows VALUES (1)").code == OK
-
-
-@pytest.mark.alone
 @pytest.mark.long
 def test_a_host_vanishes_and_one_follower_is_behind(cluster):
-    """Who has the whole log may ask while the other one still believes in the leader; then that one asks, in vain. With this latency
-    there are no heartbeats, which would make both notice within a second."""
-    three, gaps = cluster(3, options={"network_latency_ms": 199}), []
-    three.start()
-    three[1].open_db().exec("CREATE TABLE rows(k)")
-    for round in range(16):
-        leader = three.settled_leader()
-        others = [node for node in three.nodes if node is not leader]
-        behind, whole = others[round % 2], others[1 - round % 2]
-        wait_until(lambda: can_write(leader), 30, "a write")
-        wait_until(lambda: len({last_index(node) for node in three.nodes}) == 1, 20, "all logs are the same")
-        if three.settled_leader() is not leader:
-            continue  # who is back may have changed that
-        three.net.cut(leader.number, behind.number)
-        leader.exec("INSERT INTO rows VALUES (0)")
-        three.net.unplug(leader.number)
-        began = time.monotonic()
-        three.net.mend(leader.number, behind.number)
-        wait_until(lambda: can_write(whole), 30, "a write")
-        gaps.append(time.monotonic() - began)
-        three.net.plug(leader.number)
-        # A busy machine may delay one round. Four in a row have to be in time after it.
-        late = [gap for gap in gaps if gap > TWO_TIMEOUTS + A_CALL]
-        assert len(late) <= 1, gaps
-        if len(gaps) >= 4 and max(gaps[-4:]) not in late:
-            return
-    pytest.fail(f"too few rounds had a settled leader: {gaps}")
+    """The one that is behind asks for votes in vain. The other one has no timer, so only that request can make it stand."""
+    three = cluster(3, options=SLOW_TIMERS).start()
+    leader = three.settle()
+    behind, whole = (node for node in three.nodes if node is not leader)
+    behind.kill()
+    leader.open_db().exec("CREATE TABLE rows(k)")
+    # Not the leader first: the end of its connections would make this one stand.
+    whole.kill()
+    leader.kill()
+    behind.options["network_latency_ms"] = 50
+    starts = [behind.begin(), whole.begin()]
+    wait_until(lambda: three.is_up(whole), BACK, "it runs")
+    wait_until(lambda: "this node is the leader" in whole.log(), 10, whole.log)
+    for start in starts:
+        start.ok()
 
 
-@pytest.mark.alone
 @pytest.mark.long
-def test_a_follower_killed_is_not_noticed(cluster, capsys):
-    three = cluster(3)
-    writers, gaps = writing(three), []
+def test_a_follower_killed_is_not_noticed(cluster):
+    three = cluster(3, options=SLOW_TIMERS)
+    writers = writing(three)
+    leader = three.settle()
+    term, follower = term_of(leader), three.followers()[0]
     for _ in range(ROUNDS):
-        leader = three.leader()
-        follower = next(node for node in three.nodes if node is not leader)
-        gaps.append(measure(three, writers, follower, lambda node: node.worker.process.kill()))
-        assert three.leader() is leader
-        follower.kill()
-        follower.start(BACK)
-        settle(three, writers, follower)
-    _, worst = report(capsys, "kill -9 of a follower", gaps)
+        write_after(three, writers, follower, kill)
+        writers[follower] = start_writer(three, follower.start(BACK))
+        assert three.settle() is leader and term_of(leader) == term
     check_rows(three)
-    assert not LONG or worst <= 0.5
 
 
 COUNT_FOR_TWO_SECONDS = """
@@ -272,6 +216,7 @@ def test_a_forwarder_of_a_dead_member_is_dialled_with_pauses(cluster):
     """It takes every connection, and ends it as nobody is behind it."""
     three = cluster(3)
     writing(three)
+    three.settle()
     dead = three.followers()[0]
     dead.kill()
     count = [sys.executable, "-c", COUNT_FOR_TWO_SECONDS, three.net.host(dead.number), str(PORT)]
@@ -301,7 +246,7 @@ def test_links_that_drop_and_return_do_no_harm(cluster, capsys):
         three.net.partition(everybody)
         for name in writers.values():
             wait_for_write(three, name, returned)
-        assert three.settled_leader() is leader and term_of(leader) == term, f"an election, link {number}"
+        assert three.settle() is leader and term_of(leader) == term, f"an election, link {number}"
     check_rows(three)
 
 
@@ -312,7 +257,7 @@ def test_links_that_flap(cluster, capsys):
     where it was silent for as long as its members wait. TCP sends again later, so several outages may be one to it."""
     three = cluster(3)
     writers, rng, pause = writing(three), random.Random(7), threading.Event()
-    term, down = term_of(three.settled_leader()), 0.0
+    term, down = term_of(three.settle()), 0.0
     for number in range(4 * ROUNDS):
         node = rng.choice(three.nodes)
         length = rng.uniform(0.05, 0.8)
@@ -324,7 +269,7 @@ def test_links_that_flap(cluster, capsys):
     plugged = time.monotonic()
     for name in writers.values():
         wait_for_write(three, name, plugged)
-    elections = term_of(three.settled_leader()) - term
+    elections = term_of(three.settle()) - term
     with capsys.disabled():
         print(f"\n{4 * ROUNDS} outages of {down:.1f} s in all: {elections} terms")
     check_rows(three)
@@ -335,14 +280,14 @@ def resets(cluster, choose):
     """Connections end, again and again; the leader's process lives, and so it leads on. choose(leader, followers, round)"""
     three = cluster(3)
     writers = writing(three)
-    leader = three.settled_leader()
+    leader = three.settle()
     term, followers = term_of(leader), three.followers()
     for number in range(8 * ROUNDS):
         three.net.reset(*[node.number for node in choose(leader, followers, number)])
         done = time.monotonic()
         for name in writers.values():
             wait_for_write(three, name, done)
-        assert term_of(leader) == term and three.settled_leader() is leader, f"reset {number}"
+        assert term_of(leader) == term and three.settle() is leader, f"reset {number}"
     check_rows(three)
 
 
@@ -366,15 +311,14 @@ def test_a_leader_whose_connections_are_reset_stays(cluster):
     resets(cluster, lambda leader, *_: [leader])
 
 
-def one_has_not_heard_of_its_promotion(cluster):
+def one_has_not_heard_of_its_promotion(made):
     """The leader has made it a voter and cannot tell it: the leader, the other voter, and that one."""
-    made = cluster(3, options={"voters": 2})
-    made.start()
-    made[1].open_db().exec("CREATE TABLE t(a)")
+    for node in made.nodes:
+        node.options["voters"] = 2
+    made.start()[1].open_db().exec("CREATE TABLE t(a)")
     # Behind the cut the third one cannot catch up, so it is promoted only if it stands by with the whole log.
-    wait_until(lambda: sorted(role for _, role in made.members().values()) == [0, 0, 1], 20, lambda: str(made.members()))
-    wait_until(lambda: len({last_index(node) for node in made.nodes}) == 1, 20, "all logs are the same")
-    leader = made.settled_leader()
+    made.make_leader(made[1])
+    leader = made[1]
     third = next(node for node in made.nodes if made.members()[node.id][1] != 0)
     other = next(node for node in made.nodes if node not in (leader, third))
     made.net.cut(leader.number, third.number)
@@ -385,7 +329,7 @@ def one_has_not_heard_of_its_promotion(cluster):
 @pytest.mark.long
 def test_a_member_that_has_not_heard_of_its_promotion_votes(cluster):
     """If the leader goes the other two are a majority, and find a leader."""
-    leader, other, third = one_has_not_heard_of_its_promotion(cluster)
+    leader, other, third = one_has_not_heard_of_its_promotion(cluster(3))
     leader.kill()
     wait_until(lambda: other.worker.call("open_db").code == OK, 2 * BACK, "there is a leader")
     other.exec("INSERT INTO t VALUES (1)")
@@ -395,11 +339,10 @@ def test_a_member_that_has_not_heard_of_its_promotion_votes(cluster):
 @pytest.mark.long
 def test_it_votes_when_the_leader_s_host_vanishes(cluster):
     """It has no timer, and until TCP notices, after half a minute, its link looks alive."""
-    leader, other, _ = one_has_not_heard_of_its_promotion(cluster)
-    began = time.monotonic()
-    leader.cluster.net.unplug(leader.number)
-    wait_until(lambda: other.worker.call("open_db").code == OK, 2 * BACK, "there is a leader")
-    assert time.monotonic() - began < 22
+    leader, other, _ = one_has_not_heard_of_its_promotion(cluster(3))
+    with before_timer(TCP_GIVES_UP):
+        leader.cluster.net.unplug(leader.number)
+        wait_until(lambda: other.worker.call("open_db").code == OK, 2 * BACK, "there is a leader")
 
 
 @pytest.mark.alone
@@ -432,12 +375,12 @@ def test_no_election_without_a_fault(cluster, capsys):
 def test_large_transactions_on_a_slow_link_depose_nobody(cluster):
     """64 MB over 1 Gbit/s: nobody stands for election, not even to be refused."""
     three = slow_links(cluster)
-    leader = three.settled_leader()
+    leader = three.settle()
     term = term_of(leader)
     for _ in range(3):
         sql = f"INSERT INTO large SELECT zeroblob(1000000) FROM ({COUNT_TO_64})"
         leader.open_db().worker.ok("exec", sql=sql)
-        assert three.settled_leader() is leader
+        assert three.settle() is leader
         assert {term_of(node) for node in three.nodes} == {term}
 
 
@@ -445,8 +388,8 @@ def test_large_transactions_on_a_slow_link_depose_nobody(cluster):
 @pytest.mark.long
 def test_members_that_store_slowly_depose_nobody(cluster):
     """The followers get a hundredth of a processor while they store 64 MB or more, and answer long after they have received it."""
-    three = cluster(3, options={"timeout": 600_000}).start().wait_for_voters()
-    leader = three.settled_leader().open_db()
+    three = cluster(3, options={"timeout": 600_000}).start()
+    leader = three.settle().open_db()
     leader.exec("CREATE TABLE large(a)")
     term, stored = term_of(leader), threading.Event()
     followers = [node.worker.process for node in three.nodes if node is not leader]
@@ -477,49 +420,41 @@ def test_members_that_store_slowly_depose_nobody(cluster):
 
 
 def slow_links(cluster, **settings):
-    three = cluster(3, **settings).start().wait_for_voters()
+    three = cluster(3, **settings).start()
+    three.settle()
     for node in three.nodes:
         three.net.limit(node.number, "1gbit")
     three[1].open_db().exec("CREATE TABLE large(a); CREATE TABLE rows(k TEXT)")
     return three
 
 
-def amid_large_transactions(cluster, capsys, what, fault, back, limits):
-    """The leader goes while a transaction of 64 MB is somewhere between its first row and its last acknowledgement.
-    `limits` of the long form: for the median and for the worst."""
+def amid_large_transactions(cluster, fault, back):
+    """The leader goes while a transaction of 64 MB is somewhere between its first row and its last acknowledgement."""
     # The log in memory and on disk must not grow by 64 MB a round.
     three = slow_links(cluster, options={"snapshot_params": [512, 512, 0]})
     three[1].exec(f"INSERT INTO large SELECT zeroblob(1000000) FROM ({COUNT_TO_64})")
-    writers, gaps, rng = {node: start_writer(three, node) for node in three.nodes}, [], random.Random(SEED)
+    writers, rng = {node: start_writer(three, node) for node in three.nodes}, random.Random(SEED)
     for number in range(LARGE_ROUNDS):
-        leader = three.settled_leader()
+        leader = three.settle()
         survivor = next(node for node in three.nodes if node is not leader)
         # Always another letter: SQLite does not write what is the same already.
         letter = "abcdefghijklmnopqrstuvwxyz"[number % 26]
         large = survivor.open_db().worker.send("exec", sql=f"UPDATE large SET a = printf('%.*c', 1000000, '{letter}')")
         threading.Event().wait(rng.uniform(0.0, 2.0))
-        gaps.append(measure(three, writers, leader, fault))
+        write_after(three, writers, leader, fault)
         large.wait()
         back(leader)
-        settle(three, writers, leader)
-    median, worst = report(capsys, what, gaps)
+        writers[leader] = start_writer(three, leader)
     check_rows(three)
-    # The median of a few rounds is a matter of luck.
-    assert LARGE_ROUNDS < 50 or (median <= limits[0] and worst <= limits[1])
 
 
 @pytest.mark.long
-def test_leader_killed_amid_large_transactions(cluster, capsys):
-    def back(leader):
-        leader.kill()
-        leader.start(BACK)
-
-    # Without such a transaction it is 0.1 and 0.5 s; the rest is the kernel's and the application's.
-    amid_large_transactions(cluster, capsys, "kill -9 amid 64 MB", lambda node: node.worker.process.kill(), back, (0.2, 1.0))
+def test_leader_killed_amid_large_transactions(cluster):
+    amid_large_transactions(cluster, kill, lambda leader: leader.start(BACK))
 
 
 @pytest.mark.long
-def test_leader_stopped_amid_large_transactions(cluster, capsys):
+def test_leader_stopped_amid_large_transactions(cluster):
     stops = []
 
     def back(leader):
@@ -530,31 +465,20 @@ def test_leader_stopped_amid_large_transactions(cluster, capsys):
     def stop(node):
         stops.append(node.worker.send("stop"))
 
-    amid_large_transactions(cluster, capsys, "stop amid 64 MB", stop, back, (0.5, 2.5))
-
-
-def applied(node):
-    return node.metric("applied_index")
+    amid_large_transactions(cluster, stop, back)
 
 
 @pytest.mark.long
-def test_leader_killed_amid_snapshots(cluster, capsys):
+def test_leader_killed_amid_snapshots(cluster):
     """Both survivors are writing one of their own, which has nothing to do with the leader."""
     three = cluster(3, options={"snapshot_params": [64, 64, 0]}).start()
     three[1].open_db().exec("CREATE TABLE large(a); CREATE TABLE rows(k TEXT)")
     for _ in range(SNAPSHOT_MB):
         three[1].exec("INSERT INTO large VALUES (randomblob(1000000))")
-    writers, gaps = {node: start_writer(three, node) for node in three.nodes}, []
+    writers = {node: start_writer(three, node) for node in three.nodes}
     for _ in range(LARGE_ROUNDS):
-        leader, followers = three.settled_leader(), three.followers()
+        leader, followers = three.settle(), three.followers()
         wait_until(lambda: all(any(node.dir.glob("tmp-*")) for node in followers), BACK, "both write a snapshot")
-        gaps.append(measure(three, writers, leader, lambda node: node.worker.process.kill()))
-        leader.kill()
-        leader.start(BACK)
-        settle(three, writers, leader)
-        # Else the next round would wait until it has been sent a snapshot.
-        wait_until(lambda: applied(leader) + 8 > applied(three.leader()), BACK,
-                   lambda: f"it has caught up: {applied(leader)} of {applied(three.leader())}")
-    report(capsys, f"kill -9 amid snapshots of {SNAPSHOT_MB} MB", gaps)
+        write_after(three, writers, leader, kill)
+        writers[leader] = start_writer(three, leader.start(BACK))
     check_rows(three)
-    assert LARGE_ROUNDS < 50 or max(gap[1] for gap in gaps) <= 5.0

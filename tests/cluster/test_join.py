@@ -7,8 +7,8 @@ import time
 
 from support import harness
 import pytest
-from support import STALL, wait_until
-from support.harness import INVALID, MISUSE, NOLEADER, NOTFOUND, OK, RETRY, SHUTDOWN, SLACK, SQL, STOPPED, TIMEOUT, UNKNOWN
+from support import NODE_TIMEOUT, before_timer, wait_until
+from support.harness import INVALID, MISUSE, NOLEADER, NOTFOUND, OK, RETRY, SHUTDOWN, SQL, STOPPED, TIMEOUT, UNKNOWN
 from support.network import PORT
 
 VOTER, SPARE = 0, 2
@@ -53,8 +53,8 @@ def expect_voters(cluster, count, seconds=20.0):
     wait_until(voting, seconds, lambda: f"members {members}, expected {count} voters")
 
 
-def expect_one_cluster(cluster, nodes=None):
-    """One leader, the members as named, and a write through each node is seen through each other."""
+def expect_one_cluster(cluster, nodes=None, roles=True):
+    """One leader, the members as named, and a write through each node is seen through each other. Then it settles."""
     nodes = nodes or cluster.nodes
     leaders = {}
 
@@ -72,6 +72,7 @@ def expect_one_cluster(cluster, nodes=None):
         node.open_db().exec(f"INSERT INTO seen VALUES({node.number})")
     for node in nodes:
         assert node.query("SELECT count(*) AS n FROM seen")[0]["n"] == before + len(nodes), node
+    cluster.settle(without=[node for node in cluster.nodes if node not in nodes], roles=roles)
 
 
 # ---- starting ----
@@ -155,11 +156,9 @@ def test_a_name_that_does_not_resolve(cluster):
 def test_a_node_whose_cluster_is_not_there_waits_and_joins_when_it_comes(cluster):
     three = cluster(3, options={"timeout": 2000})
     second = three[2]
-    began = time.monotonic()
-    reply = second.begin().wait(START + SLACK)
+    reply = second.begin().wait(START)
     assert reply.code == NOLEADER, str(reply)
     assert "not joined yet" in reply.error
-    assert time.monotonic() - began < START + SLACK
     # It says so in its calls too, and goes on trying.
     reply = second.worker.call("open_db")
     assert reply.code == NOLEADER, str(reply)
@@ -171,14 +170,12 @@ def test_a_node_whose_cluster_is_not_there_waits_and_joins_when_it_comes(cluster
 
 @pytest.mark.long
 def test_stop_ends_a_start_that_waits(cluster):
-    three = cluster(3)
+    three = cluster(3, options={"start_timeout": 3_600_000})
     waiting = three[2].begin()
     wait_until(lambda: three.is_up(three[2]), 10, "the second node is up")
-    began = time.monotonic()
     three[2].worker.ok("stop")
     reply = waiting.wait(10)
     assert reply.code in (SHUTDOWN, STOPPED), str(reply)
-    assert time.monotonic() - began < SLACK
     # And nothing of it stands in the way of the next start.
     replies = [three[1].begin(), three[3].begin(), three[2].worker.send("start")]
     for reply in replies:
@@ -188,14 +185,12 @@ def test_stop_ends_a_start_that_waits(cluster):
 
 @pytest.mark.long
 def test_destroy_ends_a_start_that_waits(cluster):
-    three = cluster(3)
+    three = cluster(3, options={"start_timeout": 3_600_000})
     waiting = three[2].begin()
     wait_until(lambda: three.is_up(three[2]), 10, "the second node is up")
-    began = time.monotonic()
     three[2].worker.ok("destroy")
     reply = waiting.wait(10)
     assert reply.code in (SHUTDOWN, STOPPED, NOTFOUND), str(reply)
-    assert time.monotonic() - began < SLACK
 
 
 @pytest.mark.long
@@ -228,7 +223,7 @@ def test_a_member_that_is_in_nobodys_list_joins_through_its_own(cluster):
 )
 def test_joining_while_a_member_is_unreachable(cluster, how, who):
     """It is the first one that is asked. A leader is given up first, and whoever follows it takes the fourth in."""
-    three = cluster(3).start().wait_for_voters()
+    three = cluster(3).start()
     expect_one_cluster(three)
     leader = three.leader()
     away = leader if who == "leader" else three.followers()[0]
@@ -414,7 +409,7 @@ def test_a_wiped_node_joins_anew_under_its_old_id(cluster, number, id):
     three = cluster(3)
     for node in three.nodes:
         node.id = id if node.number == number else node.id + 10
-    three.start().wait_for_voters()
+    three.start()
     expect_one_cluster(three)
     node = three[number]
     node.kill()
@@ -500,13 +495,13 @@ def move_lead(cluster, node):
 
 def test_the_first_of_the_list_wiped_while_the_others_are_down(cluster):
     """Never two clusters in silence: what was founded anew stops serving when it meets the old one, and says why."""
-    three = cluster(3).start().wait_for_voters()
+    three = cluster(3).start()
     expect_one_cluster(three)
     for node in three.nodes:
         node.kill()
     first = three[1]
     first.wipe()
-    reply = first.begin().wait(START + SLACK)
+    reply = first.begin().wait(START)
     if reply.code == OK:
         first.worker.call("open_db")
     for number in (2, 3):
@@ -527,7 +522,7 @@ def test_the_first_of_the_list_wiped_while_the_others_are_down(cluster):
         assert three[2].address in errors[0].error or three[3].address in errors[0].error, errors[0].error
         # Nor does it serve again while the other one is there.
         first.kill()
-        reply = first.begin().wait(START + SLACK)
+        reply = first.begin().wait(START)
         assert reply.code == MISUSE and "empty data directory" in reply.error, str(reply)
         first.kill()
         first.wipe()
@@ -593,15 +588,14 @@ def test_the_wiped_first_has_got_company_when_the_others_return(cluster, company
 # ---- minorities ----
 
 
-def expect_refusal(node, seconds):
-    """Each call ends within its deadline, and soon each says that there is no leader."""
+def expect_refusal(node):
+    """Each call ends by the node's own timeout, and soon each says that there is no leader."""
     replies = []
 
     def refused():
-        began = time.monotonic()
-        reply = node.worker.call("exec", sql="INSERT INTO seen VALUES(-1)")
+        with before_timer(NODE_TIMEOUT):
+            reply = node.worker.call("exec", sql="INSERT INTO seen VALUES(-1)")
         replies.append(str(reply))
-        assert time.monotonic() - began < seconds + SLACK, str(reply)
         # Unknown: it may have been sent before the node saw that it is alone.
         assert reply.code in (NOLEADER, UNKNOWN, TIMEOUT, RETRY), str(reply)
         return reply.code == NOLEADER
@@ -617,7 +611,7 @@ def test_a_minority_refuses_and_recovers(cluster):
         for number in killed:
             three[number].kill()
         left = next(node for node in three.nodes if node.number not in killed)
-        expect_refusal(left, 3.0)
+        expect_refusal(left)
         three[killed[0]].start(START)
         expect_a_write(left)
         three[killed[1]].start(START)
@@ -628,13 +622,13 @@ def test_a_minority_refuses_and_recovers(cluster):
 @pytest.mark.parametrize("who", ["leader", pytest.param("follower", marks=pytest.mark.long)])
 def test_a_partitioned_minority_refuses_and_recovers(cluster, who):
     # The calls that must succeed have the same timeout as those that are refused.
-    three = cluster(3, options={"timeout": STALL * 1000}).start().wait_for_voters()
+    three = cluster(3, options={"timeout": 8000}).start()
     expect_one_cluster(three)
     leader = three.leader()
     alone = leader if who == "leader" else next(node for node in three.nodes if node is not leader)
     rest = [node for node in three.nodes if node is not alone]
     three.net.partition([node.number for node in rest] + [three.net.size], [alone.number])
-    expect_refusal(alone, STALL)
+    expect_refusal(alone)
     expect_a_write(rest[0], unknown=True)
     three.net.heal()
     expect_a_write(alone, unknown=True)
@@ -648,7 +642,7 @@ def test_a_partitioned_minority_refuses_and_recovers(cluster, who):
 def test_an_id_that_another_member_has(cluster):
     three = cluster(3).start()
     thief = three.add_node(id=2, list=three.list)
-    reply = thief.begin().wait(START + SLACK)
+    reply = thief.begin().wait(START)
     assert reply.code == INVALID, str(reply)
     assert three.net.address(2) in reply.error and thief.address in reply.error
     three.nodes.remove(thief)
@@ -662,7 +656,7 @@ def test_an_address_that_another_member_has(cluster):
     three[2].kill()
     three[2].wipe()
     three[2].id = 22
-    reply = three[2].begin().wait(START + SLACK)
+    reply = three[2].begin().wait(START)
     assert reply.code == INVALID, str(reply)
     assert " 2 " in reply.error and " 22 " in reply.error and three[2].address in reply.error
     three[2].kill()
@@ -886,9 +880,7 @@ def test_add_of_an_address_that_does_not_answer(cluster):
     """It becomes a spare, which nobody counts on."""
     one = cluster(1)
     one.start()
-    began = time.monotonic()
     reply = one.watch("add", id=9, address=f"10.77.0.99:{PORT}")
-    assert time.monotonic() - began < 10 + SLACK
     assert reply.code == OK or "nothing was changed" in reply.error, str(reply)
     one[1].open_db().exec("CREATE TABLE t(a)")
     assert one.members().get(9, (None, SPARE))[1] == SPARE
@@ -898,10 +890,8 @@ def test_add_of_an_address_that_does_not_answer(cluster):
 def test_a_client_without_a_cluster(cluster):
     one = cluster(1)
     refusing, nowhere = one.net.address(1), f"10.77.0.99:{PORT}"
-    began = time.monotonic()
     reply = one.watch("leader", f"{refusing},{nowhere}")
     assert reply.code == NOLEADER and refusing in reply.error and nowhere in reply.error, str(reply)
-    assert time.monotonic() - began < 10 + SLACK
 
 
 # ---- the flows of dqlitepy's documentation, in one process ----

@@ -1,23 +1,23 @@
-"""Tries to make a replaced leader answer with old data, and measures failover at awkward moments.
+"""Tries to make a replaced leader answer with old data, and lets leaders vanish at awkward moments.
 
 With CLUSTER_EARLIER_LIBRARY the same runs with a leader, or with voters, of that release.
 """
 
-import os
-import statistics
 import threading
 import time
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from support import wait_until
+from support import before_timer, wait_until
 from support.harness import OK
 
-from .test_failover import one_has_not_heard_of_its_promotion, until_one_is_quick
-from .test_paused import BACK, EARLIER, QUERY, Reader, lead, needs_earlier, wire
+from . import heartbeats
+from .test_failover import one_has_not_heard_of_its_promotion
+from .test_paused import BACK, EARLIER, QUERY, Reader, needs_earlier, wire
 
-ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "1"))
+# A follower that has had no beat gives its leader up after a third of its own election timeout, so that cannot last minutes.
+ELECTION_TIMEOUT = 18
 
 
 @pytest.fixture(
@@ -32,11 +32,11 @@ def three(cluster, request):
     made = cluster(3)
     for number in request.param:
         made[number].library = Path(EARLIER)
-    made.start().wait_for_voters()
-    lead(made, made[1])
+    made.start().make_leader(made[1])
     made[1].open_db().exec("CREATE TABLE t(a); INSERT INTO t VALUES ('old')")
     for node in made.nodes:
         node.open_db()
+    made.make_leader(made[1])
     return made
 
 
@@ -139,57 +139,41 @@ def test_reads_without_a_lease_write_nothing(three):
     assert last_index(three[1]) == before
 
 
-def vanish(made, leader):
-    """Returns the seconds until a survivor can write."""
-    survivor = next(node for node in made.nodes if node is not leader)
-    made.net.unplug(leader.number)
-    began = time.monotonic()
-    wait_until(lambda: survivor.worker.call("open_db").code == OK, BACK, "a leader")
-    return write(survivor, "CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES (1)") - began
+def with_patient_followers(cluster):
+    """The first node speaks every 0.6 s, so the others' raft timers expire no earlier than ELECTION_TIMEOUT - 0.6 s after it."""
+    made = cluster(3, options={"network_latency_ms": ELECTION_TIMEOUT * 1000 // 15})
+    made[1].options["network_latency_ms"] = 400
+    return made
 
 
-def check_gaps(capsys, what, gaps):
-    """Raft's timers take 2.5 s at least. Only the long form expects a quiet machine."""
-    with capsys.disabled():
-        print(f"\n{what}, {len(gaps)} rounds: next write after median {statistics.median(gaps):.3f} s, max {max(gaps):.3f} s")
-    assert ROUNDS < 50 or max(gaps) <= 2.0, gaps
+def vanish(leader):
+    """The others elect a leader before raft's timers expire."""
+    others = [node for node in leader.cluster.nodes if node is not leader]
+    term = leader.cluster.status(leader)["term"]
+    with before_timer(ELECTION_TIMEOUT - 1):
+        leader.cluster.net.unplug(leader.number)
+        wait_until(lambda: any(leader.cluster.status(node)["term"] > term for node in others), BACK, "an election")
+    heartbeats.expect_new_leader(leader, term)
 
 
-def test_the_leader_vanishes_before_a_new_voter_has_had_a_beat(cluster, capsys):
+def test_the_leader_vanishes_before_a_new_voter_has_had_a_beat(cluster):
     """Every new cluster passes through this state. Here it lasts, because the leader cannot reach the new voter."""
-    gaps = []
-    for _ in until_one_is_quick(lambda: min(gaps) <= 2.4, ROUNDS):
-        leader, _, _ = one_has_not_heard_of_its_promotion(cluster)
-        threading.Event().wait(0.4)  # the other voter has had a beat since the promotion
-        gaps.append(vanish(leader.cluster, leader))
-        leader.cluster.finish()
-    check_gaps(capsys, "leader cut before a new voter's first beat", gaps)
+    leader, other, _ = one_has_not_heard_of_its_promotion(with_patient_followers(cluster))
+    heartbeats.wait_for_beats(leader, [other])
+    vanish(leader)
 
 
 @pytest.mark.long
-def test_the_leader_of_a_new_cluster_vanishes(cluster, capsys):
-    gaps = []
-    for _ in until_one_is_quick(lambda: min(gaps) <= 2.4, ROUNDS):
-        made = cluster(3).start().wait_for_voters()
-        # A write behind the last promotion shows that it is committed.
-        made[1].open_db().exec("CREATE TABLE t(a)")
-        gaps.append(vanish(made, made.leader()))
-        made.finish()
-    check_gaps(capsys, "leader of a new cluster cut", gaps)
+def test_the_leader_of_a_new_cluster_vanishes(cluster):
+    made = with_patient_followers(cluster)
+    made.start().make_leader(made[1])
+    vanish(made[1])
 
 
 @pytest.mark.long
-def test_the_leader_vanishes_when_a_voter_has_just_returned(cluster, capsys):
-    made, gaps = cluster(3).start().wait_for_voters(), []
-    for _ in until_one_is_quick(lambda: min(gaps) <= 2.4, ROUNDS):
-        leader = made.settled_leader(BACK)
-        voter = next(node for node in made.nodes if node is not leader)
-        # The connections of the last round's leader have recovered.
-        for node in made.nodes:
-            write(node.open_db(), "CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES (1)")
-        wait_until(lambda: len({last_index(node) for node in made.nodes}) == 1, BACK, "all logs are the same")
-        voter.kill()
-        voter.start()
-        gaps.append(vanish(made, leader))
-        made.net.plug(leader.number)
-    check_gaps(capsys, "leader cut after a voter's return", gaps)
+def test_the_leader_vanishes_when_a_voter_has_just_returned(cluster):
+    made = with_patient_followers(cluster)
+    made.start().make_leader(made[1])
+    made[2].kill()
+    made[2].start()
+    vanish(made[1])

@@ -27,12 +27,13 @@ def wait_for_write(node, key):
 def test_a_leader_that_was_cut_off_gives_up_what_it_alone_has(cluster):
     """The next leader sends it the log in pieces, and the first one holds nothing that it lacks. It has that much, and not
     what stands behind it in its own log: neither may the leader count that as its entry, nor may it be applied."""
-    three = cluster(3, options={"timeout": 3000}).start().wait_for_voters()
-    leader = three.leader().open_db()
+    three = cluster(3, options={"timeout": 3000}).start()
+    leader = three.settle().open_db()
     leader.exec("CREATE TABLE rows(k TEXT UNIQUE, filling BLOB)")
     # More than one message holds.
     for number in range(3):
         leader.exec(f"INSERT INTO rows VALUES('large{number}', zeroblob(3000000))")
+    three.make_leader(leader)
     others = [node for node in three.nodes if node is not leader]
     for node in others:
         node.kill()
@@ -50,20 +51,14 @@ def test_a_leader_that_was_cut_off_gives_up_what_it_alone_has(cluster):
     threading.Event().wait(4)
     leader.start(BACK)
     wait_for_write(first, "after")
-    applied = three.leader().metric("applied_index")
-    wait_until(lambda: leader.metric("applied_index") >= applied, BACK, "it has caught up")
 
     # Now the majority needs it.
-    three.leader().kill()
+    three.settle().kill()
     survivor = first if first.alive else second
     wait_until(lambda: survivor.worker.call("open_db").code == 0, BACK, "another leader")
     wait_for_write(survivor, "last")
     expected = ["large0", "large1", "large2", "next", "after", "last"]
     assert keys(survivor) == expected
-    for _ in range(20):
-        if three.leader() is leader:
-            break
-        three.watch("transfer", id=leader.id)
-    assert three.leader() is leader
+    three.make_leader(leader)
     assert keys(leader.open_db()) == expected
     assert leader.query("PRAGMA integrity_check") == [{"integrity_check": "ok"}]

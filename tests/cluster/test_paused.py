@@ -7,11 +7,13 @@ import time
 from pathlib import Path
 
 import pytest
-from support import wait_until
+from support import before_timer, wait_until
 from support.harness import OK
 from support.network import PORT, run
 
 from support import wire
+
+from . import heartbeats
 
 BACK = 30.0
 READERS = 10
@@ -29,12 +31,12 @@ class Reader(wire.Wire):
         self.open()
 
 
-def begin(cluster):
+def begin(three):
     """Three nodes; who leads, and the others."""
-    three = cluster(3).start().wait_for_voters()
-    leader = three.settled_leader().open_db()
+    leader = three.start().settle().open_db()
     leader.exec("CREATE TABLE t(a)")
     leader.exec("INSERT INTO t VALUES('old')")
+    three.settle()
     return three, leader, [node.open_db() for node in three.nodes if node is not leader]
 
 
@@ -72,17 +74,17 @@ def pause_reset_and_read(three, leader, followers, what):
 
 @pytest.mark.long
 def test_a_paused_leader_whose_connections_are_reset_reads_nothing_old(cluster):
-    three, leader, followers = begin(cluster)
+    three, leader, followers = begin(cluster(3))
     for number in range(5):
         pause_reset_and_read(three, leader, followers, f"{number}")
-        leader = three.settled_leader().open_db()
+        leader = three.settle().open_db()
         followers = [node.open_db() for node in three.nodes if node is not leader]
 
 
 @pytest.mark.long
 def test_nor_if_its_followers_took_it_for_lost_before(cluster):
     """The end of a link that did no harm counts for nothing at the next."""
-    three, leader, followers = begin(cluster)
+    three, leader, followers = begin(cluster(3))
     three.net.reset(*[node.number for node in followers], to=leader.number)
     # Longer than they wait for a leader that they have lost; nothing shows when that is over.
     threading.Event().wait(2.0)
@@ -93,8 +95,10 @@ def test_nor_if_its_followers_took_it_for_lost_before(cluster):
 @pytest.mark.long
 def test_a_leader_whose_address_alone_is_dead_reads_nothing_old(cluster):
     """Its followers' links to it end, and new ones are refused; but it has its own to them. They wait until it notices that
-    nobody answers."""
-    three, leader, followers = begin(cluster)
+    nobody answers, and says so: they have no timers."""
+    three = cluster(3)
+    heartbeats.start_with_slow_followers(three)
+    three, leader, followers = begin(three)
     reader = Reader(three.net, three.observer_host, leader.number)
     for follower in followers:
         three.net.refuse(follower.number, leader.number)
@@ -111,36 +115,27 @@ def test_a_leader_whose_address_alone_is_dead_reads_nothing_old(cluster):
         assert not written or kind == wire.FAILURE or b"new" in body, "an old row"
     write.ok()
     reader.close()
-    # Its links look alive to it. It notices within two election timeouts, and says so to the others.
-    assert write.seconds < 8, str(write)
 
 
-@pytest.mark.alone
 @pytest.mark.long
 def test_a_leader_that_nobody_can_answer_is_replaced(cluster):
-    """The same where it sees the end of its followers' links: it does not wait for the timers, which take 9 s here."""
-    three = cluster(3, options={"network_latency_ms": 600}).start().wait_for_voters()
-    leader = three.settled_leader().open_db()
+    """The same where it sees the end of its followers' links: it waits for half of the election timeout, which is 18 s here."""
+    three = cluster(3, options={"network_latency_ms": 1200}).start()
+    leader = three.settle().open_db()
     leader.exec("CREATE TABLE t(a)")
     followers = [node.open_db() for node in three.nodes if node is not leader]
     for follower in followers:
         three.net.refuse(follower.number, leader.number)
     run(*three.net.enter(leader.number), "ss", "--kill", "--tcp", "state", "established", "sport", "=", f":{PORT}")
-    began = time.monotonic()
     insert = "INSERT INTO t VALUES('new')"
-    wait_until(lambda: followers[0].worker.call("exec", sql=insert).code == OK, BACK, "another leader")
-    assert time.monotonic() - began < 8
+    with before_timer(18):
+        wait_until(lambda: followers[0].worker.call("exec", sql=insert).code == OK, BACK, "another leader")
 
 
 EARLIER = os.environ.get("CLUSTER_EARLIER_LIBRARY")
 needs_earlier = pytest.mark.skipif(
     not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no libdqlitepy.so of an earlier release"
 )
-
-
-def lead(three, chosen):
-    """Makes this node the leader."""
-    wait_until(lambda: three.watch("transfer", id=chosen.id) and three.settled_leader() is chosen, BACK, "another leader")
 
 
 def cut_off_and_read(three, leader):
@@ -185,7 +180,7 @@ def cut_off_and_read(three, leader):
 @pytest.mark.long
 def test_a_leader_that_is_cut_off_reads_nothing_old(cluster, capsys):
     three = cluster(3).start()
-    served, wrote = cut_off_and_read(three, three.settled_leader())
+    served, wrote = cut_off_and_read(three, three.settle())
     with capsys.disabled():
         print(f"\ncut off: answers for {served:.2f} s, the others write after {wrote:.2f} s")
     assert served < wrote
@@ -198,9 +193,8 @@ def test_nor_does_one_amid_members_of_an_earlier_release(cluster, capsys, leads)
     """An earlier leader relies on a long lease, and an earlier voter promises nothing."""
     three = cluster(3)
     three[1].library = Path(EARLIER)
-    three.start()
-    lead(three, three[1] if leads else three[2])
-    served, wrote = cut_off_and_read(three, three.settled_leader())
+    three.start().make_leader(three[1] if leads else three[2])
+    served, wrote = cut_off_and_read(three, three.settle())
     with capsys.disabled():
         part = "led by" if leads else "with"
         print(f"\ncut off, {part} an earlier release: answers for {served:.2f} s, writes after {wrote:.2f} s")

@@ -17,9 +17,10 @@ READ = "SELECT a FROM t"
 def begin(cluster, size=3, **settings):
     """A cluster with a row; who leads, and the others."""
     nodes = cluster(size, **settings).start()
-    leader = nodes.wait_for_voters(3).settled_leader().open_db()
+    leader = nodes.settle().open_db()
     leader.exec("CREATE TABLE t(a)")
     leader.exec("INSERT INTO t VALUES(0)")
+    nodes.settle()
     return nodes, leader, [node.open_db() for node in nodes.nodes if node is not leader]
 
 
@@ -106,7 +107,7 @@ def test_a_member_that_is_cut_off_says_so(cluster):
     wait_until(lambda: bounded.worker.call("query", sql=READ).code == STALE, 2 * age / 1000, "the end of bounded reads")
     assert time.monotonic() - cut_at < age / 1000 + 1
     three.net.heal()
-    leader = three.settled_leader().open_db()
+    leader = three.settle().open_db()
     do(leader, "exec", "UPDATE t SET a = 1")
     assert do(linearizable, "query", READ) == [{"a": 1}]
     do(bounded, "query", READ)
@@ -143,7 +144,7 @@ def test_a_replaced_leader_answers_no_question(cluster):
             read.wait()
             assert read.code in (OK, STALE), str(read)
         assert {read.value[0]["a"] for read in late if read.code == OK} <= {number}
-        leader = three.settled_leader().open_db()
+        leader = three.settle().open_db()
         writer, reader = (node.open_db() for node in three.nodes if node is not leader)
         read_here(reader, LINEARIZABLE)
         writer.worker.ok("read_mode", mode=0)

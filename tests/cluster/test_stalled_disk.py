@@ -26,7 +26,7 @@ def test_calls_end_while_the_disk_stalls(cluster, make_disk, size, stall):
 
     with node_on_disk(cluster(size), make_disk) as (node, disk):
         node.cluster.start()
-        node.cluster.wait_for_voters().make_leader(node)
+        node.cluster.make_leader(node)
         node.open_db().exec("CREATE TABLE t(k)")
         settings = {"id": node.id, "address": node.address, "dir": str(node.dir), "cluster": node.list}
         node.worker.ok("create", name="hurried", options={"timeout": TIMEOUT_MS}, **settings)

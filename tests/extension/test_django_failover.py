@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import signal
+import struct
 import subprocess
 import sys
 import threading
@@ -15,6 +16,7 @@ from pathlib import Path
 import libdqlitepy
 import pytest
 import support
+from support import wire
 
 from .django_sites import database, environment, manage
 
@@ -82,6 +84,13 @@ def all_vote(cluster):
         return [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * 3
 
 
+def terms(servers):
+    for server in servers:
+        with wire.Wire(server.address) as connection:
+            _, _, term = struct.unpack_from("<3Q", connection.call(wire.STATUS, wire.word(0), wire.STATUS))
+            yield term
+
+
 def wait_for_writes(servers):
     goals = {server: len(server.acknowledged) + 15 for server in servers}
     support.wait_until(lambda: all(len(server.acknowledged) >= goal for server, goal in goals.items()), 30)
@@ -99,6 +108,7 @@ def test_the_site_serves_while_its_leader_is_killed(tmp_path, flags):
         manage(servers[0].env, "migrate")
         # With --preload the node runs before gunicorn listens.
         support.wait_until(lambda: all(server.serves() for server in servers), 30)
+        first_term = min(terms(servers))
         pool = stack.enter_context(ThreadPoolExecutor(3))
         stack.callback(stop.set)
         writers = [pool.submit(server.write, stop) for server in servers]
@@ -130,8 +140,9 @@ def test_the_site_serves_while_its_leader_is_killed(tmp_path, flags):
             assert server.acknowledged.items() <= positions.items()
             print(f"{server.address}: {len(server.acknowledged)} acknowledged, failures: {server.failures[:3]}")
         # At each election the transaction with the write lock fails if another writer is first at the new leader.
-        # A busy machine can cause further elections.
+        elections = max(terms(server for server in servers if server is not leader)) - first_term
         refused = [text for server in servers if server is not leader for text, _ in server.failures]
-        assert len(refused) <= 3
+        assert elections >= 1 and len(refused) <= elections
         assert not positions.keys() & refused
-        assert flags or len(leader.failures) <= 3
+        # The killed worker may have had a request.
+        assert flags or len(leader.failures) <= elections + 1

@@ -19,14 +19,11 @@ def state(address):
         return client.parts()
 
 
-def state_when_it_leads(address, number, three):
+def state_when_it_leads(node, three):
     """None if it does not lead for so long: with such timers a busy machine goes from one leader to the next."""
-    leader = three.leader().address
+    three.make_leader(node)
     try:
-        if leader != address:
-            with wire.Wire(leader) as client:
-                client.call(wire.TRANSFER, wire.word(number), wire.EMPTY)
-        return state(address)
+        return state(node.address)
     except (wire.Closed, wire.Failure):
         return None
 
@@ -34,6 +31,7 @@ def state_when_it_leads(address, number, three):
 def test_a_large_write_that_came_to_nothing(three):  # noqa: F811
     # All of it is in the database then: the engine copies its log when a transaction of a thousand pages is applied.
     support.wait_until(lambda: changes(three[1], FILL) == ROWS)
+    three.settle()
     # Before the pause, because without the others it leads for only 300 ms.
     leader, other, [client] = open_at_leader(three)
     others = [node for node in three.nodes if node is not leader]
@@ -55,7 +53,7 @@ def test_a_large_write_that_came_to_nothing(three):  # noqa: F811
     leader.worker.resume()
     make_so(other, "INSERT OR REPLACE INTO t VALUES (2)")
     seen = {}
-    for number, node in enumerate(three.nodes, 1):
-        seen[node.address] = support.wait_until(lambda: state_when_it_leads(node.address, number, three), 20)
+    for node in three.nodes:
+        seen[node.address] = support.wait_until(lambda: state_when_it_leads(node, three), 20)
     assert b"ok" in seen[other.address]
     assert len(set(seen.values())) == 1, "the nodes hold different databases"

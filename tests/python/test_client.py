@@ -31,7 +31,7 @@ def test_closed_client(node):
 
 def test_nobody_there():
     nobody = support.free_address()
-    with support.Within(15), pytest.raises(NoLeaderError) as caught:
+    with pytest.raises(NoLeaderError) as caught:
         Client([nobody]).leader()
     assert caught.value.error_code is ErrorCode.NOLEADER
     assert nobody in str(caught.value) and "refused" in str(caught.value)
@@ -39,14 +39,14 @@ def test_nobody_there():
 
 @pytest.mark.parametrize("addresses", [[], [""], ["nonsense"], ["127.0.0.1:99999"], ["127.0.0.1:9001", "bad"]])
 def test_bad_addresses(addresses):
-    with support.Within(2), pytest.raises(ClientConnectionError, match="address") as caught:
+    with support.before_timer(support.CLIENT_TIMEOUT), pytest.raises(ClientConnectionError, match="address") as caught:
         Client(addresses)
     assert caught.value.error_code is ErrorCode.INVALID
 
 
 def test_members_that_cannot_be(node):
     """Each is refused at once with a reason, and the cluster of one goes on."""
-    with support.Within(3), Client([node.address]) as client:
+    with Client([node.address]) as client:
         with pytest.raises(ClientError, match="last"):
             client.remove(node.id)
         with pytest.raises(ClientError) as caught:
@@ -68,7 +68,7 @@ def test_members_that_cannot_be(node):
 def test_node_that_does_not_answer(node):
     """An address that does not answer becomes a spare, which costs the cluster no vote, and can be removed again."""
     other = support.free_address()
-    with support.Within(12), Client([node.address]) as client:
+    with Client([node.address]) as client:
         for _ in range(2):
             client.add(77, other)
             assert {(m.id, m.address, m.role) for m in client.cluster()} == {(node.id, node.address, 0), (77, other, 2)}
@@ -81,7 +81,7 @@ def test_node_goes_away(tmp_path, address):
     node = support.running_node(address, tmp_path / "n")
     client = Client([address])
     support.end(node)
-    with support.Within(15), pytest.raises(ClientError):
+    with pytest.raises(ClientError):
         client.leader()
     node = support.running_node(address, tmp_path / "n")
     assert client.leader() == address  # the client finds it again

@@ -65,6 +65,7 @@ def test_no_content_stops_snapshots_a_start_or_a_join(tmp_path):
         # A snapshot that ends now may have begun before the last damage, and the next one begins only with a further entry.
         support.wait_until(lambda: write(members, 1) and all(has_snapshot(member, 80) for member in members.nodes))
         rows = write(members, 0)
+        members.settle()
         for member in members.nodes:
             member.kill()
         members.start()
@@ -75,7 +76,6 @@ def test_no_content_stops_snapshots_a_start_or_a_join(tmp_path):
         members[3].wipe()
         members[3].start()
         support.wait_until(lambda: '"syntax" from a snapshot' in members[3].log(), 30)
-        members.wait_for_voters()
         members.make_leader(members[3])
         assert write(members, 1) == rows + 2
 

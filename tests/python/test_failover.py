@@ -9,8 +9,8 @@ import support
 
 
 @pytest.mark.smoke
-def test_a_killed_leader(three):
-    plain, inner, reader = three.connect(), three.connect(autocommit=False), three.connect()
+def test_a_killed_leader(steady):
+    plain, inner, reader = steady.connect(), steady.connect(autocommit=False), steady.connect()
     plain.execute("CREATE TABLE t (a, b)")
     insert = "INSERT INTO t VALUES (?, zeroblob(1000))"
     plain.executemany(insert, [(0,)] * 10000)
@@ -20,8 +20,7 @@ def test_a_killed_leader(three):
     assert rows.fetchone() == (bytes(1000),)
     complete = plain.execute("SELECT count(*) FROM t")
     gone = plain.leader
-    # Not whoever leads by now: if the lead has just moved, it could return to this one.
-    three.nodes[three.addresses.index(gone)].kill()
+    steady.settle().kill()
     assert complete.fetchall() == [(10000,)]
     with pytest.raises(db.RetryError):
         rows.fetchall()
@@ -94,7 +93,7 @@ def test_writes_amid_the_kill_are_told_the_truth(three):
 
     try:
         each_wrote(10, dict.fromkeys(sizes, 0))
-        three.leader().kill()
+        three.settle().kill()
         each_wrote(10, {writer: applied(writer) for writer in sizes})
     finally:
         enough.set()

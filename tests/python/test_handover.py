@@ -1,37 +1,43 @@
 """A leader that stops gives its lead away first, in processes of their own."""
 
-from dqlitepy import Client
+import itertools
+
 from support import wait_until
+from support.harness import SLOW_TIMERS, voters
+
+GIVE_LEAD = 0.5  # seconds that a stop spends on it at most; half of them on asking the other voters
 
 
-def term(worker):
-    return wait_until(lambda: worker.ok("metrics").get("dqlitepy_node_term"))["samples"][0]["value"]
-
-
-def leader(address):
-    with Client([address]) as client:
-        return client.leader()
-
-
-def test_stop_gives_the_lead_away(three):
+def hands_over(work):
     """With the third paused, the other one can be elected as long as the leader is there to vote for it, and not afterwards."""
-    three = {node.address: node.worker for node in three.nodes}
-    for _ in range(20):
-        first = leader(next(iter(three)))
-        heir, paused = (address for address in three if address != first)
-        three[paused].pause()
+    with voters(work, 3, **SLOW_TIMERS) as three:
+        # The founder has never followed a leader, so it keeps the promise of its start and does not vote for 1.8 s.
+        first = three[2]
+        three.make_leader(first)
+        heir, paused = (node for node in three.nodes if node is not first)
+        paused.worker.pause()
         # The heir has what the paused one lacks.
-        three[first].ok("open_db")
-        three[first].ok("exec", sql="CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES (0)")
-        before = term(three[heir])
-        three[first].ok("stop")
-        given = term(three[heir]) == before + 1
-        three[paused].resume()
-        if given:
-            break
-        # A stop waits for it for half a second, which on a busy machine may not be enough.
-        three[first].ok("start")
-    assert given
-    assert leader(paused) == heir
-    three[heir].ok("open_db")
-    three[heir].ok("exec", sql="INSERT INTO t VALUES (1)")
+        first.open_db().exec("CREATE TABLE t(a)")
+        term = three.status(heir)["term"]
+        stop = first.worker.call("stop")
+        stop.ok()
+
+        def outcome():
+            status = three.status(heir)
+            if (status["leader"], status["term"]) == (heir.id, term + 1):
+                return "given"
+            return "stops without giving its lead away" in first.log() and "given up"
+
+        if wait_until(outcome, 5, first.log) == "given up":
+            assert stop.seconds >= GIVE_LEAD / 2, f"it gave up before its time was over: {first.log()}"
+            return False
+        paused.worker.resume()
+        assert three.settle(without=[first]) is heir
+        heir.open_db().exec("INSERT INTO t VALUES (1)")
+        return True
+
+
+def test_stop_gives_the_lead_away(tmp_path):
+    """Only a stop that has used up its time, and says so, is tried again."""
+    folders = (tmp_path / str(number) for number in itertools.count())
+    wait_until(lambda: hands_over(next(folders)), 10, "a handover")

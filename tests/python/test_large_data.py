@@ -104,7 +104,7 @@ def test_a_member_gets_the_members_whose_entry_has_left_the_memory(tmp_path):
             fill(connection, 48)
         assert not snapshots(three[1]) and not snapshots(three[2])
         three[3].start()
-        three.wait_for_voters()
+        three.settle()
         assert snapshots(three[3])
         for node in three.nodes:
             node.kill()

@@ -6,11 +6,9 @@ import threading
 import pytest
 
 import support
-from . import test_lease
 from support import wire
-from support.harness import Cluster
-from .test_lease import leader_and_other
-from support.wire import Wire, word
+from support.harness import SLOW_TIMERS, Cluster
+from support.wire import Wire
 
 
 class Distance:
@@ -62,66 +60,41 @@ class Distance:
 
 
 @pytest.fixture
-def far(tmp_path, request):
+def far(tmp_path):
     distance = Distance()
     try:
-        with Cluster(tmp_path, 3, {"network_latency_ms": request.param}) as cluster:
+        with Cluster(tmp_path, 3, SLOW_TIMERS) as cluster:
             for node in cluster.nodes:
                 node.bind = node.options["bind_address"] = support.free_address()
                 distance.lies_before(node)
-            cluster.start().wait_for_voters()[1].open_db()
-            support.wait_until(lambda: test_lease.changes(cluster[1], "CREATE TABLE IF NOT EXISTS t (a)") is not None)
+            cluster.start().settle().open_db().exec("CREATE TABLE t (a)")
             yield cluster, distance
     finally:
         distance.end()
 
 
-@pytest.mark.parametrize("far", [60], indirect=True)
 def test_what_takes_longer_than_the_proof_lasts(far):
-    """450 ms, and a commit takes 520. What needs a proof waits for one, and not for one after the other."""
+    """A lease lasts 100 ms, and a round trip takes 300. What needs a proof waits for one, and not for one after the other."""
     three, distance = far
-    # With timers of 0.9 s a busy machine may lose its leader meanwhile.
-    for attempt in range(8):
-        leader, _ = leader_and_other(three)
-        try:
-            with Wire(leader.bind).open() as one, Wire(leader.bind).open() as other:
-                distance.seconds = 0.26
-                for _ in range(2):
-                    need_proofs(one, other)
-            break
-        except wire.Closed:
-            assert attempt < 7
-        except wire.Failure as failure:
-            assert failure.code in (test_lease.NOT_LEADER, test_lease.LEADERSHIP_LOST) and attempt < 7, failure
-        finally:
-            distance.seconds = 0
+    leader = three.settle()
+    term = three.status(leader)["term"]
+    with Wire(leader.bind).open() as one, Wire(leader.bind).open() as other:
+        distance.seconds = 0.15
+        for _ in range(2):
+            one.execute("INSERT INTO t VALUES (2)")
+            assert one.execute("UPDATE t SET a = 1 WHERE 0")[1] == 0
+            with pytest.raises(wire.Failure, match="no such table: missing"):
+                other.query("SELECT * FROM missing")
+            assert other.query("SELECT * FROM t") > 0
+    distance.seconds = 0
+    assert three.status(leader)["term"] == term
 
 
-def need_proofs(one, other):
-    with support.Within(5):
-        one.execute("INSERT INTO t VALUES (2)")
-        assert one.execute("UPDATE t SET a = 1 WHERE 0")[1] == 0
-        with pytest.raises(wire.Failure) as caught:
-            other.query("SELECT * FROM missing")
-        if "no such table: missing" not in caught.value.text:
-            raise caught.value
-        assert other.query("SELECT * FROM t") > 0
-
-
-@pytest.mark.parametrize("far", [150], indirect=True)
 def test_votes_that_take_longer_than_a_try(far):
+    """The first tries last 200 ms at most, and a round trip takes 260."""
     three, distance = far
-    leader, _ = leader_and_other(three)
+    leader = three.settle()
     others = [node for node in three.nodes if node is not leader]
-    connections = [Wire(node.bind) for node in others]
     distance.seconds = 0.13
     leader.kill()
-
-    def elected():
-        answers = [connection.call(wire.LEADER, word(0), wire.NODE) for connection in connections]
-        return any(node.address.encode() in answer for node in others for answer in answers)
-
-    # The engine's own timers would take 2.25 to 4.5 s, or twice that.
-    support.wait_until(elected, 9, "a new leader")
-    for connection in connections:
-        connection.close()
+    support.wait_until(lambda: any("this node is the leader" in node.log() for node in others), 10, "a new leader")

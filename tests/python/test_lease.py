@@ -7,13 +7,13 @@ import pytest
 
 import support
 from support import wire
-from support.harness import OK, voters
+from support.harness import OK, SLOW_TIMERS, voters
 
 READS, ROUNDS, EACH, BEFORE_QUICK = 40, 5, 8, 5
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 NOT_LEADER, LEADERSHIP_LOST = 10250, 10506
-# For tests that need one leader throughout: with this latency it may stand still for 4 s, by default for less than 1 s.
-steady_leader = pytest.mark.parametrize("three", [1000], indirect=True, ids=["slow timers"])
+# For tests that need one leader throughout.
+steady_leader = pytest.mark.parametrize("three", [SLOW_TIMERS["network_latency_ms"]], indirect=True, ids=["slow timers"])
 
 
 @pytest.fixture
@@ -62,6 +62,7 @@ def test_a_paused_leader_does_not_fail_for_what_is_old(three):
 
 def pause_and_fail(three, number):
     make_so(three[1], BEFORE.format(number))
+    three.settle()
     leader, other, connections = open_at_leader(three, EACH * len(STATEMENTS))
     asked = list(zip(EACH * list(STATEMENTS), connections))
     # The loop runs at once what proved quick.
@@ -72,8 +73,7 @@ def pause_and_fail(three, number):
     leader.worker.pause()
     for what, connection in asked:
         connection.send(request(what, number)[:8])
-    with support.Within(10):
-        make_so(other, SINCE.format(number))
+    make_so(other, SINCE.format(number))
     for what, connection in asked:
         connection.send(request(what, number)[8:])
     leader.worker.resume()
@@ -173,15 +173,17 @@ def open_at_leader(three, count=1):
 
 def pause_and_read(three, old, new):
     write(three.leader(), old)
+    three.settle()
     leader, other, readers = open_at_leader(three, READS)
     query = wire.message(wire.QUERY_SQL, wire.word(0) + wire.text("SELECT a FROM t"))
+    term = three.status(leader)["term"]
     leader.worker.pause()
     # What is complete only after the write still stands first in line, before the news of the other leader.
     for reader in readers:
         reader.send(query[:8])
-    with support.Within(10):
-        # One try may be on its way to the paused leader; it ends when another leads, which on a busy machine may change again.
-        assert write(other, new) < 6
+    failures = write(other, new) - 1
+    # A try fails only with the leader that it was sent to.
+    assert failures <= three.status(other)["term"] - term
     for reader in readers:
         reader.send(query[8:])
     leader.worker.resume()

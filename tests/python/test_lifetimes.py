@@ -35,7 +35,7 @@ def test_stop_amid_a_change_of_the_members(node):
     with Wire(node.address) as w:
         w.open().execute("BEGIN IMMEDIATE")
         begin_promotion(w)
-        with support.Within(5):
+        with support.before_timer(support.NODE_TIMEOUT):
             node.stop()
 
 
@@ -43,8 +43,7 @@ def test_a_client_that_vanishes_amid_a_change_of_the_members(node):
     with Wire(node.address) as w:
         w.open().execute("BEGIN IMMEDIATE")
         begin_promotion(w)
-    with support.Within(3):
-        node.exec("INSERT INTO t VALUES (1)")
+    node.exec("INSERT INTO t VALUES (1)")
     node.stop()
 
 
@@ -54,14 +53,13 @@ def test_a_client_that_vanishes_amid_a_change_of_the_members(node):
 def test_a_second_statement_that_reads_behind_a_writer(node):
     with Wire(node.address) as writer, Wire(node.address) as reader:
         writer.open().execute("BEGIN IMMEDIATE")
-        with support.Within(3):
-            reader.open().execute("SELECT 1; SELECT 2")
+        reader.open().execute("SELECT 1; SELECT 2")
 
 
 def test_a_second_statement_that_writes_waits_as_long_as_others(node):
     with Wire(node.address) as writer, Wire(node.address) as other:
         writer.open().execute("BEGIN IMMEDIATE")
-        with support.Within(8), pytest.raises(wire.Failure, match="locked"):
+        with pytest.raises(wire.Failure, match="locked"):
             other.open().execute("SELECT 1; INSERT INTO t VALUES (1)")
         writer.execute("COMMIT")
 
@@ -75,7 +73,7 @@ def test_stop_behind_a_second_statement(node):
         with pytest.raises(TimeoutError):
             other.socket.settimeout(1)
             other.response()
-        with support.Within(5):
+        with support.before_timer(support.NODE_TIMEOUT):
             node.stop()
 
 

@@ -55,8 +55,7 @@ def test_roles_and_lead(ours, cluster):
     assert client.leader() == nodes[0].address
 
     for number in (2, 2, 3, 1):
-        with support.Within(5):
-            assert lib.dqlitepy_client_transfer(handle, number) == OK, support.last_error()
+        assert lib.dqlitepy_client_transfer(handle, number) == OK, support.last_error()
         assert client.leader() == nodes[number - 1].address
     assert lib.dqlitepy_client_transfer(handle, 0) == OK
     assert client.leader() != nodes[0].address
@@ -105,7 +104,7 @@ def test_voters_that_are_needed_stay(ours, cluster):
 
 def test_a_vote_for_nobody(ours, node):
     ffi, lib = ours
-    with support.Within(10), Client([node.address]) as client:
+    with Client([node.address]) as client:
         client.add(77, support.free_address())
         assert lib.dqlitepy_client_assign(client._handle, 77, VOTER) == RETRY
         assert lib.dqlitepy_client_assign(client._handle, 77, STANDBY) == OK

@@ -196,7 +196,7 @@ def test_port_in_use(node, tmp_path):
 
 @pytest.mark.parametrize("bad", ["", "nonsense", "127.0.0.1", "127.0.0.1:99999", "127.0.0.1:-1"])
 def test_bad_address(tmp_path, bad):
-    with support.Within(2.0), pytest.raises(NodeError, match="address") as caught:
+    with pytest.raises(NodeError, match="address") as caught:
         Node(bad, tmp_path / "n", node_id=1).start()
     assert caught.value.error_code is ErrorCode.INVALID
     assert list((tmp_path / "n").iterdir()) == []

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import libdqlitepy
 import pytest
-from support.harness import voters
+from support.harness import SLOW_TIMERS, voters
 from support.wire import EMPTY, RESULT, Failure, Wire, word
 
 PAGE = 4096
@@ -57,8 +57,8 @@ class Copy:
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory):
-    # Versions and raw connections belong to one leader. With these timers it is replaced only after four seconds of silence.
-    with voters(tmp_path_factory.mktemp("three"), 3, network_latency_ms=1000) as members:
+    # Versions and raw connections belong to one leader.
+    with voters(tmp_path_factory.mktemp("three"), 3, **SLOW_TIMERS) as members:
         yield members
 
 

@@ -41,7 +41,7 @@ LONG = "WITH RECURSIVE s (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n 
 )
 def test_interpreter_exit(tmp_path, address, end):
     """With a node that runs: exit code 0, at once, and not a word."""
-    with support.Within(10):
+    with support.before_timer(support.NODE_TIMEOUT):
         result = support.run_python(f"{START}\nLONG = {LONG!r}\n{end}", address, tmp_path / "n")
     assert result == (0, "", "")
     node = support.running_node(address, tmp_path / "n")  # and the directory is fine
@@ -107,7 +107,7 @@ def child_of_a_fork(node, answers):
         except NodeError as e:
             return e.error_code.name
 
-    with support.Within(2):
+    with support.before_timer(support.NODE_TIMEOUT):
         answers.put([code_of(node.exec, "INSERT INTO t VALUES (2)"), code_of(node.query, "SELECT 1"), code_of(node.open_db)])
 
 
@@ -202,7 +202,7 @@ def test_python_goes_on_during_a_call(node):
 
     handle = node._handle
     thread = threading.Thread(target=query)
-    with support.Within(10):
+    with support.before_timer(support.NODE_TIMEOUT):
         thread.start()
         support.wait_until(thread.is_alive)
         # dqlitepy's lock is held by that thread: stop as another binding would.

@@ -128,7 +128,7 @@ def test_a_constant_that_takes_long(node):
     node.exec("CREATE INDEX i ON t(a)")
     node.exec(f"INSERT INTO t {NUMBERS.format(1000)} SELECT n % 10 FROM s")
     node.exec("ANALYZE")
-    with support.Within(2):
+    with support.processor_time_below(2):
         assert node.query(f"EXPLAIN SELECT count(*) FROM t WHERE a = ({like(20_000)})")
     assert node.query(f"SELECT count(*) AS n FROM t WHERE a = ({like(100)})") == [{"n": 100}]
 
@@ -333,7 +333,7 @@ def test_large_values_are_left_to_the_pool(node):
 def test_functions_whose_time_grows_with_the_product_of_two_lengths(node):
     """SQLite's own take half a minute for each of these, and cannot be stopped."""
     a, b = (f"replace(hex(zeroblob(100000)), '0', '{letter}')" for letter in "ab")
-    with support.Within(5):
+    with support.processor_time_below(5):
         assert node.query(f"SELECT length(trim({a}, {b} || 'a')) AS n") == [{"n": 0}]
         assert node.query(f"SELECT hex(unhex(replace({a}, 'a', 'x'), replace({b}, 'b', 'y') || 'x')) AS n") == [{"n": ""}]
         assert node.query(f"SELECT instr({a}, substr({a}, 100000) || 'b') AS n") == [{"n": 0}]

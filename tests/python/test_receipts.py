@@ -424,11 +424,10 @@ def test_writers_see_no_error_while_leaders_are_killed(tmp_path, ways):
     with voters(tmp_path, 3, snapshot_params=[1000, 1000, 0]) as members, Writers(members, ways) as writers:
         for _ in range(KILLS):
             writers.wait_for_progress()
-            leader = members.leader()
+            leader = members.settle()
             leader.kill()
             writers.wait_for_progress()
             leader.start()
-            members.wait_for_voters()
     assert in_transaction in ways or metric("resolved") + metric("repeated") > before
 
 
@@ -436,14 +435,13 @@ def test_an_old_leader_that_returns_commits_nothing_twice(tmp_path):
     with voters(tmp_path, 3) as members, Writers(members, [plain] * 4 + [returning] * 2) as writers:
         for _ in range(2):
             writers.wait_for_progress()
-            old = members.leader().worker
+            old = members.settle().worker
             old.pause()
             try:
                 writers.wait_for_progress()
                 writers.wait_for_progress()
             finally:
                 old.resume()
-            members.wait_for_voters()
         writers.wait_for_progress()
 
 

@@ -257,7 +257,7 @@ def test_a_large_file_arrives_in_parts_behind_an_empty_database(connect, tmp_pat
 
 @pytest.mark.parametrize(("megabytes", "moment"), [(40, 0.3), (40, 0.9), (8, 0.5), (8, "commit")])
 def test_the_restore_continues_with_the_next_leader(three, tmp_path, megabytes, moment):
-    source, leader = large_file(tmp_path / "in.db", megabytes), three.leader()
+    source, leader = large_file(tmp_path / "in.db", megabytes), three.settle()
     size = source.stat().st_size
 
     def kill(done, total):
@@ -281,7 +281,6 @@ def test_the_restore_continues_with_the_next_leader(three, tmp_path, megabytes, 
         if killing:
             killing.result()
         leader.start()
-        three.wait_for_voters()
         for member in three.nodes:
             three.make_leader(member)
             db.dump(tmp_path / "out.db")

@@ -47,7 +47,7 @@ def member(request, tmp_path):
 
 
 def test_a_client_without_tls(member):
-    with support.Within(3), pytest.raises(DqliteError, match="expects TLS"):
+    with support.before_timer(support.CLIENT_TIMEOUT), pytest.raises(DqliteError, match="expects TLS"):
         Client([member]).leader()
 
 
@@ -55,7 +55,7 @@ def test_a_node_without_tls_that_is_to_join(member, tmp_path):
     mine = support.free_address()
     node = Node(mine, tmp_path / "node", node_id=2, cluster=[member, mine])
     try:
-        with support.Within(5), pytest.raises(DqliteError, match="expects TLS"):
+        with support.before_timer(support.NODE_TIMEOUT), pytest.raises(DqliteError, match="expects TLS"):
             node.start()
     finally:
         support.end(node)

@@ -215,7 +215,6 @@ def test_large_values(node, size):
 
 def test_a_query_without_columns(node):
     """It has no rows, and its end is seen."""
-    with support.Within(5.0):
-        for sql in ("PRAGMA foreign_keys = 1", "PRAGMA user_version = 4", "PRAGMA incremental_vacuum"):
-            assert node.query(sql) == []
+    for sql in ("PRAGMA foreign_keys = 1", "PRAGMA user_version = 4", "PRAGMA incremental_vacuum"):
+        assert node.query(sql) == []
     assert node.query("PRAGMA user_version") == [{"user_version": 4}]

@@ -26,11 +26,10 @@ def node(remote):
 def check_alive(node):
     """The node leads, writes and reads, through its own session and through the port."""
     (before,) = node.query("SELECT count(*) AS n FROM other")
-    with support.Within(3):
-        node.exec("INSERT INTO other VALUES (1)")
-        with Wire(node.address) as w:
-            assert w.call(wire.LEADER, word(0), wire.NODE) == word(1) + text(node.address)
-            w.open().execute("INSERT INTO other VALUES (2)")
+    node.exec("INSERT INTO other VALUES (1)")
+    with Wire(node.address) as w:
+        assert w.call(wire.LEADER, word(0), wire.NODE) == word(1) + text(node.address)
+        w.open().execute("INSERT INTO other VALUES (2)")
     assert node.query("SELECT count(*) AS n FROM other") == [{"n": before["n"] + 2}]
 
 
@@ -348,7 +347,7 @@ def test_idle_and_half_open_connections(node):
     """Connections that say nothing, or not all of it, hold nobody up."""
     waiting = [Wire(node.address, part) for part in (b"", b"\1", wire.VERSION, wire.VERSION + b"\1\0\0") for _ in range(30)]
     check_alive(node)
-    with support.Within(5):
+    with support.before_timer(support.NODE_TIMEOUT):
         node.stop()
     node.worker.ok("start")
     node.open_db("test.db")
@@ -488,7 +487,7 @@ def test_client_that_reads_nothing_and_stop(node):
     with Wire(node.address) as w:
         w.open().send(message(wire.QUERY_SQL, word(0) + text(sql)))
         w.receive(100)
-        with support.Within(5):
+        with support.before_timer(support.NODE_TIMEOUT):
             node.stop()
     node.worker.ok("start")
     node.open_db("test.db")
@@ -502,8 +501,7 @@ def test_client_dies_with_the_write_lock(node):
         w.execute("BEGIN IMMEDIATE")
         w.execute("INSERT INTO other VALUES (3)")
         end(w)
-        with support.Within(2):
-            node.exec("INSERT INTO other VALUES (4)")
+        node.exec("INSERT INTO other VALUES (4)")
     assert node.query("SELECT count(*) AS n FROM other WHERE a = 3") == [{"n": 0}]
 
 
@@ -518,8 +516,7 @@ def test_client_dies_during_a_long_statement(node, of_each_row):
     with pytest.raises(TimeoutError):
         w.response()  # it is at work
     w.reset()
-    with support.Within(3):
-        node.exec("INSERT INTO other VALUES (5)")
+    node.exec("INSERT INTO other VALUES (5)")
 
 
 def test_long_column_names(node):

@@ -21,22 +21,33 @@ from .interpreters import python, run_python
 from .network import free_address, host_and_port
 from .nodes import end, last_error, running_node, start_node
 from .paths import LIBRARY, PROGRAM, ROOT, exclusively
-from .waiting import BUSY, STALL, Standstill, Within, answered_beside, wait_until
+from .waiting import (
+    BUSY,
+    CLIENT_TIMEOUT,
+    NODE_TIMEOUT,
+    Standstill,
+    answered_beside,
+    before_timer,
+    processor_time_below,
+    wait_until,
+)
 
 __all__ = [
     "BUSY",
+    "CLIENT_TIMEOUT",
     "LIBRARY",
+    "NODE_TIMEOUT",
     "PROGRAM",
     "ROOT",
-    "STALL",
     "Standstill",
-    "Within",
     "answered_beside",
+    "before_timer",
     "end",
     "exclusively",
     "free_address",
     "host_and_port",
     "last_error",
+    "processor_time_below",
     "python",
     "run_python",
     "running_node",

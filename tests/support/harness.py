@@ -33,8 +33,12 @@ HERE = Path(__file__).resolve().parent
 OK, INVALID, NOTFOUND, MISUSE, NOLEADER, SHUTDOWN, STOPPED, INTERNAL = 0, 2, 3, 4, 5, 6, 7, 8
 TIMEOUT, UNKNOWN, RETRY, TRANSACTION_LOST, SQL = 100, 101, 102, 103, 1000
 
-# What a call may take beyond its own deadline, on a machine that is busy with other things.
+# What a call in a storm may take beyond its own deadline, on a machine that is busy with other things.
 SLACK = 20.0
+
+# Options for tests that are not about timers: raft's election timeout is 5 minutes, and heartbeats replace no leader. A leader
+# is still replaced at once when its process ends.
+SLOW_TIMERS = {"network_latency_ms": 20_000}
 
 
 def die_with_parent():
@@ -396,12 +400,13 @@ class Cluster:
         return self.watch("status", address=node.address).ok()
 
     def make_leader(self, node):
-        """On a busy machine a transfer may fail, or the lead may go elsewhere meanwhile."""
+        """Settles with this node as the leader. A transfer fails if the node does not win its election in time."""
 
         def leads():
-            if self.leader() is not node:
-                self.watch("transfer", id=node.id)
-            return self.leader() is node
+            if self.settle() is node:
+                return True
+            self.watch("transfer", id=node.id)
+            return False
 
         wait_until(leads, 20, f"{node} leads")
 
@@ -431,15 +436,6 @@ class Cluster:
     def find_leader(self, addresses=None):
         reply = self.watch("leader", addresses)
         return next((node for node in self.nodes if reply.code == OK and node.address == reply.value), None)
-
-    def settled_leader(self, seconds=20.0):
-        """The node that each of them follows: one that was cut off may believe for a while that it still leads."""
-
-        def agreed():
-            named = {self.find_leader(node.address) for node in self.nodes}
-            return named.pop() if len(named) == 1 else None
-
-        return wait_until(agreed, seconds, "a leader that all follow")
 
     def members(self, addresses=None, seconds=20.0):
         """id: (address, role)"""

@@ -13,7 +13,7 @@ import pytest
 
 from . import LIBRARY, free_address, network
 from .godqlite import GoDqlite, Missing
-from .harness import Cluster, voters
+from .harness import SLOW_TIMERS, Cluster, voters
 
 pytest_plugins = ["support.selection"]
 
@@ -95,6 +95,13 @@ def address() -> str:
 def three(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Three voters in processes on the loopback network. An indirect parameter gives their options."""
     with voters(tmp_path / "three", 3, **getattr(request, "param", {})) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def steady(tmp_path: Path) -> Iterator[Cluster]:
+    """Three voters whose leader stays until its process ends, however busy the machine is."""
+    with voters(tmp_path / "steady", 3, **SLOW_TIMERS) as cluster:
         yield cluster
 
 

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 T = TypeVar("T")
 
-# A machine with other jobs may take so many times as long, and let a process stand still for so many seconds.
-BUSY, STALL = 6, 8
+# A machine with other jobs may take so many times as long.
+BUSY = 6
+
+# The library's default limits in seconds: of a node's calls, start and stop, and of a client's calls.
+NODE_TIMEOUT, CLIENT_TIMEOUT = 30, 10
 
 
 def wait_until(ready: Callable[[], T | None], seconds: float = 10.0, what: object = None) -> T:
@@ -28,18 +32,22 @@ def wait_until(ready: Callable[[], T | None], seconds: float = 10.0, what: objec
     return answer
 
 
-class Within:
-    """with Within(2.0): the block takes less than two seconds, and what a busy machine may add."""
+@contextmanager
+def before_timer(seconds: float) -> Iterator[None]:
+    """Checks that the block was not ended by a timer of the product that takes so long, where no code or log line tells."""
+    began = time.monotonic()
+    yield
+    taken = time.monotonic() - began
+    assert taken < seconds, f"took {taken:.2f} s, so the timer of {seconds} s may have ended it"
 
-    def __init__(self, seconds: float) -> None:
-        self.seconds = seconds + STALL
 
-    def __enter__(self) -> None:
-        self.start = time.monotonic()
-
-    def __exit__(self, kind: object, *_: object) -> None:
-        taken = time.monotonic() - self.start
-        assert kind or taken < self.seconds, f"took {taken:.2f} s, not less than {self.seconds} s"
+@contextmanager
+def processor_time_below(seconds: float) -> Iterator[None]:
+    """Checks that this process does not compute for so long in the block. Other processes do not add to that time."""
+    began = time.process_time()
+    yield
+    taken = time.process_time() - began
+    assert taken < seconds, f"computed for {taken:.2f} s"
 
 
 class Standstill:

@@ -8,6 +8,7 @@ from .network import host_and_port
 LEADER, CLIENT, HEARTBEAT, OPEN, PREPARE, EXEC, QUERY, FINALIZE, EXEC_SQL, QUERY_SQL = range(10)
 INTERRUPT, CONNECT, ADD, ASSIGN, REMOVE, DUMP, CLUSTER, TRANSFER, DESCRIBE, WEIGHT = range(10, 20)
 FAILURE, NODE, WELCOME, NODES, DB, STMT, RESULT, ROWS, EMPTY, FILES, METADATA = range(11)
+STATUS = 200  # the request and its answer
 COMPLETE, MORE = b"\xff" * 8, b"\xee" * 8
 VERSION = struct.pack("<Q", 1)
 

@@ -15,7 +15,7 @@ import libdqlitepy as db
 
 
 def kill_leader(cluster):
-    leader = cluster.leader()
+    leader = cluster.settle()
     leader.kill()
     return leader.address
 
@@ -84,16 +84,13 @@ def test_the_web_service_survives_the_loss_of_the_leader(tmp_path, request):
     assert ask("/notes") == ({str(number): f"note {number}" for number in range(30)}, 200)
 
 
-def test_a_result_that_breaks_off_fails_for_its_reader_alone(three):
-    connection = db.connect(addresses=three.addresses, database="a.db")
-
-    def fill(_):
-        connection.execute("CREATE TABLE t (a)")
-        connection.executemany("INSERT INTO t VALUES (?)", [("x" * 1000,)] * 5000)
-
-    connection.run_transaction(fill)  # on a busy machine an election can end the transaction
+def test_a_result_that_breaks_off_fails_for_its_reader_alone(steady):
+    connection = db.connect(addresses=steady.addresses, database="a.db")
+    connection.execute("CREATE TABLE t (a)")
+    connection.executemany("INSERT INTO t VALUES (?)", [("x" * 1000,)] * 5000)
+    connection.commit()
     cursor = connection.execute("SELECT a FROM t")
-    kill_leader(three)
+    kill_leader(steady)
     connection.rollback()
     assert connection.execute("SELECT count(*) FROM t").fetchone() == (5000,)
     with pytest.raises(db.RetryError):

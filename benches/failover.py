@@ -1,0 +1,125 @@
+"""Measures the time from a fault until the next write through a survivor, with default timers. Needs root.
+
+Exits with 1 if a median or a maximum is above its target, so run it on a quiet machine.
+"""
+
+import argparse
+import random
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+from support.harness import OK, Cluster, Node
+from support.network import Namespaces
+from support.waiting import wait_until
+
+ROWS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 64) SELECT i FROM n"
+
+
+@dataclass(frozen=True)
+class Case:
+    fault: Callable[[Node], object]
+    repair: Callable[[Node], object]
+    median: float
+    maximum: float
+    hits_leader: bool = True
+    pause: float = 1.0
+    """Seconds without writes before the fault. After 4 s there are fewer heartbeats."""
+    amid_large_transaction: bool = False
+
+
+def kill(node: Node) -> None:
+    node.worker.process.kill()
+
+
+def stop(node: Node) -> None:
+    node.worker.send("stop")
+
+
+def restart(node: Node) -> None:
+    node.kill()
+    node.start()
+
+
+def unplug(node: Node) -> None:
+    node.cluster.net.unplug(node.number)
+
+
+def plug(node: Node) -> None:
+    node.cluster.net.plug(node.number)
+
+
+CASES = {
+    "killed": Case(kill, restart, 0.1, 0.5),
+    "stopped": Case(stop, restart, 0.2, 0.2),
+    "follower-killed": Case(kill, restart, 0.1, 0.5, hits_leader=False),
+    "unplugged": Case(unplug, plug, 1.0, 2.0),
+    "unplugged-at-rest": Case(unplug, plug, 1.2, 2.0, pause=8.0),
+    "paused": Case(lambda node: node.worker.pause(), lambda node: node.worker.resume(), 1.0, 2.0),
+    "killed-amid-64-MB": Case(kill, restart, 0.2, 1.0, amid_large_transaction=True),
+    "stopped-amid-64-MB": Case(stop, restart, 0.5, 2.5, amid_large_transaction=True),
+}
+
+
+def write(node: Node) -> None:
+    wait_until(lambda: node.worker.call("exec", sql="INSERT INTO t VALUES (1)").code == OK, 30, "a write")
+
+
+def one_round(three: Cluster, case: Case, number: int) -> float:
+    leader = three.settle()
+    survivor, other = (node.open_db() for node in three.nodes if node is not leader)
+    victim = leader if case.hits_leader else other
+    write(survivor)
+    time.sleep(case.pause)
+    large = None
+    if case.amid_large_transaction:
+        # Another letter in each round, because SQLite does not write what is the same already.
+        large = other.worker.send("exec", sql=f"UPDATE large SET a = printf('%.*c', 1000000, char({97 + number % 26}))")
+        time.sleep(random.uniform(0.0, 2.0))
+    case.fault(victim)
+    began = time.monotonic()
+    write(survivor)
+    seconds = time.monotonic() - began
+    if large:
+        large.wait()
+    case.repair(victim)
+    return seconds
+
+
+def measure(case: Case, rounds: int) -> list[float]:
+    # The log must not grow by 64 MB a round.
+    options = {"snapshot_params": [512, 512, 0]}
+    with tempfile.TemporaryDirectory() as folder, Cluster(folder, 3, options, network=Namespaces) as three:
+        leader = three.start().settle().open_db()
+        leader.exec("CREATE TABLE t(a); CREATE TABLE large(a)")
+        if case.amid_large_transaction:
+            leader.exec(f"INSERT INTO large SELECT zeroblob(1000000) FROM ({ROWS})")
+            for node in three.nodes:
+                three.net.limit(node.number, "1gbit")
+        return [one_round(three, case, number) for number in range(rounds)]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--case", action="append", choices=CASES, help="default: all")
+    parser.add_argument("--rounds", default=20, type=int)
+    given = parser.parse_args()
+    missed = False
+    for name in given.case or CASES:
+        case = CASES[name]
+        times = measure(case, given.rounds)
+        median, maximum = statistics.median(times), max(times)
+        print(
+            f"{name}: median {median:.3f} s (target {case.median}), maximum {maximum:.3f} s (target {case.maximum})", flush=True
+        )
+        missed |= median > case.median or maximum > case.maximum
+    return int(missed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
