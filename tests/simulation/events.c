@@ -39,6 +39,23 @@ micros between(micros least, micros most)
 	return drawn < most ? drawn : most;
 }
 
+/* Half of the limits keep their value for the whole run, and the others are at most 32. */
+size_t simulated_limit(size_t limit)
+{
+	static struct {
+		size_t limit, drawn;
+	} known[16];
+	size_t i = 0;
+	while (known[i].limit != 0 && known[i].limit != limit) {
+		i++;
+	}
+	if (known[i].limit == 0) {
+		known[i].limit = limit;
+		known[i].drawn = chance(500) ? limit : chance(600) ? 1 : between(1, 32);
+	}
+	return known[i].drawn < limit ? known[i].drawn : limit;
+}
+
 uint64_t clock_of(const struct node *node)
 {
 	return node->clock_offset + now * node->clock_rate / (1000 * MS);
@@ -152,7 +169,14 @@ void run_next_event(void)
 	here = event.node;
 	steps++;
 	report->steps++;
+	if (event.needs_loop) {
+		/* As the loop lock. */
+		atomic_store(&process->glue.lock.settled, 0);
+	}
 	event.act(event.data, event.number);
+	if (event.needs_loop) {
+		watch_log_writes();
+	}
 	glue_guard_top = NULL;
 	if (event.node != NULL) {
 		check_step(event.node);

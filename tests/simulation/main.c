@@ -77,11 +77,15 @@ static void simulate(uint64_t seed)
 {
 	seed_random(seed);
 	draw_settings();
+	settings.has_pages = seed % 4 == 1;
 	create_cluster();
 	start_clients();
 	/* Only in some runs, because the checks of leases need clusters that come to rest. */
 	if (seed % 4 == 0) {
 		start_writers();
+	}
+	if (settings.has_pages) {
+		start_page_clients();
 	}
 	start_faults();
 	while (now < 2 * SECONDS + 20 * MS * settings.election_timeout) {

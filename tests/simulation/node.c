@@ -15,6 +15,7 @@ __thread struct glue_guard *glue_guard_top;
 static int apply(struct raft_fsm *fsm, const struct raft_buffer *command)
 {
 	here->process->database.digest = digest_of(here->process->database.digest, command);
+	apply_pages(command);
 	return 0;
 }
 
@@ -130,6 +131,9 @@ static void boot(void *data, uint64_t number)
 	glue_promises_open(&glue->promises, raft, &engine->loop);
 	glue_install_open(&glue->install, raft, &engine->loop);
 	glue->transfers = glue_transfers_open(glue);
+	if (settings.has_pages) {
+		serve_pages();
+	}
 	if (raft_start(raft) != 0) {
 		violation("node %" PRIu64 " does not start: %s", here->id, raft->errmsg);
 	}
@@ -175,11 +179,6 @@ void glue_convert_to_unavailable(struct raft *raft)
 	violation("raft stopped on node %" PRIu64 ": %s", raft->id, raft->errmsg);
 }
 
-int glue_barrier(struct raft *raft, struct raft_barrier *barrier, raft_barrier_cb ended)
-{
-	return raft_barrier(raft, barrier, ended);
-}
-
 void glue_not_installed(void)
 {
 	violation("a snapshot was not installed");
@@ -216,6 +215,7 @@ void glue_applied(struct raft *raft, const struct raft_buffer *command)
 void glue_restored(struct raft *raft)
 {
 	glue_log_restored(raft);
+	forget_pages();
 	check_database(here);
 	glue_receipts_note(here->process->glue.receipts, raft->last_applied, (struct glue_bytes){ NULL, 0 });
 }

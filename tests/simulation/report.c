@@ -1,6 +1,7 @@
 /* Prints the trace of a run, the violation that ends it, and the transitions that all runs have reached. */
 #include <stdarg.h>
 #include <stdio.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "simulation.h"
@@ -11,6 +12,15 @@ uint64_t trace_from = UINT64_MAX;
 void reach(enum transition transition)
 {
 	report->reached[transition]++;
+}
+
+void reach_by_name(const char *name)
+{
+#define AS_NAME(name, text) #name,
+	static const char *const names[] = { TRANSITIONS(AS_NAME) };
+	for (unsigned i = 0; i < TRANSITION_COUNT; i++) {
+		report->reached[i] += strcmp(names[i], name) == 0;
+	}
 }
 
 void print_transitions(void)

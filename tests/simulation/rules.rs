@@ -1,10 +1,73 @@
 //! Compiles the library's rules and their C functions alone, for the simulator.
+#![allow(dead_code, unused_imports)]
 
 #[path = "../../src/engine/consensus.rs"]
 mod c_functions;
-#[path = "../../src/consensus/mod.rs"]
-mod consensus;
 #[path = "../../src/engine/receipts.rs"]
 mod c_functions_of_receipts;
+#[path = "../../src/consensus/mod.rs"]
+mod consensus;
 #[path = "../../src/receipts/mod.rs"]
 mod receipts;
+
+// The page protocol. The modules of the folder `pages` hold the library's files and replace what those need of sockets and threads.
+
+#[path = "pages/client.rs"]
+mod client;
+#[path = "pages/db.rs"]
+mod db;
+#[path = "pages/engine.rs"]
+mod engine;
+#[path = "../../src/error.rs"]
+mod error;
+#[path = "pages/extension.rs"]
+mod extension;
+#[path = "pages/model.rs"]
+mod model;
+#[path = "../../src/pages/mod.rs"]
+mod pages;
+#[path = "../../src/wire/mod.rs"]
+mod wire;
+#[path = "pages/world.rs"]
+mod world;
+
+mod limits {
+    pub(crate) use crate::world::simulated_limit as tunable;
+
+    pub(crate) const REPEATS: u32 = 5;
+}
+
+mod memory {
+    pub(crate) fn reserve<T>(vec: &mut Vec<T>, more: usize, _what: &str) -> crate::error::Result<()> {
+        vec.reserve(more);
+        Ok(())
+    }
+}
+
+mod net {
+    pub(crate) enum Cause {
+        Closed,
+        NoMemory,
+        Other,
+        TimedOut,
+        TooLong,
+        Woken,
+    }
+
+    pub(crate) mod fork {
+        pub(crate) fn random() -> u64 {
+            crate::world::below(u64::MAX)
+        }
+    }
+}
+
+// src/wire needs two functions of a crate, and this build has no crates.
+extern crate self as memchr;
+
+fn memchr(byte: u8, bytes: &[u8]) -> Option<usize> {
+    bytes.iter().position(|other| *other == byte)
+}
+
+fn memrchr(byte: u8, bytes: &[u8]) -> Option<usize> {
+    bytes.iter().rposition(|other| *other == byte)
+}

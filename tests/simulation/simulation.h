@@ -24,9 +24,13 @@ struct stored_entry {
 	struct raft_buffer bytes;
 };
 
+/* A history is the database of one cluster, which another cluster may replace. pages/model.rs has the same numbers. */
+enum { HISTORIES = 3, MOST_DATABASE_PAGES = 12 };
+
 /* What the commands have computed. */
 struct database {
 	uint64_t digest;
+	uint64_t stamps[HISTORIES][MOST_DATABASE_PAGES + 1]; /* the content of the pages, by their numbers */
 };
 
 /* What survives a crash. */
@@ -46,6 +50,7 @@ struct process {
 	struct glue_node glue;
 	struct dqlite_node engine;
 	struct database database;
+	struct page_server *pages; /* NULL: the run is without the page protocol */
 	raft_io_tick_cb tick;
 	raft_io_recv_cb receive;
 	uv_poll_t *watched[MOST_NODES + 1]; /* outgoing connections, by peer */
@@ -78,6 +83,7 @@ struct settings {
 	micros latency, disk_latency, write_pause, read_pause, fault_pause;
 	unsigned loss, duplication, delay; /* per mille of the messages */
 	unsigned aim;			   /* per mille of the moments */
+	bool has_pages;
 };
 
 extern struct settings settings;
@@ -165,6 +171,15 @@ void start_writers(void);
 void note_receipts(struct raft *raft, const struct raft_buffer *bytes);
 void check_outcomes(void);
 
+/* ---- the folder pages ---- */
+
+void start_page_clients(void);
+/* The node starts; has restored a snapshot; applies a command; has run an event. */
+void serve_pages(void);
+void forget_pages(void);
+void apply_pages(const struct raft_buffer *bytes);
+void watch_log_writes(void);
+
 /* ---- faults.c ---- */
 
 void start_faults(void);
@@ -220,6 +235,16 @@ bool has_recovered(micros since);
 	X(LOST, "message lost") \
 	X(DUPLICATED, "message duplicated") \
 	X(DELAYED, "message overtaken") \
+	X(PAGES_READ, "transaction of the extension has only read") \
+	X(PAGES_COMMITTED, "pages committed") \
+	X(NOTHING_COMMITTED, "commit without pages") \
+	X(COMMIT_REPEATED, "commit lost with its connection") \
+	X(SNAPSHOT_OUTRUN, "write lock refused for an old snapshot") \
+	X(SNAPSHOT_GONE, "pages of a snapshot gone") \
+	X(FOLLOWER_READ, "version read from a follower") \
+	X(STATEMENTS_DONE, "transaction of a session acknowledged") \
+	X(ENTRY_SHARED, "entry shared by several transactions") \
+	X(CLUSTER_REPLACED, "cluster replaced by another one") \
 	X(RECOVERED, "cluster recovered after the faults")
 
 #define AS_ENUMERATOR(name, text) name,
@@ -237,6 +262,7 @@ extern struct report *report;
 extern uint64_t trace_from;
 
 void reach(enum transition transition);
+void reach_by_name(const char *name);
 void print_transitions(void);
 void trace(const struct node *node, const char *format, ...) __attribute__((format(printf, 2, 3)));
 /* As trace, but also before `trace_from` once that is set: faults and changes of state explain a failure much later. */

@@ -72,7 +72,7 @@ void check_outcomes(void)
 
 void note_receipts(struct raft *raft, const struct raft_buffer *bytes)
 {
-	if (bytes != NULL && bytes->len > sizeof(struct command)) {
+	if (bytes != NULL && bytes->len > sizeof(struct command) && !settings.has_pages) {
 		struct command command;
 		memcpy(&command, bytes->base, sizeof command);
 		calls[command.call].committed_at = raft->last_applied;

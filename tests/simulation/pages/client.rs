@@ -1,0 +1,83 @@
+//! Replaces the library's connections with simulated ones, which carry the same bytes.
+
+use std::time::Instant;
+
+use crate::model::{stamp_of, writer_of};
+use crate::net::Cause;
+use crate::wire::{Request, Response};
+use crate::world::{Link, trace, violation};
+
+/// How a program reaches the cluster.
+pub(crate) struct Connector {
+    /// The node in the program's process; 0: it has none.
+    pub(crate) home: u32,
+    /// The read mode is linearizable.
+    pub(crate) reads_own_copy: bool,
+}
+
+pub(crate) struct Broken {
+    pub(crate) sent: bool,
+    pub(crate) cause: Cause,
+    pub(crate) reason: String,
+}
+
+pub(crate) struct Conn {
+    pub(crate) link: Link,
+    /// The transaction of the last COMMIT_PAGES.
+    pub(crate) committing: u64,
+    version: u64,
+}
+
+impl Conn {
+    pub(crate) fn new(link: Link) -> Self {
+        Self {
+            link,
+            committing: 0,
+            version: 0,
+        }
+    }
+
+    pub(crate) fn call(&mut self, request: &Request<'_>, _: Instant) -> Result<Response<'_>, Broken> {
+        if let Request::CommitPages { pages, .. } = request {
+            self.committing = writer_of(stamp_of(&pages.as_chunks().0[0]));
+        }
+        let mut bytes = Vec::new();
+        request.encode(&mut bytes);
+        let (header, body) = self.link.call(&bytes).ok_or_else(|| Broken {
+            sent: true,
+            cause: Cause::Closed,
+            reason: "the connection has ended".to_owned(),
+        })?;
+        let response =
+            Response::decode(header, body).unwrap_or_else(|fault| violation(format!("malformed answer: {fault}")));
+        if let Response::Version(update) = &response {
+            trace(|| {
+                format!(
+                    "{} is answered with {:?}, last change {}",
+                    request.name(),
+                    update.position,
+                    update.last_change
+                )
+            });
+        }
+        Ok(response)
+    }
+
+    pub(crate) fn cluster(&mut self, _expected: u64, _: Instant) -> Result<u64, Broken> {
+        Ok(1 + u64::from(self.link.history()))
+    }
+
+    pub(crate) fn note_version(&mut self, index: u64) {
+        self.version = index;
+    }
+
+    pub(crate) fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
+        Some(self.link.settled(needs_lease)).filter(|index| *index != 0 && *index == self.version)
+    }
+}
+
+impl Drop for Conn {
+    fn drop(&mut self) {
+        self.link.close();
+    }
+}

@@ -1,0 +1,51 @@
+//! Holds the functions through which the glue reaches src/pages, and the records that they keep for each node.
+
+#[path = "../../../src/engine/pages.rs"]
+mod pages;
+#[path = "../../../src/engine/sys.rs"]
+mod sys;
+#[path = "../../../src/engine/undo.rs"]
+mod undo;
+
+use std::cell::{RefCell, RefMut};
+use std::ffi::c_void;
+
+use crate::pages::{Histories, Undo};
+
+/// Has the interface of the library's mutex.
+#[derive(Default)]
+struct Mutex<T>(RefCell<T>);
+
+impl<T> Mutex<T> {
+    fn lock(&self) -> RefMut<'_, T> {
+        self.0.borrow_mut()
+    }
+}
+
+#[derive(Default)]
+struct Callbacks {
+    histories: Mutex<Histories>,
+    undo: Mutex<Undo>,
+}
+
+/// # Safety
+/// `data` comes from `new_page_records`.
+unsafe fn callbacks<'a>(data: *mut c_void) -> &'a Callbacks {
+    // SAFETY: that memory is never freed.
+    unsafe { &*data.cast::<Callbacks>() }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn new_page_records() -> *mut c_void {
+    Box::into_raw(Box::<Callbacks>::default()).cast()
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn undo_functions() -> &'static sys::glue_undo_functions {
+    &undo::FUNCTIONS
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn page_functions() -> &'static sys::glue_page_functions {
+    &pages::FUNCTIONS
+}

@@ -1,0 +1,57 @@
+//! Holds the extension's cache and snapshots as they are, under simulated programs.
+
+#[path = "../../../src/extension/cache.rs"]
+mod cache;
+#[path = "programs.rs"]
+mod programs;
+#[path = "../../../src/extension/snapshot.rs"]
+mod snapshot;
+
+/// Replaces src/extension/database.rs, which finds the cluster through markers and files.
+mod database {
+    use std::cell::RefCell;
+    use std::sync::Arc;
+    use std::time::Instant;
+
+    use super::cache::Cache;
+    use crate::client::Connector;
+    use crate::db::PagedSession;
+    use crate::error::Result;
+    use crate::world::Mutex;
+
+    pub(super) type Session = PagedSession;
+
+    pub(super) struct Database {
+        connector: Arc<Connector>,
+        idle: RefCell<Vec<Session>>,
+        pub(super) cache: Mutex<Cache>,
+    }
+
+    impl Database {
+        pub(super) fn new(connector: Connector) -> Self {
+            let (connector, idle, cache) = (Arc::new(connector), RefCell::default(), Mutex::default());
+            Self { connector, idle, cache }
+        }
+
+        /// Nothing looks at it: requests end by the simulated clock.
+        pub(super) fn deadline(&self) -> Instant {
+            Instant::now()
+        }
+
+        pub(super) fn take_session(&self, _: Instant) -> Result<Session> {
+            let idle = self.idle.borrow_mut().pop();
+            idle.map_or_else(
+                || PagedSession::new(Arc::clone(&self.connector), "", &Arc::default()),
+                Ok,
+            )
+        }
+
+        pub(super) fn renew(&self, _: &mut Session) -> Result<()> {
+            Ok(())
+        }
+
+        pub(super) fn keep_session(&self, session: Session) {
+            self.idle.borrow_mut().push(session);
+        }
+    }
+}

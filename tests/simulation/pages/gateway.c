@@ -1,0 +1,288 @@
+/* Replaces the engine's gateway and its server's part in changes of leadership: passes requests to the glue and to leader.c. */
+#include <sqlite3.h>
+#include <string.h>
+
+#include "pages.h"
+
+#include "protocol.h"
+#include "raft/uv.h"
+#include "response.h"
+
+static struct link *link_of(const struct gateway *gateway)
+{
+	return (struct link *)((char *)gateway - offsetof(struct link, conn.gateway));
+}
+
+bool glue_reads_locally(const struct leader *leader)
+{
+	return link_of(leader->data)->is_local;
+}
+
+bool glue_may_handle(const struct gateway *gateway, const struct handle *req)
+{
+	return gateway->raft->state == RAFT_LEADER;
+}
+
+/* ---- opening and closing ---- */
+
+static void leader_closed(struct leader *leader)
+{
+	struct gateway *gateway = leader->data;
+	gateway->leader = NULL;
+	link_of(gateway)->has_ended = true;
+}
+
+static void close_leader(struct gateway *gateway)
+{
+	if (gateway->leader != NULL) {
+		leader__close(gateway->leader, leader_closed);
+	}
+}
+
+bool open_link(struct link *link, bool with_database)
+{
+	struct page_server *server = here->process->pages;
+	struct gateway *gateway = &link->conn.gateway;
+	if (server == NULL || (!link->is_local && !leads(here))) {
+		return false;
+	}
+	link->stream.loop = &here->process->engine.loop;
+	link->conn.transport.stream = &link->stream;
+	link->conn.handle.data = &link->conn;
+	link->term = raft_of(here)->current_term;
+	link->next = server->links;
+	server->links = link;
+	gateway->raft = raft_of(here);
+	if (with_database) {
+		leader__init(&link->leader, &server->served[link->history].db, gateway->raft);
+		link->leader.data = gateway;
+		link->sqlite = link->leader.conn;
+		gateway->leader = &link->leader;
+	}
+	return true;
+}
+
+void close_link(struct link *link)
+{
+	struct gateway *gateway = &link->conn.gateway;
+	if (link->conn.closed) {
+		return;
+	}
+	link->conn.closed = true;
+	gateway->close_cb = close_leader;
+	if (gateway->req == NULL) {
+		close_leader(gateway);
+	} else if (gateway->leader != NULL && gateway->leader->exec != NULL) {
+		gateway->req->cancellation_requested = true;
+		leader_exec_abort(gateway->leader->exec);
+	}
+}
+
+/* As state_cb of dqlite's server.c. */
+static void change_state(struct raft *raft, unsigned short before, unsigned short after)
+{
+	struct page_server *server = here->process->pages;
+	for (struct link *link = server->links; before == RAFT_LEADER && after != RAFT_LEADER && link != NULL; link = link->next) {
+		if (!link->conn.closed) {
+			close_leader(&link->conn.gateway);
+		}
+	}
+	for (unsigned i = 0; before != RAFT_LEADER && after == RAFT_LEADER && i < HISTORIES; i++) {
+		server->served[i].db.read_index = 0;
+	}
+}
+
+/* ---- the wait for the write lock ---- */
+
+static void end_wait(void *data, uint64_t number)
+{
+	struct raft_timer *timer = data;
+	if (timer->handle != NULL) {
+		timer->cb(timer);
+	}
+}
+
+int glue_wait_for_writer(struct raft *raft, struct raft_timer *timer, uint64_t timeout, uint64_t repeat, raft_timer_cb cb)
+{
+	const struct exec *exec = (const struct exec *)((const char *)timer - offsetof(struct exec, timer));
+	struct glue_connection *connection = glue_connection_of(exec->leader->conn);
+	connection->waiting_since = clock_of(here);
+	*timer = (struct raft_timer){ .cb = cb, .handle = timer };
+	on_loop(here, MS * (connection->has_busy_limit ? connection->busy_limit_ms : timeout), end_wait, timer, 0);
+	return 0;
+}
+
+static int stop_wait(struct raft_io *io, struct raft_timer *timer)
+{
+	timer->handle = NULL;
+	return 0;
+}
+
+/* ---- statements ---- */
+
+static void refuse(struct handle *req, int code)
+{
+	struct response_failure failure = { .code = (uint64_t)code, .message = "refused" };
+	req->buffer->offset = sizeof(uint64_t);
+	char *cursor = buffer__advance(req->buffer, response_failure__sizeof(&failure));
+	response_failure__encode(&failure, &cursor);
+	req->cb(req, code, DQLITE_RESPONSE_FAILURE, 0);
+}
+
+static void end_statement(struct exec *exec)
+{
+	struct gateway *gateway = exec->data;
+	struct handle *req = gateway->req;
+	gateway->req = NULL;
+	if (exec->status != RAFT_OK) {
+		glue_vfs_unstage(gateway->leader->conn);
+		glue_take_back(gateway->leader->conn);
+	}
+	if (gateway->close_cb != NULL) {
+		close_leader(gateway);
+	} else if (exec->status == RAFT_OK) {
+		*(uint64_t *)buffer__advance(req->buffer, sizeof(uint64_t)) = 0;
+		req->cb(req, 0, DQLITE_RESPONSE_EMPTY, 0);
+	} else if (exec->status == RAFT_BUSY) {
+		refuse(req, SQLITE_BUSY);
+	} else {
+		refuse(req, exec->status == RAFT_NOTLEADER ? SQLITE_IOERR_NOT_LEADER : SQLITE_IOERR_LEADERSHIP_LOST);
+	}
+}
+
+void glue_exec_resume(struct exec *exec)
+{
+	leader_exec_resume(exec);
+}
+
+static void work_done(struct raft_io_async_work *work, int result)
+{
+	leader_exec_resume(work->data);
+}
+
+static void end_on_pool(void *data, uint64_t result)
+{
+	struct raft_io_async_work *work = data;
+	work->cb(work, (int)result);
+}
+
+/* A statement reads the database some time before the loop learns of its end. */
+static void run_on_pool(struct exec *exec)
+{
+	struct gateway *gateway = exec->data;
+	glue_past_learn(here->process->glue.quick.learning, chance(700) ? 0 : UINT64_MAX);
+	gateway->work = (struct raft_io_async_work){ .data = exec, .cb = glue_work_done(gateway, work_done) };
+	gateway->req->parameters_bound = true;
+	int result = glue_step_to_end(exec->stmt);
+	micros time = chance(20) ? between(MS, 3 * MS * settings.election_timeout) : below(MS);
+	on_loop(here, time, end_on_pool, &gateway->work, (uint64_t)result);
+}
+
+int gateway__handle(struct gateway *gateway, struct handle *req, int type, int schema, struct buffer *buffer, handle_cb cb)
+{
+	*req = (struct handle){ .data = req->data, .type = type, .buffer = buffer, .cursor = req->cursor, .cb = cb };
+	if (!glue_may_handle(gateway, req)) {
+		refuse(req, SQLITE_IOERR_NOT_LEADER);
+	} else if (gateway->leader == NULL || gateway->leader->close_cb != NULL) {
+		refuse(req, SQLITE_NOTFOUND);
+	} else {
+		struct exec *exec = allocate(sizeof *exec);
+		exec->data = gateway;
+		exec->sql = req->cursor.p + sizeof(uint64_t);
+		gateway->req = req;
+		glue_exec_quick(gateway->leader, exec, run_on_pool, end_statement);
+	}
+	return 0;
+}
+
+/* ---- requests ---- */
+
+/* A leader that a later one had replaced when a request arrived may only begin, continue and roll back a transaction. */
+static void check_answer(const struct link *link)
+{
+	const struct conn *conn = &link->conn;
+	if (link->is_local || link->applied_term <= raft_of(here)->current_term) {
+		return;
+	}
+	if (conn->request.type == DQLITE_REQUEST_EXEC_SQL) {
+		bool continues = link->sqlite->in_transaction && link->sqlite->has_write_lock == link->had_write_lock;
+		if (continues || strcmp((const char *)conn->read.data + 2 * sizeof(uint64_t), "ROLLBACK") == 0) {
+			return;
+		}
+	}
+	violation("stale answer: node %" PRIu64 " answers a request of type %d in term %" PRIu64 ", after an entry of term %" PRIu64, here->id,
+		  conn->request.type, raft_of(here)->current_term, link->applied_term);
+}
+
+static void send_answer(struct handle *req, int status, uint8_t type, uint8_t schema)
+{
+	struct conn *conn = req->data;
+	struct message header = { .words = (uint32_t)(conn->write.offset / sizeof(uint64_t) - 1), .type = type };
+	*(struct message *)conn->write.data = header;
+	struct link *link = link_of(&conn->gateway);
+	if (type != DQLITE_RESPONSE_FAILURE) {
+		check_answer(link);
+	}
+	link->answered(link);
+}
+
+void handle_request(struct link *link)
+{
+	struct conn *conn = &link->conn;
+	conn->request = *(const struct message *)conn->read.data;
+	conn->handle.cursor = (struct cursor){ (const char *)conn->read.data + sizeof(uint64_t), conn->read.offset - sizeof(uint64_t) };
+	conn->write.offset = sizeof(uint64_t);
+	link->applied_term = applied_term;
+	link->had_write_lock = link->sqlite != NULL && link->sqlite->has_write_lock;
+	int type = conn->request.type;
+	int rv = type == GLUE_REQUEST_INDEX	 ? glue_answer_index(&conn->gateway, &conn->handle, &conn->write, send_answer)
+		 : glue_is_version_request(type) ? glue_answer_version(&conn->gateway, &conn->handle, type, &conn->write, send_answer)
+		 : glue_is_page_request(type)	 ? glue_answer_pages(&conn->gateway, &conn->handle, type, &conn->write, send_answer)
+						 : gateway__handle(&conn->gateway, &conn->handle, type, 0, &conn->write, send_answer);
+	if (rv != 0) {
+		violation("node %" PRIu64 " cannot parse a request of type %d", here->id, type);
+	}
+	if (link->is_in_process) {
+		glue_versions_settle(&here->process->glue, type);
+	}
+}
+
+/* ---- the node ---- */
+
+void serve_pages(void)
+{
+	struct process *process = here->process;
+	process->pages = allocate(sizeof *process->pages);
+	for (unsigned i = 0; i < HISTORIES; i++) {
+		open_served(&process->pages->served[i], i);
+	}
+	process->glue.options.data = new_page_records();
+	process->glue.options.undo = undo_functions();
+	process->glue.options.pages = page_functions();
+	process->engine.raft_io.version = 3;
+	process->engine.raft_io.timer_stop = stop_wait;
+	raft_register_state_cb(raft_of(here), change_state);
+}
+
+void forget_pages(void)
+{
+	if (here->process->pages != NULL) {
+		undo_functions()->forget(here->process->glue.options.data, NULL);
+	}
+}
+
+/* shared_entries.c gathers transactions while the real log's list of running writes is not empty. */
+void watch_log_writes(void)
+{
+	static queue running;
+	struct process *process = here->process;
+	if (process == NULL || process->pages == NULL) {
+		return;
+	}
+	queue *writes = &((struct uv *)process->engine.raft_io.impl)->append_writing_reqs;
+	if (process->pages->seen_on_disk != here->disk.last) {
+		process->pages->seen_on_disk = here->disk.last;
+		glue_log_is_free(&process->engine.loop);
+	}
+	writes->next = writes->prev = process->first_job != NULL ? &running : writes;
+}

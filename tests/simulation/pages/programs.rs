@@ -1,0 +1,248 @@
+//! Simulates programs. Their threads run random transactions, through the extension or as sessions, and report them to the model.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use super::cache::State;
+use super::database::Database;
+use super::snapshot::{BUSY_SNAPSHOT, Snapshot};
+use crate::client::{Conn, Connector};
+use crate::db::Wait;
+use crate::error::{Error, Kind, Result};
+use crate::model::{MOST_DATABASE_PAGES, model, page_of, size_in, stamp, stamp_of};
+use crate::pages::{PAGE_SIZE, Page};
+use crate::wire::{Params, Request, Response};
+use crate::world::{
+    Link, below, between, chance, election_time, reach, spawn, thread_idle, thread_idle_until_multiple, trace,
+    violation,
+};
+
+/// Returns a number from 1 to `most`.
+fn up_to(most: u32) -> u32 {
+    1 + below(most.into()) as u32
+}
+
+/// Threads often act in bursts, and sometimes stand still for longer than an election takes.
+fn pause() {
+    thread_idle(match chance(80) {
+        true => between(election_time() / 4, 4 * election_time()),
+        false => between(20, election_time() / 10),
+    });
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn start_programs(node_count: u32) {
+    for _ in 0..up_to(3) {
+        let home = if chance(700) { up_to(node_count) } else { 0 };
+        let database = Rc::new(Database::new(Connector {
+            home,
+            reads_own_copy: home != 0 && chance(700),
+        }));
+        for _ in 0..up_to(3) {
+            let database = Rc::clone(&database);
+            spawn(move || {
+                Connection {
+                    database,
+                    cached: None,
+                    pages: BTreeMap::new(),
+                }
+                .run()
+            });
+        }
+    }
+    for _ in 0..below(7) {
+        spawn(run_session);
+    }
+}
+
+/// A connection of the host's SQLite, which keeps its own cache while `State::has_content_of` allows it.
+struct Connection {
+    database: Rc<Database>,
+    cached: Option<State>,
+    pages: BTreeMap<u32, u64>,
+}
+
+fn any_wait() -> Wait {
+    let [so_far, more] = [(); 2].map(|()| Duration::from_micros(below(election_time())));
+    Wait { so_far, more }
+}
+
+impl Connection {
+    fn run(mut self) {
+        loop {
+            thread_idle(between(100, 2 * election_time()));
+            let (mut id, locks) = (model().begin(), chance(250));
+            let Ok(mut snapshot) = Snapshot::take(&self.database, locks.then(any_wait)).inspect_err(expect_passing)
+            else {
+                continue;
+            };
+            if !self
+                .cached
+                .replace(snapshot.state)
+                .is_some_and(|cached| cached.has_content_of(&snapshot.state))
+            {
+                self.pages.clear();
+            }
+            let mut ended = self.transact(&mut snapshot, id);
+            while ended == Ok(true) && chance(300) {
+                id = model().begin_after(id);
+                ended = self.transact(&mut snapshot, id);
+            }
+            if let Err(error) = ended {
+                trace(|| format!("transaction {id:x} fails: {error}"));
+                expect_passing(&error);
+                if error.kind() != Kind::Unknown {
+                    model().fail(id);
+                }
+            }
+            snapshot.release(&self.database);
+        }
+    }
+
+    /// Returns true if it has committed, and the snapshot has moved on to that commit.
+    fn transact(&mut self, snapshot: &mut Snapshot, id: u64) -> Result<bool> {
+        let size = snapshot.size(&self.database)?;
+        if size != size_in(self.read(snapshot, id, 1)?) {
+            violation(format!(
+                "wrong pages: transaction {id:x} has another size than its page 1"
+            ));
+        }
+        self.read_some(snapshot, id, size)?;
+        if !snapshot.has_lock() {
+            if chance(550) {
+                reach(c"PAGES_READ");
+                return Ok(false);
+            }
+            snapshot.lock(&self.database, any_wait())?;
+        }
+        self.read_some(snapshot, id, size)?;
+        let (writes, new_size) = draw_writes(id, size);
+        for (number, stamp) in &writes {
+            if *number <= size {
+                self.read(snapshot, id, *number)?;
+            }
+            model().write(id, *number, *stamp);
+        }
+        pause();
+        let pages: Vec<(u32, Page)> = writes
+            .iter()
+            .map(|(number, stamp)| (*number, page_of(*number, *stamp)))
+            .collect();
+        let pages: Vec<(u32, &Page)> = pages.iter().map(|(number, page)| (*number, page)).collect();
+        model().demand_newest(id);
+        let is_placed = snapshot.commit(&self.database, &pages, new_size)?;
+        model().succeed(id);
+        reach(if writes.is_empty() {
+            c"NOTHING_COMMITTED"
+        } else {
+            c"PAGES_COMMITTED"
+        });
+        self.cached = is_placed.then_some(snapshot.state);
+        self.pages.extend(writes);
+        self.pages.retain(|number, _| *number <= new_size);
+        Ok(is_placed)
+    }
+
+    /// Reads a run of pages, so that scans occur.
+    fn read_some(&mut self, snapshot: &mut Snapshot, id: u64, size: u32) -> Result<()> {
+        if chance(400) {
+            pause();
+        }
+        let mut numbers = (up_to(size)..=size).take(below(7) as usize);
+        numbers.try_for_each(|number| self.read(snapshot, id, number).map(drop))
+    }
+
+    fn read(&mut self, snapshot: &mut Snapshot, id: u64, number: u32) -> Result<u64> {
+        if !self.pages.contains_key(&number) || chance(500) {
+            let mut page = [0; PAGE_SIZE];
+            snapshot.read(&self.database, number, 0, &mut page)?;
+            self.pages.insert(number, stamp_of(&page));
+        }
+        let (stamp, mut model) = (self.pages[&number], model());
+        trace(|| format!("transaction {id:x} reads {stamp:x} in page {number}"));
+        model.read(id, number, stamp);
+        model.check_reads(id);
+        Ok(stamp)
+    }
+}
+
+/// Returns the stamps to write, by page number, and the database's new size.
+fn draw_writes(id: u64, size: u32) -> (BTreeMap<u32, u64>, u32) {
+    let new_size = if chance(300) { up_to(MOST_DATABASE_PAGES) } else { size };
+    let some = (0..below(4)).map(|_| up_to(new_size));
+    let numbers = some.chain(size + 1..=new_size).chain((new_size != size).then_some(1));
+    let writes = numbers.map(|number| (number, stamp(id, if number == 1 { new_size } else { number })));
+    (writes.collect(), new_size)
+}
+
+/// Faults may make a transaction fail, but only with an error after which a program can try again.
+fn expect_passing(error: &Error) {
+    const BUSY: i32 = 5;
+    match (error.kind(), error.sqlite_code()) {
+        (Kind::Sql, BUSY_SNAPSHOT) => reach(c"SNAPSHOT_OUTRUN"),
+        (Kind::Stale, _) => reach(c"SNAPSHOT_GONE"),
+        (Kind::Sql, BUSY) | (Kind::NoLeader | Kind::Retry | Kind::TransactionLost | Kind::Unknown, _) => {}
+        _ => violation(format!("unexpected error: {error}")),
+    }
+}
+
+/// Runs statements at a leader. They write few values to few pages, so that many of them change nothing.
+fn run_session() {
+    loop {
+        thread_idle(between(1000, election_time()));
+        if let Some(mut conn) = Link::open(0, false, true).map(Conn::new) {
+            while run_statements(&mut conn).is_some() {
+                // Sessions begin at the same moments, so that their transactions share entries.
+                thread_idle_until_multiple(election_time() / 2);
+            }
+        }
+    }
+}
+
+/// Runs one transaction. Returns None if a request has failed.
+fn run_statements(conn: &mut Conn) -> Option<()> {
+    let id = model().begin();
+    let set = || format!("SET {id} {} {}", 1 + up_to(2), up_to(2));
+    if chance(200) {
+        let sql = format!("GET {id} {}", up_to(4));
+        send(
+            conn,
+            &Request::QuerySql {
+                db: 0,
+                sql: sql.as_bytes(),
+                params: Params::NONE,
+            },
+        )?;
+    } else if chance(650) {
+        execute(conn, &set())?;
+    } else {
+        execute(conn, if chance(500) { "BEGIN" } else { "BEGIN IMMEDIATE" })?;
+        for _ in 0..up_to(2) {
+            execute(conn, &set())?;
+            model().check_reads(id);
+            pause();
+        }
+        model().demand_newest(id);
+        execute(conn, "COMMIT")?;
+    }
+    model().succeed(id);
+    reach(c"STATEMENTS_DONE");
+    Some(())
+}
+
+fn execute(conn: &mut Conn, sql: &str) -> Option<()> {
+    trace(|| format!("a session sends {sql}"));
+    send(
+        conn,
+        &Request::ExecSql {
+            db: 0,
+            sql: sql.as_bytes(),
+            params: Params::NONE,
+        },
+    )
+}
+
+fn send(conn: &mut Conn, request: &Request<'_>) -> Option<()> {
+    matches!(conn.call(request, Instant::now()), Ok(Response::Empty)).then_some(())
+}

@@ -1,0 +1,57 @@
+/*
+ * Defines the functions that the engine and the glue call for matters that the simulation lacks, such as limits, parameters and
+ * schemas. Their results are constant, so they ignore their arguments, and this file includes none of their declarations.
+ */
+#include <stdint.h>
+#include <stdlib.h>
+
+#define RETURNS(name, value) \
+	intptr_t name(void) \
+	{ \
+		return value; \
+	}
+
+#define UNREACHABLE(name) \
+	void name(void) \
+	{ \
+		abort(); \
+	}
+
+RETURNS(bind__params, 0)
+RETURNS(glue_adopt, 1)
+RETURNS(glue_budget_begin, 0)
+RETURNS(glue_budget_end, 0)
+RETURNS(glue_close_v2, 0)
+RETURNS(glue_finalize_all, 0)
+RETURNS(glue_forget_schema, 0)
+RETURNS(glue_is_bulk, 0)
+RETURNS(glue_is_refused_locally, 0)
+RETURNS(glue_is_too_large, 0)
+RETURNS(glue_progress_handler, 0)
+RETURNS(glue_statements_enter, 0)
+RETURNS(glue_statements_extent, 0)
+RETURNS(glue_statements_has_own_objects, 0)
+RETURNS(glue_statements_has_small_database, 1)
+RETURNS(glue_statements_pattern_was_long, 0)
+RETURNS(glue_statements_spent, 0)
+RETURNS(glue_vfs_admits_staged, 1)
+RETURNS(glue_visitor_note_rows, 0)
+RETURNS(sqlite3_db_mutex, 0)
+RETURNS(sqlite3_errcode, 0)
+RETURNS(sqlite3_last_insert_rowid, 0)
+RETURNS(sqlite3_limit, 0)
+RETURNS(sqlite3_mutex_enter, 0)
+RETURNS(sqlite3_mutex_leave, 0)
+RETURNS(sqlite3_reset, 0)
+RETURNS(sqlite3_set_last_insert_rowid, 0)
+RETURNS(sqlite3_stmt_status, 0)
+RETURNS(tuple_decoder__remaining, 0)
+RETURNS(uv_hrtime, 0)
+
+UNREACHABLE(VfsAcquireSnapshot)
+UNREACHABLE(VfsReleaseSnapshot)
+UNREACHABLE(glue_close_conn)
+UNREACHABLE(glue_explain_refusal)
+UNREACHABLE(glue_no_memory_for)
+UNREACHABLE(sqlite3_errmsg)
+UNREACHABLE(sqlite3_errstr)
