@@ -10,6 +10,7 @@ transfers a second, and of registers, whose checker bears no more than some tens
 With an even number of nodes all of them vote; otherwise three do.
 `--snapshots 64` takes one every 64 entries and keeps as many, so that members that return get one. With `--earlier` the last node runs
 that libdqlitepy.so, and with `--go-dqlite` it is a dqlite-demo.
+Most writes of the kind "flag" change nothing, and "sqlite_vacuum" and "sqlite_shrink" run VACUUM.
 The kinds that begin with "sqlite_" use the extension through Python's sqlite3, unless a member is older. The extension then starts the
 nodes; it is only a client if they need options that a marker lacks: with an even number, or with `--snapshots`.
 `--tls` encrypts all connections; its certificates come from the program of `make shell`. TMPDIR says where records and
@@ -44,15 +45,18 @@ BACK = 60.0  # within this everything must be well after the last fault
 SKIPPED = 77
 # Of each node: how many writers of each kind, and the operations of each in a second; 0: as many as it can.
 LOAD = {"rows": (1, 10.0), "bank": (1, 10.0), "register": (1, 10.0), "slow": (1, 0.2), "large": (1, 0.2),
-        "local": (1, 5.0), "copy": (1, 20.0), "bounded": (1, 50.0), "counter": (2, 20.0),
+        "local": (1, 5.0), "copy": (1, 20.0), "bounded": (1, 50.0), "counter": (2, 20.0), "flag": (1, 4.0),
         "sqlite_rows": (1, 3.0), "sqlite_bank": (1, 3.0), "sqlite_register": (1, 3.0), "sqlite_large": (1, 0.1),
-        "sqlite_copy": (1, 10.0), "sqlite_bounded": (1, 20.0)}
+        "sqlite_copy": (1, 10.0), "sqlite_bounded": (1, 20.0), "sqlite_flag": (1, 2.0), "sqlite_vacuum": (1, 0.05),
+        "sqlite_shrink": (1, 1.0)}
 SQLITE = "sqlite_"
 # Besides an unknown outcome the extension may only report SQLITE_BUSY, SQLITE_INTERRUPT and SQLITE_IOERR.
 SQLITE_ERRORS = (5, 9, 10)
 # Whose writers insert into the table of rows.
 ROWS = ("rows", "slow", "large")
 WRITES = ("insert", "slow", "large", "transaction", "transfer", "write", "cas", "increment")
+# The writes of the kinds "vacuum" and "shrink", which the report does not count.
+UPKEEP = ("vacuum", "create", "grow", "delete")
 
 # Name: (how often, seconds it lasts). "leader" in a name: it befalls whoever leads just then.
 FAULTS = {
@@ -376,7 +380,7 @@ class Storm:
         records = {kind: self.cluster.all_records(kind) for kind in LOAD}
         outcome.wrong += check_extension(records, self.load)
         for kind in [kind for kind in records if kind.startswith(SQLITE)]:
-            records[kind.removeprefix(SQLITE)] += records.pop(kind)
+            records.setdefault(kind.removeprefix(SQLITE), []).extend(records.pop(kind))
         snapshots = []
         for node in self.cluster.nodes if self.has_extension else ():
             snapshots.append((node.number, self.read(node, lambda sql, node=node: node.worker.ok("sqlite_query", sql=sql))))
@@ -395,7 +399,8 @@ class Storm:
             outcome.counts[f"{SQLITE * (SQLITE in operation.writer)}{operation.op} {operation.outcome}"] += 1
             if operation.code:
                 outcome.counts[f"code {operation.code}"] += 1
-        outcome.wrong += checkers.check_registers(records["register"] + records["local"])
+        outcome.wrong += checkers.check_registers(records["register"] + records["local"] + records["flag"])
+        outcome.wrong += [f"torn: {one}" for one in records["shrink"] if one.op == "torn" and one.value]
         for kind in ("copy", "bounded"):
             outcome.wrong += checkers.check_local_totals(records[kind], records["bank"], ACCOUNTS * BALANCE)
         self.count_unknown(records["counter"], outcome)
@@ -451,7 +456,7 @@ class Storm:
         wrong = []
         for operation in operations:
             # SQLite's busy timeout counts its pauses and not its attempts, so it limits no write on a busy machine.
-            if operation.code is None or (SQLITE in operation.writer and operation.op in WRITES):
+            if operation.code is None or (SQLITE in operation.writer and operation.op in WRITES + UPKEEP):
                 continue
             label = operation.writer.split("-")[0]
             paused = sum(

@@ -24,10 +24,10 @@ class Error(Exception):
 
 
 class Connection:
-    """Opens test.db by a marker of its own."""
+    """Opens a database by a marker of its own."""
 
-    def __init__(self, marker: Path, cluster: dict[str, str], read_mode: str = "linearizable") -> None:
-        settings = {**cluster, "database": "test.db", "read_mode": read_mode, "timeout_ms": SECONDS * 1000}
+    def __init__(self, marker: Path, cluster: dict[str, str], read_mode: str = "linearizable", database: str = "test.db") -> None:
+        settings = {**cluster, "database": database, "read_mode": read_mode, "timeout_ms": SECONDS * 1000}
         text = "".join(["dqlitepy marker 1\n", *(f"{key} = {value}\n" for key, value in settings.items()), "end\n"])
         marker.write_text(text + "\n" * (len(text.encode()) % 512 == 0))
         self.db = sqlite3.connect(marker, timeout=SECONDS, isolation_level=None, check_same_thread=False)

@@ -312,12 +312,13 @@ class Writer(threading.Thread):
     """A loop of operations on a handle of its own, with a record of each."""
 
     READS = None  # the handle's read mode and its age in ms
+    DB = "test.db"
 
     def __init__(self, process, name, file, settings):
         super().__init__(daemon=True)
         self.process = process
         self.writer = name
-        self.db = settings.get("db", "test.db")
+        self.db = settings.get("db", self.DB)
         self.options = settings.get("options") or {}
         rate = settings.get("rate", 20)
         self.pause = 1.0 / rate if rate else 0.0
@@ -514,6 +515,45 @@ class Register(Writer):
             self.do("cas", lambda: self.exec(sql)[1], register=register, old=old, new=value)
 
 
+class Flag(Writer):
+    """Sets registers of its own kind to one of two values, in transactions, and reads them. So most of its writes change no page."""
+
+    def operate(self):
+        register = -1 - int((time.monotonic() - self.settings["epoch"]) / 4.0)
+        if self.random.randrange(2):
+            sql = f"SELECT v FROM registers WHERE id = {register}"
+            self.do("read", lambda: [row["v"] for row in self.query(sql)], register=register)
+            return
+        value = "up" if self.random.randrange(4) else "down"
+        sql = f"INSERT INTO registers(id, v) VALUES({register}, '{value}') ON CONFLICT(id) DO UPDATE SET v = excluded.v"
+        self.do("write", lambda: self.transaction([sql]), register=register, new=value, way="transaction")
+
+
+class Vacuum(Writer):
+    """Rewrites the whole database under the other writers."""
+
+    def operate(self):
+        self.do("vacuum", lambda: self.exec("VACUUM"))
+
+
+class Shrink(Writer):
+    """Makes a small database of its own grow and shrink by a few pages, and looks for values that are not whole."""
+
+    DB = "shrink.db"
+    TORN = "SELECT k FROM t WHERE v <> replace(printf('%.*c', 4500 / length(k), '-'), '-', k)"
+
+    def operate(self):
+        key = f"{self.writer}.{self.number}"
+        self.do("create", lambda: self.exec("CREATE TABLE IF NOT EXISTS t(k, v)"))
+        self.do("torn", lambda: self.query(self.TORN))
+        if self.random.randrange(2):
+            self.do("grow", lambda: self.exec(f"INSERT INTO t VALUES('{key}', '{key * (4500 // len(key))}')"))
+        else:
+            self.do("delete", lambda: self.exec("DELETE FROM t"))
+            self.do("vacuum", lambda: self.exec("VACUUM"))
+        self.do("torn", lambda: self.query(self.TORN))
+
+
 class Increments(Writer):
     """Increments a counter of its own: by a statement, with RETURNING, or in a transaction. After an unknown outcome it takes a new
     counter, so that the value of each one is known exactly."""
@@ -572,7 +612,7 @@ class ThroughSqlite(Writer):
         super().__init__(process, name, file, settings)
         mode, age = self.READS or (LINEARIZABLE, 0)
         read_mode = f"bounded:{age}" if mode & BOUNDED else "linearizable"
-        self.handle = sqlite_host.Connection(Path(file).with_suffix(".marker"), process.marker, read_mode)
+        self.handle = sqlite_host.Connection(Path(file).with_suffix(".marker"), process.marker, read_mode, self.db)
         self.failure = sqlite_host.Error
 
     def call(self, method, sql):
@@ -605,6 +645,9 @@ KINDS = {
     "rows": Rows,
     "bank": Bank,
     "register": Register,
+    "flag": Flag,
+    "vacuum": Vacuum,
+    "shrink": Shrink,
     "counter": Increments,
     "slow": Slow,
     "large": Large,
