@@ -25,6 +25,7 @@ mod pages;
 mod queue;
 mod receipts;
 mod render;
+mod secret;
 mod statements;
 #[cfg(any(test, fuzzing))]
 mod testing;

@@ -17,6 +17,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::error::{Error, Result};
 use crate::limits;
 use crate::net::fork::PerProcess;
+use crate::secret;
 
 /// The severity of a message. `ffi::log` gives each its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +78,7 @@ pub(crate) fn error(message: fmt::Arguments<'_>) {
 
 fn write(level: Level, message: fmt::Arguments<'_>) {
     if WANTED.load(Ordering::Relaxed) {
-        queue(level, message.to_string());
+        queue(level, secret::redact(&message.to_string()).into_owned());
     }
 }
 

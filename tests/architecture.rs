@@ -11,7 +11,7 @@ mod imports;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Each module with the modules that it may use, besides the leaves `error`, `limits`, `log`, `memory` and `metrics`.
+/// Each module with the modules that it may use, besides the leaves `error`, `limits`, `log`, `memory`, `metrics` and `secret`.
 const MAY_USE: &[(&str, &[&str])] = &[
     (
         "ffi",
@@ -86,6 +86,7 @@ const PARTS: &[(&str, &[&str])] = &[
 
 /// The layers of the program, from the bottom up. A module may use those of the layers before its own.
 const PROGRAM_LAYERS: &[&[&str]] = &[
+    &["secret"],
     &["failure"],
     &["output", "sql"],
     &["terminal"],
@@ -96,7 +97,7 @@ const PROGRAM_LAYERS: &[&[&str]] = &[
     &["main"],
 ];
 
-const LEAVES: &[&str] = &["error", "limits", "log", "memory", "metrics"];
+const LEAVES: &[&str] = &["error", "limits", "log", "memory", "metrics", "secret"];
 
 /// Modules and files that may hold `unsafe`.
 const UNSAFE: &[&str] = &["ffi/", "engine/", "net/sys.rs", "net/fork.rs"];

@@ -5,6 +5,8 @@ use std::{fmt, io};
 
 use dqlitepy::ErrorKind;
 
+use crate::secret;
+
 /// An error of the library, or one that this program has found.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
@@ -20,7 +22,7 @@ impl Failure {
     pub(crate) fn new(message: impl Into<String>) -> Self {
         Self {
             kind: Some(ErrorKind::Invalid),
-            message: message.into(),
+            message: secret::redact(&message.into()).into_owned(),
         }
     }
 

@@ -11,6 +11,7 @@
 //! | `terminal` | signals, progress, questions, the pager, the log and output files |
 //! | `output`, `sql` | rows as text, in the modes of sqlite3; reading scripts and splitting them into statements |
 //! | `failure` | errors and exit codes |
+//! | `secret` | keeps keys out of messages; the library has the same file |
 
 #![forbid(unsafe_code)]
 
@@ -21,6 +22,8 @@ mod failure;
 mod output;
 mod repl;
 mod report;
+#[path = "../../src/secret.rs"]
+mod secret;
 mod sql;
 mod terminal;
 

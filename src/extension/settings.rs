@@ -158,7 +158,7 @@ fn certificates(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<tls
     match (file("tls_cert"), file("tls_key"), file("tls_ca")) {
         (Some(certificate), Some(key), pool) => Ok(Some(tls::Settings {
             certificate,
-            key,
+            key: key.into(),
             pool,
             clients: None,
         })),

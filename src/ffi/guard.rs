@@ -10,6 +10,7 @@ use std::thread;
 use crate::engine::reserve;
 use crate::error::{Error, Kind, Result};
 use crate::ffi::{alloc, ret};
+use crate::secret;
 
 /// What is kept of a failure: the text, the code that the caller got, and SQLite's extended one.
 struct Last {
@@ -100,9 +101,9 @@ fn last<T>(read: impl FnOnce(&Last) -> T) -> Option<T> {
         .flatten()
 }
 
-/// A message as C can have it.
+/// Returns the message for the caller: without NUL bytes and without secret keys.
 pub(super) fn message_of(error: &Error) -> String {
-    error.message().replace('\0', " ")
+    secret::redact(error.message()).replace('\0', " ")
 }
 
 /// Runs `body` so that neither a panic nor the thread's cancellation leaves it.
@@ -146,7 +147,7 @@ fn remember(error: &Error) {
 /// A call that succeeds has something to say.
 pub(super) fn warn(text: &str) {
     keep(Last {
-        text: format!("warning: {}", text.replace('\0', " ")),
+        text: format!("warning: {}", secret::redact(text).replace('\0', " ")),
         code: ret::DQLITEPY_OK,
         sqlite_code: 0,
     });

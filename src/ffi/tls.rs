@@ -27,7 +27,7 @@ pub(super) unsafe fn settings(
     let optional = |pointer: *const c_char, name| (!pointer.is_null()).then(|| text(pointer, name)).transpose();
     Ok(Settings {
         certificate: text(certificate, "certificate")?,
-        key: text(key, "key")?,
+        key: text(key, "key")?.into(),
         pool: optional(pool, "pool")?,
         clients: optional(clients, "clients")?,
     })

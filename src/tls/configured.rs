@@ -76,7 +76,7 @@ impl Tls {
         let clients = settings.clients.iter().map(|pem| (Rights::Client, Pem::new(pem)));
         let sources = Sources {
             certificate: Pem::new(&settings.certificate),
-            key: Pem::new(&settings.key),
+            key: Pem::new(settings.key.expose()),
             pool: settings.pool.as_deref().map(Pem::new),
             others: clients.collect(),
         };

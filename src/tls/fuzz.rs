@@ -13,7 +13,7 @@ const MOST: usize = 16 << 10;
 static SIDE: LazyLock<Option<Arc<Tls>>> = LazyLock::new(|| {
     let settings = Settings {
         certificate: IDENTITY.to_owned(),
-        key: IDENTITY.to_owned(),
+        key: IDENTITY.to_owned().into(),
         ..Settings::default()
     };
     Tls::new(&settings).ok()

@@ -4,6 +4,7 @@
 //! | file | holds |
 //! | --- | --- |
 //! | `source` | certificates and keys as they are given, and what is wrong with them |
+//! | `encoding` | their formats: PEM, DER and base64 |
 //! | `process` | what is used where nothing else was set |
 //! | `certificate` | what a certificate says of names and dates |
 //! | `algorithm` | names of algorithms |
@@ -17,9 +18,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::secret::Secret;
+
 mod algorithm;
 mod certificate;
 mod configured;
+mod encoding;
 mod explain;
 mod fault;
 #[cfg(any(test, fuzzing))]
@@ -56,7 +60,7 @@ pub(crate) const NOT_ACCEPTED: &str = "does not accept the certificate of this s
 pub(crate) struct Settings {
     /// Certificate, followed by those that lead to its authority.
     pub(crate) certificate: String,
-    pub(crate) key: String,
+    pub(crate) key: Secret,
     /// Whose certificates are trusted. None: those in `certificate`, as go-dqlite's shell has it.
     pub(crate) pool: Option<String>,
     /// Clients that may not change the membership have certificates of this pool.

@@ -41,7 +41,9 @@ pub(crate) fn of_process() -> Result<Option<Arc<Tls>>> {
     if let Some(chosen) = &loaded.chosen {
         return Ok(Some(Arc::clone(chosen)));
     }
-    let Some(settings) = read_environment(|name| env::var(name).ok().filter(|value| !value.is_empty()))? else {
+    // The text around a block of PEM may have any encoding.
+    let variable = |name: &str| env::var_os(name).map(|value| value.to_string_lossy().into_owned());
+    let Some(settings) = read_environment(|name| variable(name).filter(|value| !value.is_empty()))? else {
         return Ok(None);
     };
     if let Some((known, tls)) = &loaded.environment
@@ -60,7 +62,7 @@ fn read_environment(get: impl Fn(&str) -> Option<String>) -> Result<Option<Setti
     match (certificate, key) {
         (Some(certificate), Some(key)) => Ok(Some(Settings {
             certificate,
-            key,
+            key: key.into(),
             pool,
             clients,
         })),
@@ -82,6 +84,6 @@ mod tests {
         assert!(read(&[]).unwrap().is_none());
         assert!(read(&["DQLITEPY_TLS_CERT"]).is_err() && read(&["DQLITEPY_TLS_CA"]).is_err());
         let found = read(&["DQLITEPY_TLS_CERT", "DQLITEPY_TLS_KEY"]).unwrap().unwrap();
-        assert!(found.certificate == "dqlitepy_tls_cert" && found.key == "dqlitepy_tls_key" && found.pool.is_none());
+        assert!(found.certificate == "dqlitepy_tls_cert" && found.key.expose() == "dqlitepy_tls_key" && found.pool.is_none());
     }
 }

@@ -9,45 +9,48 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::InconsistentKeys;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-use super::algorithm;
+use super::{algorithm, encoding};
 use super::certificate::{Facts, Moment};
 use crate::error::{Error, Result};
+use crate::secret::{self, Secret};
 
-/// A certificate file with more than this is none.
+/// The largest size of a certificate or key file, in bytes.
 const LONGEST: u64 = 4 << 20;
 
-/// PEM text, or the file that holds it.
+/// The content of a certificate or key file, or the path of that file. `encoding` lists the formats.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Pem {
-    Text(String),
+    Text(Secret),
     File(PathBuf),
 }
 
 impl Pem {
-    /// PEM text is known by its first line; everything else is the path of a file.
+    /// Everything that is not recognized as content is a path.
     pub(crate) fn new(given: &str) -> Self {
-        if given.trim_start().starts_with("-----BEGIN ") {
-            Self::Text(given.to_owned())
+        if encoding::is_content(given) && !Path::new(given).exists() {
+            Self::Text(given.to_owned().into())
         } else {
             Self::File(given.into())
         }
     }
 
-    fn read(&self, what: &str) -> Result<String> {
+    fn read(&self, what: &str) -> Result<Vec<u8>> {
         let path = match self {
-            Self::Text(text) => return Ok(text.clone()),
+            Self::Text(text) => return Ok(text.expose().into()),
             Self::File(path) => path,
         };
-        let failed = |why: &dyn fmt::Display| Error::invalid(format!("{what} {}: {why}", path.display()));
-        let found = fs::metadata(path).map_err(|error| failed(&error))?;
+        let found = fs::metadata(path).map_err(|error| self.failed(what, error))?;
         if !found.is_file() || found.len() > LONGEST {
-            return Err(failed(&"not a PEM file"));
+            return Err(self.failed(what, "not a PEM file"));
         }
-        fs::read_to_string(path).map_err(|error| failed(&error))
+        fs::read(path).map_err(|error| self.failed(what, error))
+    }
+
+    fn failed(&self, what: &str, why: impl fmt::Display) -> Error {
+        Error::invalid(format!("{what} {self}: {why}"))
     }
 
     /// Changes when the file does. None: there is no file, or it cannot be looked at.
@@ -61,12 +64,12 @@ impl Pem {
 
 pub(super) type Stamp = (u64, u64, i64, i64);
 
-/// Never the text: it may be a key.
+/// Shows the path of a file, and never the content, which may be a key.
 impl fmt::Display for Pem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(_) => f.write_str("(given as text)"),
-            Self::File(path) => path.display().fmt(f),
+            Self::File(path) => f.write_str(&secret::file_name(path)),
         }
     }
 }
@@ -82,21 +85,15 @@ pub(super) fn now() -> Moment {
     Moment(i64::try_from(since.as_secs()).unwrap_or(i64::MAX))
 }
 
-/// All certificates of a PEM text, at least one.
+/// Reads all certificates, at least one.
 pub(super) fn certificates(pem: &Pem, what: &str) -> Result<Vec<CertificateDer<'static>>> {
-    let text = pem.read(what)?;
-    let found: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(Error::invalid(format!("{what} {pem}: it holds no certificate"))),
-        Err(error) => Err(Error::invalid(format!("{what} {pem}: {error}"))),
-    }
+    encoding::certificates(&pem.read(what)?).map_err(|problem| pem.failed(what, problem))
 }
 
 /// Reads a pool with fewer rights than members. An empty file trusts nobody, and so does a missing one if it `is_optional`.
 pub(super) fn pool(pem: &Pem, is_optional: bool) -> Result<Vec<CertificateDer<'static>>> {
     let is_missing = |path| fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
-    if matches!(pem, Pem::File(path) if is_optional && is_missing(path)) || pem.read("trusted pool")?.trim().is_empty()
+    if matches!(pem, Pem::File(path) if is_optional && is_missing(path)) || pem.read("trusted pool")?.trim_ascii().is_empty()
     {
         return Ok(Vec::new());
     }
@@ -110,13 +107,14 @@ pub(super) fn identity(certificate: &Pem, key: &Pem, provider: &CryptoProvider) 
     let facts = facts.ok_or_else(|| Error::invalid(format!("certificate {certificate}: it cannot be read")))?;
     check_validity(&facts, certificate)?;
     check_key_type(&facts, certificate)?;
-    let pair = CertifiedKey::from_der(chain, private_key(key)?, provider).map_err(|error| {
-        Error::invalid(match error {
-            rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
-                format!("key {key} does not belong to the certificate {certificate}")
-            }
-            other => format!("key {key}: {other}"),
-        })
+    let private = private_key(key, &facts)?;
+    // An ECDSA key has the certificate's public key by now, so rustls finds it invalid if it belongs to another certificate.
+    let is_ecdsa = matches!(private, PrivateKeyDer::Sec1(_));
+    let pair = CertifiedKey::from_der(chain, private, provider).map_err(|error| {
+        if is_ecdsa || error == rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) {
+            return Error::invalid(format!("key {key} does not belong to the certificate {certificate}"));
+        }
+        key.failed("key", error)
     })?;
     Ok((pair, facts))
 }
@@ -152,20 +150,11 @@ fn check_key_type(facts: &Facts, certificate: &Pem) -> Result<()> {
     )))
 }
 
-fn private_key(key: &Pem) -> Result<PrivateKeyDer<'static>> {
+fn private_key(key: &Pem, facts: &Facts) -> Result<PrivateKeyDer<'static>> {
     if let Pem::File(path) = key {
         check_permissions(path)?;
     }
-    let text = key.read("key")?;
-    if text.contains("ENCRYPTED") {
-        return Err(Error::invalid(format!(
-            "key {key} is encrypted; write it without a passphrase (openssl pkey -in KEY -out NEW)"
-        )));
-    }
-    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
-        rustls::pki_types::pem::Error::NoItemsFound => Error::invalid(format!("key {key}: it holds no private key")),
-        other => Error::invalid(format!("key {key}: {other}")),
-    })
+    encoding::private_key(&key.read("key")?, &facts.key).map_err(|problem| key.failed("key", problem))
 }
 
 /// As PostgreSQL's client does: a file of root's may be shared with a group.

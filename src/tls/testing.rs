@@ -78,7 +78,7 @@ impl Pair {
     pub(crate) fn settings(&self) -> Settings {
         Settings {
             certificate: self.certificate.clone(),
-            key: self.key.clone(),
+            key: self.key.clone().into(),
             ..Settings::default()
         }
     }

@@ -217,7 +217,7 @@ fn changed_files_are_read_again_unless_they_are_not_usable() {
     };
     let write = |pair: &Pair, mode| Settings {
         certificate: file("node.crt", &pair.certificate, 0o644),
-        key: file("node.key", &pair.key, mode),
+        key: file("node.key", &pair.key, mode).into(),
         ..Settings::default()
     };
     let (first, second) = (

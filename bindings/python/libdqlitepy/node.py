@@ -29,6 +29,10 @@ class Tls(NamedTuple):
     clients: str | os.PathLike[str] | None = None
     """For nodes: trusted certificates of clients that may use databases and nothing else."""
 
+    def __repr__(self) -> str:
+        """Shows no field, because each may be PEM text that contains the key."""
+        return "Tls(...)"
+
     def encode(self) -> list[bytes | None]:
         return [part if part is None else text(part, "the certificate") for part in self]
 

@@ -1,14 +1,17 @@
 //! Decides whether the first argument is a command or a cluster, before the command line is parsed.
 
+use std::borrow::Cow;
 use std::env;
 use std::ffi::OsString;
 use std::path::Path;
+use std::process;
 
 use clap::error::ContextKind;
-use clap::{Command, CommandFactory, Parser};
+use clap::{Command, CommandFactory, FromArgMatches};
 
 use crate::cli::options::Options;
 use crate::failure::{Failure, Result};
+use crate::secret;
 
 /// These names are commands even where a data directory has the same name. Any other command yields to such a directory, so that a
 /// new command does not change what an existing script does.
@@ -33,7 +36,30 @@ pub(crate) fn parse() -> Options {
             exit_if_mistyped(&command, word);
         }
     }
-    Options::parse_from(arguments)
+    let matches = hide_variables(Options::command()).try_get_matches_from(arguments);
+    let options = matches.and_then(|matches| Options::from_arg_matches(&matches));
+    options.unwrap_or_else(|error| exit_with(&error))
+}
+
+/// Keeps the values of environment variables out of `--help`, because some hold keys.
+fn hide_variables(command: Command) -> Command {
+    command
+        .mut_args(|argument| {
+            let has_value = argument.get_action().takes_values();
+            argument.hide_env_values(has_value)
+        })
+        .mut_subcommands(hide_variables)
+}
+
+/// Prints clap's error or help, and ends the program. An error quotes the wrong argument, which may be a key.
+fn exit_with(error: &clap::Error) -> ! {
+    if error.use_stderr()
+        && let Cow::Owned(redacted) = secret::redact(&error.to_string())
+    {
+        eprint!("{redacted}");
+        process::exit(error.exit_code());
+    }
+    error.exit()
 }
 
 /// Refuses a first argument that is neither a command nor a cluster.

@@ -2,6 +2,8 @@
 
 use clap::Args;
 
+use crate::secret::Secret;
+
 /// How to reach a cluster.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Connect {
@@ -13,7 +15,7 @@ pub(crate) struct Connect {
     pub(crate) cert: Option<String>,
     /// The key of the certificate
     #[arg(long, value_name = "FILE", help_heading = "Connection", requires = "cert")]
-    pub(crate) key: Option<String>,
+    pub(crate) key: Option<Secret>,
     /// The authorities that the cluster's certificates are signed by [default: those in --cert]
     #[arg(long, value_name = "FILE", help_heading = "Connection", requires = "cert")]
     pub(crate) ca: Option<String>,

@@ -17,7 +17,7 @@ const PROBE_MS: u32 = 2000;
 /// Uses the certificate of the options, or else of the environment, or else of the data directory `dir` if it has one.
 pub(super) fn choose_certificate(options: &Connect, dir: Option<&Path>, addresses: &str) -> Result<()> {
     if let (Some(certificate), Some(key)) = (&options.cert, &options.key) {
-        return set_tls(certificate, key, options.ca.as_deref());
+        return set_tls(certificate, key.expose(), options.ca.as_deref());
     }
     let Some(dir) = dir.filter(|_| env::var_os("DQLITEPY_TLS_CERT").is_none_or(|value| value.is_empty())) else {
         return Ok(());

@@ -39,7 +39,8 @@ impl Marker {
         let addresses = addresses.join(",");
         let mut options = options.clone();
         if options.cert.is_none() {
-            [options.cert, options.key, options.ca] = ["tls_cert", "tls_key", "tls_ca"].map(|key| self.file(key));
+            [options.cert, options.ca] = ["tls_cert", "tls_ca"].map(|key| self.file(key));
+            options.key = self.file("tls_key").map(Into::into);
         }
         choose_certificate(&options, self.file("dir").as_deref().map(Path::new), &addresses)?;
         Ok(addresses)

@@ -152,7 +152,7 @@ pub(super) fn of_directory(dir: &Path) -> Result<Option<Arc<Tls>>> {
     }
     let own = Tls::new(&Settings {
         certificate: text(dir, CERTIFICATE),
-        key: text(dir, KEY),
+        key: text(dir, KEY).into(),
         ..Settings::default()
     })?;
     let mut pools = pools(dir);

@@ -1,0 +1,141 @@
+//! Keeps secret keys out of messages.
+//!
+//! A setting that may hold a key has the type [`Secret`]. A key that a user has put into another setting is removed from finished
+//! messages by [`redact`]. The program `dqlitepy` compiles this file too, so it uses only the standard library.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::path::Path;
+
+/// Replaces a key in a message.
+const HIDDEN: &str = "(not shown: it looks like a secret key)";
+
+/// How the keys of age and its plugins begin.
+const AGE_PREFIXES: [&str; 2] = ["AGE-SECRET-KEY-", "AGE-PLUGIN-"];
+
+/// How base64 begins if it encodes a key.
+const ENCODED_PREFIXES: [&str; 11] = [
+    // DER of RSA, ECDSA and Ed25519 keys
+    "MII",
+    "MIG",
+    "MHcCAQ",
+    "MEECAQ",
+    "MDECAQ",
+    "MC4CAQ",
+    "MFECAQ",
+    // "-----BEGIN", "Bag Attributes", "AGE-SECRET-KEY" and "# created"
+    "LS0tLS1CRUdJT",
+    "QmFnIEF0dHJpYnV0ZX",
+    "QUdFLVNFQ1JFVC1LRV",
+    "IyBjcmVhdGVk",
+];
+
+/// No key has fewer characters.
+const SHORTEST_KEY: usize = 40;
+
+/// A key, or the path of the file that holds it. It has no `Display`, and its `Debug` shows nothing of it.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Secret(String);
+
+impl Secret {
+    /// Returns the text, which must not become part of a message.
+    pub(crate) fn expose(&self) -> &str {
+        &self.0
+    }
+}
+
+impl From<String> for Secret {
+    fn from(text: String) -> Self {
+        Self(text)
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("Secret")
+    }
+}
+
+/// Returns how a message names the file of a key. The "path" of a missing file may be the key itself, in any encoding.
+pub(crate) fn file_name(path: &Path) -> Cow<'_, str> {
+    let text = path.to_string_lossy();
+    let is_random = |word: &str| {
+        let capitals = word.bytes().filter(u8::is_ascii_uppercase).count();
+        word.len() >= SHORTEST_KEY && capitals * 5 >= word.len()
+    };
+    let is_hexadecimal = |word: &str| word.len() >= SHORTEST_KEY;
+    let may_be_key = text.contains(char::is_control)
+        || text.split(|c| !is_base64(c) && !"-_%".contains(c)).any(is_random)
+        || text.split(|c: char| !c.is_ascii_hexdigit() && c != ':').any(is_hexadecimal)
+        || redact(&text) != text;
+    if may_be_key && path.symlink_metadata().is_err() {
+        return HIDDEN.into();
+    }
+    text
+}
+
+/// Returns the message without the keys that it quotes in PEM, in base64 or in the format of age.
+pub(crate) fn redact(message: &str) -> Cow<'_, str> {
+    let (mut clean, mut copied, mut after_word) = (String::new(), 0, false);
+    for (at, character) in message.char_indices() {
+        // A quoted text has "\n" for its line ends.
+        let begins_word = !after_word || message[..at].ends_with("\\n");
+        after_word = character.is_ascii_alphanumeric();
+        if at >= copied
+            && begins_word
+            && let Some(length) = key_length(&message[at..])
+        {
+            clean.extend([&message[copied..at], HIDDEN]);
+            copied = at + length;
+        }
+    }
+    match copied {
+        0 => message.into(),
+        _ => (clean + &message[copied..]).into(),
+    }
+}
+
+/// Returns the length of the key with which `text` begins, if it begins with one.
+fn key_length(text: &str) -> Option<usize> {
+    if AGE_PREFIXES.iter().any(|prefix| text.starts_with(prefix)) {
+        return Some(span(text, |c| c.is_ascii_alphanumeric() || c == '-'));
+    }
+    if let Some(block) = text.strip_prefix("-----BEGIN ") {
+        let label = &block[..span(block, |c| c.is_ascii_uppercase() || c == ' ')];
+        // This includes the last line, and the headers of an encrypted key.
+        let is_inside = |c: char| is_base64(c) || c.is_whitespace() || "-\\:,".contains(c);
+        return label.ends_with("PRIVATE KEY").then(|| {
+            let block = &text[..span(text, is_inside)];
+            let end = block.find("-----END ").and_then(|at| Some(at + block[at..].find("KEY-----")?));
+            end.map_or(block.len(), |at| at + "KEY-----".len())
+        });
+    }
+    let is_encoded = ENCODED_PREFIXES.iter().any(|prefix| text.starts_with(prefix));
+    (is_encoded && span(text, is_base64) >= SHORTEST_KEY).then(|| base64_length(text))
+}
+
+/// Returns the length of base64 that may be broken into lines. Only its last line is short.
+fn base64_length(text: &str) -> usize {
+    let mut end = 0;
+    let mut rest = text;
+    loop {
+        let line = span(rest, is_base64);
+        if line > 0 {
+            end = text.len() - rest.len() + line;
+        }
+        if line < SHORTEST_KEY {
+            return end;
+        }
+        let next = rest[line..].trim_start_matches("\\r").trim_start_matches("\\n");
+        rest = next.trim_start();
+    }
+}
+
+/// Returns the length of the longest beginning of `text` whose characters are all accepted.
+fn span(text: &str, accepts: impl Fn(char) -> bool) -> usize {
+    text.find(|c| !accepts(c)).unwrap_or(text.len())
+}
+
+fn is_base64(character: char) -> bool {
+    character.is_ascii_alphanumeric() || "+/=".contains(character)
+}

@@ -1,0 +1,138 @@
+//! Finds the certificates and keys in the content of a file or a setting, without I/O.
+//!
+//! It accepts what OpenSSL accepts: DER, and PEM with any text around its blocks. It also accepts what environment variables make
+//! of PEM: quotes around it, spaces or `\n` for its line ends, and base64 of the whole file.
+
+use der::asn1::AnyRef;
+use der::{Encode, Tag, TagNumber, Tagged};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use super::certificate::{elements, first_sequence};
+
+/// Why content is unusable. It never quotes the content.
+pub(super) type Problem = &'static str;
+
+const BEGIN: &str = "-----BEGIN ";
+const DASHES: &str = "-----";
+
+const DAMAGED: Problem = "a block of PEM in it is damaged or cut off";
+const ENCRYPTED: Problem = "it is encrypted; write it without a passphrase (openssl pkey -in KEY -out NEW)";
+const PKCS12: Problem = "it is a PKCS #12 archive; convert it to PEM (openssl pkcs12 -in FILE -noenc -out NEW)";
+
+/// Returns true if `text` is the content of a certificate or key file, and not a path.
+pub(super) fn is_content(text: &str) -> bool {
+    let is_file = |bytes: Vec<u8>| is_der(&bytes) || String::from_utf8_lossy(&bytes).contains(BEGIN);
+    text.contains(BEGIN) || decode_base64(text).is_some_and(is_file)
+}
+
+/// Returns all certificates, at least one.
+pub(super) fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, Problem> {
+    let mut found = Vec::new();
+    for bytes in blocks(content, |label| {
+        ["CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"].contains(&label)
+    })? {
+        // OpenSSL's trust settings follow a TRUSTED CERTIFICATE. They are not part of the certificate.
+        let first = elements(&bytes).next().and_then(|it| it.to_der().ok());
+        found.push(first.unwrap_or(bytes).into());
+    }
+    if found.is_empty() {
+        return Err("it holds no certificate");
+    }
+    Ok(found)
+}
+
+/// Returns the first private key. `public_key` is the content of the SubjectPublicKeyInfo of its certificate.
+pub(super) fn private_key(content: &[u8], public_key: &[u8]) -> Result<PrivateKeyDer<'static>, Problem> {
+    const NONE: Problem = "it holds no private key";
+    let keys = blocks(content, |label| label.ends_with("PRIVATE KEY"))?;
+    let key = keys.into_iter().next().ok_or(NONE)?;
+    if field_tags(&key).starts_with(&[Tag::Sequence, Tag::OctetString]) {
+        return Err(ENCRYPTED);
+    }
+    PrivateKeyDer::try_from(with_public_key(&key, public_key).unwrap_or(key)).map_err(|_| NONE)
+}
+
+/// Returns the DER of the PEM blocks whose label is wanted. Content that is DER itself has no labels, and is returned whole.
+fn blocks(content: &[u8], is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Vec<u8>>, Problem> {
+    let decoded = str::from_utf8(content).ok().and_then(decode_base64);
+    let content = decoded.as_deref().unwrap_or(content);
+    let text = String::from_utf8_lossy(content);
+    if !text.contains(BEGIN) && is_der(content) {
+        if is_pkcs12(content) {
+            return Err(PKCS12);
+        }
+        return Ok(elements(content).filter_map(|it| it.to_der().ok()).collect());
+    }
+    let mut found = Vec::new();
+    for (at, _) in text.match_indices(BEGIN) {
+        let Some((label, rest)) = text[at + BEGIN.len()..].split_once(DASHES) else {
+            return Err(DAMAGED);
+        };
+        if !is_wanted(label) || is_commented_out(&text[..at]) {
+            continue;
+        }
+        let (body, _) = rest.split_once("-----END ").ok_or(DAMAGED)?;
+        if label.starts_with("ENCRYPTED") || body.contains("Proc-Type:") {
+            return Err(ENCRYPTED);
+        }
+        found.push(decode_base64(body).ok_or(DAMAGED)?);
+    }
+    Ok(found)
+}
+
+/// Returns true if text other than a quote precedes a block on its line, in content that has lines. OpenSSL skips such a block, so
+/// an operator may have removed a certificate from a pool in this way.
+fn is_commented_out(before: &str) -> bool {
+    let (has_lines, line) = before.rsplit_once('\n').map_or((false, before), |(_, line)| (true, line));
+    let line = line.trim_start_matches(['\u{feff}', '"', '\'']);
+    let follows_block = line.trim_end().ends_with(DASHES) || line.ends_with("\\n");
+    line.starts_with('#') || (has_lines && !line.is_empty() && !follows_block)
+}
+
+/// Decodes base64 that may have quotes around it, and spaces or escaped line ends in it.
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    let text = text.trim().trim_matches(['"', '\'']);
+    let text = text.replace("\\r", "").replace("\\n", "");
+    let text: String = text.split_whitespace().collect();
+    // rustls offers its decoder only for PEM, and ignores what the bytes mean.
+    let pem = format!("{BEGIN}CERTIFICATE{DASHES}\n{text}\n-----END CERTIFICATE{DASHES}\n");
+    let decoded = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    Some(decoded.to_vec())
+}
+
+fn field_tags(der: &[u8]) -> Vec<Tag> {
+    let fields = elements(first_sequence(der).unwrap_or_default());
+    fields.map(|field| field.tag()).collect()
+}
+
+/// Certificates and keys are sequences of several fields.
+fn is_der(bytes: &[u8]) -> bool {
+    field_tags(bytes).len() >= 2
+}
+
+/// An archive begins with its version, 3. [RFC 7292, 4]
+fn is_pkcs12(der: &[u8]) -> bool {
+    first_sequence(der).is_some_and(|fields| fields.starts_with(&[2, 1, 3]))
+}
+
+/// Rewrites an ECDSA key in the only form that ring reads: with an uncompressed public key, and without the curve's parameters.
+/// Java leaves the public key out. ring checks that the two keys belong together. Returns None for other keys. [RFC 5915, 3]
+fn with_public_key(key: &[u8], public_key: &[u8]) -> Option<Vec<u8>> {
+    let fields: Vec<AnyRef<'_>> = elements(first_sequence(key)?).collect();
+    let (version, private) = match fields[..] {
+        [version, private, ..] if private.tag() == Tag::OctetString => (version, private),
+        // PKCS #8 wraps that structure.
+        [_, _, inner, ..] if inner.tag() == Tag::OctetString => {
+            let mut fields = elements(first_sequence(inner.value())?);
+            (fields.next()?, fields.next()?)
+        }
+        _ => return None,
+    };
+    let encode = |tag, content: &[u8]| AnyRef::new(tag, content).ok()?.to_der().ok();
+    let (constructed, number) = (true, TagNumber(1));
+    let point = elements(public_key).nth(1)?.to_der().ok()?;
+    let point = encode(Tag::ContextSpecific { constructed, number }, &point)?;
+    let fields = [version.to_der().ok()?, private.to_der().ok()?, point];
+    encode(Tag::Sequence, &fields.concat())
+}
