@@ -66,7 +66,9 @@ pub(crate) fn file_name(path: &Path) -> Cow<'_, str> {
     let is_hexadecimal = |word: &str| word.len() >= SHORTEST_KEY;
     let may_be_key = text.contains(char::is_control)
         || text.split(|c| !is_base64(c) && !"-_%".contains(c)).any(is_random)
-        || text.split(|c: char| !c.is_ascii_hexdigit() && c != ':').any(is_hexadecimal)
+        || text
+            .split(|c: char| !c.is_ascii_hexdigit() && c != ':')
+            .any(is_hexadecimal)
         || redact(&text) != text;
     if may_be_key && path.symlink_metadata().is_err() {
         return HIDDEN.into();
@@ -106,7 +108,9 @@ fn key_length(text: &str) -> Option<usize> {
         let is_inside = |c: char| is_base64(c) || c.is_whitespace() || "-\\:,".contains(c);
         return label.ends_with("PRIVATE KEY").then(|| {
             let block = &text[..span(text, is_inside)];
-            let end = block.find("-----END ").and_then(|at| Some(at + block[at..].find("KEY-----")?));
+            let end = block
+                .find("-----END ")
+                .and_then(|at| Some(at + block[at..].find("KEY-----")?));
             end.map_or(block.len(), |at| at + "KEY-----".len())
         });
     }

@@ -122,9 +122,9 @@ def test_errors_of_the_library_show_no_key(pairs, kind):
     whole = [form(key) for form in TEXTS.values()]
     unreadable = [base64.b64encode(whole[2].encode()).decode(), key.encode().hex(), key[30:], key[:-30], whole[2][1:]]
     for given in whole + unreadable:
-        for arguments in ((other, given), (given, certificate), (other, key, given)):
+        for arguments in ((other, given), (given, certificate), (certificate, key, given)):
             with pytest.raises(libdqlitepy.Error) as error:
-                use(*arguments[:2]) if len(arguments) == 2 else libdqlitepy.set_tls(libdqlitepy.Tls(certificate, key, given))
+                libdqlitepy.set_tls(libdqlitepy.Tls(*arguments))
             assert_hidden(given, str(error.value))
         assert_hidden(given, repr(libdqlitepy.Tls(given, given)))
     for given in whole:

@@ -33,7 +33,7 @@ pub(super) fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>
         ["CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"].contains(&label)
     })? {
         // OpenSSL's trust settings follow a TRUSTED CERTIFICATE. They are not part of the certificate.
-        let first = elements(&bytes).next().and_then(|it| it.to_der().ok());
+        let first = elements(&bytes).next().and_then(to_der);
         found.push(first.unwrap_or(bytes).into());
     }
     if found.is_empty() {
@@ -62,7 +62,7 @@ fn blocks(content: &[u8], is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Vec<u8
         if is_pkcs12(content) {
             return Err(PKCS12);
         }
-        return Ok(elements(content).filter_map(|it| it.to_der().ok()).collect());
+        return Ok(elements(content).filter_map(to_der).collect());
     }
     let mut found = Vec::new();
     for (at, _) in text.match_indices(BEGIN) {
@@ -84,7 +84,9 @@ fn blocks(content: &[u8], is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Vec<u8
 /// Returns true if text other than a quote precedes a block on its line, in content that has lines. OpenSSL skips such a block, so
 /// an operator may have removed a certificate from a pool in this way.
 fn is_commented_out(before: &str) -> bool {
-    let (has_lines, line) = before.rsplit_once('\n').map_or((false, before), |(_, line)| (true, line));
+    let (has_lines, line) = before
+        .rsplit_once('\n')
+        .map_or((false, before), |(_, line)| (true, line));
     let line = line.trim_start_matches(['\u{feff}', '"', '\'']);
     let follows_block = line.trim_end().ends_with(DASHES) || line.ends_with("\\n");
     line.starts_with('#') || (has_lines && !line.is_empty() && !follows_block)
@@ -99,6 +101,12 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let pem = format!("{BEGIN}CERTIFICATE{DASHES}\n{text}\n-----END CERTIFICATE{DASHES}\n");
     let decoded = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     Some(decoded.to_vec())
+}
+
+fn to_der(element: AnyRef<'_>) -> Option<Vec<u8>> {
+    let mut der = vec![0; usize::try_from(element.encoded_len().ok()?).ok()?];
+    element.encode_to_slice(&mut der).ok()?;
+    Some(der)
 }
 
 fn field_tags(der: &[u8]) -> Vec<Tag> {
@@ -125,14 +133,14 @@ fn with_public_key(key: &[u8], public_key: &[u8]) -> Option<Vec<u8>> {
         // PKCS #8 wraps that structure.
         [_, _, inner, ..] if inner.tag() == Tag::OctetString => {
             let mut fields = elements(first_sequence(inner.value())?);
-            (fields.next()?, fields.next()?)
+            (fields.next()?, fields.next().filter(|it| it.tag() == Tag::OctetString)?)
         }
         _ => return None,
     };
-    let encode = |tag, content: &[u8]| AnyRef::new(tag, content).ok()?.to_der().ok();
+    let encode = |tag, content: &[u8]| to_der(AnyRef::new(tag, content).ok()?);
     let (constructed, number) = (true, TagNumber(1));
-    let point = elements(public_key).nth(1)?.to_der().ok()?;
+    let point = to_der(elements(public_key).nth(1)?)?;
     let point = encode(Tag::ContextSpecific { constructed, number }, &point)?;
-    let fields = [version.to_der().ok()?, private.to_der().ok()?, point];
+    let fields = [to_der(version)?, to_der(private)?, point];
     encode(Tag::Sequence, &fields.concat())
 }

@@ -84,6 +84,10 @@ mod tests {
         assert!(read(&[]).unwrap().is_none());
         assert!(read(&["DQLITEPY_TLS_CERT"]).is_err() && read(&["DQLITEPY_TLS_CA"]).is_err());
         let found = read(&["DQLITEPY_TLS_CERT", "DQLITEPY_TLS_KEY"]).unwrap().unwrap();
-        assert!(found.certificate == "dqlitepy_tls_cert" && found.key.expose() == "dqlitepy_tls_key" && found.pool.is_none());
+        assert!(
+            found.certificate == "dqlitepy_tls_cert"
+                && found.key.expose() == "dqlitepy_tls_key"
+                && found.pool.is_none()
+        );
     }
 }

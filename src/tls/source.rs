@@ -12,8 +12,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-use super::{algorithm, encoding};
 use super::certificate::{Facts, Moment};
+use super::{algorithm, encoding};
 use crate::error::{Error, Result};
 use crate::secret::{self, Secret};
 
@@ -93,7 +93,8 @@ pub(super) fn certificates(pem: &Pem, what: &str) -> Result<Vec<CertificateDer<'
 /// Reads a pool with fewer rights than members. An empty file trusts nobody, and so does a missing one if it `is_optional`.
 pub(super) fn pool(pem: &Pem, is_optional: bool) -> Result<Vec<CertificateDer<'static>>> {
     let is_missing = |path| fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
-    if matches!(pem, Pem::File(path) if is_optional && is_missing(path)) || pem.read("trusted pool")?.trim_ascii().is_empty()
+    if matches!(pem, Pem::File(path) if is_optional && is_missing(path))
+        || pem.read("trusted pool")?.trim_ascii().is_empty()
     {
         return Ok(Vec::new());
     }

@@ -42,7 +42,7 @@ pub(crate) fn parse() -> Options {
 }
 
 /// Keeps the values of environment variables out of `--help`, because some hold keys.
-fn hide_variables(command: Command) -> Command {
+pub(super) fn hide_variables(command: Command) -> Command {
     command
         .mut_args(|argument| {
             let has_value = argument.get_action().takes_values();

@@ -4,6 +4,7 @@ use clap::CommandFactory;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
+use crate::cli::invocation::hide_variables;
 use crate::cli::options::Options;
 use crate::failure::{Failure, Result};
 use crate::repl::dot;
@@ -19,7 +20,7 @@ pub(crate) fn write() -> Result<i32> {
 
 fn render(page: &mut Vec<u8>) -> std::io::Result<()> {
     // Whatever terminal this runs in.
-    let command = Options::command().term_width(76);
+    let command = hide_variables(Options::command()).term_width(76);
     let man = Man::new(command.clone())
         .manual("User Commands")
         .source(format!("dqlitepy {}", env!("CARGO_PKG_VERSION")));

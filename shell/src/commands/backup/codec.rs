@@ -1,7 +1,9 @@
 //! The content of a stored file: an LZ4 frame, optionally encrypted with age, and a hash of the result.
 
+use std::fs::File;
 use std::hash::Hasher;
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::path::Path;
 
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient, pq};
@@ -11,6 +13,7 @@ use twox_hash::XxHash3_64;
 use super::format::{HistoryId, Step};
 use super::store::{Store, Upload};
 use crate::failure::{Failure, Result};
+use crate::secret::{self, Secret};
 
 /// The public keys that files are encrypted to; none for no encryption.
 pub(super) struct Recipients(Vec<Box<dyn Recipient + Send + Sync>>);
@@ -47,12 +50,23 @@ fn parse_recipient(key: &str) -> Option<Box<dyn Recipient + Send + Sync>> {
 pub(super) struct Identities(Vec<Box<dyn Identity + Send + Sync>>);
 
 impl Identities {
-    pub(super) fn read(path: Option<&str>) -> Result<Self> {
-        let Some(path) = path else {
+    /// `given` is the path of a file of keys, or the keys themselves.
+    pub(super) fn read(given: Option<&Secret>) -> Result<Self> {
+        let Some(given) = given.map(Secret::expose) else {
             return Ok(Self(Vec::new()));
         };
-        let failed = |error: String| Failure::new(format!("cannot read the secret keys in {path}: {error}"));
-        let file = IdentityFile::from_file(path.to_owned()).map_err(|error| failed(error.to_string()))?;
+        let name = secret::file_name(Path::new(given));
+        let failed = |error: String| Failure::new(format!("cannot read the secret keys in {name}: {error}"));
+        let words = given.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
+        let keys = words.filter_map(|word| Some(&word[word.find("AGE-SECRET-KEY-")?..]));
+        let keys = keys.collect::<Vec<_>>().join("\n");
+        let file = if keys.is_empty() || Path::new(given).exists() {
+            // age would put the path into its errors.
+            File::open(given).and_then(|file| IdentityFile::from_buffer(BufReader::new(file)))
+        } else {
+            IdentityFile::from_buffer(keys.as_bytes())
+        };
+        let file = file.map_err(|error| failed(error.to_string()))?;
         match file.into_identities().map_err(|error| failed(error.to_string()))? {
             none if none.is_empty() => Err(failed("there is none".to_owned())),
             identities => Ok(Self(identities)),

@@ -22,6 +22,7 @@ use crate::connect::{self, Connect, Connection};
 use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
 use crate::report;
+use crate::secret::Secret;
 use crate::terminal::{self, Bar, Unit};
 
 #[derive(Args, Debug)]
@@ -64,7 +65,7 @@ pub(crate) struct Backup {
     verify: bool,
     /// With --verify, a file with the secret age key of an encrypted backup
     #[arg(long, value_name = "FILE", conflicts_with_all = ["store", "list"])]
-    identity: Option<String>,
+    identity: Option<Secret>,
     /// Write JSON
     #[arg(long)]
     json: bool,
@@ -78,7 +79,7 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
         if options.list {
             return inspect::list(&*store, &options.databases, options.json);
         }
-        let identities = Identities::read(options.identity.as_deref())?;
+        let identities = Identities::read(options.identity.as_ref())?;
         return inspect::verify(&*store, &options.databases, &identities, options.json);
     };
     let connection = connect::connection(&options.first, &options.connect, if options.follow { 30 } else { 600 })?;

@@ -19,6 +19,7 @@ use super::temporary::TemporaryFile;
 use super::{catalog, databases};
 use crate::connect::{Connection, text_rows};
 use crate::failure::{Failure, Result};
+use crate::secret::Secret;
 use crate::terminal::say;
 
 pub(super) const CLAIM_DATABASE: &str = "dqlitepy-restore-from";
@@ -50,7 +51,7 @@ fn literal(text: &str) -> String {
 
 impl FirstStart {
     /// Must be called before the node touches its directory. Returns None if there is nothing to do at this start.
-    pub(super) fn detect(directory: &str, store: Option<&str>, identity: Option<&str>) -> Result<Option<Self>> {
+    pub(super) fn detect(directory: &str, store: Option<&str>, identity: Option<&Secret>) -> Result<Option<Self>> {
         let file = Path::new(directory).join(PENDING_FILE);
         let is_resumed = file.exists();
         let is_new = || !dqlitepy::inspect_directory(directory).is_ok_and(|found| found["node"]["address"].is_string());

@@ -17,6 +17,7 @@ use super::writer::Target;
 use super::{election, store};
 use crate::connect::{self, Connect, Connection};
 use crate::failure::Result;
+use crate::secret::Secret;
 use crate::terminal::say;
 
 const BACKUP_TIMEOUT_MS: u32 = 30_000;
@@ -55,7 +56,7 @@ pub(crate) struct NodeOptions {
         help_heading = "Backup"
     )]
     #[arg(requires = "restore_from")]
-    restore_identity: Option<String>,
+    restore_identity: Option<Secret>,
 }
 
 /// The backup work of one node.
@@ -91,7 +92,7 @@ impl NodeBackup {
             first_start: FirstStart::detect(
                 directory,
                 options.restore_from.as_deref(),
-                options.restore_identity.as_deref(),
+                options.restore_identity.as_ref(),
             )?,
             task: None,
         })

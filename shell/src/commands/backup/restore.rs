@@ -15,6 +15,7 @@ use crate::connect::{self, Confirm, Connect, Connection};
 use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
 use crate::report;
+use crate::secret::Secret;
 use crate::terminal::{Bar, Unit, confirm};
 
 #[derive(Args, Debug)]
@@ -42,7 +43,7 @@ pub(crate) struct Restore {
     output: Option<String>,
     /// A file with the secret age key of an encrypted backup
     #[arg(long, value_name = "FILE")]
-    identity: Option<String>,
+    identity: Option<Secret>,
     /// Show the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -67,7 +68,7 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
     let store = store::open(options.store.as_ref().unwrap_or(&options.first), false)?;
     let run = Run {
         options,
-        identities: Identities::read(options.identity.as_deref())?,
+        identities: Identities::read(options.identity.as_ref())?,
         plan: Plan::new(&*store, &options.databases, options.time)?,
         store,
     };
