@@ -133,9 +133,17 @@ pub(crate) fn refused(statement: &Statement<'_>, code: u64, message: &[u8]) -> F
     }
 }
 
+/// How the message of `undecided` begins.
+const ANSWER: &str = "the leader says: ";
+
+/// Returns true if the leader itself has reported this failure, and so has survived the statement.
+pub(super) fn is_answer(error: &Error) -> bool {
+    error.message().starts_with(ANSWER)
+}
+
 /// The leader could not finish the statement; the others may have it all the same.
 pub(crate) fn undecided(statement: &Statement<'_>, text: &str) -> Failed {
-    let reason = format!("the leader says: {text}");
+    let reason = format!("{ANSWER}{text}");
     if may_change(statement) {
         return unknown(&reason, text == LIKELY_REASONS);
     }

@@ -12,6 +12,7 @@ mod connect;
 pub(super) mod failure;
 pub(super) mod local_reads;
 mod losses;
+mod lost_leaders;
 mod outcome;
 pub(super) mod part;
 pub(super) mod pipeline;
@@ -38,6 +39,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::metrics::{Call, Count, Metrics};
 use crate::wire::{Params, Rows, Value};
+use lost_leaders::LostLeaders;
 use outcome::Token;
 use state::ConnectionState;
 
@@ -506,8 +508,11 @@ impl Session {
         // An attempt may lose it on the way, and what is left of the attempt must not run alone.
         let inside = self.transaction.is_open();
         let mut repeats = 0;
+        let mut lost_leaders = LostLeaders::default();
         loop {
             self.connect(deadline)?;
+            let term = self.token.as_ref().map(Token::term);
+            lost_leaders.check(&self.address, term)?;
             let failed = match self
                 .prepare_connection(statement, deadline)
                 .and_then(|()| attempt(self))
@@ -530,6 +535,7 @@ impl Session {
                 Failed::Ended(error) if error.kind() == Kind::Retry && !taken.get() && repeats < limits::REPEATS => {
                     self.disconnect();
                     repeats += 1;
+                    lost_leaders.note(error, &self.address, term);
                     self.metrics()
                         .add(Count::RepeatedWrites, failure::may_change(statement).into());
                     (Instant::now() + RETRY_PAUSE < deadline).then_some(RETRY_PAUSE)

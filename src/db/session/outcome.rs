@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::{Attempt, Changes, Session};
 use crate::client::{Conn, Member, Role, members};
 use crate::db::session::attempt::numbers;
-use crate::db::session::failure::{Failed, failure, not_run, rows_are_lost};
+use crate::db::session::failure::{Failed, cause_of, failure, is_answer, not_run, rows_are_lost};
 use crate::db::sql::{Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
@@ -31,6 +31,11 @@ impl Token {
     pub(super) fn new(writer: Writer) -> Self {
         let renewed = Instant::now();
         Self { writer, renewed }
+    }
+
+    /// Returns the term of the leader that issued the token.
+    pub(super) fn term(&self) -> u64 {
+        self.writer.term
     }
 }
 
@@ -126,7 +131,11 @@ impl Session {
                 Err(Failed::Refused(failure(applied.code.into(), &message)))
             }
             Ok(None) => {
-                let error = Error::new(Kind::Retry, "the connection to the leader was lost before the commit");
+                let cause = match is_answer(&error) {
+                    true => cause_of(&error),
+                    false => "the connection to the leader was lost before the commit",
+                };
+                let error = Error::new(Kind::Retry, cause);
                 Err(match self.in_transaction() {
                     true => Failed::NotRun(error),
                     false => Failed::Ended(error.with("nothing was changed, a retry is safe")),
