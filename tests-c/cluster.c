@@ -427,7 +427,7 @@ static void handover_of_one_of_two(int by_leader)
 	CHECK_OK(dqlitepy_node_handover(cluster.nodes[leaves]));
 	CHECK_INT(leader(), stays);
 	CHECK(ask_roles(roles));
-	CHECK_INT(roles[leaves], DQLITEPY_SPARE);
+	CHECK(roles[leaves] == DQLITEPY_SPARE || roles[leaves] == DQLITEPY_STANDBY);
 	leave(leaves);
 	CHECK_EXEC(cluster.nodes[stays], "INSERT INTO t VALUES(1)");
 	CHECK_INT(leader(), stays);

@@ -13,7 +13,7 @@ import support
 from support import wait_until
 from support.harness import SQL
 from support.network import Loopback
-from .mixed import SPARE, VOTER
+from .mixed import SPARE, STANDBY, VOTER
 
 BUSY = 5
 LINEARIZABLE, LOCAL_ONLY, STALE = 1, 256, 107
@@ -189,11 +189,11 @@ def quiet(places, seconds):
 
 @pytest.mark.long
 def test_two_managers_of_roles_agree(place, another_place):
-    """Seven nodes, whoever leads, also after a voter is lost and comes back. Beside them two, which go-dqlite leaves with
-    one voter and we with two."""
+    """Seven nodes, whoever leads, also after a voter is lost and comes back. Beside them two, of which ours becomes a
+    stand-by, which go-dqlite accepts."""
     nodes = start(place, "theirs ours theirs ours ours theirs ours", voters=3, standbys=3, spares=1)
     pair = [another_place.start("theirs"), another_place.start("ours")]
-    another_place.wait_for_roles(voters=1, spares=1)
+    another_place.wait_for_roles(voters=1, standbys=1)
     for kind in ("theirs", "ours"):
         leader = next(node for node in nodes if node.kind == kind)
         # Whoever did not vote is one voter too many then, and the leader sees to that.
@@ -207,7 +207,7 @@ def test_two_managers_of_roles_agree(place, another_place):
         quiet([place, another_place], ROUND)
         nodes[nodes.index(lost)] = place.start(lost.kind, lost.address)
     quiet([place, another_place], ROUND)
-    assert another_place.members() == {pair[0].address: VOTER, pair[1].address: SPARE}
+    assert another_place.members() == {pair[0].address: VOTER, pair[1].address: STANDBY}
     place.check_processes()
 
 

@@ -159,8 +159,7 @@ def test_their_node_joins_ours(go, tmp_path, node):
     assert demo.put("after", "from theirs")
     assert model(node) == {"before": "from ours", "after": "from theirs", "demo-is-ready": "yes"}
     with Client([node.address]) as client:
-        members = {m.address: m.role_name for m in client.cluster()}
-    assert members == {node.address: "Voter", demo.address: "Spare"}
+        support.wait_until(lambda: {m.address: m.role for m in client.cluster()} == {node.address: 0, demo.address: 1}, 30)
     demo.end(signal.SIGKILL)
     node.exec("INSERT INTO model VALUES ('alone', 'ours still leads')")
 

@@ -19,7 +19,8 @@ class Targets:
 def missing_role(roles: list[int], members: int, targets: Targets) -> str | None:
     """Describes the role that the leader has yet to assign. `roles` are those of the running members."""
     if members < min(3, targets.voters):
-        return None  # such a cluster keeps its single voter
+        # Such a cluster keeps its voters, and its spare becomes a stand-by.
+        return "the second member is still a spare" if SPARE in roles and targets.standbys > 0 else None
     voters = min(targets.voters, len(roles))
     standbys = min(targets.standbys, len(roles) - voters)
     if (roles.count(VOTER), roles.count(STANDBY)) != (voters, standbys):

@@ -33,7 +33,22 @@ pub(crate) fn take_role(connector: &Connector, me: u64, targets: Targets, deadli
     }
 }
 
-/// Whether the leader assigns roles in a cluster of this size. With two members the operator decides who votes, unless the
+/// Makes `me` a stand-by if it is the spare of a cluster of two. Leaders of go-dqlite and of 0.2 do not do that.
+pub(crate) fn stand_by(connector: &Connector, me: u64, deadline: Instant) -> Result<()> {
+    let (mut conn, leader) = connector.leader(deadline)?;
+    let present = members(&mut conn, deadline)?;
+    if present.len() != 2 || !present.iter().any(|it| it.id == me && it.role == Role::Spare) {
+        return Ok(());
+    }
+    // No retry, because the roles may be different by then.
+    let request = change::assignment(me, Role::StandBy);
+    match change::send(&mut conn, &leader, &request, "becoming a stand-by", deadline) {
+        Outcome::Done | Outcome::Later(_) => Ok(()),
+        Outcome::Refused(error) | Outcome::Unknown(error) => Err(error),
+    }
+}
+
+/// Returns true if the leader assigns votes in a cluster of this size. With two members the operator decides who votes, unless the
 /// number of voters is set to 1 or 2.
 pub(crate) fn is_adjusted(targets: Targets, members: usize) -> bool {
     members > 2 || targets.voters < 3
@@ -52,13 +67,22 @@ pub(crate) fn adjust_once(
         return Ok(false);
     };
     let present = members(&mut conn, deadline)?;
-    if !is_adjusted(targets, present.len()) {
+    let is_adjusted = is_adjusted(targets, present.len());
+    if !is_adjusted && present.iter().all(|member| member.role != Role::Spare) {
         return Ok(false);
     }
     let peers = probe(connector, &present, deadline);
-    let Some(Change { role, candidates }) = roles::adjust(targets, &peers, me) else {
+    let change = match is_adjusted {
+        true => roles::adjust(targets, &peers, me),
+        false => roles::second_copy(targets, &peers),
+    };
+    let Some(Change { role, candidates }) = change else {
         return Ok(false);
     };
+    // An operator may have given the second member a vote during the probe.
+    if !is_adjusted && members(&mut conn, deadline)? != present {
+        return Ok(false);
+    }
     let mut failures = Vec::new();
     for id in candidates {
         let doing = format!("making node {id} a {}", change::name(role));

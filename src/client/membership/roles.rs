@@ -4,6 +4,7 @@
 //! differs from go-dqlite only where that one would harm the cluster, or allows less than we do:
 //!
 //! * Targets below three voters, and even ones, are allowed; see `too_small` for clusters of two.
+//! * A spare in a cluster of two becomes a stand-by, so that the data has two copies.
 //! * No demotion leaves the voters without a majority that is online: if the demotion of an online voter would, offline
 //!   ones go first.
 //! * Nobody offline is promoted; the leader is never demoted, and never taken for offline.
@@ -108,6 +109,13 @@ pub(crate) fn adjust(targets: Targets, peers: &[Peer], leader: u64) -> Option<Ch
         Ordering::Greater => demote(standbys),
         Ordering::Equal => demote(lost_standbys),
     }
+}
+
+/// Returns the change that gives a cluster of two members its second copy: the spare becomes a stand-by. A leader of go-dqlite
+/// does not make this change, but it does not undo it either.
+pub(crate) fn second_copy(targets: Targets, peers: &[Peer]) -> Option<Change> {
+    let is_wanted = peers.len() == 2 && targets.standbys > 0;
+    change(Role::StandBy, ids(online(peers, Role::Spare).filter(|_| is_wanted)))
 }
 
 /// Whether [`adjust`] may find a change among members with these roles, whoever of them is online. Where all vote and none is too

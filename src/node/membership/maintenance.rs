@@ -89,6 +89,8 @@ struct Maintenance {
     leader: Option<Connector>,
     asked: Option<Instant>,
     lost_role: bool,
+    /// Since when this node has been the spare of a cluster of two, or has last asked to become a stand-by.
+    spare_since: Option<Instant>,
     split_detector: SplitDetector,
     checks: MemberChecks,
     warned_of_split: bool,
@@ -176,6 +178,20 @@ impl Maintenance {
         Ok(self.members.clone())
     }
 
+    /// Asks for the role of a stand-by if this node is the spare of a cluster of two and the leader does not assign that role.
+    fn ask_for_copy(&mut self, node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
+        let me = node.me().id;
+        let is_spare = self.members.iter().any(|it| it.id == me && it.role == Role::Spare);
+        if !is_spare || self.members.len() != 2 || node.config().options.targets.standbys == 0 {
+            self.spare_since = None;
+        } else if self.spare_since.get_or_insert_with(Instant::now).elapsed() >= ADJUST_EVERY {
+            self.spare_since = None;
+            let connector = node.connector(Metrics::new()).for_call(slot);
+            client::stand_by(&connector, me, Instant::now() + ASK)?;
+        }
+        Ok(())
+    }
+
     /// Says so when the roles have come to rest on a number of voters that nobody would choose.
     fn warn_of_even_voters(&mut self, changed: bool) {
         let voters = self.members.iter().filter(|member| member.role == Role::Voter).count();
@@ -219,13 +235,15 @@ fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, sl
     let due = known.adjusted.is_none_or(|before| before.elapsed() >= ADJUST_EVERY);
     let targets = node.config().options.targets;
     if (changed || due) && status.leads {
-        known.adjusted = Some(Instant::now());
-        if client::is_adjusted(targets, known.members.len()) && known.roles_may_change(node) {
+        // A spare in a cluster of two becomes a stand-by at the next look, because a member that joins is about to get a vote.
+        let waits = changed && !client::is_adjusted(targets, known.members.len());
+        known.adjusted = (!waits).then(Instant::now);
+        if !waits && known.members.len() > 1 && known.roles_may_change(node) {
             adjust_roles(node, targets, slot);
         }
         known.warn_of_even_voters(changed);
     }
-    Ok(())
+    known.ask_for_copy(node, slot)
 }
 
 fn adjust_roles(node: &Arc<Instance>, targets: Targets, slot: &Arc<WakeSlot>) {

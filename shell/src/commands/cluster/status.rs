@@ -124,6 +124,7 @@ fn look(client: &Client, addresses: &str) -> Result<Value> {
     Ok(json!({
         "leader": leader,
         "problem": problem,
+        "warnings": verdict::warnings(&found),
         "cluster_id": its_leader.map(|leader| &leader["cluster_id"]),
         "healthy": faults.is_empty(),
         "faults": faults,
@@ -206,6 +207,14 @@ fn show(found: &Value, as_json: bool) -> Result<()> {
             member["address"].as_str().unwrap_or_default(),
             for_terminal(reason)
         );
+    }
+    for warning in found["warnings"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+    {
+        eprintln!("Warning: {}", for_terminal(warning));
     }
     if let Some(id) = found["cluster_id"].as_str() {
         eprintln!("Cluster id: {}", for_terminal(id));

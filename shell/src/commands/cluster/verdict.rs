@@ -19,6 +19,20 @@ pub(super) fn faults(members: &[Value]) -> Vec<String> {
     faults
 }
 
+/// Returns risks that are no faults, because the operator may have chosen them.
+pub(super) fn warnings(members: &[Value]) -> Vec<String> {
+    let has_copy = |member: &&Value| member["role"] != "spare" && member["applied_index"] != 0;
+    match members.iter().filter(has_copy).collect::<Vec<_>>()[..] {
+        [only] if members.len() > 1 && only["leader"] == true => vec![format!(
+            "of {} members, only {} holds the databases. What to do: start the other members, and let them be voters or \
+             stand-bys (serve --voters, --standbys)",
+            members.len(),
+            only["address"].as_str().unwrap_or_default()
+        )],
+        _ => Vec::new(),
+    }
+}
+
 fn fault(member: &Value, leader: Option<&Value>) -> Option<String> {
     if member["reachable"] != true {
         return Some("is unreachable".to_owned());
