@@ -4,9 +4,11 @@
 mod budget;
 mod cgroup;
 mod limit;
+mod statement;
 
 pub(crate) use budget::{Budget, Figures};
 pub(crate) use limit::Refusal;
+pub(crate) use statement::StatementMemory;
 
 use std::ffi::CString;
 

@@ -1,13 +1,15 @@
-//! Lets the glue ask a node's memory budget. vendor/glue/vfs/memory_limit.c declares and documents these functions.
+//! Lets the glue ask a node's memory budget. The C files that call these functions declare and document them.
 //!
-//! It declares them as hidden, so the library does not export them. Their first argument is the `data` of the node's options: its
+//! They declare them as hidden, so the library does not export them. The argument `node` is the `data` of the node's options: its
 //! `Callbacks`, or NULL for an engine without the library around it (benches/engine.rs), which has no limit.
 
 use std::ffi::c_char;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::{Callbacks, snapshots, sys, write_text};
-use crate::memory::{Budget, Refusal};
+use libsqlite3_sys as ffi;
+
+use super::boundary::{caught, or_default};
+use super::{Callbacks, snapshots, sqlite_heap, sys, write_text};
+use crate::memory::{Budget, Refusal, StatementMemory};
 
 type Node<'a> = Option<&'a Callbacks>;
 
@@ -17,15 +19,12 @@ type Reason = [c_char; sys::GLUE_ERRMSG_SIZE as usize];
 /// Returns None after a panic, too.
 fn with<T>(node: Node, body: impl FnOnce(&Budget) -> T) -> Option<T> {
     let budget = &node?.budget;
-    catch_unwind(AssertUnwindSafe(|| body(budget))).ok()
+    caught(|| body(budget))
 }
 
 fn admits(node: Node, reason: &mut Reason, check: impl FnOnce(&Budget) -> Result<(), Refusal>) -> bool {
-    let Some(Err(refusal)) = with(node, check) else {
-        return true;
-    };
-    write_text(&refusal.to_string(), reason.as_mut_ptr(), reason.len());
-    false
+    let refuse = |refusal: Refusal| write_text(&refusal.to_string(), reason.as_mut_ptr(), reason.len());
+    with(node, |budget| check(budget).map_err(refuse).is_ok()).unwrap_or(true)
 }
 
 // SAFETY: no other symbol begins with glue_budget_.
@@ -79,12 +78,68 @@ extern "C" fn glue_budget_admits_snapshot(node: Node, size: u64, stored: bool, r
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_images_fit(node: Node) -> bool {
-    let replaced = snapshots::replaced_bytes();
-    replaced == 0 || replaced <= glue_budget_spare(node)
+    let fits = |budget: &Budget| {
+        let replaced = snapshots::replaced_bytes();
+        replaced == 0 || budget.spare().is_none_or(|spare| replaced <= spare)
+    };
+    with(node, fits).unwrap_or(true)
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_spare(node: Node) -> u64 {
     with(node, Budget::spare).flatten().unwrap_or(u64::MAX)
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_budget_admits_readers(node: Node, kept: u64) -> bool {
+    with(node, |budget| budget.admits_readers(kept)).unwrap_or(true)
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_budget_begin_statement(node: Node, growing: *mut ffi::sqlite3, taken: u64) {
+    with(node, |budget| {
+        let Some(allowance) = budget.statement_allowance() else {
+            return;
+        };
+        let (mut held, mut unused) = (0, 0);
+        // Many small statements can fill a temporary table in memory, so what the connection keeps of its pages counts too.
+        if !growing.is_null() && sqlite_heap::total() > allowance {
+            // SAFETY: the glue passes an open connection, and the outputs are writable.
+            unsafe {
+                ffi::sqlite3_db_release_memory(growing);
+                ffi::sqlite3_db_status(growing, ffi::SQLITE_DBSTATUS_CACHE_USED, &mut held, &mut unused, 0);
+            }
+        }
+        sqlite_heap::begin_statement(StatementMemory::new(allowance, taken, held.cast_unsigned().into()));
+    });
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_budget_end_statement(taken: &mut u64) -> bool {
+    or_default(|| {
+        sqlite_heap::end_statement().is_some_and(|statement| {
+            *taken = statement.taken();
+            statement.was_refused()
+        })
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_budget_explain_statement(node: Node, reason: &mut Reason) {
+    admits(node, reason, |budget| Err(budget.refuse_statement()));
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_budget_admits_answer(size: u64) -> bool {
+    or_default(|| {
+        let fits = sqlite_heap::take(size);
+        sqlite_heap::give_back(if fits { size } else { 0 });
+        fits
+    })
 }

@@ -2,6 +2,7 @@
 //!
 //! vendor/glue keeps the engine's call order and catches its assertions; here its functions become values with owners.
 
+mod boundary;
 pub(crate) mod checksum;
 pub(crate) mod cipher;
 mod consensus;
@@ -19,6 +20,7 @@ pub(crate) mod segment_index;
 mod snapshots;
 mod sql_functions;
 pub(crate) mod sqlite;
+mod sqlite_heap;
 mod statements;
 mod sys;
 mod temporary_files;

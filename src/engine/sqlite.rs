@@ -63,6 +63,7 @@ pub(super) fn make_ready() -> Result<()> {
     // SAFETY: it may be called at any time; if it fails, the next use of SQLite says so. Every use of SQLite
     // waits for this function first, as `install` requires.
     super::fork::initialize_once(|| unsafe {
+        super::sqlite_heap::install();
         ffi::sqlite3_initialize();
         temporary_files::install();
     });

@@ -1,6 +1,6 @@
 //! Lets the glue call `statements`. vendor/glue/leader/statements.h declares and documents these functions.
 //!
-//! That header declares them as hidden, so the library does not export them. None of them can panic. The glue passes only
+//! That header declares them as hidden, so the library does not export them. The glue passes only
 //! pointers that are valid for the call, and uses a connection's state with the loop lock, which makes the references in the
 //! signatures sound.
 //!
@@ -15,6 +15,7 @@ use std::slice;
 use libsqlite3_sys as ffi;
 
 use super::{regexp, sql_functions};
+use crate::engine::boundary::{caught, or_default, or_fail_node};
 use crate::statements::authorizer::{self, Action, Verdict};
 use crate::statements::bounds::Bounds;
 use crate::statements::cache::{self, Cache};
@@ -213,39 +214,45 @@ impl Statements {
 // SAFETY: no other symbol begins with glue_statement.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_new(conn: *mut ffi::sqlite3) -> Option<NonNull<Statements>> {
-    // SAFETY: malloc aligns a block for any type. Box::new would abort if memory is short.
-    unsafe {
-        let place = NonNull::new(libc::malloc(size_of::<Statements>()).cast::<Statements>())?;
-        place.write(Statements {
-            conn: Sqlite {
-                raw: conn,
-                version_query: Cell::new(ptr::null_mut()),
-            },
-            bounds: Bounds::default(),
-            cache: Cache::default(),
-            has_regexp: false,
-        });
-        Some(place)
-    }
+    or_default(|| {
+        // SAFETY: malloc aligns a block for any type. Box::new would abort if memory is short.
+        unsafe {
+            let place = NonNull::new(libc::malloc(size_of::<Statements>()).cast::<Statements>())?;
+            place.write(Statements {
+                conn: Sqlite {
+                    raw: conn,
+                    version_query: Cell::new(ptr::null_mut()),
+                },
+                bounds: Bounds::default(),
+                cache: Cache::default(),
+                has_regexp: false,
+            });
+            Some(place)
+        }
+    })
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_free(state: *mut Statements) {
-    // SAFETY: glue_statements_new has made the state, which owns these statements. The glue does not use it afterwards.
-    unsafe {
-        for stmt in (*state).cache.drain().chain([(*state).conn.version_query.get()]) {
-            ffi::sqlite3_finalize(stmt);
+    or_default(|| {
+        // SAFETY: glue_statements_new has made the state, which owns these statements. The glue does not use it afterwards.
+        unsafe {
+            for stmt in (*state).cache.drain().chain([(*state).conn.version_query.get()]) {
+                ffi::sqlite3_finalize(stmt);
+            }
+            libc::free(state.cast());
         }
-        libc::free(state.cast());
-    }
+    });
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_define_functions(state: &Statements) -> c_int {
-    // SAFETY: the connection is open.
-    unsafe { sql_functions::define(state.conn.raw) }
+    or_fail_node(|| {
+        // SAFETY: the connection is open.
+        unsafe { sql_functions::define(state.conn.raw) }
+    })
 }
 
 // SAFETY: as above.
@@ -255,12 +262,14 @@ unsafe extern "C" fn glue_statements_take(
     sql: *const c_char,
     tail: *mut *const c_char,
 ) -> Statement {
-    // SAFETY: the glue passes a text and a place for its end. The cache owns the statements in it.
-    unsafe {
-        let text = head(sql, cache::LONGEST + 1);
-        let kept = state.cache.take(text, |kept| text_of(*kept).to_bytes() == text);
-        kept.inspect(|_| *tail = sql.add(text.len())).unwrap_or(ptr::null_mut())
-    }
+    or_fail_node(|| {
+        // SAFETY: the glue passes a text and a place for its end. The cache owns the statements in it.
+        unsafe {
+            let text = head(sql, cache::LONGEST + 1);
+            let kept = state.cache.take(text, |kept| text_of(*kept).to_bytes() == text);
+            kept.inspect(|_| *tail = sql.add(text.len())).unwrap_or(ptr::null_mut())
+        }
+    })
 }
 
 // SAFETY: as above.
@@ -272,145 +281,173 @@ unsafe extern "C" fn glue_statements_compile(
     stmt: *mut Statement,
     tail: *mut *const c_char,
 ) -> c_int {
-    let conn = state.conn.raw;
-    // SAFETY: the glue passes the arguments of sqlite3_prepare_v2.
-    let mut prepare = || unsafe { ffi::sqlite3_prepare_v2(conn, sql, size, stmt, tail) };
-    let mut code = state.prepare_with_regexp(&mut prepare);
-    if code == ffi::SQLITE_ERROR && state.conn.pattern_was_long() {
-        // With statistics SQLite evaluates a constant pattern while it compiles. Without them it does not need to.
-        state.conn.disable_optimizations(USE_OF_STATISTICS);
-        code = state.prepare_with_regexp(&mut prepare);
-        state.conn.disable_optimizations(0);
-    }
-    // SAFETY: SQLite has written NULL or a statement there.
-    let compiled = unsafe { (code == ffi::SQLITE_OK && !(*stmt).is_null()).then(|| text_of(*stmt).to_bytes()) };
-    if let Some(sql) = compiled {
-        // ALTER TABLE checks a new column only while it runs, and accepts functions that it does not know.
-        if text::alters_with_regexp(sql) {
-            state.set_regexp(true);
+    or_fail_node(|| {
+        let conn = state.conn.raw;
+        // SAFETY: the glue passes the arguments of sqlite3_prepare_v2.
+        let mut prepare = || unsafe { ffi::sqlite3_prepare_v2(conn, sql, size, stmt, tail) };
+        let mut code = state.prepare_with_regexp(&mut prepare);
+        if code == ffi::SQLITE_ERROR && state.conn.pattern_was_long() {
+            // With statistics SQLite evaluates a constant pattern while it compiles. Without them it does not need to.
+            state.conn.disable_optimizations(USE_OF_STATISTICS);
+            code = state.prepare_with_regexp(&mut prepare);
+            state.conn.disable_optimizations(0);
         }
-        state.bounds.compiled(sql);
-    }
-    code
+        // SAFETY: SQLite has written NULL or a statement there.
+        let compiled = unsafe { (code == ffi::SQLITE_OK && !(*stmt).is_null()).then(|| text_of(*stmt).to_bytes()) };
+        if let Some(sql) = compiled {
+            // ALTER TABLE checks a new column only while it runs, and accepts functions that it does not know.
+            if text::alters_with_regexp(sql) {
+                state.set_regexp(true);
+            }
+            state.bounds.compiled(sql);
+        }
+        code
+    })
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_release(state: &mut Statements, stmt: Statement) -> c_int {
-    // SAFETY: the glue hands over a statement of this connection, and the cache owns the one that it replaces.
-    unsafe {
-        let Some(place) = state.cache.place_for(text_of(stmt).to_bytes()) else {
-            return ffi::sqlite3_finalize(stmt);
-        };
-        let code = ffi::sqlite3_reset(stmt);
-        ffi::sqlite3_clear_bindings(stmt);
-        ffi::sqlite3_finalize(place.replace(stmt).unwrap_or(ptr::null_mut()));
-        code
-    }
+    or_fail_node(|| {
+        // SAFETY: the glue hands over a statement of this connection, and the cache owns the one that it replaces.
+        unsafe {
+            let Some(place) = state.cache.place_for(text_of(stmt).to_bytes()) else {
+                return ffi::sqlite3_finalize(stmt);
+            };
+            let code = ffi::sqlite3_reset(stmt);
+            ffi::sqlite3_clear_bindings(stmt);
+            ffi::sqlite3_finalize(place.replace(stmt).unwrap_or(ptr::null_mut()));
+            code
+        }
+    })
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_enter(state: &mut Statements, stmt: Statement) {
-    // SAFETY: the glue passes a statement of this connection.
-    state.bounds.enter(&state.conn, unsafe { text_of(stmt) }.to_bytes());
+    or_fail_node(|| {
+        // SAFETY: the glue passes a statement of this connection.
+        state.bounds.enter(&state.conn, unsafe { text_of(stmt) }.to_bytes());
+    });
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_statements_spent(state: &mut Statements, ns: u64) {
-    state.bounds.spent(ns);
+    or_fail_node(|| {
+        state.bounds.spent(ns);
+    });
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_is_bounded(state: &mut Statements, stmt: Statement) -> bool {
-    // SAFETY: the glue passes a statement of this connection.
-    state.bounds.is_bounded(&state.conn, unsafe { text_of(stmt) })
+    or_fail_node(|| {
+        // SAFETY: the glue passes a statement of this connection.
+        state.bounds.is_bounded(&state.conn, unsafe { text_of(stmt) })
+    })
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_extent(state: &Statements, stmt: Statement) -> Extent {
-    // SAFETY: the glue passes a statement of this connection.
-    program::extent(&state.conn, unsafe { text_of(stmt) })
+    caught(|| {
+        // SAFETY: the glue passes a statement of this connection.
+        program::extent(&state.conn, unsafe { text_of(stmt) })
+    })
+    .unwrap_or(Extent::Tables)
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_statements_has_own_objects(state: &Statements) -> bool {
-    state.bounds.has_own_objects()
+    or_fail_node(|| state.bounds.has_own_objects())
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_statements_has_small_database(state: &Statements) -> bool {
-    program::is_small_database(&state.conn)
+    or_fail_node(|| program::is_small_database(&state.conn))
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_statements_pattern_was_long(state: &mut Statements) -> bool {
-    state.conn.pattern_was_long()
+    or_fail_node(|| state.conn.pattern_was_long())
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statement_kind(stmt: Statement, database: *const c_char) -> u32 {
-    // SAFETY: the glue passes a statement and a text.
-    unsafe { hash::kind(text_of(stmt).to_bytes(), c_str(database).to_bytes()) }
+    or_fail_node(|| {
+        // SAFETY: the glue passes a statement and a text.
+        unsafe { hash::kind(text_of(stmt).to_bytes(), c_str(database).to_bytes()) }
+    })
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statement_is_one_step(stmt: Statement) -> bool {
-    // SAFETY: the glue passes a statement.
-    text::is_one_step(unsafe { text_of(stmt) }.to_bytes())
+    or_fail_node(|| {
+        // SAFETY: the glue passes a statement.
+        text::is_one_step(unsafe { text_of(stmt) }.to_bytes())
+    })
 }
 
 // SAFETY: the C code defines none of the following names.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_begins_with(stmt: Statement, word: *const c_char) -> bool {
-    // SAFETY: the glue passes a statement and a text.
-    unsafe { text::begins_with(text_of(stmt).to_bytes(), c_str(word).to_bytes()) }
+    or_fail_node(|| {
+        // SAFETY: the glue passes a statement and a text.
+        unsafe { text::begins_with(text_of(stmt).to_bytes(), c_str(word).to_bytes()) }
+    })
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_is_pragma(stmt: Statement, name: *const c_char) -> bool {
-    // SAFETY: the glue passes a statement and a text.
-    unsafe { text::is_pragma(text_of(stmt).to_bytes(), c_str(name).to_bytes()) }
+    or_fail_node(|| {
+        // SAFETY: the glue passes a statement and a text.
+        unsafe { text::is_pragma(text_of(stmt).to_bytes(), c_str(name).to_bytes()) }
+    })
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_stmt_readonly(stmt: Statement) -> bool {
-    // SAFETY: the glue passes a statement.
-    unsafe { ffi::sqlite3_stmt_readonly(stmt) != 0 && !authorizer::writes_unannounced(text_of(stmt).to_bytes()) }
+    or_fail_node(|| {
+        // SAFETY: the glue passes a statement.
+        unsafe { ffi::sqlite3_stmt_readonly(stmt) != 0 && !authorizer::writes_unannounced(text_of(stmt).to_bytes()) }
+    })
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_works_on_rows(sql: *const c_char) -> bool {
-    // SAFETY: the glue passes a text.
-    text::works_on_rows(unsafe { head(sql, text::LONGEST_ROW_VERB) })
+    or_fail_node(|| {
+        // SAFETY: the glue passes a text.
+        text::works_on_rows(unsafe { head(sql, text::LONGEST_ROW_VERB) })
+    })
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_judge_action(action: c_int, third: *const c_char, fourth: *const c_char) -> Verdict {
-    // SAFETY: SQLite passes texts or NULL to an authorizer.
-    let bytes = |text| unsafe { c_str(text) }.to_bytes();
-    authorizer::judge(match action {
-        ffi::SQLITE_PRAGMA => Action::Pragma {
-            name: bytes(third),
-            has_argument: !fourth.is_null(),
-        },
-        ffi::SQLITE_FUNCTION => Action::Function { name: bytes(fourth) },
-        ffi::SQLITE_READ => Action::Read { table: bytes(third) },
-        ffi::SQLITE_ATTACH => Action::Attach {
-            is_literal: !third.is_null(),
-        },
-        _ => return Verdict::Allowed,
+    caught(|| {
+        // SAFETY: SQLite passes texts or NULL to an authorizer.
+        let bytes = |text| unsafe { c_str(text) }.to_bytes();
+        authorizer::judge(match action {
+            ffi::SQLITE_PRAGMA => Action::Pragma {
+                name: bytes(third),
+                has_argument: !fourth.is_null(),
+            },
+            ffi::SQLITE_FUNCTION => Action::Function { name: bytes(fourth) },
+            ffi::SQLITE_READ => Action::Read { table: bytes(third) },
+            ffi::SQLITE_ATTACH => Action::Attach {
+                is_literal: !third.is_null(),
+            },
+            _ => return Verdict::Allowed,
+        })
     })
+    .unwrap_or(Verdict::Refused)
 }

@@ -1,18 +1,22 @@
-//! Puts SQLite's temporary files into a data directory when the system has no writable directory for them.
+//! Puts SQLite's temporary files into a data directory when the system has no writable directory for them, or when a node has a
+//! memory limit and that directory is in memory.
 //!
 //! SQLite's own settings do not fit: the environment belongs to the host, and `sqlite3_temp_directory` would also override a
 //! directory that works. So the function that opens files is wrapped, in the SQLite inside this library only.
 
 use std::collections::BTreeMap;
+use std::env;
 use std::ffi::{CString, c_char, c_int};
+use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStringExt;
-use std::panic::catch_unwind;
 use std::path::{self, Path, PathBuf};
 use std::sync::OnceLock;
 
 use libsqlite3_sys as ffi;
 use parking_lot::Mutex;
 
+use super::boundary::caught;
+use super::sqlite_heap;
 use crate::net::fork::{self, PerProcess};
 
 type Open =
@@ -76,19 +80,39 @@ unsafe extern "C" fn open(
     flags: c_int,
     flags_out: *mut c_int,
 ) -> c_int {
-    let Some(own) = OPEN.get() else {
-        return ffi::SQLITE_INTERNAL;
-    };
-    // SAFETY: the arguments are SQLite's, or a name that is never freed. A failed call leaves nothing in `file` to close.
-    let open_as = |name| unsafe { own(vfs, name, file, flags, flags_out) };
-    let code = open_as(name);
-    if !name.is_null() || !matches!(code, ffi::SQLITE_IOERR_GETTEMPPATH | ffi::SQLITE_CANTOPEN) {
-        return code;
-    }
-    match catch_unwind(|| open_in_fallback(open_as)) {
-        Ok(true) => ffi::SQLITE_OK,
-        _ => code,
-    }
+    let opened = caught(|| {
+        let own = OPEN.get()?;
+        // SAFETY: the arguments are SQLite's, or a name that is never freed. A failed call leaves nothing in `file` to close.
+        let open_as = |name| unsafe { own(vfs, name, file, flags, flags_out) };
+        if name.is_null() && sqlite_heap::is_limited() && default_is_in_memory() && open_in_fallback(open_as) {
+            return Some(ffi::SQLITE_OK);
+        }
+        let code = open_as(name);
+        let has_no_directory = name.is_null() && matches!(code, ffi::SQLITE_IOERR_GETTEMPPATH | ffi::SQLITE_CANTOPEN);
+        Some(match has_no_directory && open_in_fallback(open_as) {
+            true => ffi::SQLITE_OK,
+            false => code,
+        })
+    });
+    opened.flatten().unwrap_or(ffi::SQLITE_INTERNAL)
+}
+
+/// Returns true if SQLite would choose a tmpfs, whose files count against a cgroup's memory limit. A directory that the user has
+/// chosen for SQLite alone is respected. [sqlite.org/tempfiles.html, 5]
+fn default_is_in_memory() -> bool {
+    let variable = |name| CString::new(env::var_os(name)?.into_vec()).ok();
+    let usual = [c"/var/tmp", c"/usr/tmp", c"/tmp"].map(CString::from);
+    // SAFETY: the path is a string.
+    let is_writable = |dir: &CString| unsafe { libc::access(dir.as_ptr(), libc::W_OK | libc::X_OK) } == 0;
+    let chosen = variable("TMPDIR").into_iter().chain(usual).find(is_writable);
+    variable("SQLITE_TMPDIR").is_none()
+        && chosen.is_some_and(|dir| {
+            let mut found = MaybeUninit::<libc::statfs>::uninit();
+            // SAFETY: the path is a string, and a successful call fills the structure.
+            unsafe {
+                libc::statfs(dir.as_ptr(), found.as_mut_ptr()) == 0 && found.assume_init().f_type == libc::TMPFS_MAGIC
+            }
+        })
 }
 
 fn open_in_fallback(open_as: impl Fn(*const c_char) -> c_int) -> bool {

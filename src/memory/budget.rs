@@ -135,6 +135,28 @@ impl Budget {
         })
     }
 
+    /// Returns the bytes that SQLite may allocate for statements; None: there is no limit.
+    pub(crate) fn statement_allowance(&self) -> Option<u64> {
+        self.usage().statement_allowance()
+    }
+
+    /// Returns the error of a statement that needs more than that.
+    pub(crate) fn refuse_statement(&self) -> Refusal {
+        self.usage().refuse_statement()
+    }
+
+    /// Returns false, and logs a warning, if readers may not keep so many bytes of replaced pages.
+    pub(crate) fn admits_readers(&self, kept: u64) -> bool {
+        let Err(refusal) = self.usage().admit_readers(kept) else {
+            return true;
+        };
+        log::warn(format_args!(
+            "the node at {} ends its oldest readers: {refusal}",
+            self.address
+        ));
+        false
+    }
+
     /// Checks an entry that another leader has written, or this node before its start.
     pub(crate) fn admit_entry(&self, index: u64, growth: u64) -> Result<(), Refusal> {
         let usage = self.usage();

@@ -55,6 +55,10 @@ enum Excess {
     /// The bytes that the node would have to hold.
     Received(u64),
     Stored,
+    /// The bytes that all statements may take.
+    Statement(u64),
+    /// The bytes that readers keep.
+    Readers(u64),
 }
 
 impl Usage {
@@ -100,6 +104,32 @@ impl Usage {
         Some((self.capacity()? + limit / 16).saturating_sub(self.data) / 2)
     }
 
+    /// Returns the bytes that SQLite may allocate for all statements and connections: two thirds of the room. The last third is for
+    /// the pages that a transaction writes, or those that readers keep.
+    pub(super) fn statement_allowance(&self) -> Option<u64> {
+        self.room().map(|room| room / 3 * 2)
+    }
+
+    /// Returns the error of a statement that needs more than its allowance.
+    pub(super) fn refuse_statement(&self) -> Refusal {
+        self.beyond_limit(Excess::Statement(self.statement_allowance().unwrap_or(0)))
+    }
+
+    /// Checks the bytes of replaced pages that stay in memory because of readers.
+    pub(super) fn admit_readers(&self, kept: u64) -> Result<(), Refusal> {
+        match self.room() {
+            Some(room) if kept > room / 3 => Err(self.beyond_limit(Excess::Readers(kept))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the bytes between the databases and the ceiling.
+    fn room(&self) -> Option<u64> {
+        let others = if self.set.is_some() { 0 } else { self.others };
+        self.limit()
+            .map(|limit| ceiling(limit).saturating_sub(self.data + others))
+    }
+
     fn beyond_limit(&self, what: Excess) -> Refusal {
         Refusal {
             what,
@@ -142,6 +172,18 @@ impl fmt::Display for Refusal {
                 "the data that the leader sends needs {} MiB, which does not fit into {limit}. Raise the limit, and start the \
                  node again",
                 bytes.div_ceil(MIB)
+            ),
+            Excess::Statement(allowance) => write!(
+                out,
+                "out of memory: {limit} leaves {} MiB for all statements and temporary tables in memory, and this statement \
+                 needs more. Work on less data at a time, or raise the limit",
+                allowance / MIB
+            ),
+            Excess::Readers(kept) => write!(
+                out,
+                "open reads keep {} MiB of replaced pages, which is more than {limit} leaves for them. Close cursors and \
+                 transactions sooner, or raise the limit",
+                kept / MIB
             ),
             Excess::Stored => write!(
                 out,

@@ -198,3 +198,29 @@ def test_a_leader_keeps_little_log_for_a_follower_that_stalls(tmp_path, cgroup):
         follower.send_signal(signal.SIGSTOP)
         change_rows(db)
         assert leader.poll() is None
+
+
+def test_large_queries_and_an_open_reader_kill_nothing(tmp_path, address, cgroup):
+    code = """
+        node = start_node(sys.argv[1], sys.argv[2])
+        db, reader = (libdqlitepy.connect(node, "a.db", autocommit=True) for _ in range(2))
+        db.execute("CREATE TABLE t(a)")
+        for _ in range(120):
+            db.execute("INSERT INTO t VALUES (hex(zeroblob(500000)))")
+        def attempt(db, sql):
+            try:
+                print(*db.execute(sql).fetchone(), flush=True)
+            except libdqlitepy.Error as error:
+                print(error, flush=True)
+        attempt(db, "SELECT length(group_concat(a)) FROM t")
+        reader.execute("BEGIN")
+        attempt(reader, "SELECT count(*) FROM t")
+        for _ in range(150):
+            db.execute("UPDATE t SET a = randomblob(1000000) WHERE rowid = 1")
+        attempt(reader, "SELECT count(*) FROM t")
+        os._exit(0)
+    """
+    query, rows, read = cgroup.run(code, address, tmp_path).splitlines()
+    assert "out of memory: the cgroup's memory limit of 256 MiB leaves" in query
+    assert rows == "120"
+    assert "the read was ended" in read

@@ -3,6 +3,7 @@
 import logging
 import sqlite3
 import textwrap
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import libdqlitepy
@@ -177,3 +178,126 @@ def test_the_program_passes_its_limit_to_the_node(tmp_path, address):
     for command in (["serve", tmp_path / "node"], ["marker", tmp_path / "a.db", "--dir", tmp_path / "node"]):
         done = program.run(*command, "--address", address, "--memory-limit-mb", 15)
         assert done.returncode != 0 and "the lowest is 16 MiB" in done.stderr, done.stderr
+
+
+ABORT, NOMEM = 4, 7
+ROWS = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n LIMIT {}) SELECT i, {} AS a FROM n"
+# 60 MB that the database does not have to hold.
+LARGE = ROWS.format(600, "hex(zeroblob(50000)) || i")
+
+
+@pytest.fixture
+def limited(tmp_path, address):
+    """A node with a limit of 32 MiB and a table of 1 MB."""
+    with closing(start_node(address, tmp_path, memory_limit=32 * MIB)) as node:
+        connect(node).execute(f"CREATE TABLE t AS {ROWS.format(1000, 'randomblob(900)')}")
+        yield node
+
+
+def fails(code, action, *arguments):
+    with pytest.raises((libdqlitepy.Error, MemoryError), match="memory limit") as error:
+        action(*arguments)
+    assert error.value.sqlite_errorcode == code
+
+
+def rewrite(node, times):
+    writer = connect(node)
+    for _ in range(times):
+        writer.execute("UPDATE t SET a = randomblob(900)")
+
+
+@pytest.mark.parametrize("end", ["ROLLBACK", "COMMIT"])
+def test_the_oldest_transaction_is_ended_before_the_limit(limited, end):
+    old, young = connect(limited), connect(limited)
+    old.execute("BEGIN")
+    assert count(old) == 1000
+    rewrite(limited, 5)
+    assert count(old) == 1000
+    rewrite(limited, 10)
+    young.execute("BEGIN")
+    assert count(young) == 1000
+    rewrite(limited, 2)
+    assert count(young) == 1000
+    # No statement runs outside of the transaction that its client believes to be in.
+    for sql in ("SELECT 1", "DELETE FROM t", "DELETE FROM t"):
+        fails(ABORT, old.execute, sql)
+    if end == "COMMIT":
+        fails(ABORT, old.execute, end)
+    else:
+        old.execute(end)
+    assert not old.in_transaction
+    assert count(old) == 1000
+
+
+def test_a_cursor_that_is_not_read_is_ended(limited):
+    db = connect(limited)
+    cursor = db.execute("SELECT t.i, t.a FROM t, t AS again")
+    cursor.fetchone()
+    rewrite(limited, 15)
+    fails(ABORT, lambda: [cursor.fetchone() for _ in range(100_000)])
+    assert count(db) == 1000
+
+
+def test_a_query_that_runs_is_ended(limited):
+    db = connect(limited)
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(db.execute, "SELECT count(*) FROM t, t AS b, t AS c, t AS d WHERE t.i + b.i + c.i + d.i > 0")
+        wait_until(lambda: rewrite(limited, 1) or running.done(), 25)
+        fails(ABORT, running.result)
+    assert count(db) == 1000
+
+
+def test_without_a_limit_readers_and_statements_are_left_alone(tmp_path, address):
+    with closing(start_node(address, tmp_path, memory_limit=2**64 - 1)) as node:
+        db = connect(node)
+        db.execute(f"CREATE TABLE t AS {ROWS.format(1000, 'randomblob(900)')}")
+        db.execute("BEGIN")
+        assert count(db) == 1000
+        rewrite(node, 15)
+        assert db.execute(f"SELECT length(group_concat(a)) > 6e7 FROM ({LARGE})").fetchall() == [(1,)]
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        f"SELECT length(group_concat(a)) FROM ({LARGE})",
+        f"SELECT length(json_group_array(a)) FROM ({LARGE})",
+        f"SELECT count(*) FROM (SELECT a FROM ({LARGE}) ORDER BY a LIMIT 1000)",
+        f"SELECT DISTINCT a FROM ({ROWS.format(60000, 'hex(zeroblob(400)) || i')})",
+        f"CREATE TEMP TABLE large AS {LARGE}",
+        "UPDATE t SET a = length(randomblob(60000000)) WHERE i = 1",
+        "SELECT zeroblob(10000000)",
+        f"SELECT 1 WHERE 1 IN ({'1 + 1, ' * 200_000} 1)",
+    ],
+    ids=["concat", "json", "sort", "distinct", "temporary", "write", "answer", "text"],
+)
+def test_a_statement_that_needs_too_much_memory_fails_alone(limited, sql):
+    db = connect(limited)
+    db.execute("PRAGMA temp_store = MEMORY")
+    fails(NOMEM, lambda: db.execute(sql).fetchall())
+    assert db.execute("SELECT length(group_concat(hex(a))) FROM t").fetchall() == [(1_800_999,)]
+
+
+def test_small_statements_cannot_fill_a_temporary_table(limited):
+    db = connect(limited)
+    db.execute("PRAGMA temp_store = MEMORY")
+    db.execute("CREATE TEMP TABLE large(a)")
+    db.execute("BEGIN")
+    fails(NOMEM, lambda: [db.execute("INSERT INTO large VALUES (?)", (bytes(30_000),)) for _ in range(2000)])
+    fails(NOMEM, lambda: [db.execute("INSERT INTO large VALUES (?)", (bytes(30_000),)) for _ in range(2000)])
+    assert count(connect(limited)) == 1000
+    db.execute("DROP TABLE large")
+
+
+def test_temporary_files_avoid_a_directory_in_memory(tmp_path):
+    code = """
+        import os, sys, libdqlitepy
+        from support import start_node
+        db = libdqlitepy.connect(start_node(sys.argv[1], sys.argv[2], memory_limit=32 << 20), "a.db", autocommit=True)
+        db.execute("CREATE TEMP TABLE large AS " + sys.argv[3])
+        files = [os.path.realpath(entry) for entry in os.scandir("/proc/self/fd")]
+        print(*[os.path.dirname(file) for file in files if "etilqs" in file or "tmp-sqlite" in file], flush=True)
+        os._exit(0)
+    """
+    done = run_python(textwrap.dedent(code), free_address(), tmp_path, LARGE, variables={"TMPDIR": "/dev/shm"})
+    assert done[0] == 0 and set(done[1].split()) == {str(tmp_path.resolve())}, done

@@ -1,0 +1,76 @@
+//! Decides whether a running statement may allocate more memory, without I/O.
+//!
+//! All statements of the process share one allowance. When it is used up, only statements that have taken much are refused, so
+//! that one large query does not fail the small ones beside it.
+
+const MIB: u64 = 1 << 20;
+
+/// What a statement may take although the allowance is used up. It is enough for a few page caches and a sort.
+const ALWAYS: u64 = 8 * MIB;
+/// The same if the allowance is exceeded by more than `EXCESS`. It is enough for one page cache.
+const AT_LEAST: u64 = 3 * MIB;
+const EXCESS: u64 = 16 * MIB;
+
+/// The allowance is checked after each so many bytes, because the total of the process is slow to compute.
+const STEP: u64 = 64 << 10;
+
+/// The memory of one running statement, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StatementMemory {
+    allowance: u64,
+    /// What the statement has allocated and not freed.
+    taken: u64,
+    /// What its connection held before, if the allowance was used up then and the statement may add to it.
+    held: u64,
+    /// The value of `taken` at which the allowance is checked next.
+    next_check: u64,
+    was_refused: bool,
+}
+
+impl StatementMemory {
+    /// `taken` is what the statement took for earlier parts of its result.
+    pub(crate) fn new(allowance: u64, taken: u64, held: u64) -> Self {
+        Self {
+            allowance,
+            taken,
+            held,
+            next_check: if held > 0 { 0 } else { taken.min(AT_LEAST) + STEP },
+            was_refused: false,
+        }
+    }
+
+    pub(crate) fn taken(&self) -> u64 {
+        self.taken
+    }
+
+    pub(crate) fn was_refused(&self) -> bool {
+        self.was_refused
+    }
+
+    /// Counts an allocation, or refuses it. `total` returns the memory of all statements and connections of the process.
+    pub(crate) fn take(&mut self, bytes: u64, total: impl FnOnce() -> u64) -> bool {
+        let taken = self.taken + bytes;
+        if taken > self.next_check {
+            if !self.fits(taken, total() + bytes) {
+                self.was_refused = true;
+                return false;
+            }
+            self.next_check = taken + STEP;
+        }
+        self.taken = taken;
+        true
+    }
+
+    pub(crate) fn give_back(&mut self, bytes: u64) {
+        self.taken = self.taken.saturating_sub(bytes);
+        self.next_check = self.next_check.min(self.taken + STEP);
+    }
+
+    fn fits(&self, taken: u64, total: u64) -> bool {
+        match total.saturating_sub(self.allowance) {
+            0 => true,
+            1..=EXCESS => self.held + taken <= ALWAYS,
+            _ => self.held + taken <= AT_LEAST,
+        }
+    }
+}
