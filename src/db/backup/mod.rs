@@ -1,7 +1,7 @@
 //! Copies whole databases: out as a SQLite file or as pages, and in from SQLite files and scripts.
 //!
-//! Each runs on a connection of its own, so that neither settings nor a large buffer at the leader outlive it. There is no
-//! limit of time on the whole; each step has the session's.
+//! Each operation runs on a connection of its own, so that neither settings nor a large buffer at the leader outlive it.
+//! The session's timeout applies to each step, not to the whole operation.
 
 mod check;
 mod dump;
@@ -33,7 +33,7 @@ pub(crate) use restore::Restore;
 pub(super) use restore::older_member;
 pub(crate) use snapshot::Snapshot;
 
-/// Is told how much of how much is done; false ends the operation.
+/// A progress callback. It gets the amount that is done and the total, and returns false to cancel the operation.
 pub(crate) type Report<'a> = &'a mut dyn FnMut(u64, u64) -> bool;
 
 impl SharedSession {
@@ -90,6 +90,7 @@ impl SharedSession {
         })
     }
 
+    /// Runs an operation on a connection of its own, while the session is locked.
     fn aside<T>(&self, report: Report<'_>, body: impl FnOnce(&mut Task<'_>) -> Result<T>) -> Result<T> {
         self.call(|core, _| {
             body(&mut Task {
@@ -107,7 +108,7 @@ impl SharedSession {
     }
 }
 
-/// A long operation.
+/// The state of one dump, restore or load.
 struct Task<'a> {
     session: &'a SharedSession,
     /// The session is inside a transaction of its own.
@@ -117,12 +118,12 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    /// The next step has to be done by then.
+    /// Returns the deadline for the next step.
     fn deadline(&self) -> Instant {
         self.session.deadline()
     }
 
-    /// A load waits for the write lock, and must not do so for its own session.
+    /// Fails inside a transaction: a load needs the write lock, and would wait for its own session to release it.
     fn check_alone(&self) -> Result<()> {
         if self.inside {
             return Err(Error::misuse(
@@ -140,8 +141,8 @@ impl Task<'_> {
         }
     }
 
-    /// Lets rows arrive before the rows that they refer to. Call it outside a transaction, where alone SQLite heeds it, and
-    /// before each one: a new connection, after the old one was lost, checks foreign keys again.
+    /// Turns foreign keys off, so that rows may arrive before the rows that they refer to. Call it before each transaction:
+    /// SQLite ignores it inside one, and a connection that replaces a lost one checks foreign keys again.
     fn ignore_foreign_keys(&mut self) -> Result<()> {
         let off = "PRAGMA foreign_keys = OFF";
         match self.exec(off) {
@@ -165,7 +166,7 @@ impl Task<'_> {
         }
     }
 
-    /// Takes the connection for requests that are no SQL. The next statement gets a new one.
+    /// Takes the connection away from the session, for requests other than SQL. The next statement gets a new one.
     fn take_connection(&mut self) -> Result<Conn> {
         let conn = self.own.conn.take().ok_or_else(|| Error::internal("not connected"))?;
         self.own = self.own.sibling();
@@ -199,7 +200,7 @@ impl Task<'_> {
         }
     }
 
-    /// Why no answer came.
+    /// Returns the error for a broken connection, or the session's interrupt if that has caused it.
     fn broken(&self, broken: Broken) -> Error {
         match self.session.wake().check() {
             Err(why) => why,
@@ -214,7 +215,7 @@ fn is_damage(error: &Error) -> bool {
     error.sqlite_code() & 0xff == CORRUPT
 }
 
-/// Whom a long operation tells how far it is, and who may end it.
+/// Reports the progress of an operation, and notices when it is cancelled.
 struct Watch<'a> {
     session: &'a SharedSession,
     report: Report<'a>,
@@ -223,7 +224,7 @@ struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    /// So much is done. An error if the rest is not wanted any more.
+    /// Reports the progress. Fails if the operation was cancelled or interrupted.
     fn at(&mut self, done: u64, total: u64) -> Result<()> {
         self.stand = (done, total);
         self.session.wake().check()?;
@@ -238,7 +239,7 @@ impl Watch<'_> {
         Err(Error::new(Kind::Interrupted, "ended by the progress callback"))
     }
 
-    /// Reads a file in a way that takes long without any progress to tell.
+    /// Runs `body`, a long read of `file` that has no progress to report, and lets the caller cancel it.
     fn over<T>(&mut self, file: &SqliteFile, body: impl FnOnce() -> Result<T>) -> Result<T> {
         let mut why = None;
         let (done, total) = self.stand;

@@ -4,13 +4,14 @@
 //! puts them to use (`EmptyDatabase`). Either way other sessions see the old database or the new one.
 
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::client::{Connector, members};
 use crate::db::backup::check::Checked;
 use crate::db::backup::source::Source;
 use crate::db::backup::staging::Staging;
 use crate::db::backup::{Task, dump, file, is_damage};
+use crate::db::session::Session;
 use crate::db::session::failure::code;
 use crate::db::sql::value::TOO_BIG;
 use crate::error::{Error, Kind, Result};
@@ -23,15 +24,17 @@ use crate::wire::{Request, Response};
 const PART: u32 = 8192;
 /// Pages of one request.
 const REQUEST: u32 = 240;
-/// How often a commit is tried, because the leader changes.
+/// How often a commit is tried if the leader changes meanwhile.
 const ATTEMPTS: u32 = 5;
-/// Each commit raises the schema version by so much. SQL raises it by 1, so the version tells whether a commit whose answer
+/// Each commit raises the schema version by this number. SQL raises it by 1, so the version tells whether a commit whose answer
 /// was lost has happened.
 const VERSION_STEP: u32 = 1000;
+/// How long a failed restore may take to free its pages.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Restore<'a> {
     pub(crate) source: &'a Path,
-    /// The database may have tables.
+    /// Whether a database with tables may be replaced.
     pub(crate) replace: bool,
     /// If the file is too large for one commit, those tables may be deleted first.
     pub(crate) may_empty_first: bool,
@@ -55,11 +58,11 @@ struct Part {
     schema_version: u32,
 }
 
-/// How far a restore is.
+/// The progress of a restore.
 #[derive(Default)]
 struct State {
     committed: Option<Part>,
-    /// A commit without an answer.
+    /// A commit whose answer was lost, so that it may or may not have happened.
     undecided: Option<Part>,
     has_safety_copy: bool,
 }
@@ -74,8 +77,10 @@ impl Restore<'_> {
             return self.by_rows(task, &source);
         }
         let mut state = State::default();
-        self.by_pages(task, &source, &mut state)
-            .map_err(|error| self.explain(error, &state))?;
+        if let Err(error) = self.by_pages(task, &source, &mut state) {
+            drop(source);
+            return Err(self.undo(task, error, &state));
+        }
         // There is nothing left to cancel.
         let _ = task.watch.at(bytes(source.pages), bytes(source.pages));
         Ok(())
@@ -195,7 +200,34 @@ impl Restore<'_> {
         committed
     }
 
-    /// Adds what has become of the database.
+    /// Undoes the commits of a restore that has failed, as far as possible. Returns the error to report.
+    fn undo(&self, task: &mut Task<'_>, error: Error, state: &State) -> Error {
+        let (Some(part), None) = (state.committed, state.undecided) else {
+            return self.explain(error, state);
+        };
+        // The failed attempt may still have the write lock.
+        task.own = task.own.sibling();
+        if let Err(reason) = discard_parts(&task.own, part) {
+            let advice = format!("the pages that were sent still use memory, and VACUUM frees them ({reason})");
+            return self.explain(error, state).with(advice);
+        }
+        let Some(copy) = self.safety_copy.filter(|_| state.has_safety_copy) else {
+            return self.explain(error, state);
+        };
+        let put_back = Restore {
+            source: copy,
+            replace: false,
+            may_empty_first: false,
+            safety_copy: None,
+        };
+        // After a cancellation the caller does not want to wait for a second restore.
+        if error.kind() != Kind::Interrupted && put_back.run(task).is_ok() {
+            return error.with("the file was not restored, and the former content was put back");
+        }
+        self.explain(error, state)
+    }
+
+    /// Adds to an error in which state the database is now.
     fn explain(&self, error: Error, state: &State) -> Error {
         let copy = self.safety_copy.filter(|_| state.has_safety_copy);
         let error = match (state.undecided, state.committed) {
@@ -231,7 +263,29 @@ impl Target {
     }
 }
 
-/// A 32-bit field, which SQLite shows with a sign.
+/// Frees the memory of the parts that were committed. They are the free pages of an otherwise empty database.
+fn discard_parts(session: &Session, part: Part) -> Result<()> {
+    // A session of its own, because the restore's session may have been interrupted.
+    let mut session = session.uninterrupted_sibling();
+    let deadline = Instant::now() + DISCARD_TIMEOUT;
+    let mut run = |sql: &str| session.texts(sql, deadline).map(|texts| texts.concat());
+    run("BEGIN IMMEDIATE")?;
+    if run("PRAGMA schema_version")? != (part.schema_version as i32).to_string() {
+        return Err(Error::misuse("another session has changed the database"));
+    }
+    let fields = [
+        ("user_version", run("PRAGMA user_version")?),
+        ("application_id", run("PRAGMA application_id")?),
+    ];
+    run("PRAGMA delete_database")?;
+    run("COMMIT")?;
+    for (field, value) in fields.iter().filter(|(_, value)| value != "0") {
+        run(&format!("PRAGMA {field} = {value}"))?;
+    }
+    Ok(())
+}
+
+/// Returns the number that a query gives: a 32-bit field of the header, which SQLite shows with a sign.
 fn number(task: &mut Task<'_>, sql: &str) -> Result<u32> {
     let number = task.texts(sql)?.pop().and_then(|text| text.parse::<i64>().ok());
     number

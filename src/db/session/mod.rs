@@ -208,6 +208,12 @@ impl Session {
         sibling
     }
 
+    /// Returns a sibling that the interrupts of this session do not reach, for cleaning up after one.
+    pub(super) fn uninterrupted_sibling(&self) -> Self {
+        let wake = Arc::default();
+        Self::new(Arc::new(self.connector.for_call(&wake)), self.database.clone(), wake)
+    }
+
     pub(super) fn is_on_copy(&self) -> bool {
         self.role == Role::Copy
     }
