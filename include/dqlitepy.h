@@ -1098,6 +1098,31 @@ int dqlitepy_node_set_caller_threads(dqlitepy_handle handle, int enabled);
 int dqlitepy_node_set_memory_limit(dqlitepy_handle handle,
                                    unsigned long long bytes);
 
+/**
+ * Makes the clients of other processes wait, so that this process can restore the databases of a new cluster first.
+ *
+ * The node answers their requests to open a database as if it were not the leader, so they retry until their timeout.
+ * Sessions of dqlitepy_session_open, databases that are open already, and requests about members are not affected.
+ * Call this on every member that may become the leader.
+ *
+ * @param handle a node that does not run
+ * @param exception NUL-terminated UTF-8: one database that clients may still open, or "" for none
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @since 0.3.0
+ */
+int dqlitepy_node_hold_clients(dqlitepy_handle handle, const char *exception);
+
+/**
+ * Ends the wait that dqlitepy_node_hold_clients has begun. Without one it does nothing.
+ *
+ * @param handle the handle that was passed to dqlitepy_node_hold_clients
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
+ * @since 0.3.0
+ */
+int dqlitepy_node_release_clients(dqlitepy_handle handle);
+
 /* ======== Clients: the members of a cluster and their roles ======== */
 
 /**

@@ -17,6 +17,8 @@ mod health;
 
 mod options;
 
+mod hold;
+
 mod client;
 mod status;
 

@@ -149,7 +149,9 @@ impl Connection {
             }
             if matches!(step, Step::Request | Step::Link { .. } | Step::Join { .. }) {
                 let permitted = match self.client.rights() {
-                    Ok(rights) => greeting.check_rights(rights),
+                    Ok(rights) => greeting
+                        .check_rights(rights)
+                        .and_then(|()| greeting.check_hold(&cx.shared.hold)),
                     Err(fault) => return self.fail(&fault, cx),
                 };
                 match permitted {

@@ -3,6 +3,7 @@
 //! The engine trusts its clients: a few bytes can crash it, block it or take a member's vote away. It also takes a
 //! database name ending in `-wal` or `-journal` for another database's file, which loses acknowledged writes.
 
+use super::hold::Hold;
 use super::permissions;
 use crate::tls::Rights;
 use crate::wire::{self, HEADER_LEN, Header, Refused, Request};
@@ -47,6 +48,12 @@ impl Greeting {
     pub(super) fn check_rights(&self, rights: Rights) -> Result<(), Refused> {
         let head = self.bytes.get(WORD..).and_then(<[u8]>::first_chunk);
         head.map_or(Ok(()), |head| permissions::check_request(rights, Header::parse(head)))
+    }
+
+    /// Fails if the request, which is complete and valid, has to wait for the end of a hold.
+    pub(super) fn check_hold(&self, hold: &Hold) -> Result<(), Refused> {
+        let request = self.bytes.get(WORD..).and_then(<[u8]>::split_first_chunk);
+        request.map_or(Ok(()), |(head, body)| hold.check(Header::parse(head), body))
     }
 
     pub(super) fn step(&self, limit: u64) -> Step {
@@ -96,6 +103,11 @@ pub(super) struct LaterRequests {
 }
 
 impl LaterRequests {
+    /// Fails if the request with this body has to wait for the end of a hold. Call it before `body`.
+    pub(super) fn check_hold(&self, hold: &Hold, body: &[u8]) -> Result<(), Refused> {
+        self.header.map_or(Ok(()), |header| hold.check(header, body))
+    }
+
     /// Validates a request's header, before memory is allocated for its body.
     pub(super) fn header(&mut self, bytes: &[u8; HEADER_LEN], limit: u64, rights: Rights) -> Result<(), Refused> {
         let header = check_header(bytes, limit)?;

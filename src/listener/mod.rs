@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | `inbound` | checking requests, without I/O |
 //! | `permissions` | what each kind of certificate allows |
+//! | `hold` | makes clients wait while a new cluster is restored |
 //! | `connection` | one client: its first request, the handover to the engine, the final error |
 //! | `context` | what all connections share |
 //! | `served` | the checks that the engine calls for later requests |
@@ -25,6 +26,7 @@ mod connection;
 mod context;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod hold;
 mod inbound;
 mod permissions;
 mod reactor;
@@ -48,6 +50,8 @@ use crate::net::ListenSocket;
 use crate::net::sys::{self, EventFd};
 use crate::tls::{SharedSession, Tls};
 
+pub(crate) use hold::Hold;
+
 /// Decides whether the node with this id and address may open a raft connection.
 pub(crate) type Admit = Box<dyn Fn(u64, &str) -> bool + Send + Sync>;
 
@@ -63,6 +67,7 @@ pub(crate) struct Options {
     pub(crate) admit: Admit,
     pub(crate) join: Join,
     pub(crate) engine: Engine,
+    pub(crate) hold: Arc<Hold>,
     /// None: the node does not use TLS.
     pub(crate) tls: Option<Arc<Tls>>,
 }
@@ -135,6 +140,7 @@ pub(crate) struct Listener {
 
 /// The state that the listener's thread, its owner and the engine's thread share.
 struct ListenerState {
+    hold: Arc<Hold>,
     wake: EventFd,
     stop: AtomicBool,
     /// Connections that the engine has closed and the listener has yet to finish.
@@ -155,6 +161,7 @@ impl Listener {
     pub(crate) fn open(listener: ListenSocket, options: Options) -> Result<Self> {
         let failed = |error| Error::internal(format!("opening the listener: {error}"));
         let shared = Arc::new(ListenerState {
+            hold: Arc::clone(&options.hold),
             wake: EventFd::new().map_err(failed)?,
             stop: AtomicBool::new(false),
             left: Mutex::default(),

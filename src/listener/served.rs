@@ -44,7 +44,10 @@ impl Served {
     fn ask(&mut self, moment: Event<'_>) -> bool {
         let checked = match moment {
             Event::Header(bytes) => self.later.header(bytes, self.limit, self.rights),
-            Event::Body(body) => self.later.body(body),
+            Event::Body(body) => self
+                .later
+                .check_hold(&self.shared.hold, body)
+                .and_then(|()| self.later.body(body)),
             Event::Flooded => Err(Refused {
                 code: NO_MEMORY,
                 message: "too much is arriving at this node at once, try again later".to_owned(),

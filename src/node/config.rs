@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::client::{ClusterId, Targets};
 use crate::engine::Snapshots;
 use crate::limits::{self, Timeout};
+use crate::listener::Hold;
 use crate::net::Address;
 use crate::tls::Tls;
 
@@ -25,6 +26,8 @@ pub(crate) struct Config {
     /// Whether connections without TLS are accepted too, or None if that was not set.
     pub(crate) accepts_plain: Option<bool>,
     pub(crate) goal: Goal,
+    /// Shared with the listener, so that the handle can end the hold while the node runs.
+    pub(crate) hold: Arc<Hold>,
 }
 
 #[derive(Clone)]

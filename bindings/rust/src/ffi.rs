@@ -236,6 +236,8 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_client_metrics(handle: u64, format: c_int, text_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_set_tls(certificate: *const c_char, key: *const c_char, pool: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_node_set_tls(handle: u64, certificate: *const c_char, key: *const c_char, pool: *const c_char, clients: *const c_char) -> c_int;
+    pub(crate) fn dqlitepy_node_hold_clients(handle: u64, exception: *const c_char) -> c_int;
+    pub(crate) fn dqlitepy_node_release_clients(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_node_set_tls_plain(handle: u64, accepted: c_int) -> c_int;
     pub(crate) fn dqlitepy_client_create_tls(addresses_csv: *const c_char, certificate: *const c_char, key: *const c_char, pool: *const c_char, handle_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_session_open_tls(addresses_csv: *const c_char, db_name: *const c_char, certificate: *const c_char, key: *const c_char, pool: *const c_char, session_out: *mut u64) -> c_int;

@@ -119,6 +119,20 @@ impl Node {
         check(unsafe { ffi::dqlitepy_node_change_address(self.handle) })
     }
 
+    /// Makes the clients of other processes wait, except those of the database `exception`, which may be empty. Call it before
+    /// the start. Connections of [`open`](Self::open) are not affected while this node is the leader. Since 0.3.
+    pub fn hold_clients(&self, exception: &str) -> Result<()> {
+        let exception = c_database(exception)?;
+        // SAFETY: the string lives through the call.
+        check(unsafe { ffi::dqlitepy_node_hold_clients(self.handle, exception.as_ptr()) })
+    }
+
+    /// Ends the wait that [`hold_clients`](Self::hold_clients) has begun. Since 0.3.
+    pub fn release_clients(&self) -> Result<()> {
+        // SAFETY: the function takes any number.
+        check(unsafe { ffi::dqlitepy_node_release_clients(self.handle) })
+    }
+
     /// Opens a database, which is created if it does not exist.
     pub fn open(&self, database: &str) -> Result<Connection> {
         let database = c_database(database)?;

@@ -1,7 +1,7 @@
 //! Connects a session when a statement needs it, and drops a connection that has become useless.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{Attempt, RETRY_PAUSE, Role, Session, Token};
 use crate::client::{Broken, Conn};
@@ -14,6 +14,8 @@ use crate::wire::{Params, Request, Response};
 const OPEN_LOCAL: u64 = 1;
 /// The bit that asks for receipts. [protocol 5.6]
 const OPEN_WRITER: u64 = 2;
+/// The longest pause between two attempts to open a database. A leader that holds its clients may refuse them for minutes.
+const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
 /// Marks a connection as a spare. Our leaders then refuse views that use last_insert_rowid() or changes(), which tell of the
 /// handle's own connection (src/statements/authorizer.rs); others ignore a PRAGMA that they do not know.
@@ -41,7 +43,7 @@ impl Session {
                  that were made on it; nothing was changed. Make them again: the next call runs without them",
             ));
         }
-        let mut repeats = 0;
+        let (mut repeats, mut pause) = (0, RETRY_PAUSE);
         loop {
             self.wake.check()?;
             let (mut conn, address) = match self.role {
@@ -81,8 +83,9 @@ impl Session {
                 }
                 Response::Failure {
                     code: code::NOT_LEADER, ..
-                } if self.role != Role::Copy && Instant::now() + RETRY_PAUSE < deadline => {
-                    self.wake.pause(RETRY_PAUSE)?;
+                } if self.role != Role::Copy && Instant::now() + pause * 2 < deadline => {
+                    self.wake.pause(pause)?;
+                    pause = LONGEST_PAUSE.min(pause * 2);
                 }
                 Response::Failure { code, message } => {
                     let message = String::from_utf8_lossy(message);

@@ -151,6 +151,7 @@ pub(super) fn open(engine: listener::Engine, limits: Limits) -> (Listener, Socke
             }
         }),
         engine,
+        hold: std::sync::Arc::default(),
         tls: None,
     };
     (Listener::open(listener, options).unwrap(), at)

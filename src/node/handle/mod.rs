@@ -98,6 +98,7 @@ impl Node {
             tls: None,
             accepts_plain: None,
             goal: Goal::Serve,
+            hold: Arc::default(),
         };
         files::check_dir(&config.dir)?;
         Ok(Self {
@@ -126,6 +127,11 @@ impl Node {
             )));
         }
         change(&mut config)
+    }
+
+    /// Lets the clients of other processes open databases again.
+    pub(crate) fn release_clients(&self) {
+        self.config.lock().hold.end();
     }
 
     /// Sets the timeout of later starts. 0 selects the process-wide value.

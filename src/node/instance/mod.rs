@@ -244,6 +244,7 @@ impl Instance {
             limits: listener::Limits::default(),
             admit: Box::new(admit),
             join: Box::new(join),
+            hold: Arc::clone(&self.config.hold),
             engine: Box::new(move |socket, first, check, session| {
                 upgrade(&server)?.take(socket, first, traffic.count(first, check), session)
             }),

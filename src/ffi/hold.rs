@@ -1,0 +1,48 @@
+//! Exports the functions that make a node's clients wait.
+
+use std::ffi::{c_char, c_int};
+
+use crate::ffi::guard::guard;
+use crate::ffi::{args, dqlitepy_handle, object};
+use crate::node::Node;
+
+/// Makes the clients of other processes wait, so that this process can restore the databases of a new cluster first.
+///
+/// The node answers their requests to open a database as if it were not the leader, so they retry until their timeout.
+/// Sessions of dqlitepy_session_open, databases that are open already, and requests about members are not affected.
+/// Call this on every member that may become the leader.
+///
+/// @param handle a node that does not run
+/// @param exception NUL-terminated UTF-8: one database that clients may still open, or "" for none
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @since 0.3.0
+///
+/// # Safety
+/// `exception` is NULL or a NUL-terminated string.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_node_hold_clients(handle: dqlitepy_handle, exception: *const c_char) -> c_int {
+    guard(|| {
+        let node = object::<Node>(handle)?;
+        // SAFETY: the caller's promise.
+        let exception = unsafe { args::text(exception, "exception") }?;
+        node.configure(|config| {
+            config.hold.begin(exception);
+            Ok(())
+        })
+    })
+}
+
+/// Ends the wait that dqlitepy_node_hold_clients has begun. Without one it does nothing.
+///
+/// @param handle the handle that was passed to dqlitepy_node_hold_clients
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
+/// @since 0.3.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_node_release_clients(handle: dqlitepy_handle) -> c_int {
+    guard(|| {
+        object::<Node>(handle)?.release_clients();
+        Ok(())
+    })
+}

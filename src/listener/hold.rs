@@ -1,0 +1,44 @@
+//! Makes the clients of other processes wait, while the node's own process fills the databases.
+
+use parking_lot::Mutex;
+
+use crate::wire::{Header, Refused, Request};
+
+/// The request types that name a database. Every other use of one follows an OPEN.
+const OPEN: u8 = 3;
+const DUMP: u8 = 15;
+/// The engine's code for "not the leader". Clients answer it by searching for the leader again, until their timeout.
+const NOT_LEADER: u64 = 10250;
+
+#[derive(Default)]
+pub(crate) struct Hold {
+    /// While clients are held, the only database that they may open; the empty name matches none.
+    exception: Mutex<Option<String>>,
+}
+
+impl Hold {
+    /// Holds the clients of all databases but `exception`.
+    pub(crate) fn begin(&self, exception: &str) {
+        *self.exception.lock() = Some(exception.to_owned());
+    }
+
+    pub(crate) fn end(&self) {
+        *self.exception.lock() = None;
+    }
+
+    /// Fails if the request would open a database whose clients are held.
+    pub(super) fn check(&self, header: Header, body: &[u8]) -> Result<(), Refused> {
+        if !matches!(header.kind, OPEN | DUMP) {
+            return Ok(());
+        }
+        match (&*self.exception.lock(), Request::decode(header, body)?) {
+            (Some(exception), Request::Open { name, .. } | Request::Dump { name }) if name != exception.as_bytes() => {
+                Err(Refused {
+                    code: NOT_LEADER,
+                    message: "the cluster is being restored, and accepts clients when that is complete".to_owned(),
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+}
