@@ -214,6 +214,39 @@ fn the_programs_files_import_no_cycle() {
     assert!(cycles.is_empty(), "{cycles:#?}");
 }
 
+/// In the library a file may use the items of the modules that contain it, which often define the type that their files implement.
+#[test]
+fn the_librarys_files_import_no_cycle() {
+    let mut imports = imports_in("src");
+    for (file, imported) in &mut imports {
+        let folder_of = |used: &str| format!("{}/", used.trim_end_matches(".rs").trim_end_matches("/mod"));
+        imported.retain(|used| !file.starts_with(&folder_of(used)));
+    }
+    let cycles = imports::cycles(&imports);
+    assert!(cycles.is_empty(), "{cycles:#?}");
+}
+
+/// A tag such as `[protocol 11.3]` names a heading, or a numbered item below one.
+#[test]
+fn comments_cite_only_existing_sections_of_the_protocol() {
+    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/protocol.md")).unwrap();
+    let (mut known, mut section) = (Vec::new(), "");
+    for (start, rest) in page.lines().filter_map(|line| line.split_once(' ')) {
+        if start.starts_with("##") {
+            section = rest.split(' ').next().unwrap().trim_end_matches('.');
+            known.push(section.to_owned());
+        } else if let Some(item) = start.strip_suffix('.') {
+            known.push(format!("{section}.{item}"));
+        }
+    }
+    for (name, text) in sources() {
+        for tag in text.split("[protocol ").skip(1) {
+            let number = tag.split(']').next().unwrap().to_owned();
+            assert!(known.contains(&number), "src/{name} cites section {number}");
+        }
+    }
+}
+
 #[test]
 fn every_module_begins_with_its_description() {
     for folder in ["src", "shell/src"] {

@@ -10,6 +10,8 @@ pub(crate) type Imports = BTreeMap<String, BTreeSet<String>>;
 
 struct Module {
     file: String,
+    /// The names of the modules that the file declares.
+    children: Vec<String>,
     /// Every path that the file mentions.
     paths: Vec<ItemPath>,
     /// The names that `use` binds, with what they stand for.
@@ -58,6 +60,10 @@ fn shortest_cycle<'a>(imports: &'a Imports, start: &'a str) -> Option<Vec<&'a st
 fn defining_file(modules: &BTreeMap<ItemPath, Module>, path: &[String]) -> Option<String> {
     let depth = (0..=path.len()).rfind(|depth| modules.contains_key(&path[..*depth]))?;
     let module = &modules[&path[..depth]];
+    // A module that `#[path]` takes from another crate imports nothing of this one.
+    if path.get(depth).is_some_and(|name| module.children.contains(name)) {
+        return None;
+    }
     match path.get(depth).and_then(|name| module.bound.get(name)) {
         Some(target) if target != &path[..=depth] => defining_file(modules, &[target, &path[depth + 1..]].concat()),
         _ => Some(module.file.clone()),
@@ -75,6 +81,7 @@ fn parse(file: &str, code: &str) -> (ItemPath, Module) {
     let children: Vec<&str> = declarations.map(|three| three[1]).collect();
     let mut module = Module {
         file: file.to_owned(),
+        children: children.iter().map(|name| (*name).to_owned()).collect(),
         paths: Vec::new(),
         bound: BTreeMap::new(),
     };
@@ -144,7 +151,7 @@ fn tokens(code: &str) -> Vec<&str> {
 fn a_cycle_is_found_through_trees_reexports_and_inline_paths() {
     let cycles_with = |last: &str| {
         let sources = [
-            ("main.rs", "mod a; mod b; fn main() { a::run() }"),
+            ("main.rs", "mod a; mod b; mod shared; fn main() { a::run() }"),
             ("a.rs", "use crate::b::{self, Thing as Other};"),
             ("b/mod.rs", "mod c; mod d; pub(crate) use c::Thing;"),
             ("b/c.rs", "use super::d::{x, y,};"),
@@ -154,7 +161,7 @@ fn a_cycle_is_found_through_trees_reexports_and_inline_paths() {
             &sources.map(|(file, code)| (file.to_owned(), code.to_owned())),
         ))
     };
-    assert!(cycles_with("use std::a::run;").is_empty());
+    assert!(cycles_with("use std::a::run; use crate::shared::Key;").is_empty());
     assert_eq!(cycles_with("use super::Thing;"), ["b/c.rs -> b/d.rs -> b/c.rs"]);
     assert_eq!(
         cycles_with("fn x() { crate::a::run() }")[0],
