@@ -12,7 +12,7 @@ use crate::error::{Error, Kind, Result};
 use crate::ffi::{alloc, ret};
 use crate::secret;
 
-/// What is kept of a failure: the text, the code that the caller got, and SQLite's extended one.
+/// A thread's last error: its message, the code that was returned, and SQLite's extended code.
 struct Last {
     text: String,
     code: c_int,
@@ -24,7 +24,8 @@ thread_local! {
     static INSIDE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs the body of an exported function and turns its result into a code. While memory is short it does not.
+/// Runs the body of an exported function and turns its result into a code. Fails without running it while memory is
+/// short.
 pub(super) fn guard(body: impl FnOnce() -> Result<()>) -> c_int {
     guard_always(|| {
         check_memory()?;
@@ -32,12 +33,12 @@ pub(super) fn guard(body: impl FnOnce() -> Result<()>) -> c_int {
     })
 }
 
-/// The same for a function that gives something back, or needs next to nothing.
+/// Like `guard`, but also runs while memory is short. For functions that release resources or need almost no memory.
 pub(super) fn guard_always(body: impl FnOnce() -> Result<()>) -> c_int {
     guard_code(|| body().map(|()| ret::DQLITEPY_OK))
 }
 
-/// The same for a function whose success has several codes.
+/// Like `guard_always`, for a function with several success codes.
 pub(super) fn guard_code(body: impl FnOnce() -> Result<c_int>) -> c_int {
     // Without memory for the message the code has to be enough.
     if !reserve::thread_is_ready() {
@@ -52,7 +53,7 @@ pub(super) fn guard_code(body: impl FnOnce() -> Result<c_int>) -> c_int {
     }
 }
 
-/// The same for a function that returns a value instead of a code; `otherwise` on failure.
+/// Like `guard_always`, for a function that returns a value instead of a code. Returns `otherwise` on failure.
 pub(super) fn guard_value<T>(otherwise: T, body: impl FnOnce() -> Result<T>) -> T {
     if !reserve::thread_is_ready() {
         return otherwise;
@@ -63,7 +64,7 @@ pub(super) fn guard_value<T>(otherwise: T, body: impl FnOnce() -> Result<T>) -> 
     })
 }
 
-/// What is left of the reserve is for calls that are under way.
+/// Refuses a new call while memory is short, so that the reserve is left to the running calls.
 pub(super) fn check_memory() -> Result<()> {
     if !reserve::is_short() {
         return Ok(());
@@ -75,8 +76,8 @@ pub(super) fn check_memory() -> Result<()> {
     ))
 }
 
-/// The body of a function with outputs, for a guard. They have been cleared when the guard decides whether it runs at all, so
-/// that a refusal leaves no garbage in them.
+/// Combines a function's outputs with its body, for a guard. The outputs are cleared before the guard runs, so they are
+/// defined even if it refuses the call.
 pub(super) fn with<O, T>(outputs: Result<O>, body: impl FnOnce(O) -> Result<T>) -> impl FnOnce() -> Result<T> {
     move || body(outputs?)
 }
@@ -86,7 +87,7 @@ pub(super) fn last_error() -> *mut c_char {
     last(|last| alloc::into_c_string(last.text.clone().into_bytes())).unwrap_or(std::ptr::null_mut())
 }
 
-/// The code that this thread's last failed call returned, and SQLite's extended one; 0 where there is none.
+/// Returns the code of this thread's last failed call and SQLite's extended code, each 0 if there is none.
 pub(super) fn last_codes() -> (c_int, c_int) {
     last(|last| (last.code, last.sqlite_code)).unwrap_or_default()
 }
@@ -106,7 +107,7 @@ pub(super) fn message_of(error: &Error) -> String {
     secret::redact(error.message()).replace('\0', " ")
 }
 
-/// Runs `body` so that neither a panic nor the thread's cancellation leaves it.
+/// Runs `body` with panics turned into errors and with thread cancellation deferred.
 pub(super) fn caught<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
     silence_panics();
     let _ = INSIDE.try_with(|inside| inside.set(true));
@@ -120,8 +121,8 @@ pub(super) fn caught<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
     })
 }
 
-/// A thread that the host cancels (pthread_cancel) ends behind the call: in the middle of it the unwinding would meet Rust, which
-/// ends the process, and leave locks that nobody gives back.
+/// Defers pthread_cancel until `body` has returned. Its unwinding through Rust would abort the process or leave locks
+/// held.
 fn uncancelled<T>(body: impl FnOnce() -> T) -> T {
     unsafe extern "C" {
         fn pthread_setcancelstate(state: c_int, before: *mut c_int) -> c_int;
@@ -144,7 +145,7 @@ fn remember(error: &Error) {
     });
 }
 
-/// A call that succeeds has something to say.
+/// Stores a warning as this thread's last error, for a call that succeeds.
 pub(super) fn warn(text: &str) {
     keep(Last {
         text: format!("warning: {}", secret::redact(text).replace('\0', " ")),
@@ -166,8 +167,8 @@ fn panic_text(payload: &(dyn Any + Send)) -> &str {
     }
 }
 
-/// The host's stderr is not ours. Rust's runtime is private to this library, so the hook touches nobody else's. Nobody waits
-/// for whoever does it: in a forked child that would be for ever.
+/// Installs a panic hook that keeps the host's stderr clean. It affects only this library's private Rust runtime. Other
+/// threads do not wait for the installation, because in a forked child they would wait forever.
 fn silence_panics() {
     static SILENCED: AtomicBool = AtomicBool::new(false);
     if SILENCED.load(Ordering::Relaxed) || SILENCED.swap(true, Ordering::Relaxed) {

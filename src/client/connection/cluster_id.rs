@@ -6,7 +6,8 @@ use std::time::SystemTime;
 
 use crate::error::{Error, Result};
 
-/// Bytes of the text of an identity, which has to fit into a node's profile. The oldest recoveries are dropped first.
+/// The maximum length of an identity as text, in bytes: it must fit into a node's profile. The oldest recoveries are
+/// dropped first.
 const LONGEST_TEXT: usize = 4000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,8 +80,8 @@ impl Identity {
         !self.replaced.is_empty()
     }
 
-    /// Whether a node with this identity at `address` has taken the place of a member of the cluster `other`. A copy that
-    /// was recovered at another address has not.
+    /// Returns true if the node with this identity at `address` has replaced a member of the cluster `other`. A copy
+    /// that was recovered at another address has not.
     pub(crate) fn replaces(&self, other: ClusterId, address: &str) -> bool {
         self.replaced.iter().any(|(id, place)| *id == other && place == address)
     }

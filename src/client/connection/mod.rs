@@ -15,20 +15,21 @@ use crate::metrics::{Count, Metrics};
 use crate::net::{Cause, Stream, Waker, was_refused};
 use crate::wire::{HEADER_LEN, Header, Malformed, Profile, Request, Response, VERSION, When};
 
-/// What a connection starts with, and what it goes back to after a message that was larger than `KEPT`.
+/// The initial size of a connection's buffer. It shrinks back to this after a message larger than `KEPT`.
 const BUFFER: usize = 64 << 10;
 const KEPT: usize = 1 << 20;
-/// Up to here a body is copied out of the buffer rather than taken with it: a part of many small rows is some 64 KiB.
+/// `take_body` copies bodies up to this size, and takes the whole buffer for larger ones. A part of a result with small
+/// rows has about 64 KiB.
 const COPIED: usize = 128 << 10;
 
 const WOKEN: &str = "the call was ended by another thread";
 
-/// A connection on which the protocol was agreed. After a [`Broken`] it is of no use any more.
+/// A connection to one node. It must not be used after a call has returned [`Broken`].
 pub(crate) struct Conn {
     stream: Stream,
-    /// Whose bytes these are; None where nobody counts.
+    /// The metrics that count this connection's traffic, if any.
     metrics: Option<Arc<Metrics>>,
-    /// The version word goes out together with the first request.
+    /// Encoded requests that are not sent yet. The protocol version is sent together with the first one.
     out: Vec<u8>,
     buffer: Vec<u8>,
     /// The part of `buffer` that was received and not consumed.
@@ -36,18 +37,19 @@ pub(crate) struct Conn {
     /// Where in `buffer` the last message's body lies.
     last: Range<usize>,
     leader: Option<Leader>,
-    /// Bytes of the largest response that is taken.
+    /// The size of the largest response that is accepted, in bytes.
     most: u64,
-    /// Requests in `out`, and those that were sent, perhaps in part, since the last `count_from_here`.
+    /// The number of requests in `out`, and the number that were sent, perhaps in part, since the last
+    /// `count_from_here`.
     requests_queued: u64,
     requests_sent: u64,
-    /// The index in the node's last answer with a version; 0: there was none.
+    /// The log index in the node's last answer that carried a database version, or 0.
     version: u64,
     /// The last result of `cluster`; None until the node was asked.
     cluster: Option<u64>,
 }
 
-/// Whom a connection leads to as the leader, and who can tell whether it still is.
+/// The leader at the other end of a connection, and the means to find out whether it was replaced.
 struct Leader {
     address: String,
     finder: Arc<dyn FindSuccessor>,
@@ -78,7 +80,7 @@ impl Body {
     }
 }
 
-/// An answer that is taken piece by piece, because it may be larger than memory should be.
+/// A response that is read in pieces, because it may be too large to hold in memory.
 pub(crate) struct Incoming<'a> {
     conn: &'a mut Conn,
     header: Header,
@@ -90,7 +92,7 @@ impl Incoming<'_> {
         self.header
     }
 
-    /// The next bytes of the body; none behind its end.
+    /// Returns the next bytes of the body, or an empty slice at its end.
     pub(crate) fn piece(&mut self, deadline: Instant) -> Result<&[u8], Broken> {
         if self.left == 0 {
             return Ok(&[]);
@@ -106,7 +108,7 @@ impl Incoming<'_> {
     }
 }
 
-/// A call that got no answer.
+/// The failure of a request that got no response.
 #[derive(Debug)]
 pub(crate) struct Broken {
     /// The request may have reached the node.
@@ -133,8 +135,8 @@ impl Conn {
         }
     }
 
-    /// From now on a call that waits for its answer ends when the cluster has another leader: one whose host vanished, or
-    /// whose process is paused, never says so itself.
+    /// Makes waiting calls fail once another node has replaced the leader at `address`. A leader whose host has
+    /// vanished or whose process is paused cannot report that itself.
     pub(crate) fn ends_with_lead_of(&mut self, address: &str, finder: &Arc<impl FindSuccessor + 'static>) {
         self.leader = Some(Leader {
             address: address.to_owned(),
@@ -142,7 +144,7 @@ impl Conn {
         });
     }
 
-    /// A connection that is counted, and its bytes.
+    /// Creates a connection that counts itself and its traffic in `metrics`.
     pub(crate) fn counted(stream: Stream, metrics: Arc<Metrics>) -> Self {
         metrics.add(Count::Connections, 1);
         Self {
@@ -157,12 +159,12 @@ impl Conn {
         }
     }
 
-    /// Wakes whoever waits on this connection.
+    /// Returns a handle with which another thread can wake a call that waits on this connection.
     pub(crate) fn waker(&self) -> Waker {
         self.stream.waker()
     }
 
-    /// From now on no response is taken that is larger than so many bytes.
+    /// Sets the size of the largest response that is accepted.
     pub(crate) fn take_at_most(&mut self, bytes: u64) {
         self.most = bytes.min(limits::RESPONSE);
     }
@@ -202,8 +204,8 @@ impl Conn {
         self.buffer.get(self.last.clone()).unwrap_or_default()
     }
 
-    /// Puts a request behind those that `flush` will send; each one's answer has to be read.
-    /// Without memory for it nothing is left that waits.
+    /// Adds a request to those that `flush` will send. The caller must read each one's response. If memory runs out,
+    /// all queued requests are dropped.
     pub(crate) fn queue(&mut self, request: &Request<'_>, when: When) -> Result<(), Broken> {
         self.make_room_for(request)?;
         request.encode_when(when, &mut self.out);
@@ -252,22 +254,23 @@ impl Conn {
         self.requests_sent
     }
 
-    /// Remembers the index in an answer with a version.
+    /// Records the log index of a response that carried a database version.
     pub(crate) fn note_version(&mut self, index: u64) {
         self.version = index;
     }
 
-    /// Returns that index if the node runs in this process and has applied nothing since; with `needs_lease` only if it still leads.
+    /// Returns the index of `note_version` if the node runs in this process and has applied nothing since. With
+    /// `needs_lease` the node must also still be the leader.
     pub(crate) fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
         self.stream.settled(needs_lease).filter(|index| *index == self.version)
     }
 
-    /// How many bytes wait to be sent.
+    /// Returns the number of queued bytes.
     pub(crate) fn queued(&self) -> usize {
         self.out.len()
     }
 
-    /// The answer to the next request that was sent and not yet answered.
+    /// Receives the response to the oldest unanswered request.
     pub(crate) fn answer(&mut self, name: &str, deadline: Instant) -> Result<Response<'_>, Broken> {
         let (header, body) = self.receive(deadline)?;
         Response::decode(header, &self.buffer[body]).map_err(|fault| garbled(name, &fault))
@@ -279,7 +282,7 @@ impl Conn {
         self.next_part(deadline)
     }
 
-    /// The part behind one that ended with "more".
+    /// Receives the next part of a result whose previous part announced more rows.
     pub(crate) fn next_part(&mut self, deadline: Instant) -> Result<Response<'_>, Broken> {
         let (header, body) = self.receive(deadline)?;
         Response::decode_query(header, &self.buffer[body]).map_err(|fault| garbled("a query", &fault))
@@ -329,7 +332,8 @@ impl Conn {
         self.flush(request.name(), deadline)
     }
 
-    /// True: the other end, in this process, has begun with the request, and has often answered it already.
+    /// Tries to pass the queued request directly to a node in this process. Returns true if the node has taken it; the
+    /// response is then often in the buffer already.
     fn took_shortcut(&mut self) -> bool {
         if !self.stream.has_shortcut() || !self.filled.is_empty() || self.out.len() > BUFFER {
             return false;
@@ -362,7 +366,7 @@ impl Conn {
         }
     }
 
-    /// Sends what is queued. All that was sent before has to be answered.
+    /// Sends the queued requests. All earlier requests must have been answered.
     pub(crate) fn flush(&mut self, name: &str, deadline: Instant) -> Result<(), Broken> {
         self.check_silent()?;
         let sent = self.stream.write_all(&self.out, deadline);
@@ -377,7 +381,7 @@ impl Conn {
         })
     }
 
-    /// Drops what is queued if the node has closed the connection, or says something on its own.
+    /// Fails and drops the queued requests if the node has closed the connection or has sent unrequested data.
     fn check_silent(&mut self) -> Result<(), Broken> {
         // Seen before a byte was written, it is certain that the request did not run. What nobody has asked for, the last words
         // of a node that ends the connection for one, would be read as its answer.
@@ -401,7 +405,7 @@ impl Conn {
         })
     }
 
-    /// The next message, as its header and where in the buffer its body lies.
+    /// Receives the next message. Returns its header and the position of its body in the buffer.
     fn receive(&mut self, deadline: Instant) -> Result<(Header, Range<usize>), Broken> {
         let header = self.header(deadline)?;
         let length = usize::try_from(header.body_len()).unwrap_or(usize::MAX);
@@ -422,7 +426,7 @@ impl Conn {
         Ok((header, body))
     }
 
-    /// The header of the next message, which stays where it is.
+    /// Receives the header of the next message without consuming it.
     fn header(&mut self, deadline: Instant) -> Result<Header, Broken> {
         self.make_room();
         self.fill(HEADER_LEN, deadline)?;
@@ -441,7 +445,8 @@ impl Conn {
         }
     }
 
-    /// Receives until `needed` bytes are there. The buffer grows with what came, not with what was announced.
+    /// Receives until `needed` bytes are buffered. The buffer grows with the bytes that arrive, not with the announced
+    /// size.
     fn fill(&mut self, needed: usize, deadline: Instant) -> Result<(), Broken> {
         while self.filled.len() < needed {
             if self.buffer.len() - self.filled.start < needed && self.filled.start > 0 {
@@ -461,7 +466,8 @@ impl Conn {
         Ok(())
     }
 
-    /// What is there, once something is. Waits in slices, to see between them whether there is still somebody to wait for.
+    /// Waits for data and reads what is available. It waits in slices, and checks between them whether the leader was
+    /// replaced.
     fn read(&mut self, deadline: Instant) -> Result<usize, Broken> {
         loop {
             let slice = match self.leader {
@@ -507,7 +513,7 @@ fn garbled(request: &str, fault: &Malformed) -> Broken {
     }
 }
 
-/// The host lives on without its answer.
+/// Returns the error for a failed allocation, which must not end the host process.
 fn no_memory(sent: bool, bytes: usize, what: &str) -> Broken {
     Broken {
         sent,
@@ -517,7 +523,7 @@ fn no_memory(sent: bool, bytes: usize, what: &str) -> Broken {
 }
 
 impl Broken {
-    /// For calls that change nothing.
+    /// Converts this to an error that reports no change. Use it only for requests that change nothing.
     pub(crate) fn into_error(self) -> Error {
         let kind = match self.cause {
             Cause::TimedOut => Kind::Timeout,
