@@ -1223,6 +1223,33 @@ static void a_write_without_a_buffer(void)
 	check_fail(__FILE__, __LINE__, "it went on");
 }
 
+static void was_not_appended(struct raft_io_append *request, int status)
+{
+	(void)request;
+	CHECK_INT(status, RAFT_NOMEM);
+	finished++;
+}
+
+static void a_writer_without_memory_closes_its_segment(void)
+{
+	uint64_t word = 0;
+	struct raft_io_append request = { 0 };
+	struct raft_entry entry = { .term = 1, .type = RAFT_COMMAND, .buf = { .base = &word, .len = sizeof word } };
+	use_own_heap();
+	open_storage();
+	bootstrap();
+	CHECK_INT(io.append(&io, &request, &entry, 1, was_not_appended), 0);
+	no_memory = true;
+	run_until_finished(1);
+	no_memory = false;
+	close_storage();
+	for (int fd = 0; fd < 100; fd++) {
+		char link[32], target[4096] = { 0 };
+		snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+		CHECK(readlink(link, target, sizeof target - 1) < 0 || strstr(target, "/open-") == NULL);
+	}
+}
+
 static void *no_malloc(size_t size)
 {
 	(void)size;
@@ -1797,6 +1824,7 @@ int main(int argc, char **argv)
 		{ "many_entries_that_wait", many_entries_that_wait, 0 },
 		{ "an_open_segment_without_memory", an_open_segment_without_memory, 0 },
 		{ "a_write_without_a_buffer", a_write_without_a_buffer, 0 },
+		{ "a_writer_without_memory_closes_its_segment", a_writer_without_memory_closes_its_segment, 0 },
 		{ "a_snapshot_without_a_name", a_snapshot_without_a_name, 0 },
 		{ "a_directory_that_cannot_be_listed", a_directory_that_cannot_be_listed, 0 },
 		{ "a_checksum_behind_a_piece", a_checksum_behind_a_piece, 0 },

@@ -338,8 +338,9 @@ def test_a_member_that_has_not_heard_of_its_promotion_votes(cluster):
 
 @pytest.mark.long
 def test_it_votes_when_the_leader_s_host_vanishes(cluster):
-    """It has no timer, and until TCP notices, after half a minute, its link looks alive."""
-    leader, other, _ = one_has_not_heard_of_its_promotion(cluster(3))
+    """It has no timer, and until TCP notices, after half a minute, its link looks alive. With this latency there are no
+    heartbeats, by which it would give the leader up, too."""
+    leader, other, _ = one_has_not_heard_of_its_promotion(cluster(3, options={"network_latency_ms": 199}))
     with before_timer(TCP_GIVES_UP):
         leader.cluster.net.unplug(leader.number)
         wait_until(lambda: other.worker.call("open_db").code == OK, 2 * BACK, "there is a leader")

@@ -70,6 +70,25 @@ def test_an_answer_without_memory(tmp_path, address, in_transaction):
     assert process.returncode == 0, (out, err)
 
 
+def test_a_dump_without_memory(tmp_path, address, monkeypatch):
+    """The failure takes the place of the answer that was begun."""
+    monkeypatch.setenv("MALLOC_ARENA_MAX", "1")  # a thread's arena has address space in reserve
+    process = support.python(NODE, address, tmp_path / "node")
+    assert process.stdout.readline() == "ready\n", process.stderr.read()
+    with Wire(address) as client:
+        client.open()
+        for _ in range(20):
+            client.execute(f"INSERT INTO t VALUES (zeroblob({SIZE // 10}))")
+        before = resource.prlimit(process.pid, resource.RLIMIT_AS)
+        resource.prlimit(process.pid, resource.RLIMIT_AS, (address_space(process.pid) + SIZE // 4, before[1]))
+        with pytest.raises(wire.Failure, match="failed to dump main database file"):
+            client.call(wire.DUMP, wire.text("test.db"), wire.FILES)
+        resource.prlimit(process.pid, resource.RLIMIT_AS, before)
+        assert len(client.call(wire.DUMP, wire.text("test.db"), wire.FILES)) > 2 * SIZE
+    out, err = process.communicate(timeout=80)
+    assert process.returncode == 0, (out, err)
+
+
 def create_with_little_memory(client, pid, room, name):
     """A change of the schema that is in the database and finds no memory to be sent. Says whether it was done."""
     before = resource.prlimit(pid, resource.RLIMIT_AS)
