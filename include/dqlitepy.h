@@ -1313,6 +1313,9 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
  * "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
  *
+ * Since 0.3, each database also has a `version`: an entry of the log after which the node has applied no change to it. It is
+ * null from nodes that run 0.2.
+ *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure

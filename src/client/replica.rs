@@ -125,7 +125,7 @@ impl Replica {
     }
 
     /// Returns the newest known version of a database.
-    pub(super) fn version(&self, name: &str) -> Result<u64> {
+    pub(crate) fn version(&self, name: &str) -> Result<u64> {
         let state = self.state.lock();
         if state.closed {
             return Err(stopped());

@@ -234,6 +234,10 @@ pub(crate) trait Owner: Send + Sync {
     fn applied(&self, index: u64, database: Option<&str>);
     /// A snapshot of this entry has replaced all databases. Called as above.
     fn restored(&self, index: u64);
+    /// Returns an entry of the log after which no applied entry has changed the database, if that is known. Called as above.
+    fn database_version(&self, _database: &str) -> Option<u64> {
+        None
+    }
     /// A part of the log, named here, was left out of a start because it cannot be read. Called as above.
     fn damaged(&self, what: &str);
     /// Another node leads, or the members or their roles have changed. Called on the engine's own thread, so it must only take
@@ -317,6 +321,7 @@ impl Engine {
             left_out: Some(left_out),
             applied: Some(applied),
             restored: Some(restored),
+            database_version: Some(database_version),
             damaged: Some(damaged),
             changed: Some(changed),
             snapshot_failed: Some(snapshots::failed),
@@ -617,6 +622,14 @@ unsafe extern "C" fn restored(data: *mut c_void, index: u64) {
     // SAFETY: see `callbacks`.
     let callbacks = unsafe { callbacks(data) };
     let _ = catch_unwind(AssertUnwindSafe(|| callbacks.owner.restored(index)));
+}
+
+unsafe extern "C" fn database_version(data: *mut c_void, database: *const c_char) -> u64 {
+    // SAFETY: see `callbacks`; the glue passes a string.
+    let (callbacks, database) = unsafe { (callbacks(data), CStr::from_ptr(database)) };
+    let ask = || callbacks.owner.database_version(&database.to_string_lossy());
+    // The highest version tells the client that the database may have changed at any time.
+    catch_unwind(AssertUnwindSafe(ask)).ok().flatten().unwrap_or(u64::MAX)
 }
 
 unsafe extern "C" fn damaged(data: *mut c_void, what: *const c_char) {

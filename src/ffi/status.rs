@@ -19,6 +19,9 @@ use crate::render::Tree;
 /// The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
 /// "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
 ///
+/// Since 0.3, each database also has a `version`: an entry of the log after which the node has applied no change to it. It is
+/// null from nodes that run 0.2.
+///
 /// @param handle the client
 /// @param address NUL-terminated UTF-8 "host:port" of the node
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
@@ -42,9 +45,18 @@ pub unsafe extern "C" fn dqlitepy_client_status(
         let status = object::<Client>(handle)?.counted(|client| client.status(&address))?;
         let more = status.more.as_ref();
         let number = |read: fn(&crate::client::More) -> u64| more.map_or(Tree::Null, |more| Tree::Number(read(more)));
-        let database = |(name, bytes): &(String, u64)| {
-            Tree::Object(vec![("name", Tree::text(name)), ("bytes", Tree::Number(*bytes))])
-        };
+        let databases = more.map(|more| {
+            let versions = more.database_versions.iter().copied().map(Tree::Number);
+            let versions = versions.chain(std::iter::repeat_with(|| Tree::Null));
+            let entries = more.databases.iter().zip(versions).map(|((name, bytes), version)| {
+                Tree::Object(vec![
+                    ("name", Tree::text(name)),
+                    ("bytes", Tree::Number(*bytes)),
+                    ("version", version),
+                ])
+            });
+            Tree::List(entries.collect())
+        });
         let profile = status.profile.as_ref();
         let expiry = profile.and_then(|profile| profile.certificate_expiry);
         let tls = profile.map(|profile| match expiry {
@@ -61,10 +73,7 @@ pub unsafe extern "C" fn dqlitepy_client_status(
             ("last_index", number(|more| more.last_index)),
             ("applied_index", number(|more| more.applied_index)),
             ("version", more.map_or(Tree::Null, |more| Tree::text(&more.version))),
-            (
-                "databases",
-                more.map_or(Tree::Null, |more| Tree::list(&more.databases, database)),
-            ),
+            ("databases", databases.unwrap_or(Tree::Null)),
             (
                 "cluster_id",
                 status.cluster_id.map_or(Tree::Null, |id| Tree::Text(id.to_string())),

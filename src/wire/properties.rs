@@ -147,6 +147,7 @@ fn answers(n: u64, text: &[u8], entries: usize) -> Vec<(u8, u8, Vec<u8>, String)
                 applied_index: 5,
                 version: text,
                 databases: (0..entries as u64).map(|at| (text, n ^ at)).collect(),
+                database_versions: &[],
             })),
         ),
     ]

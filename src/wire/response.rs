@@ -95,6 +95,8 @@ pub(crate) struct Status<'a> {
     pub(crate) version: &'a [u8],
     /// Names and sizes in bytes.
     pub(crate) databases: Vec<(&'a [u8], u64)>,
+    /// A word for each database: no later entry of the log has changed it. Nodes of 0.2 send none.
+    pub(crate) database_versions: &'a [[u8; 8]],
 }
 
 /// The id under which a leader writes receipts for a connection. [protocol 5.6]
@@ -434,6 +436,7 @@ fn status<'a>(from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed> {
         databases: entries(from, 16, |from| {
             Ok((from.text("database name")?, from.u64("database size")?))
         })?,
+        database_versions: from.rest().as_chunks().0,
     }))
 }
 

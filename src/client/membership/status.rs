@@ -35,6 +35,8 @@ pub(crate) struct More {
     pub(crate) version: String,
     /// Names and sizes in bytes.
     pub(crate) databases: Vec<(String, u64)>,
+    /// For each database, an entry of the log after which it has not changed. Empty from nodes of 0.2.
+    pub(crate) database_versions: Vec<u64>,
 }
 
 impl Client {
@@ -87,6 +89,7 @@ fn more(conn: &mut Conn, deadline: Instant) -> Result<Option<More>> {
                 last_index: status.last_index,
                 applied_index: status.applied_index,
                 version: text(status.version)?,
+                database_versions: (status.database_versions.iter().copied().map(u64::from_le_bytes)).collect(),
                 databases: status
                     .databases
                     .into_iter()

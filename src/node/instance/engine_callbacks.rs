@@ -502,6 +502,10 @@ impl engine::Owner for EngineCallbacks {
         self.reads.replica().restored(index);
     }
 
+    fn database_version(&self, database: &str) -> Option<u64> {
+        self.reads.replica().version(database).ok()
+    }
+
     fn damaged(&self, what: &str) {
         let mut damage = self.damage.lock();
         // A start that has set something aside reads the rest again.
