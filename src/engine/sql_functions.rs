@@ -78,7 +78,7 @@ enum Answer<'a> {
     Null,
     Number(usize),
     Text(&'a [u8]),
-    /// These two with the length of their content.
+    /// A new text or blob, with the length of its content.
     NewText(Buffer<u8>, usize),
     NewBlob(Buffer<u8>, usize),
 }

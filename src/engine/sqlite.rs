@@ -22,15 +22,15 @@ use crate::net::fork;
 /// How long to wait while another process writes to the file.
 const BUSY_MS: c_int = 5_000;
 
-/// Steps of SQLite's machine between two questions whether to go on; some milliseconds.
+/// The steps of SQLite's virtual machine between two checks for a stop. They take some milliseconds.
 const STEPS: c_int = 100_000;
 
 /// What a file is opened for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// It may be anybody's: it is only read, and its schema is not trusted.
+    /// A user's file. It is only read, and its schema is not trusted.
     Foreign,
-    /// It was made by us and nobody else knows it.
+    /// A private file that the library has created.
     Own,
 }
 
@@ -56,8 +56,7 @@ pub(crate) enum Cell<'a> {
     Blob(&'a [u8]),
 }
 
-/// Makes SQLite ready, once. Left alone it does so at its first use and looks by a plain read whether it is done, so of
-/// threads that start at the same time one could see that it is before what it has made.
+/// Initializes SQLite once. Its automatic initialization is not safe for threads that begin at the same time.
 pub(super) fn make_ready() -> Result<()> {
     fork::check_sqlite()?;
     // SAFETY: it may be called at any time; if it fails, the next use of SQLite says so. Every use of SQLite
@@ -187,7 +186,7 @@ impl SqliteFile {
         }
     }
 
-    /// Runs `body`, within which long statements ask now and then whether they have to stop.
+    /// Runs `body`. Its long statements call `stop` from time to time, and end if that returns true.
     pub(crate) fn stoppable<T>(&self, stop: &mut dyn FnMut() -> bool, body: impl FnOnce() -> Result<T>) -> Result<T> {
         let mut stop = stop;
         let place = ptr::from_mut(&mut stop).cast();
@@ -255,7 +254,7 @@ impl Cursor<'_> {
         }
     }
 
-    /// A value of the row that `step` went to; NULL where there is none.
+    /// Returns a value of the current row, or NULL if there is no such column.
     pub(crate) fn cell(&mut self, column: usize) -> Result<Cell<'_>> {
         let (raw, column) = (self.raw.as_ptr(), c_int::try_from(column).unwrap_or(c_int::MAX));
         // SAFETY: as in `step`; a column that does not exist reads as NULL. The bytes stay until the next step or the next
@@ -363,7 +362,7 @@ mod tests {
     use super::*;
     use crate::engine::sql_functions;
 
-    /// A value as SQL has it. Of few bytes, so that one occurs in the other; most of them are no UTF-8.
+    /// Generates SQL literals from few different bytes, so that they often contain each other. Most are not UTF-8.
     fn value() -> impl Strategy<Value = String> {
         let of = |bytes: &'static [u8]| prop::collection::vec(prop::sample::select(bytes), 0..20);
         let bytes = prop_oneof![

@@ -34,7 +34,7 @@ pub(crate) struct Budget {
     refused_writes: AtomicU64,
 }
 
-/// What the metrics show.
+/// The figures of the memory limit for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Figures {
     pub(crate) data: u64,

@@ -22,7 +22,7 @@ const fn context_tag(number: u32, constructed: bool) -> Tag {
     Tag::ContextSpecific { constructed, number }
 }
 
-/// A moment in seconds since 1970, as a person reads it.
+/// A time in seconds since 1970. It is displayed as a date in UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Moment(pub(super) i64);
 

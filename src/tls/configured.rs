@@ -19,10 +19,10 @@ use crate::log;
 /// `dqlitepy certs` writes this organizational unit into the certificates of administrators and readers.
 const RESTRICTED: &[u8] = b"dqlitepy restricted client";
 
-/// How often the files are looked at, at most.
+/// The least time between two checks for changed files.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// From when on an expiry is warned of, and how often.
+/// The seconds before an expiry at which warnings begin, and the seconds between them.
 const SOON: i64 = 30 * 24 * 3600;
 const WARN_AGAIN: i64 = 24 * 3600;
 
@@ -49,7 +49,7 @@ struct Sources {
 }
 
 impl Sources {
-    /// Those of the certificate, the key and the members' pool, then those of the other pools.
+    /// Returns the stamps of the certificate, the key and the members' pool, then those of the other pools.
     fn stamps(&self) -> Vec<Option<Stamp>> {
         let own = [Some(&self.certificate), Some(&self.key), self.pool.as_ref()];
         let others = self.others.iter().map(|(_, pem)| Some(pem));
@@ -129,8 +129,8 @@ impl Tls {
         Arc::clone(&self.current.read())
     }
 
-    /// Reads changed files again, and warns of an expiry that is near. May wait for a disk. Files that are not usable are
-    /// told once, and change nothing.
+    /// Reads changed files again, and warns of a near expiry. May wait for a disk. An unusable file is logged once and changes
+    /// nothing.
     pub(crate) fn refresh(&self) {
         let Some(mut look) = self.looked.try_lock() else { return };
         if look.at.elapsed() >= LOOK {
@@ -243,7 +243,7 @@ impl Tls {
         ));
     }
 
-    /// The connection of somebody who was accepted.
+    /// Begins the server's side of a connection.
     pub(crate) fn accept(&self) -> Result<Session> {
         let current = self.current();
         let connection = ServerConnection::new(Arc::clone(&current.server)).map_err(internal)?;
@@ -251,7 +251,7 @@ impl Tls {
         Ok(Session::new(connection.into(), identity, Some(pools)))
     }
 
-    /// A connection to the node that `host`, a name or an IP address, leads to.
+    /// Begins the client's side of a connection to `host`, a name or an IP address.
     pub(crate) fn dial(&self, host: &str) -> Result<Session> {
         let current = self.current();
         let name = ServerName::try_from(host.to_owned())
@@ -275,7 +275,7 @@ impl Tls {
         self.current().identity.facts.not_after.0
     }
 
-    /// A handshake is over, well or badly.
+    /// Counts a handshake that has succeeded or failed.
     pub(crate) fn count(&self, failure: Option<Reason>) {
         let counter = failure.map_or(&self.handshakes, |reason| &self.failures[reason as usize]);
         counter.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Says why a handshake failed, for the person who has to mend it.
+//! Turns the error of a handshake into a message for the operator.
 
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
@@ -101,7 +101,7 @@ fn refused(alert: AlertDescription, peer: &str) -> String {
 /// A certificate may have thousands of names.
 const MOST_NAMES: usize = 8;
 
-/// "a", "a and b", "a, b and c".
+/// Joins names as in "a, b and c".
 fn list(names: &[String]) -> String {
     match names.split_last() {
         None => "no name".to_owned(),

@@ -43,7 +43,7 @@ pub(crate) enum Reason {
 impl Reason {
     pub(crate) const ALL: [Self; 4] = [Self::Certificate, Self::Refused, Self::Plain, Self::Protocol];
 
-    /// As metrics name it.
+    /// Returns the label of this reason in the metrics.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Certificate => "certificate",
@@ -54,7 +54,7 @@ impl Reason {
     }
 }
 
-/// A connection that cannot go on.
+/// The error that has ended a TLS connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) reason: Reason,

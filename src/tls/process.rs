@@ -10,7 +10,7 @@ use super::{Settings, Tls};
 use crate::error::{Error, Result};
 use crate::net::fork::{Inherited, PerProcess};
 
-/// What a function set. A forked child must not fall back to plain connections.
+/// The settings of `set_for_process`. A forked child inherits them, so that it does not fall back to plain connections.
 static CHOSEN: Inherited<Settings> = Inherited::new();
 
 /// A forked child loads the certificates again, because a `Tls` has locks.
@@ -23,7 +23,7 @@ struct Loaded {
     environment: Option<(Settings, Arc<Tls>)>,
 }
 
-/// From now on these are the settings of the process; None: those of the environment. A failure changes nothing.
+/// Sets the TLS settings of the process; None: those of the environment. A failure changes nothing.
 pub(crate) fn set_for_process(settings: Option<Settings>) -> Result<()> {
     let tls = settings.as_ref().map(Tls::new).transpose()?;
     let mut loaded = LOADED.get().lock();
@@ -32,7 +32,7 @@ pub(crate) fn set_for_process(settings: Option<Settings>) -> Result<()> {
     Ok(())
 }
 
-/// None: the process uses no TLS. Fails if it is to use it and cannot.
+/// Returns the TLS state of the process, or None if it uses no TLS. Fails if the settings are unusable.
 pub(crate) fn of_process() -> Result<Option<Arc<Tls>>> {
     let mut loaded = LOADED.get().lock();
     if loaded.chosen.is_none() {

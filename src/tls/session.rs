@@ -16,7 +16,7 @@ use super::pools::Pools;
 /// follows at most what one call of `receive` brings, and one record.
 pub(crate) struct Session {
     connection: Connection,
-    /// For connections that were accepted: who decides what the peer may do.
+    /// On the server's side: the pools that decide the peer's rights.
     accepted: Option<Arc<Pools>>,
     identity: Arc<Identity>,
     /// The peer's rights, and when they were granted.
@@ -25,7 +25,7 @@ pub(crate) struct Session {
     waiting: Vec<u8>,
     taken: usize,
     ended: bool,
-    /// Data came. With TLS 1.3 a client learns only then that its certificate was accepted.
+    /// The peer has sent data. With TLS 1.3 a client learns only then that its certificate was accepted.
     heard: bool,
 }
 
@@ -45,7 +45,7 @@ impl Session {
         }
     }
 
-    /// Takes in bytes of the peer. Afterwards there may be something for it (`take_outgoing`), also when this fails: the reason.
+    /// Processes bytes from the peer. Afterwards `take_outgoing` may have an answer; after a failure that is the alert.
     pub(crate) fn receive(&mut self, mut bytes: &[u8]) -> Result<(), Fault> {
         while !bytes.is_empty() && !self.ended {
             // The session refuses input only while it holds decrypted bytes, and those are taken out below.
@@ -83,7 +83,7 @@ impl Session {
         self.waiting.truncate(start + came);
     }
 
-    /// Takes out what was decrypted; 0: nothing is there.
+    /// Moves decrypted bytes to `into`, and returns their number.
     pub(crate) fn read(&mut self, into: &mut [u8]) -> usize {
         if self.taken < self.waiting.len() {
             let rest = &self.waiting[self.taken..];
@@ -99,7 +99,7 @@ impl Session {
         self.connection.reader().read(into).unwrap_or(0)
     }
 
-    /// Whether `read` finds something.
+    /// Returns true if `read` would return bytes.
     pub(crate) fn has_data(&mut self) -> bool {
         self.taken < self.waiting.len() || self.connection.reader().fill_buf().is_ok_and(|data| !data.is_empty())
     }
@@ -116,7 +116,7 @@ impl Session {
         let _ = self.connection.writer().write_vectored(bytes);
     }
 
-    /// Moves what the peer is to get to `into`, as much as fits; how much that was.
+    /// Moves as many outgoing bytes to `into` as fit, and returns their number.
     pub(crate) fn send_into(&mut self, mut into: &mut [u8]) -> usize {
         let room = into.len();
         while self.connection.wants_write() && !into.is_empty() {
@@ -127,7 +127,7 @@ impl Session {
         room - into.len()
     }
 
-    /// All that the peer is to get now.
+    /// Removes and returns all outgoing bytes.
     pub(crate) fn take_outgoing(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         while self.connection.wants_write() && self.connection.write_tls(&mut bytes).is_ok() {}
@@ -152,8 +152,8 @@ impl Session {
         self.connection.send_close_notify();
     }
 
-    /// The permissions of an accepted connection's peer, when the handshake is complete. A resumed session brings the
-    /// certificate of the first one, which may have expired since, or is not trusted any more.
+    /// Returns the peer's rights after the handshake of an accepted connection. They are checked again for a resumed session,
+    /// because its certificate may have expired or lost its trust.
     pub(crate) fn rights(&mut self) -> Result<Rights, Fault> {
         if let Some((known, _)) = self.rights {
             return Ok(known);

@@ -101,7 +101,7 @@ pub(super) fn pool(pem: &Pem, is_optional: bool) -> Result<Vec<CertificateDer<'s
     certificates(pem, "trusted pool")
 }
 
-/// A certificate with its key, and what the certificate says.
+/// Reads a certificate and its key, and checks that they are usable together.
 pub(super) fn identity(certificate: &Pem, key: &Pem, provider: &CryptoProvider) -> Result<(CertifiedKey, Facts)> {
     let chain = certificates(certificate, "certificate")?;
     let facts = chain.first().and_then(|own| Facts::read(own));
@@ -158,7 +158,7 @@ fn private_key(key: &Pem, facts: &Facts) -> Result<PrivateKeyDer<'static>> {
     encoding::private_key(&key.read("key")?, &facts.key).map_err(|problem| key.failed("key", problem))
 }
 
-/// As PostgreSQL's client does: a file of root's may be shared with a group.
+/// Refuses a key file that other users can access. A file of root may be shared with a group, as in PostgreSQL's client.
 fn check_permissions(path: &Path) -> Result<()> {
     // A file that cannot be looked at cannot be read either, and that error says why.
     let Ok(found) = fs::metadata(path) else { return Ok(()) };
@@ -180,7 +180,7 @@ fn check_permissions(path: &Path) -> Result<()> {
     )))
 }
 
-/// False also if it cannot be told.
+/// Returns true if the file is known to be on a read-only mount.
 fn is_mounted_read_only(path: &Path) -> bool {
     let (Ok(path), Ok(mounts)) = (path.canonicalize(), fs::read_to_string("/proc/self/mounts")) else {
         return false;

@@ -22,7 +22,7 @@ pub(super) struct Accepted {
     pub(super) provider: Arc<CryptoProvider>,
 }
 
-/// Which nodes are accepted by those who connect to them.
+/// Decides which certificates of nodes the connecting side accepts.
 #[derive(Debug)]
 pub(super) struct Expected {
     pub(super) pools: Arc<Pools>,
@@ -77,7 +77,7 @@ macro_rules! signatures {
 }
 
 impl ClientCertVerifier for Accepted {
-    /// None: a client that is told the authorities may find that its certificate is of none of them, and send nothing.
+    /// Names no authorities, because a client whose certificate is of none of them might send no certificate at all.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

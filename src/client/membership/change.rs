@@ -1,7 +1,6 @@
-//! Makes a change of the members through the leader, and repeats it until it is done, refused or late.
+//! Changes the membership through the leader, and retries until the change is made, is refused or times out.
 //!
-//! Each is a wish for a state: the one who wishes can look whether it is there. So a change whose answer was lost is looked
-//! up, and may be asked for again.
+//! Each change names the state that it wants. So after a lost answer the list of members shows whether it was made.
 
 use std::time::{Duration, Instant};
 
@@ -17,20 +16,20 @@ use crate::wire::{Request, Response, Role};
 const NOT_LEADER: [u64; 2] = [10250, 8202];
 const LEADERSHIP_LOST: [u64; 2] = [10506, 8458];
 const BUSY: u64 = 5;
-/// Whatever has no better code: cancelled by a stop, or the leader's disk is full and the others have the change.
+/// The leader's code for other failures: it stops, or its disk is full. The other members may have stored the change.
 const IO_ERROR: u64 = 10;
 
 /// How long to wait for another membership change, or an election, to end before asking again.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What came of one attempt.
+/// The result of one attempt to change the membership.
 pub(crate) enum Outcome {
     Done,
-    /// Not now; nothing was changed.
+    /// The request changed nothing and may be retried.
     Later(Error),
-    /// Never like this; nothing was changed.
+    /// The request changed nothing, and a retry would fail too.
     Refused(Error),
-    /// It may be done now, or soon.
+    /// The change may have been made, or may still be made.
     Unknown(Error),
 }
 
@@ -45,7 +44,7 @@ pub(crate) fn add(connector: &Connector, id: u64, address: &str, deadline: Insta
     change(connector, &request, &doing, &is_added, ALWAYS, deadline)
 }
 
-/// Whether a change that could not be made at once may still be made, now that these are the members.
+/// Checks before a retry that a change is still allowed with the current members.
 pub(super) type Still<'a> = &'a dyn Fn(&[Member]) -> Result<()>;
 
 const ALWAYS: Still<'static> = &|_| Ok(());
@@ -85,7 +84,7 @@ pub(crate) fn remove(connector: &Connector, id: u64, still: Still<'_>, deadline:
     )
 }
 
-/// Lets the first of `heirs` lead that can. `leader` is who leads now; if another one does meanwhile, that is as good.
+/// Transfers the leadership from `leader` to the first of `heirs` that can take it. Any other new leader counts as success too.
 pub(super) fn move_lead(connector: &Connector, leader: &str, heirs: &[u64], deadline: Instant) -> Result<()> {
     let mut failures = Vec::new();
     for id in heirs {
@@ -192,7 +191,7 @@ fn is_done(conn: &mut Conn, done: &dyn Fn(&[Member]) -> bool, deadline: Instant)
     members(conn, deadline).is_ok_and(|list| done(&list))
 }
 
-/// One attempt, at whoever is at the other end.
+/// Sends the request once, to the node at the other end of `conn`.
 pub(crate) fn send(conn: &mut Conn, address: &str, request: &Request<'_>, doing: &str, deadline: Instant) -> Outcome {
     let catches_up = matches!(request, Request::Assign { role, .. } if *role == u64::from(Role::Voter));
     let limit = if catches_up {

@@ -23,14 +23,14 @@ use crate::net::Address;
 use crate::tls::Tls;
 use crate::wire::{Request, Response, Role};
 
-/// How often the members are looked at while a node joins them.
+/// The interval at which the members are listed while a node joins.
 const JOIN_LOOK: Duration = Duration::from_millis(20);
 
-/// A view on a cluster through a list of addresses.
+/// A client that manages a cluster, which it finds through a list of addresses.
 pub(crate) struct Client {
     pub(crate) connector: Connector,
     timeout: Timeout,
-    /// Its calls, each in a child.
+    /// Interrupts the running calls. Each call has a child slot of this one.
     calls: Arc<WakeSlot>,
 }
 
@@ -47,19 +47,19 @@ impl Client {
         }
     }
 
-    /// From now on nodes are reached with these settings.
+    /// Sets the TLS settings of the client's connections.
     pub(crate) fn secured(mut self, tls: Option<Arc<Tls>>) -> Self {
         self.connector = self.connector.secured(tls);
         self
     }
 
-    /// From now on only a leader of this cluster is accepted.
+    /// Makes the client accept only a leader of the cluster with this id.
     pub(crate) fn pinned(mut self, id: Option<ClusterId>) -> Self {
         self.connector = self.connector.pinned(id);
         self
     }
 
-    /// Bounds each call that begins from now on; 0: as the process's.
+    /// Sets the timeout of later calls; 0: the process's default.
     pub(crate) fn set_timeout(&self, ms: u32) {
         self.timeout.set(ms);
     }
@@ -69,7 +69,7 @@ impl Client {
         self.calls.interrupt_children();
     }
 
-    /// Makes a call of somebody who counts, for `interrupt` to end.
+    /// Runs a user's call, counts it in the metrics, and lets `interrupt` end it.
     pub(crate) fn counted<T>(&self, call: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
         let began = Instant::now();
         let done = self.calls.call(|slot| call(&self.for_call(slot)));
@@ -79,7 +79,7 @@ impl Client {
         done
     }
 
-    /// The same for one call, which ends with `slot`.
+    /// Returns a copy of the client whose calls end when `slot` is woken.
     pub(crate) fn for_call(&self, slot: &Arc<WakeSlot>) -> Self {
         Self {
             connector: self.connector.for_call(slot),
@@ -107,9 +107,9 @@ impl Client {
         self.members(self.deadline())
     }
 
-    /// Adds the node at `address`, and makes it a voter if it answers; an address that does not is added as a spare, which
-    /// costs the cluster no vote. The same id and address again is success. What the node is then; an error means that it
-    /// is no member, unless it says that this is not known.
+    /// Adds the node at `address`, and returns its role. A node that answers becomes a voter, and any other a spare, so that the
+    /// majority is not at risk. Adding the same id and address again succeeds. After an error the node is no member, unless the
+    /// error says that the outcome is unknown.
     pub(crate) fn add(&self, id: u64, address: &Address) -> Result<Role> {
         if id == 0 {
             return Err(Error::invalid("cannot add node 0: id 0 is no node id"));
@@ -133,8 +133,8 @@ impl Client {
         }
     }
 
-    /// What a node does to become a member: it is added as a spare, if it is none yet, and takes the role that the cluster
-    /// lacks. Without that role it is a member all the same; the leader will deal it one.
+    /// Adds the local node as a spare, unless it is a member, and asks for the role that the cluster lacks. If it does not get
+    /// that role, the call still succeeds, and the leader assigns one later.
     pub(crate) fn enter(&self, id: u64, address: &Address, targets: Targets) -> Result<()> {
         let deadline = self.deadline();
         let address = address.to_string();
@@ -162,8 +162,8 @@ impl Client {
         })
     }
 
-    /// Whether the node answers. One that leads a cluster of its own is asked to give that up, and refused if it does not: it
-    /// cannot take over another log, the engine would abort the process.
+    /// Returns true if the node answers. A node that leads a cluster of its own is asked to leave it first, and is refused if it
+    /// does not, because the engine cannot replace one log by another.
     fn check_newcomer(
         &self,
         id: u64,
@@ -220,7 +220,7 @@ impl Client {
         )))
     }
 
-    /// Has a node without data leave its cluster of one for that of `leader`. Returns when it is a member, or why it refuses.
+    /// Asks an empty node to leave its own cluster and join that of `leader`. Waits until it is a member or has refused.
     fn ask_to_join(&self, id: u64, address: &str, leader: &str, deadline: Instant) -> Result<Option<String>> {
         let request = Request::Join {
             id,
@@ -250,7 +250,7 @@ impl Client {
         Ok(None)
     }
 
-    /// Takes the node out of the cluster. If it leads, another one does first.
+    /// Removes the node from the cluster. If it leads, the leadership is transferred first.
     pub(crate) fn remove(&self, id: u64) -> Result<()> {
         let deadline = self.deadline();
         let doing = format!("cannot remove node {id}");
@@ -300,7 +300,8 @@ impl Client {
         change::assign_while(&self.connector, id, role, &still, deadline)
     }
 
-    /// Whether the others go on without the node, if it votes: somebody else may have taken a vote since that was looked at.
+    /// Fails if the node votes and the other voters have no majority without it. Another client may have demoted one of them
+    /// meanwhile.
     fn check_spared(&self, id: u64, present: &[Member], deadline: Instant) -> Result<()> {
         let votes = present
             .iter()
@@ -311,8 +312,8 @@ impl Client {
         }
     }
 
-    /// Prepares for a voter to lose its vote: the others have to go on without it, and under another leader. With
-    /// `replace`, a last voter gets a successor.
+    /// Prepares the demotion of a voter: checks that the others keep a majority, and transfers its leadership. With `replace`,
+    /// another member is promoted if this is the last voter.
     fn release(
         &self,
         voter: &Member,
@@ -337,7 +338,7 @@ impl Client {
         Ok(())
     }
 
-    /// Lets the node lead, or any other than the one that leads now if `id` is 0.
+    /// Transfers the leadership to node `id`, or to any other voter if `id` is 0.
     pub(crate) fn transfer(&self, id: u64) -> Result<()> {
         let deadline = self.deadline();
         let (present, leader) = self.cluster_and_leader(deadline)?;
@@ -364,7 +365,7 @@ impl Client {
         Ok(())
     }
 
-    /// What the node at `address` says of itself.
+    /// Returns the failure domain and the weight of the node at `address`.
     pub(crate) fn describe(&self, address: &Address) -> Result<Metadata> {
         let (deadline, address) = (self.deadline(), address.to_string());
         describe(&mut self.connector.dial(&address, deadline)?, deadline).map_err(|error| {
@@ -404,13 +405,13 @@ impl Client {
         Ok((members(&mut conn, deadline)?, leader))
     }
 
-    /// When a call that begins now has to be done.
+    /// Returns the deadline of a call that begins now.
     pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + self.timeout.get()
     }
 }
 
-/// Refuses to take the vote of a node without which the others are no majority.
+/// Fails if the voters that are online have no majority without this node.
 fn check_majority(peers: &[Peer], without: u64) -> Result<()> {
     if roles::can_spare(peers, without) {
         return Ok(());
@@ -434,7 +435,7 @@ fn find(members: &[Member], id: u64) -> Result<&Member> {
     })
 }
 
-/// The member with this id and address; one that shares only one of them is in the way.
+/// Returns the member with this id and address. Fails if a member has only one of the two.
 fn find_same<'a>(members: &'a [Member], id: u64, address: &str) -> Result<Option<&'a Member>> {
     match members
         .iter()

@@ -16,17 +16,17 @@ use crate::limits;
 use crate::net::sys;
 use crate::wire::{Request, Response};
 
-/// Threads for one round; more members than that wait for their turn.
+/// The most members that are probed at the same time.
 const THREADS: usize = 32;
 
-/// How a node wants to be weighed when roles are dealt.
+/// The settings of a node by which the leader chooses members for roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Metadata {
     pub(crate) failure_domain: u64,
     pub(crate) weight: u64,
 }
 
-/// The members with what they answered; who does not answer in time is offline. [protocol 9.3]
+/// Returns the members with their answers. One that does not answer in time counts as offline. [protocol 9.3]
 pub(crate) fn probe(connector: &Connector, members: &[Member], deadline: Instant) -> Vec<Peer> {
     let deadline = deadline.min(Instant::now() + limits::PROBE);
     let addresses: Arc<[String]> = members.iter().map(|member| member.address.clone()).collect();
@@ -82,7 +82,7 @@ fn peer(member: &Member, metadata: Option<Metadata>) -> Peer {
     }
 }
 
-/// What the node at the other end says of itself.
+/// Returns the failure domain and the weight of the connected node.
 pub(super) fn describe(conn: &mut Conn, deadline: Instant) -> Result<Metadata> {
     let request = Request::Describe { format: 0 };
     match conn.call(&request, deadline).map_err(Broken::into_error)? {

@@ -14,7 +14,7 @@ const ANSWER: Duration = Duration::from_secs(1);
 /// says so without these words.
 const REFUSAL: &[u8] = b"unknown request";
 
-/// An error if a member does not answer: it may come back with either release.
+/// Returns true if a member runs such a build. Fails if a member does not answer, because its release is unknown then.
 pub(crate) fn has_release_0_2_0(connector: &Connector, deadline: Instant) -> Result<bool> {
     let (mut leader, _) = connector.leader(deadline)?;
     for member in members(&mut leader, deadline)? {

@@ -54,8 +54,7 @@ pub(crate) fn is_adjusted(targets: Targets, members: usize) -> bool {
     members > 2 || targets.voters < 3
 }
 
-/// One change of the roles, if `me` leads and the cluster needs one; whether it was made. Call again until it was not.
-/// [protocol 9.2]
+/// Makes one change of roles if `me` leads and the cluster needs one. Returns true if it did; call it again then. [protocol 9.2]
 pub(crate) fn adjust_once(
     connector: &Connector,
     me: u64,
@@ -98,8 +97,8 @@ pub(crate) fn adjust_once(
     Err(Error::internal(failures.join("; ")))
 }
 
-/// What a node does that is about to leave: somebody else gets its role and its lead, as far as there is anybody. Alone,
-/// or without a role, it is success. [protocol 9.4]
+/// Gives the role and the leadership of `me` to other members, as far as there are any, before the node leaves. Succeeds also if
+/// the node is alone or a spare. [protocol 9.4]
 pub(crate) fn handover(connector: &Connector, me: u64, deadline: Instant) -> Result<()> {
     let (mut conn, leader) = connector.leader(deadline)?;
     let present = members(&mut conn, deadline)?;
@@ -141,8 +140,8 @@ fn is_only_voter(connector: &Connector, id: u64, deadline: Instant) -> bool {
     })
 }
 
-/// Moves the lead to somebody else, if `me` has it and somebody can take it; the roles stay. `heir` is tried first, because
-/// nobody can write while the next leader catches up.
+/// Transfers the leadership if `me` has it and another voter is online. The roles do not change. `heir` is tried first, because
+/// writes wait while the next leader catches up.
 pub(crate) fn give_lead_away(
     connector: &Connector,
     me: u64,
@@ -169,7 +168,7 @@ pub(crate) fn give_lead_away(
     }
 }
 
-/// Sees to it that `me`, who leads at `leader`, does not any more. Without another voter somebody becomes one first.
+/// Transfers the leadership away from `me`, whose address is `leader`. If there is no other voter, a member is promoted first.
 pub(super) fn step_down(
     connector: &Connector,
     peers: &mut [Peer],
@@ -183,7 +182,7 @@ pub(super) fn step_down(
     change::move_lead(connector, leader, &roles::next_leaders(peers, me), deadline)
 }
 
-/// Gives a role like that of `me` to somebody else, and notes it in `peers`; false if nobody is there who could take it.
+/// Gives another member the role that `me` has, and updates `peers`. Returns false if no such member is online.
 fn give_role(connector: &Connector, peers: &mut [Peer], me: u64, deadline: Instant) -> Result<bool> {
     let Some(change) = roles::successors(peers, me) else {
         return Ok(false);
@@ -211,7 +210,7 @@ fn first_that_accepts(connector: &Connector, change: &Change, deadline: Instant)
     Err(Error::internal(failures.join("; ")))
 }
 
-/// A connection to `me`, if it leads.
+/// Returns a connection to `me` if it is the leader.
 fn own_lead(connector: &Connector, me: u64, address: &str, deadline: Instant) -> Result<Option<Conn>> {
     let mut conn = connector.dial(address, deadline)?;
     let (leader, _) = who_leads(&mut conn, deadline)?;

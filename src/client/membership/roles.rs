@@ -24,7 +24,7 @@ pub(crate) struct Targets {
 }
 
 impl Default for Targets {
-    /// go-dqlite's.
+    /// Returns go-dqlite's defaults.
     fn default() -> Self {
         Self { voters: 3, standbys: 3 }
     }
@@ -36,7 +36,7 @@ pub(crate) struct Peer {
     pub(crate) id: u64,
     pub(crate) address: String,
     pub(crate) role: Role,
-    /// It answered DESCRIBE.
+    /// The member has answered the probe.
     pub(crate) online: bool,
     pub(crate) failure_domain: u64,
     /// Lighter nodes are promoted first, heavier ones demoted first.
@@ -53,7 +53,7 @@ pub(crate) struct Change {
 
 type Domains = BTreeSet<u64>;
 
-/// The role that a spare asks for when it has just joined; None: it stays a spare. [protocol 9.1]
+/// Returns the role that a spare asks for when it has just joined; None: it stays a spare. [protocol 9.1]
 pub(crate) fn assume(targets: Targets, peers: &[Peer], me: u64) -> Option<Role> {
     let role = find(peers, me)?.role;
     if role != Role::Spare || too_small(targets, peers) {
@@ -67,8 +67,8 @@ pub(crate) fn assume(targets: Targets, peers: &[Peer], me: u64) -> Option<Role> 
     }
 }
 
-/// Whom to make a voter too, after `me` became one by [`assume`]: two voters tolerate no more than one does, so the third
-/// node of a cluster brings the second along. `peers` is how things were before. [protocol 9.1]
+/// Returns a further promotion for after [`assume`] has made `me` a voter. Two voters tolerate no failure, so the third member
+/// promotes the second too. `peers` is the state before. [protocol 9.1]
 pub(crate) fn assume_with(targets: Targets, peers: &[Peer], me: u64) -> Option<Change> {
     let alone = online(peers, Role::Voter).count() == 1;
     if !alone || targets.voters < 3 || assume(targets, peers, me) != Some(Role::Voter) {
@@ -79,8 +79,8 @@ pub(crate) fn assume_with(targets: Targets, peers: &[Peer], me: u64) -> Option<C
     promote(Role::Voter, others, &domains(voters))
 }
 
-/// One change that brings the cluster nearer to its targets; nothing = it is as near as it can be. For the leader alone,
-/// which has to be a voter that `peers` lists. [protocol 9.2]
+/// Returns one change that brings the roles nearer to the targets, or None if there is none. Only the leader calls it.
+/// [protocol 9.2]
 pub(crate) fn adjust(targets: Targets, peers: &[Peer], leader: u64) -> Option<Change> {
     // A leader without a vote is about to lose its office; the next one will see to it.
     find(peers, leader).filter(|peer| votes(peer))?;
@@ -118,13 +118,13 @@ pub(crate) fn second_copy(targets: Targets, peers: &[Peer]) -> Option<Change> {
     change(Role::StandBy, ids(online(peers, Role::Spare).filter(|_| is_wanted)))
 }
 
-/// Whether [`adjust`] may find a change among members with these roles, whoever of them is online. Where all vote and none is too
-/// many, there is nobody to promote and no reason to demote anybody.
+/// Returns false if [`adjust`] cannot find a change, whichever members are online: all of them vote, and the voters do not exceed
+/// the target.
 pub(crate) fn may_change(targets: Targets, mut roles: impl ExactSizeIterator<Item = Role>) -> bool {
     !(3..=targets.voters).contains(&roles.len()) || roles.any(|role| role != Role::Voter)
 }
 
-/// Whom to give one's role to before leaving; nothing = keep it. [protocol 9.4]
+/// Returns the members that can take the role of `me` when it leaves; None: it keeps the role. [protocol 9.4]
 pub(crate) fn successors(peers: &[Peer], me: u64) -> Option<Change> {
     let role = find(peers, me)?.role;
     let candidates = match role {
@@ -136,36 +136,34 @@ pub(crate) fn successors(peers: &[Peer], me: u64) -> Option<Change> {
     promote(role, candidates, &domains(equals))
 }
 
-/// Whether a voter without successor had better give its vote up before it leaves: without it the other voters have a
-/// majority, with it and away they have none. So the one that stays of two goes on.
+/// Returns true if a voter without a successor should become a spare before it leaves, because only then the other voters have a
+/// majority. This lets the remaining one of two voters continue.
 pub(crate) fn should_resign(peers: &[Peer], me: u64) -> bool {
     let votes_now = with_role(peers, Role::Voter).count();
     let others = online(peers, Role::Voter).filter(|peer| peer.id != me).count();
     find(peers, me).is_some_and(votes) && !is_majority(others, votes_now) && is_majority(others, votes_now - 1)
 }
 
-/// Whether the others still have a majority of voters that is there once `id` has no vote any more.
+/// Returns true if a majority of the voters other than `id` is online.
 pub(crate) fn can_spare(peers: &[Peer], id: u64) -> bool {
     let others = with_role(peers, Role::Voter).filter(|peer| peer.id != id);
     is_majority(others.clone().filter(|peer| peer.online).count(), others.count())
 }
 
-/// The members that could lead instead of `me`, in order of preference. [protocol 9.4]
+/// Returns the members that could lead instead of `me`, in order of preference. [protocol 9.4]
 pub(crate) fn next_leaders(peers: &[Peer], me: u64) -> Vec<u64> {
     let mut voters: Vec<&Peer> = online(peers, Role::Voter).filter(|peer| peer.id != me).collect();
     voters.sort_by_key(|peer| peer.weight);
     ids(voters)
 }
 
-/// With two of three voters a cluster tolerates no failure, and with one of two neither: as long as it cannot have the
-/// three that were asked for, one voter is enough. go-dqlite has this rule for every cluster of two, since there the target
-/// is three at least; who asks for two voters wants every write on both nodes, and gets it.
+/// Returns true if the cluster has fewer than three members, and fewer than the target of voters. One voter is enough then,
+/// because two tolerate no failure either. A target of two voters is respected: it asks for every write on both members.
 fn too_small(targets: Targets, peers: &[Peer]) -> bool {
     peers.len() < 3 && peers.len() < targets.voters
 }
 
-/// A failure domain that has nodes but no voter gets one, if another has more than one. This makes one voter too many; a
-/// later change takes it from where voters crowd.
+/// Promotes a member of a failure domain without a voter, if another domain has several. A later change demotes one of those.
 fn spread(peers: &[Peer], voters: &[&Peer]) -> Option<Change> {
     let all = domains(peers.iter().filter(|peer| peer.online));
     let used = domains(voters.iter().copied());
@@ -180,7 +178,7 @@ fn spread(peers: &[Peer], voters: &[&Peer]) -> Option<Change> {
     promote(Role::Voter, candidates, &used)
 }
 
-/// One voter less: from the domain that has most of them, the heaviest first.
+/// Demotes one voter: the heaviest one of the failure domain with the most voters.
 fn thin_out(voters: &[&Peer], leader: u64) -> Option<Change> {
     let crowd = |peer: &Peer| {
         voters
@@ -193,7 +191,7 @@ fn thin_out(voters: &[&Peer], leader: u64) -> Option<Change> {
     demote(candidates)
 }
 
-/// Nodes in a domain that is not in `taken` come first, then the lighter ones, then the order of `candidates`.
+/// Orders the candidates for a promotion: first those in a domain that is not in `taken`, then the lighter ones.
 fn promote(role: Role, mut candidates: Vec<&Peer>, taken: &Domains) -> Option<Change> {
     candidates.sort_by_key(|peer| (taken.contains(&peer.failure_domain), peer.weight));
     change(role, ids(candidates))
@@ -207,7 +205,7 @@ fn change(role: Role, candidates: Vec<u64>) -> Option<Change> {
     (!candidates.is_empty()).then_some(Change { role, candidates })
 }
 
-/// Who can become a voter: stand-bys have the data already, so they come first.
+/// Returns the online members that can become voters. Stand-bys come first, because they have the data already.
 fn reserves(peers: &[Peer]) -> Vec<&Peer> {
     online(peers, Role::StandBy).chain(online(peers, Role::Spare)).collect()
 }

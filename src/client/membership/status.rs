@@ -18,7 +18,7 @@ const UNKNOWN_REQUEST: u64 = 1005;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) metadata: Metadata,
-    /// None from nodes of go-dqlite, and of this library before 0.2.0.
+    /// The details. None for nodes of go-dqlite, and of this library before 0.2.0.
     pub(crate) more: Option<More>,
     pub(crate) profile: Option<Profile>,
     pub(crate) cluster_id: Option<ClusterId>,
@@ -33,14 +33,14 @@ pub(crate) struct More {
     pub(crate) last_index: u64,
     pub(crate) applied_index: u64,
     pub(crate) version: String,
-    /// Names and sizes in bytes.
+    /// The name of each database and its size in bytes.
     pub(crate) databases: Vec<(String, u64)>,
     /// For each database, an entry of the log after which it has not changed. Empty from nodes of 0.2.
     pub(crate) database_versions: Vec<u64>,
 }
 
 impl Client {
-    /// Asks the node at `address`, whoever leads.
+    /// Returns the status of the node at `address`, which need not be the leader.
     pub(crate) fn status(&self, address: &Address) -> Result<Status> {
         let deadline = self.deadline();
         let mut conn = self.connector.dial(&address.to_string(), deadline)?;
@@ -60,7 +60,7 @@ pub(crate) fn own_databases(conn: &mut Conn, deadline: Instant) -> Result<Vec<(S
     Ok(more(conn, deadline)?.map(|more| more.databases).unwrap_or_default())
 }
 
-/// Asks the leader how much of the log is committed, for a member that has applied so much. None: it does not know the request.
+/// Returns the leader's commit index, and tells it what `member` has applied. None: the leader does not know this request.
 pub(crate) fn committed_index(leader: &mut Conn, member: u64, applied: u64, deadline: Instant) -> Result<Option<u64>> {
     let request = Request::Index {
         member,

@@ -124,7 +124,7 @@ impl Session {
         described.map_err(|error| Failed::Ended(without_rows(true, error)))
     }
 
-    /// A read in one round trip.
+    /// Runs a read in one round trip, without preparing it.
     pub(super) fn fetch_direct(&mut self, statement: &Statement<'_>, sink: Sink<'_>, deadline: Instant) -> Attempt<()> {
         let request = Request::QuerySql {
             db: 0,
@@ -134,7 +134,8 @@ impl Session {
         fetch(self.conn()?, &request, statement, sink, deadline)
     }
 
-    /// PREPARE and QUERY: the way that is safe for a write that yields rows, and that reports every failure.
+    /// Runs a statement with PREPARE and QUERY. This is safe for a write that returns rows, and reports the cause of every
+    /// failure.
     pub(super) fn fetch_prepared(
         &mut self,
         statement: &Statement<'_>,
@@ -182,7 +183,7 @@ impl Session {
         value::check_count(prepared.parameters, params.len()).map_err(Failed::Refused)
     }
 
-    /// The statement as this connection knows it; nothing of it has run.
+    /// Returns the prepared statement from the cache, or prepares it. It does not run the statement.
     pub(crate) fn prepared(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<Prepared> {
         let sql = self.text_for_leader(statement);
         if let Some(prepared) = self.cache.get(&sql) {
@@ -216,7 +217,8 @@ impl Session {
         Ok(prepared)
     }
 
-    /// After a write that was sent as a query and has `returned` so many rows: the numbers that only EXEC reports.
+    /// Asks for the rowid and the changed rows of a write that was sent as a query and has `returned` so many rows. Only EXEC
+    /// reports them by itself.
     fn changes_of(&mut self, statement: &Statement<'_>, returned: i64, deadline: Instant) -> Attempt<Changes> {
         if !matches!(statement.kind, Sql::Insert | Sql::Change) {
             return Ok(Changes::default());
@@ -273,7 +275,7 @@ fn whole_rows(body: &mut Vec<u8>) -> Result<Rows<'_>> {
     Rows::parse(body).map_err(|fault| Error::internal(format!("the rows of the receipt make no sense: {fault}")))
 }
 
-/// The answer to EXEC or EXEC_SQL.
+/// Reads the changes from the answer to EXEC or EXEC_SQL.
 pub(crate) fn changes(response: &Response<'_>, statement: &Statement<'_>, request: &str) -> Attempt<Changes> {
     match response {
         Response::Result {
@@ -323,7 +325,8 @@ fn drain(rows: &mut Rows<'_>) -> Result<i64> {
     Ok(count)
 }
 
-/// The engine's numbers are those of the last change on the connection; they count only where this statement made one.
+/// Returns the changes of this statement. The engine reports those of the connection's last write, which may be an earlier
+/// statement.
 pub(crate) fn numbers(statement: &Statement<'_>, last_insert_id: i64, rows_affected: u64) -> Changes {
     let rows_affected = i64::try_from(rows_affected).unwrap_or(i64::MAX);
     match statement.kind {

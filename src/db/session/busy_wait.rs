@@ -15,7 +15,7 @@ pub(super) struct BusyWait {
 }
 
 impl BusyWait {
-    /// For at most `busy`, and not past the deadline.
+    /// Begins a wait that lasts for `busy` at most, and ends by the deadline.
     pub(crate) fn new(busy: Duration, deadline: Instant) -> Self {
         Self {
             until: deadline.min(Instant::now() + busy),
@@ -23,8 +23,8 @@ impl BusyWait {
         }
     }
 
-    /// How long to wait before the next attempt; None when it is not worth one. Between half and all of a pause that
-    /// doubles, so that those who wait do not come back all at once.
+    /// Returns the pause before the next attempt, or None if the time is up. The pause doubles each time, and a random part of up
+    /// to half is subtracted, so that waiting sessions do not retry together.
     pub(crate) fn next(&mut self) -> Option<Duration> {
         let random = fork::random() as u32;
         let half = self.pause / 2;

@@ -2,8 +2,8 @@
 
 use crate::limits;
 
-/// A statement as the server knows it. The id means something on its own connection only, and nothing after FINALIZE:
-/// the server may crash on it. [protocol 11.4]
+/// A prepared statement. Its id is valid only on its connection and until FINALIZE; a server may crash on an invalid id.
+/// [protocol 11.4]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Prepared {
     pub(crate) db: u32,
@@ -17,7 +17,7 @@ struct Entry {
     used: u64,
 }
 
-/// What one connection has prepared. Emptied together with the connection.
+/// The prepared statements of one connection. The cache is cleared when the connection ends.
 pub(crate) struct Cache {
     entries: Vec<Entry>,
     clock: u64,
@@ -39,7 +39,7 @@ impl Cache {
         self.entries.clear();
     }
 
-    /// How many statements may be kept.
+    /// Sets how many statements the cache may keep.
     pub(super) fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
     }
@@ -55,8 +55,7 @@ impl Cache {
         Some(entry.prepared)
     }
 
-    /// Takes out the statement that was not used for the longest time, if there is no room for another one. It has to be
-    /// finalized by the caller and is never used again.
+    /// Removes and returns the least recently used statement if the cache is full. The caller has to finalize it.
     pub(super) fn evict(&mut self) -> Option<Prepared> {
         if self.entries.len() < self.limit {
             return None;

@@ -48,7 +48,7 @@ impl Session {
         }
     }
 
-    /// All rows that the connection has changed, and those of its last statement without the rows that foreign keys changed.
+    /// Returns the connection's total_changes() and changes(). Only the first includes rows that foreign keys have changed.
     fn changed_rows(&mut self, deadline: Instant) -> Option<(i64, i64)> {
         let request = Request::QuerySql {
             db: 0,

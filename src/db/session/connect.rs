@@ -22,7 +22,7 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 const SPARE: &[u8] = b"PRAGMA dqlitepy_spare = 1";
 
 impl Session {
-    /// Statements that were prepared on the connection mean nothing without it.
+    /// Closes the connection, and forgets its prepared statements and what is known about its leader.
     pub(super) fn disconnect(&mut self) {
         self.conn = None;
         self.token = None;

@@ -14,7 +14,7 @@ pub(crate) mod code {
     /// The two above, from servers older than 2020.
     pub(in crate::db) const OLD_NOT_LEADER: u64 = 8202;
     pub(in crate::db) const OLD_LEADERSHIP_LOST: u64 = 8458;
-    /// No database or statement of that id: the node lost and regained the lead meanwhile.
+    /// The database or statement id is unknown, because the node has lost and regained the leadership.
     pub(in crate::db) const NOT_OPEN: u64 = 12;
     pub(in crate::db) const ERROR: u64 = 1;
     pub(in crate::db) const BUSY: u64 = 5;
@@ -23,36 +23,36 @@ pub(crate) mod code {
     pub(in crate::db) const UNKNOWN_REQUEST: u64 = 1005;
 }
 
-/// What the engine says of QUERY_SQL that failed before its first step, whatever the cause. [protocol 11.3]
+/// The engine's message for every QUERY_SQL that fails before its first step, whatever the cause. [protocol 11.3]
 const MISREPORTED: &[u8] = b"nonempty statement tail";
-/// What it says of code 10 when SQLite has no text for it: the statement may be committed by the others.
+/// The engine's message for code 10 when SQLite has none. The other members may still commit the statement.
 const NO_REASON: &[u8] = b"leader exec failed";
 const LIKELY_REASONS: &str =
     "leader exec failed (its disk may be full, read-only or failing, its memory or descriptors short)";
 
-/// What a connection says for good after a restore has changed the database's text encoding. A new connection works.
+/// The error of every statement on a connection after a restore has changed the database's text encoding. A new connection works.
 const OTHER_ENCODING: &[u8] = b"attached databases must use the same text encoding as main database";
 
 /// How old versions of dqlite refuse, before its first step, a query without columns: most PRAGMAs that set something.
 const NO_COLUMNS: &str = "not an error";
 
-/// What SQLite's authorizer is told to refuse.
+/// The advice that is added when the leader's authorizer refuses a statement.
 const NOT_REPLICATED: &str =
     "this PRAGMA, ATTACH or VACUUM INTO does not go with a replicated database: leave it out (docs/using/sql.md)";
 
 /// How an attempt to run a statement ended, if it did not succeed.
 pub(crate) enum Failed {
-    /// It did not run; asking again is allowed outside a transaction.
+    /// The statement did not run, and may be retried outside a transaction.
     NotRun(Error),
-    /// SQLite refused; the connection is fine.
+    /// SQLite has refused the statement. The connection remains usable.
     Refused(Error),
-    /// The answer that QUERY_SQL gives for several reasons.
+    /// QUERY_SQL has failed with a message that hides the cause.
     Misreported,
-    /// The connection is of no use any more.
+    /// The connection is no longer usable.
     Ended(Error),
-    /// The same for a statement that may have been committed; the cluster may know.
+    /// The connection is no longer usable, and the statement may have been committed. Its receipt can tell.
     Undecided { error: Error, is_disk_failure: bool },
-    /// The same, because another thread wanted it; `unknown`: the statement may have been applied.
+    /// Another thread has ended the call and its connection. `unknown`: the statement may have been applied.
     Woken { unknown: bool },
 }
 
@@ -63,7 +63,7 @@ impl Failed {
     }
 }
 
-/// Whether it may have changed the database, if it is not known whether it ran.
+/// Returns true if a statement of this kind can change the database.
 pub(crate) fn may_change(statement: &Statement<'_>) -> bool {
     match statement.kind {
         Sql::Insert | Sql::Change | Sql::Commit | Sql::Release(_) | Sql::Pragma | Sql::Other => true,
@@ -71,7 +71,7 @@ pub(crate) fn may_change(statement: &Statement<'_>) -> bool {
     }
 }
 
-/// Some errors end a transaction on the way: a full disk, an interrupt, ON CONFLICT ROLLBACK.
+/// Returns true if the error may have rolled back the transaction, as a full disk, an interrupt and ON CONFLICT ROLLBACK do.
 pub(super) fn may_end_transaction(error: &Error) -> bool {
     let primary = u64::from(error.sqlite_code().unsigned_abs() & 0xff);
     // What this library refused was not asked of SQLite. The engine may answer BUSY where it could not go on with a transaction.
@@ -90,7 +90,7 @@ pub(crate) fn not_run(broken: &Broken) -> Failed {
     }
 }
 
-/// No answer came to a statement.
+/// Classifies a statement that got no answer.
 pub(crate) fn ended(statement: &Statement<'_>, broken: Broken) -> Failed {
     if !broken.sent {
         return not_run(&broken);
@@ -108,7 +108,7 @@ pub(crate) fn ended(statement: &Statement<'_>, broken: Broken) -> Failed {
     Failed::Ended(Error::new(kind, format!("{}; {outcome}", broken.reason)))
 }
 
-/// The caller's time is over, and the statement still runs.
+/// Classifies a statement that still runs at the caller's deadline.
 pub(crate) fn overdue(statement: &Statement<'_>, reason: &str) -> Failed {
     ended(
         statement,
@@ -141,7 +141,7 @@ pub(super) fn is_answer(error: &Error) -> bool {
     error.message().starts_with(ANSWER)
 }
 
-/// The leader could not finish the statement; the others may have it all the same.
+/// Classifies a statement that the leader could not finish. The other members may still commit it.
 pub(crate) fn undecided(statement: &Statement<'_>, text: &str) -> Failed {
     let reason = format!("{ANSWER}{text}");
     if may_change(statement) {
@@ -155,7 +155,7 @@ fn unknown(reason: &str, is_disk_failure: bool) -> Failed {
     Failed::Undecided { error, is_disk_failure }
 }
 
-/// The message of a failed statement without what it says about the statement's outcome.
+/// Returns the error's message without the part about the statement's outcome.
 pub(super) fn cause_of(error: &Error) -> &str {
     let outcomes = ["; it is not known whether", "; nothing was changed"];
     let end = outcomes
@@ -174,7 +174,7 @@ pub(crate) fn senseless(statement: &Statement<'_>, request: &str, response: &Res
     Failed::Ended(unread(statement, Error::internal(answer)))
 }
 
-/// An answer that could not be taken: of a write only its end says that it was done.
+/// Returns the error for an unreadable answer. A write's outcome is unknown then, because only the answer's end confirms it.
 pub(crate) fn unread(statement: &Statement<'_>, error: Error) -> Error {
     if !may_change(statement) {
         return error;
@@ -183,7 +183,7 @@ pub(crate) fn unread(statement: &Statement<'_>, error: Error) -> Error {
     Error::new(Kind::Unknown, text)
 }
 
-/// The statement failed behind rows that were handed out: run again, it would give them twice.
+/// Reclassifies a failure after the caller has received rows, so that no retry returns them twice.
 pub(super) fn behind_rows(statement: &Statement<'_>, failed: Failed) -> Failed {
     match failed {
         // Its first step was done.
@@ -194,7 +194,8 @@ pub(super) fn behind_rows(statement: &Statement<'_>, failed: Failed) -> Failed {
     }
 }
 
-/// The rows of a statement that was done cannot be had: where it `changes` something it must not look as if it had failed.
+/// Returns the error for a completed statement whose rows are unavailable. If it `changes` data, the error must not invite a
+/// retry.
 pub(crate) fn without_rows(changes: bool, error: Error) -> Error {
     if changes {
         return Error::new(Kind::Unknown, error.message()).with("what the statement did stays done");
@@ -202,7 +203,7 @@ pub(crate) fn without_rows(changes: bool, error: Error) -> Error {
     error
 }
 
-/// A receipt has shown that the statement was applied.
+/// Returns the error for a write that was applied, and whose rows were lost with the connection.
 pub(super) fn rows_are_lost() -> Error {
     let text = "the statement was applied, but its connection was lost, and with it rows that cannot be sent again";
     Error::new(Kind::Unknown, text).with("do not repeat it")
@@ -212,7 +213,8 @@ const KEPT: &str = "the statements before it in the text were applied";
 const SETTINGS_LOST_AMID: &str = "the connection was lost amid the text, and with it what the session had made on it: the statements before were \
      applied, this one and those behind it were not run";
 
-/// A statement of a text failed behind others that are kept: who is told that nothing was changed would run those again.
+/// Returns the error for a statement that failed after earlier ones of its text were committed. It must not say that nothing was
+/// changed, or the caller would run those again.
 pub(crate) fn behind_kept(error: Error) -> Error {
     match error.kind() {
         Kind::SettingsLost => Error::new(Kind::Unknown, SETTINGS_LOST_AMID),
@@ -220,7 +222,7 @@ pub(crate) fn behind_kept(error: Error) -> Error {
     }
 }
 
-/// With a code that does not say that nothing was changed.
+/// Replaces an error kind that promises that nothing was changed by `Kind::Unknown`.
 pub(crate) fn promising_nothing(error: Error) -> Error {
     match error.kind() {
         // These speak of the statement alone, and promise nothing of the others.
@@ -229,7 +231,7 @@ pub(crate) fn promising_nothing(error: Error) -> Error {
     }
 }
 
-/// What stands for an error whose reason is not told.
+/// Returns the error for a failed QUERY_SQL whose cause the engine has hidden.
 pub(super) fn misreported() -> Error {
     Error::sql(code::ERROR as i32, String::from_utf8_lossy(MISREPORTED))
 }

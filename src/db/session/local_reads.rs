@@ -35,7 +35,7 @@ pub(crate) enum ReadMode {
 pub(crate) struct Reads {
     /// 0: Leader. Otherwise the mode and LOCAL_ONLY, and in the upper half the age in ms.
     setting: AtomicU64,
-    /// When the leader answered the handle last: its own copy has to show what the handle has seen and written there.
+    /// When the leader last answered the handle. Local reads must include what the handle has read and written there.
     leader_at: LatestBootTime,
 }
 
@@ -45,7 +45,7 @@ const LOCAL_ONLY: u64 = 4;
 const AGE_AT: u32 = 32;
 
 impl Reads {
-    /// `local_only`: a read fails that the own copy cannot answer.
+    /// Sets the mode. With `local_only`, a read fails if this node's copy cannot answer it.
     pub(crate) fn set(&self, mode: ReadMode, local_only: bool) {
         let mode = match mode {
             ReadMode::Leader => 0,
@@ -67,7 +67,7 @@ impl Reads {
         (mode, setting & LOCAL_ONLY != 0)
     }
 
-    /// With the mode that the environment sets, for programs that do not: `leader`, `linearizable` or `bounded:MS`.
+    /// Returns the mode that the environment sets: `leader`, `linearizable` or `bounded:MS`.
     pub(crate) fn of_environment() -> Result<Self> {
         let reads = Self::default();
         if let Some(mode) = ReadMode::of_environment() {
@@ -76,7 +76,7 @@ impl Reads {
         Ok(reads)
     }
 
-    /// What counts the reads that the own copy has answered.
+    /// Returns the metric that counts local reads in this mode.
     pub(crate) fn count(&self) -> Count {
         match self.get().0 {
             ReadMode::Bounded(_) => Count::BoundedReads,
@@ -84,7 +84,7 @@ impl Reads {
         }
     }
 
-    /// The leader has answered the handle.
+    /// Records that the leader has just answered the handle.
     pub(super) fn note_leader(&self) {
         if self.setting.load(Ordering::Relaxed) != 0 {
             self.leader_at.advance(BootTime::now());
@@ -97,7 +97,7 @@ impl ReadMode {
         env::var(VARIABLE).ok().map(|setting| Self::parse(&setting, VARIABLE))
     }
 
-    /// `name` is the setting's name, for the error.
+    /// Parses a read mode. `name` names the setting in the error.
     pub(crate) fn parse(setting: &str, name: &str) -> Result<Self> {
         let age = |text: &str| text.parse::<u32>().ok().map(|ms| Duration::from_millis(ms.into()));
         match setting.trim() {
@@ -122,13 +122,13 @@ pub(crate) struct LocalCopy {
     session: Session,
 }
 
-/// What became of a read that the leader could answer, too.
+/// The outcome of trying a read on this node's own copy.
 pub(super) enum Answer<T> {
-    /// The own copy has answered.
+    /// The copy has answered.
     Local(Result<T>),
-    /// It cannot answer.
+    /// The copy cannot answer, so the read goes to the leader.
     Redirected,
-    /// It was not asked.
+    /// The read mode or the statement needs the leader.
     Leader,
 }
 
@@ -223,7 +223,7 @@ impl Session {
         Ok(begun)
     }
 
-    /// Refuses what a transaction that only reads must not do.
+    /// Refuses a write inside a read-only transaction.
     pub(super) fn check_read_only(&mut self, statement: &Statement<'_>) -> Result<()> {
         self.read_only &= self.is_inside();
         if (self.read_only || self.reads_snapshot()) && !statement.only_reads() {
@@ -237,7 +237,7 @@ impl Session {
 }
 
 impl LocalCopy {
-    /// The copy that `session` can read besides the leader's; None: there is no node in this process.
+    /// Returns a connection to this node's copy of the session's database; None: this process has no node.
     pub(crate) fn of(session: &Session) -> Option<Self> {
         Some(Self {
             index: session.connector().read_index()?,
@@ -262,7 +262,7 @@ impl LocalCopy {
         self.index.reach(since, age, deadline)
     }
 
-    /// The result of the read; or why the copy has none, in which case the leader may have one.
+    /// Runs a read on the copy. Returns its result, or the reason to send it to the leader instead.
     fn read<T>(
         &mut self,
         mode: ReadMode,
@@ -292,7 +292,7 @@ impl LocalCopy {
     }
 }
 
-/// A moment later the statement may succeed.
+/// Returns true if the error is temporary, so that a retry may succeed.
 fn is_passing(error: &Error) -> bool {
     let primary = u64::from(error.sqlite_code().unsigned_abs() & 0xff);
     matches!(primary, code::BUSY | code::IO_ERROR)

@@ -10,7 +10,7 @@ use crate::error::{Error, Kind};
 use crate::metrics::Count;
 use crate::wire::{Params, Request, Response};
 
-/// What SQLite says of BEGIN inside a transaction.
+/// SQLite's error for BEGIN inside a transaction.
 const INSIDE: &[u8] = b"cannot start a transaction within a transaction";
 
 impl Session {
@@ -50,7 +50,7 @@ impl Session {
         self.lose(&error)
     }
 
-    /// Another thread closed the session, or interrupted the call; or the node is lost.
+    /// Returns the error of a call that was interrupted, whose session was closed, or whose node has failed.
     pub(in crate::db) fn woken(&self, unknown: bool) -> Error {
         let ended = || Error::new(Kind::Shutdown, "the call was ended by another thread");
         let why = self.wake.check().err().unwrap_or_else(ended);
@@ -60,7 +60,7 @@ impl Session {
         why.with("nothing was changed")
     }
 
-    /// Rows were closed in the middle, and their rest is not worth reading.
+    /// Closes the connection when the caller abandons a result whose rest is too long to read.
     pub(in crate::db) fn drop_rows(&mut self) {
         self.answering().drop_connection("its rows were closed in the middle");
     }
@@ -74,7 +74,8 @@ impl Session {
         self.transaction.lose(reason, false);
     }
 
-    /// The caller's transaction has ended without a word of his, and what follows must not be committed alone.
+    /// Marks the transaction as lost when it has ended without the caller's request, so that later statements do not commit
+    /// singly.
     pub(in crate::db) fn lose_silently(&mut self, error: &Error) -> Error {
         self.transaction = Transaction::Lost {
             reason: error.message().to_owned(),
@@ -83,7 +84,7 @@ impl Session {
         self.lose(error)
     }
 
-    /// Whatever is left of a transaction that nobody else knows is gone afterwards, also what the session remembers of it.
+    /// Rolls back a transaction that the library itself has begun, and closes the connection if that fails.
     pub(in crate::db) fn take_back(&mut self, deadline: Instant) {
         let rollback = || statements("ROLLBACK").next();
         if self.in_transaction() && rollback().is_none_or(|rollback| self.exec(&rollback, deadline).is_err()) {
@@ -101,9 +102,8 @@ impl Session {
         )
     }
 
-    /// Whether the transaction still is after something that may have ended it. The protocol has no word for it, so BEGIN
-    /// is asked: it fails inside a transaction, and outside it is taken back. A transaction of which this cannot be told is
-    /// lost: what follows would perhaps be committed alone.
+    /// Finds out whether the transaction is still open after an error. The protocol cannot report that, so this sends BEGIN,
+    /// which fails inside a transaction and is rolled back outside. Without an answer the transaction counts as lost.
     pub(in crate::db) fn ask_transaction(&mut self, deadline: Instant) {
         match self.is_outside(deadline) {
             Ok(true) => self.transaction = Transaction::None,

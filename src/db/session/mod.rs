@@ -43,10 +43,10 @@ use lost_leaders::LostLeaders;
 use outcome::Token;
 use state::ConnectionState;
 
-/// Between being told "not leader" by the leader and asking again: a transfer of leadership is under way.
+/// The pause before a retry, for example while the leadership is being transferred.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
-/// What a statement changed.
+/// The last inserted rowid and the number of rows that a statement has changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
     pub(crate) last_insert_id: i64,
@@ -59,7 +59,7 @@ pub(crate) type Sink<'a> = &'a mut dyn FnMut(&mut Rows<'_>) -> Result<()>;
 /// The parameter sets of a batch, one after the other.
 pub(super) type Sets<'a, 'b> = &'a mut dyn Iterator<Item = Vec<Value<'b>>>;
 
-/// What an attempt to run a statement gives.
+/// The result of one attempt to run a statement.
 pub(super) type Attempt<T> = std::result::Result<T, Failed>;
 
 pub(crate) struct Session {
@@ -67,40 +67,40 @@ pub(crate) struct Session {
     database: String,
     role: Role,
     pub(super) conn: Option<Conn>,
-    /// Where the connection leads to.
+    /// The address of the connected node.
     address: String,
-    /// What is prepared on the connection.
+    /// The prepared statements of the connection.
     pub(super) cache: Cache,
-    /// Whether the server heeds conditions; None until it was asked.
+    /// Whether the leader supports requests that run only inside or outside a transaction; None until it was asked.
     pub(super) conditional: Option<bool>,
-    /// The same for bulk requests.
+    /// Whether the leader supports bulk requests; None until it was asked.
     pub(super) bulk: Option<bool>,
     /// None: the leader writes no receipts.
     token: Option<Token>,
     pub(super) state: ConnectionState,
     transaction: Transaction,
-    /// Of the last batch one failed, and others ran behind it in the same transaction.
+    /// A statement of the last batch failed, and later ones still ran in the same transaction.
     pub(super) outlived: bool,
     wake: Arc<WakeSlot>,
     /// How long a statement waits for another session's transaction.
     pub(super) busy: Busy,
-    /// The limit for it that the leader has for the connection.
+    /// The busy timeout that was last sent to the leader on this connection.
     pub(super) sent_busy_limit: Option<Duration>,
-    /// Bytes of rows that one statement may give.
+    /// The largest result of one statement, in bytes.
     most: u64,
     reads: Arc<Reads>,
-    /// Where reads are answered that do not need the leader.
+    /// The connection to this node's own copy, for reads that do not need the leader.
     copy: Option<Box<LocalCopy>>,
-    /// The last statement was answered there.
+    /// The last statement ran on this node's own copy.
     copy_answered: bool,
-    /// The transaction at the leader was begun to read only.
+    /// The open transaction on the leader is read-only.
     pub(super) read_only: bool,
 }
 
 /// What the connections of a session are for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
-    /// Everything; they lead to the leader.
+    /// All statements, on the leader.
     Main,
     /// Reads on the leader while the handle's main session is busy.
     Spare,
@@ -108,7 +108,7 @@ enum Role {
     Copy,
 }
 
-/// Whether a query is worth preparing for the next time, or a text that comes once.
+/// Whether a query is prepared and cached, or sent as a text that is used once.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Keep {
     No,
@@ -141,7 +141,7 @@ impl Session {
         }
     }
 
-    /// One that reads while the handle's main session is busy.
+    /// Returns a session that reads while the handle's main session is busy.
     pub(super) fn spare(connector: Arc<Connector>, database: String, wake: Arc<WakeSlot>, reads: &Arc<Reads>) -> Self {
         let mut spare = Self::new(connector, database, wake);
         spare.role = Role::Spare;
@@ -149,7 +149,7 @@ impl Session {
         spare
     }
 
-    /// One that reads this node's own copy of the database.
+    /// Returns a session that reads this node's own copy of the database.
     pub(super) fn on_copy(&self) -> Self {
         let mut copy = self.sibling();
         copy.role = Role::Copy;
@@ -157,7 +157,7 @@ impl Session {
         copy
     }
 
-    /// Where its reads are answered.
+    /// Sets the read mode, which the sessions of a handle share.
     pub(super) fn set_reads(&mut self, reads: &Arc<Reads>) {
         self.reads = Arc::clone(reads);
     }
@@ -170,7 +170,7 @@ impl Session {
         &self.connector
     }
 
-    /// This node's own copy, with the limits that hold now; None: there is no node in this process.
+    /// Takes the connection to this node's own copy, and gives it the session's current limits. None: this process has no node.
     pub(super) fn take_copy(&mut self) -> Option<Box<LocalCopy>> {
         let mut copy = match self.copy.take() {
             Some(copy) => copy,
@@ -197,7 +197,7 @@ impl Session {
         }
     }
 
-    /// A session on the same database with a connection of its own, which ends with this one's calls.
+    /// Returns a session on the same database with its own connection. An interrupt of this session reaches it too.
     pub(super) fn sibling(&self) -> Self {
         let mut sibling = Self::new(
             Arc::clone(&self.connector),
@@ -226,22 +226,22 @@ impl Session {
         &self.database
     }
 
-    /// How long a statement outside a transaction is sent again while others keep the database locked.
+    /// Sets how long a statement outside a transaction is retried while the database is locked.
     pub(super) fn set_busy(&mut self, busy: Duration) {
         self.busy = Busy::Retries(busy);
     }
 
-    /// How many bytes of rows a statement may give.
+    /// Sets the largest result of one statement, in bytes.
     pub(super) fn set_most(&mut self, bytes: u64) {
         self.most = bytes;
     }
 
-    /// How many prepared statements are kept.
+    /// Sets how many prepared statements are cached.
     pub(super) fn set_cached(&mut self, statements: usize) {
         self.cache.set_limit(statements);
     }
 
-    /// The connection has what a new one would not: temporary objects, settings.
+    /// Returns true if the connection has temporary objects or settings that a new one would lack.
     pub(super) fn is_tainted(&self) -> bool {
         !self.state.is_default()
     }
@@ -250,12 +250,12 @@ impl Session {
         self.transaction != Transaction::None || self.reads_snapshot()
     }
 
-    /// Inside a transaction that reads this node's own copy, also in one that is lost.
+    /// Returns true inside a transaction that reads this node's own copy, even if that transaction is lost.
     pub(super) fn reads_snapshot(&self) -> bool {
         self.copy.as_ref().is_some_and(|copy| copy.in_transaction())
     }
 
-    /// In one that is not lost.
+    /// Returns true inside a transaction on this connection that is not lost.
     pub(super) fn is_inside(&self) -> bool {
         self.transaction.is_open()
     }
@@ -265,7 +265,7 @@ impl Session {
         self.counted(Call::Prepare, |session| session.connect(deadline))
     }
 
-    /// Where the leader is that the session is connected to; connects if it is not.
+    /// Returns the leader's address, and connects first if necessary.
     pub(super) fn leader(&mut self, deadline: Instant) -> Result<String> {
         self.connect(deadline)?;
         Ok(self.address.clone())
@@ -285,7 +285,7 @@ impl Session {
         })
     }
 
-    /// Runs all statements of a text and tells `ran` of each. What the last one of them that changes rows changed.
+    /// Runs all statements of a text, and calls `ran` after each. Returns the changes of the last one that can change rows.
     pub(super) fn exec_all(
         &mut self,
         sql: &str,
@@ -311,7 +311,7 @@ impl Session {
         failure::behind_kept(error)
     }
 
-    /// The same with parameters, for a statement that is kept.
+    /// Runs a statement with parameters for its changes, and caches it.
     pub(super) fn exec_with(
         &mut self,
         statement: &Statement<'_>,
@@ -390,7 +390,7 @@ impl Session {
         self.answering().conn = Some(conn);
     }
 
-    /// The rows of a statement failed after the first part.
+    /// Handles a failure after the first part of a result, and returns the caller's error.
     pub(super) fn rows_failed(&mut self, statement: &Statement<'_>, failed: Failed, deadline: Instant) -> Error {
         let session = self.answering();
         let failed = match session.resolve(statement, failure::behind_rows(statement, failed), deadline) {
@@ -402,7 +402,7 @@ impl Session {
         error
     }
 
-    /// How many parameters a statement has; it is prepared for its first run.
+    /// Prepares a statement, and returns the number of its parameters.
     pub(super) fn prepare(&mut self, statement: &Statement<'_>, deadline: Instant) -> Result<u64> {
         if statement.controls_transaction() {
             return Ok(0);
@@ -439,7 +439,7 @@ impl Session {
         self.run_until_taken(statement, deadline, &Cell::new(false), attempt)
     }
 
-    /// The same for a statement whose rows are handed out while it runs: once some are `taken`, it does not run again.
+    /// Like `run`, for a statement whose rows reach the caller while it runs. Once some are `taken`, it is not retried.
     fn run_until_taken<T: Default>(
         &mut self,
         statement: &Statement<'_>,
@@ -474,7 +474,7 @@ impl Session {
         done
     }
 
-    /// The frame around every statement: connection, retry, transaction.
+    /// Connects, runs `attempt`, retries it where that is safe, and tracks the transaction.
     pub(super) fn attempts<T: Default>(
         &mut self,
         statement: &Statement<'_>,
@@ -576,7 +576,7 @@ impl Session {
     }
 }
 
-/// What a statement is about, as it is counted.
+/// Returns the kind of call under which the metrics count a statement.
 fn about(statement: &Statement<'_>) -> Call {
     match statement.kind {
         _ if statement.controls_transaction() => Call::Transaction,

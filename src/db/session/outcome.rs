@@ -51,7 +51,7 @@ enum Answer {
     Applied(Applied),
     NotApplied,
     NotYet,
-    /// The node has forgotten it, is of an older kind, or does not answer.
+    /// The node has forgotten the receipt, does not support receipts, or does not answer.
     None,
 }
 
@@ -72,7 +72,7 @@ impl Session {
         self.token.is_some()
     }
 
-    /// Call it before a write.
+    /// Renews the token if it is old. Call it before a write.
     pub(super) fn renew_token(&mut self, deadline: Instant) -> Attempt<()> {
         match &self.token {
             Some(token) if token.renewed.elapsed() > RENEW => self.send_writer(0, deadline),

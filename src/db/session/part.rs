@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::memory;
 use crate::wire::{End, Malformed, Rows, Value};
 
-/// The rows of a part, one at a time or many; what a value points to lies here until the next part is loaded.
+/// One part of a result. Its values borrow from it until the next part is loaded.
 #[derive(Default)]
 pub(crate) struct Part {
     body: Body,
@@ -51,14 +51,14 @@ impl Part {
         }
     }
 
-    /// No row is there any more. The names stay, for the caller may still look at them.
+    /// Drops the rows. The column names stay, because the caller may still ask for them.
     pub(crate) fn end(&mut self) {
         self.body = Body::default();
         self.row.clear();
         (self.last, self.finished) = (true, true);
     }
 
-    /// Takes what stands in front of the rows; the body itself has to be moved in afterwards.
+    /// Copies the column names of a part. The caller then moves the part's body in.
     pub(super) fn describe(&mut self, rows: &Rows<'_>) -> Result<(), Error> {
         self.columns = rows.columns();
         self.next = rows.position();
@@ -122,7 +122,7 @@ impl Part {
         Ok(true)
     }
 
-    /// Hands up to `most` rows of this part to `take`, value by value; how many there were.
+    /// Passes up to `most` rows of this part to `take`, value by value. Returns their number.
     pub(crate) fn take_rows(
         &mut self,
         most: usize,
@@ -151,7 +151,7 @@ impl Part {
         Ok(most)
     }
 
-    /// The last word of a body was looked at before its rows.
+    /// Checks that the rows end as the body's last word has announced.
     fn check_end(&self, end: Option<End>) -> Result<(), Malformed> {
         if (end == Some(End::Complete)) == self.last {
             return Ok(());

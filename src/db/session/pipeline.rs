@@ -1,7 +1,7 @@
-//! Sends requests ahead of their answers, because a round trip is most of a statement's cost inside a transaction.
+//! Sends requests without waiting for earlier answers, because a round trip is most of a statement's cost inside a transaction.
 //!
-//! One of them may end the transaction (ON CONFLICT ROLLBACK, a full disk, an interrupt), and those behind it, which are on
-//! their way, would commit alone: each says that it is to run inside a transaction only.
+//! A statement may end the transaction (ON CONFLICT ROLLBACK, a full disk, an interrupt), and the later ones would then commit
+//! singly. So each request tells the leader to run it only inside a transaction.
 
 use std::time::Instant;
 
@@ -17,21 +17,21 @@ use crate::limits;
 use crate::metrics::{Call, Count};
 use crate::wire::{Malformed, Params, Request, Response, Rows, Value, When};
 
-/// Whether foreign keys are checked at the commit.
+/// Asks whether any foreign key is checked only at the commit.
 const DEFERS: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE sql LIKE '%DEFERRED%')";
 
 /// Statements that ran in a transaction of their own, which is open still.
 #[derive(Default)]
 pub(crate) struct Begun {
-    /// None for one that did not run.
+    /// The result of each statement; None if it did not run.
     pub(crate) answers: Vec<Option<Result<Changes>>>,
-    /// What they break is found at the commit only, and together one could make good what another one breaks.
+    /// Foreign keys are checked only at the commit, so one statement could hide another one's violation.
     pub(crate) defers_checks: bool,
 }
 
 impl Session {
-    /// Runs a statement once for each set of parameters, inside a transaction that the caller has opened and takes back
-    /// after an error. The sum of the rows affected.
+    /// Runs a statement once for each set of parameters, and returns the sum of the changed rows. The caller has opened a
+    /// transaction, and rolls it back after an error.
     pub(crate) fn exec_many(
         &mut self,
         statement: &Statement<'_>,
@@ -52,8 +52,8 @@ impl Session {
         })
     }
 
-    /// Begins a transaction and runs statements in it, none of which yields rows. None, and nothing was done, if this leader
-    /// does not heed conditions.
+    /// Begins a transaction and runs statements in it that return no rows. Returns None, and does nothing, if the leader does not
+    /// support conditional requests.
     pub(crate) fn begin_with(&mut self, all: &[Statement<'_>], deadline: Instant) -> Result<Option<Begun>> {
         let Some(begin) = statements("BEGIN IMMEDIATE").next() else {
             return Ok(None);
@@ -190,8 +190,8 @@ impl Session {
         failed.map_or(Ok(total), Err)
     }
 
-    /// Whether the server runs a statement under a condition only. Asked once for each connection, with a statement that
-    /// always fails and a condition that does not hold: who heeds it does not find the statement.
+    /// Returns true if the leader supports conditional requests. Each connection asks once, with a failing statement and a false
+    /// condition; such a leader answers "not found" instead of running it.
     fn is_conditional(&mut self, deadline: Instant) -> Attempt<bool> {
         if let Some(known) = self.conditional {
             return Ok(known);
@@ -226,7 +226,7 @@ fn exec_sql(sql: &str) -> Request<'_> {
     }
 }
 
-/// The answer to DEFERS.
+/// Reads the result of the query `DEFERS`.
 fn defers_checks(conn: &mut Conn, begin: &Statement<'_>, deadline: Instant) -> Attempt<bool> {
     let mut found = true;
     let mut take = |rows: &mut Rows<'_>| {

@@ -13,16 +13,16 @@ use crate::wire::{Params, Request, Response};
 /// How long a statement waits for the transactions of other sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Busy {
-    /// It is sent again for so long. Each time the leader waits as long as its own setting says.
+    /// The session retries for this time. In each attempt the leader waits for its own busy timeout.
     Retries(Duration),
-    /// The setting of this process's node, which the leader probably has too.
+    /// The busy timeout of this process's node, which the leader probably has too.
     OfNode(Duration),
-    /// PRAGMA busy_timeout: the whole wait. The leader is told.
+    /// The total wait that PRAGMA busy_timeout has set. It is sent to the leader.
     Limit(Duration),
 }
 
 impl Busy {
-    /// How long a statement is sent again that found the database locked.
+    /// Returns how long a statement is retried while the database is locked.
     pub(super) fn retries(self) -> Duration {
         match self {
             Self::Retries(time) => time,

@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::wire::{Rows, Value};
 
 impl Session {
-    /// The first column of the rows of a query, as text.
+    /// Returns the first column of a query's rows as texts.
     pub(crate) fn texts(&mut self, sql: &str, deadline: Instant) -> Result<Vec<String>> {
         let mut texts = Vec::new();
         let mut take = |rows: &mut Rows<'_>| take_texts(rows, &mut texts);

@@ -8,8 +8,8 @@ pub(crate) enum Transaction {
     None,
     /// Opened by BEGIN (`explicit`) or by the outermost savepoint.
     Open { explicit: bool, savepoints: Vec<String> },
-    /// The connection died inside a transaction: what was done so far is undone, and what would follow must not be
-    /// committed alone. `unknown`: it died while it was committed, and nobody knows whether it was. Ends with ROLLBACK.
+    /// The connection was lost inside a transaction. Statements fail until ROLLBACK, so that they do not commit singly.
+    /// `unknown`: it was lost during the commit, whose outcome is unknown.
     Lost { reason: String, unknown: bool },
 }
 
@@ -18,7 +18,7 @@ impl Transaction {
         matches!(self, Self::Open { .. })
     }
 
-    /// A statement of this kind succeeded.
+    /// Updates the state after a statement of this kind has succeeded.
     pub(crate) fn advance(&mut self, kind: &Kind<'_>) {
         match kind {
             Kind::Begin | Kind::BeginReadOnly => *self = Self::open(true),
@@ -50,7 +50,7 @@ impl Transaction {
         }
     }
 
-    /// Whether what a statement of this kind does is kept when it is done: outside a transaction, or as its end.
+    /// Returns true if a statement of this kind commits: it runs outside a transaction, or ends one.
     pub(crate) fn is_kept_by(&self, kind: &Kind<'_>) -> bool {
         let mut after = self.clone();
         match kind {
@@ -61,7 +61,7 @@ impl Transaction {
         after == Self::None
     }
 
-    /// The connection is gone; `unknown`: while the transaction was committed.
+    /// Marks an open transaction as lost. `unknown`: it was being committed.
     pub(crate) fn lose(&mut self, reason: &str, unknown: bool) {
         if self.is_open() {
             *self = Self::Lost {
@@ -78,7 +78,7 @@ impl Transaction {
         }
     }
 
-    /// RELEASE and ROLLBACK TO succeed only inside a transaction; if we did not know of it, we know now.
+    /// Returns the open savepoints. RELEASE and ROLLBACK TO succeed only inside a transaction, so this marks one as open.
     fn savepoints(&mut self) -> &mut Vec<String> {
         if !self.is_open() {
             *self = Self::open(true);

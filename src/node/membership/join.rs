@@ -14,7 +14,7 @@ use crate::node::directory::files::entry;
 use crate::node::instance::Instance;
 use crate::node::instance::address_check;
 
-/// One attempt; the duties repeat it.
+/// The timeout of one attempt to join. The background thread retries.
 const ATTEMPT_MS: u32 = 5_000;
 
 /// How long the cluster may take to say whether a newcomer is a member.
@@ -68,8 +68,8 @@ fn is(member: &Member, node: &Instance) -> bool {
     member.id == node.me().id && member.address == node.me().address
 }
 
-/// A leader asks this node, which must be `id`, to join its cluster. One that holds no data does, in the background. Called on the
-/// listener's thread.
+/// Handles a leader's request that this node, which must have `id`, joins its cluster. An empty node does so in the background.
+/// Runs on the listener's thread.
 pub(crate) fn follow(node: &Arc<Instance>, id: u64, leader: &str) -> Result<()> {
     let me = node.me();
     if id != me.id {
@@ -100,7 +100,7 @@ pub(crate) fn follow(node: &Arc<Instance>, id: u64, leader: &str) -> Result<()> 
     Ok(())
 }
 
-/// The cluster has to exist and to be in reach before the node gives up its own.
+/// Leaves the node's own cluster, after checking that the cluster of `leader` answers.
 fn leave_for(node: &Instance, leader: &Address) -> Result<()> {
     let client = Client::new(vec![leader.clone()]).secured(node.config().tls.clone());
     let members = client.cluster()?;

@@ -214,7 +214,7 @@ fn own_leader(id: ClusterId, reports: &[Report]) -> Option<&Report> {
     reports.iter().find(|it| it.leads() && it.node.cluster_id() == Some(id))
 }
 
-/// The nodes that belong to a cluster which was recovered from this one, at an address that a member had then.
+/// Returns the nodes that have a former member's address and belong to a cluster that was recovered from this one.
 fn successors(id: ClusterId, reports: &[Report]) -> impl Iterator<Item = (&Report, ClusterId)> {
     reports.iter().filter_map(move |report| {
         let identity = report.node.identity.as_ref()?;

@@ -1,13 +1,13 @@
-//! Detects that one list of addresses has produced two clusters. The first node of the list founds a cluster when no other
-//! answers. If it had lost its data while the others were only down, their cluster comes back beside it. The newer cluster has
-//! to stop and say why.
+//! Detects that one list of addresses has produced two clusters. The first node of the list founds a cluster when no other node
+//! answers. If it had lost its data while the others were only down, their cluster comes back beside it. The newer cluster then
+//! has to stop and say why.
 //!
-//! While the founder is alone, another cluster will do as a proof (`find`) that is one of several nodes, or counts the founder
-//! as a member: a single node that was started by mistake, or is about to be added, must not end it. When it has company
-//! there are two (`SplitDetector`): a listed
-//! node follows a leader that is no member here, and that leader counts a node as its member that belongs to this cluster.
-//! A node can serve one cluster only, so the other one has lost it, and this one is the younger. The other one never finds
-//! the same of this one, whose founder it lists. go-dqlite's nodes answer what is asked here, too.
+//! While the founder is alone, `find` takes another cluster as proof if that has several members or lists the founder. A single
+//! node does not count: it may have been started by mistake, or be about to be added.
+//!
+//! With several members, `SplitDetector` needs two facts. A listed node follows a leader that is no member of this cluster, and
+//! that leader lists a node that now belongs to this cluster. This cluster is then the newer one. The older one never finds the
+//! same two facts, because it lists the founder. Nodes of go-dqlite answer these questions too.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,17 +19,17 @@ use crate::log;
 use crate::metrics::Metrics;
 use crate::node::instance::Instance;
 
-/// How long a listed node may take to say which cluster it belongs to, while this one serves already.
+/// The timeout for asking a listed node which cluster it belongs to.
 const LOOK: Duration = Duration::from_millis(300);
 
-/// How long two leaders have to be there before they are of two clusters, at least. One that was paused or cut off leads on
-/// for an election timeout while another one leads already.
+/// The least time for which two leaders must exist before they count as those of two clusters. A leader that was paused or cut
+/// off continues for an election timeout beside its successor.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// Afterwards the others of this cluster may take so long to see them as well.
+/// The further time that this cluster's other members get to notice both leaders.
 const FOR_THE_OTHERS: Duration = Duration::from_secs(2);
 
-/// The engine's, and what network_latency_ms makes of it.
+/// The engine's default election timeout. The option network_latency_ms replaces it.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_IN_LATENCIES: u64 = 15;
 
@@ -37,7 +37,7 @@ const TIMEOUT_IN_LATENCIES: u64 = 15;
 pub(crate) struct OtherCluster {
     /// Why this node must not serve.
     pub(crate) verdict: Error,
-    /// It is no single node that may be the newer one.
+    /// False if the other cluster is a single node, which may be the newer cluster.
     pub(crate) is_certain: bool,
 }
 
@@ -66,10 +66,10 @@ pub(crate) fn find(node: &Instance, status: &Status) -> Option<OtherCluster> {
     None
 }
 
-/// What a node remembers of another cluster's leader from one look to the next.
+/// The state that a node keeps about another cluster's leader between its checks.
 #[derive(Default)]
 pub(crate) struct SplitDetector {
-    /// Whose turn it is of the listed nodes that are no members.
+    /// Selects the next listed node to ask among those that are no members.
     turn: usize,
     seen: Option<Seen>,
 }
@@ -78,16 +78,16 @@ pub(crate) struct SplitDetector {
 struct Seen {
     leader: String,
     its_members: Vec<Member>,
-    /// Whom it lists and we have.
+    /// The address of a node that this leader lists, and that belongs to this node's cluster.
     lost: String,
-    /// Who leads here.
+    /// The id of the leader of this node's cluster.
     ours: u64,
     since: Instant,
 }
 
 impl SplitDetector {
-    /// Why this node must not serve, if its cluster was founded anew although the one before it was there still. `own` are
-    /// the members of its own.
+    /// Returns the error that stops this node if its cluster was founded while an earlier one still existed. `own` are the
+    /// members of this node's cluster.
     pub(crate) fn look(
         &mut self,
         node: &Arc<Instance>,
@@ -156,7 +156,7 @@ impl SplitDetector {
         None
     }
 
-    /// The next listed node that is no member.
+    /// Returns the next listed node that is no member.
     fn next_stranger(&mut self, node: &Instance, own: &[Member]) -> Option<String> {
         let listed = node.config().cluster.iter().map(ToString::to_string);
         let strangers: Vec<String> = listed.filter(|listed| !lists(own, listed)).collect();
@@ -165,7 +165,7 @@ impl SplitDetector {
     }
 }
 
-/// One look at another node, with the members of this node's cluster and who of them leads.
+/// Compares another node's cluster with the members and the leader of this node's cluster.
 struct Comparison<'a> {
     node: &'a Arc<Instance>,
     slot: &'a Arc<WakeSlot>,
@@ -174,7 +174,7 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// The leader that the node at `asked` names, if it leads a cluster that has lost one of ours.
+    /// Returns the leader that the node at `asked` names, if that leader lists a node which belongs to this cluster.
     fn through(&self, asked: &str) -> Result<Option<Seen>> {
         let (_, leader) = who_leads(&mut self.dial(asked)?, soon())?;
         if leader.is_empty() || lists(self.own, &leader) {
