@@ -19,6 +19,11 @@ pub(super) struct State {
 }
 
 impl State {
+    /// Returns true if both states are known to belong to one database, which was not deleted or replaced in between.
+    pub(super) fn has_history_of(&self, other: &Self) -> bool {
+        self.epoch == other.epoch
+    }
+
     /// Returns the state that `update` describes. `self` is what the cache returned for `update`, and may be newer.
     pub(super) fn back_at(self, update: &Update<'_>) -> Self {
         Self {

@@ -3,49 +3,44 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::cache::State;
 use super::database::Database;
+use super::host::{Host, Intent, Place};
+use super::locking::{Locking, patiently};
+use super::schema::Cookie;
 use super::settings::Settings;
 use super::snapshot::{BUSY_SNAPSHOT, Snapshot};
-use crate::db::Wait;
 use crate::error::{Error, Result};
 use crate::memory;
 use crate::pages::{self, Field, HEADER_SIZE, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, Page};
 
-const BUSY: i32 = 5;
 const FULL: i32 = 13;
 
-/// The host's connection.
-pub(crate) trait Host {
-    /// Whether a running statement can write.
-    fn runs_writer(&self) -> bool;
-    fn is_in_transaction(&self) -> bool;
-    /// Asks the busy handler. Returns the time that it would have slept, or None if it gives up.
-    fn next_wait(&self) -> Option<Duration>;
-    fn warn(&self, message: &str);
-}
-
+/// SQLite's locks: SHARED, RESERVED and EXCLUSIVE.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
     None,
     Read,
     Write,
+    Exclusive,
 }
 
-/// How far the transaction with the write lock has come.
+/// How far the transaction with the write lock has come. Unlocking makes it `Open` again.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Open,
     Committed,
-    /// The host is rolling back.
+    /// A write or the commit has failed, and the host's cache still has the changes.
     Failed,
+    /// The host is undoing those changes.
+    Undoing,
+    Undone,
 }
 
 pub(crate) struct File {
     database: Arc<Database>,
-    is_read_only: bool,
+    locking: Locking,
     level: Level,
     snapshot: Option<Snapshot>,
     phase: Phase,
@@ -57,30 +52,33 @@ pub(crate) struct File {
     size: u32,
     /// The change counter that the host sees. A new value makes it drop its cache.
     counter: u32,
+    cookie: Cookie,
     /// The state that the host's cache has.
     cached: Option<State>,
-    /// The last transaction could not write after it had read, so the next one takes the write lock first.
-    was_outrun: bool,
-    /// The write lock was taken only because a statement can write, perhaps to another database.
-    has_guessed: bool,
+    /// Whether VACUUM INTO has opened the file; None before the first lock.
+    is_vacuum_target: Option<bool>,
+    /// The host believes that it has the write lock, which it needs only to change its journal mode.
+    feigns_lock: bool,
 }
 
 impl File {
     pub(crate) fn open(settings: Settings, is_read_only: bool) -> Result<Self> {
         Ok(Self {
+            locking: Locking::new(settings.read_mode, is_read_only),
             database: Database::open(settings)?,
-            is_read_only,
             level: Level::None,
             snapshot: None,
             phase: Phase::Open,
             written: BTreeMap::new(),
             unplaced: BTreeMap::new(),
-            stored_size: 0,
-            size: 0,
+            // If a stacked VFS withholds the locks, the host must try to read, and fail. It would take no pages for an empty database.
+            stored_size: 1,
+            size: 1,
             counter: 0,
+            cookie: Cookie::default(),
             cached: None,
-            was_outrun: false,
-            has_guessed: false,
+            is_vacuum_target: None,
+            feigns_lock: false,
         })
     }
 
@@ -93,39 +91,58 @@ impl File {
     }
 
     pub(crate) fn lock(&mut self, level: Level, host: &dyn Host) -> Result<()> {
-        if self.level == Level::None {
-            self.begin(host)?;
-            self.level = Level::Read;
+        match (self.level, level) {
+            _ if level <= self.level => return Ok(()),
+            (Level::None, Level::Read) => self.begin(host)?,
+            (Level::Read, Level::Write) => self.upgrade(host)?,
+            (Level::Write, Level::Exclusive) => {}
+            _ => {
+                return Err(Error::invalid(
+                    "SQLite is about to replay a journal or to open a WAL, which a replicated database never has: a VFS above \
+                     dqlitepy must pass on xAccess, xOpen and xCheckReservedLock",
+                ));
+            }
         }
-        if level == Level::Write && self.level == Level::Read {
-            self.upgrade(host)
-                .inspect_err(|error| self.was_outrun = error.sqlite_code() == BUSY_SNAPSHOT)?;
-            (self.level, self.has_guessed) = (Level::Write, false);
+        self.level = level;
+        Ok(())
+    }
+
+    fn begin(&mut self, host: &dyn Host) -> Result<()> {
+        let running = host.running();
+        let intent = Intent::of(running, host);
+        // VACUUM attaches its target, so no other attached file takes its first lock during a VACUUM.
+        self.is_vacuum_target
+            .get_or_insert(intent == Intent::Vacuum && host.place() == Place::Attached);
+        let mut snapshot = self.locking.begin(&self.database, running, intent, host)?;
+        match self.show(&mut snapshot) {
+            Ok(()) => self.snapshot = Some(snapshot),
+            Err(error) => {
+                snapshot.release(&self.database);
+                return Err(error);
+            }
         }
         Ok(())
     }
 
-    /// SQLite asks for a read lock first, even for BEGIN IMMEDIATE. A writer that took its snapshot before it waited for the write
-    /// lock would find it outdated every time, so writers on followers would starve.
-    fn begin(&mut self, host: &dyn Host) -> Result<()> {
-        let insists = self.was_outrun && host.is_in_transaction();
-        let locks = !self.is_read_only && (insists || host.runs_writer());
-        let mut snapshot = match locks {
-            true => patiently(host, |wait| Snapshot::take(&self.database, Some(wait)))?,
-            false => Snapshot::take(&self.database, None)?,
-        };
-        self.was_outrun &= !locks;
-        self.has_guessed = locks && !insists;
-        self.stored_size = snapshot.size(&self.database)?;
-        self.size = self.stored_size;
-        if !self
-            .cached
-            .replace(snapshot.state)
-            .is_some_and(|cached| cached.has_content_of(&snapshot.state))
-        {
-            self.counter = self.counter.wrapping_add(1);
+    /// Sets the size and the header that the host sees to those of a new snapshot.
+    fn show(&mut self, snapshot: &mut Snapshot) -> Result<()> {
+        let (database, state) = (&self.database, snapshot.state);
+        let mut size = snapshot.size(database)?;
+        if !self.cached.is_some_and(|cached| cached.has_content_of(&state)) {
+            let mut first = [0; PAGE_SIZE];
+            snapshot.read(database, 1, 0, &mut first)?;
+            let read = &mut |number, page: &mut Page| snapshot.read(database, number, 0, page);
+            self.cookie
+                .follow(state, Field::SchemaVersion.get(&first), size, read)?;
+            // The host has the next value already if its last commit failed.
+            self.counter = self.counter.wrapping_add(2);
+            // VACUUM INTO accepts only a file without bytes.
+            if self.is_vacuum_target == Some(true) && pages::is_unused(&first) {
+                (size, self.counter) = (0, 0);
+            }
         }
-        self.snapshot = Some(snapshot);
+        (self.stored_size, self.size) = (size, size);
+        self.cached = (size > 0).then_some(state);
         Ok(())
     }
 
@@ -137,33 +154,57 @@ impl File {
                 "the leader has changed while a cursor was open: close it, and write again",
             ));
         }
-        match snapshot.has_lock() {
-            true => Ok(()),
-            false => patiently(host, |wait| snapshot.lock(&self.database, wait)),
+        if snapshot.has_lock() {
+            return Ok(());
         }
+        self.feigns_lock = Intent::of(host.running(), host) == Intent::JournalMode;
+        if self.feigns_lock {
+            return Ok(());
+        }
+        patiently(host, |wait| snapshot.lock(&self.database, wait))
+            .inspect_err(|error| self.locking.note_refusal(error))
     }
 
-    pub(crate) fn unlock(&mut self, level: Level) {
+    /// Fails if the host has written a commit, but no signal to store it has arrived.
+    pub(crate) fn unlock(&mut self, level: Level) -> Result<()> {
+        let drops_commit = self.first_page_of_commit().is_some();
+        if drops_commit || matches!(self.phase, Phase::Failed | Phase::Undoing) {
+            self.cached = None;
+        }
         self.level = self.level.min(level);
         self.written.clear();
-        (self.size, self.phase, self.has_guessed) = (self.stored_size, Phase::Open, false);
+        (self.size, self.phase, self.feigns_lock) = (self.stored_size, Phase::Open, false);
         if let Some(snapshot) = self.snapshot.take_if(|_| level == Level::None) {
             snapshot.release(&self.database);
             self.unplaced.clear();
         } else if let Some(snapshot) = &mut self.snapshot {
             snapshot.unlock(&self.database);
         }
+        match drops_commit {
+            true => Err(Error::invalid(
+                "nothing was committed, because a VFS above dqlitepy has withheld xSync and the file controls of the commit",
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Returns false, and leaves `into` alone, beyond the end of the file.
     pub(crate) fn read(&mut self, position: u64, into: &mut [u8]) -> Result<bool> {
         // The host reads the header once without a lock, only to guess the size of a page.
-        if self.level == Level::None || position >= self.size() {
+        if (self.level == Level::None && into.len() <= HEADER_SIZE) || position >= self.size() {
             return Ok(false);
         }
-        let (number, offset) = locate(position, into.len())?;
+        // If that guess was too large, the host reads again when it has seen page 1.
+        let length = if position == 0 {
+            into.len().min(PAGE_SIZE)
+        } else {
+            into.len()
+        };
+        let (into, rest) = into.split_at_mut(length);
+        rest.fill(0);
+        let (number, offset) = locate(position, length)?;
         if let Some(page) = self.written.get(&number) {
-            into.copy_from_slice(&page[offset..offset + into.len()]);
+            into.copy_from_slice(&page[offset..offset + length]);
             return Ok(true);
         }
         if number > self.stored_size {
@@ -171,11 +212,7 @@ impl File {
         }
         self.read_stored(number, offset, into)?;
         if number == 1 && offset < HEADER_SIZE {
-            pages::show_as_file(into, offset, self.counter, self.stored_size);
-        }
-        // A writer has its lock before it reads any page but the first.
-        if number > 1 && std::mem::take(&mut self.has_guessed) {
-            self.unlock(Level::Read);
+            pages::show_as_file(into, offset, self.counter, self.stored_size, self.cookie.shown());
         }
         Ok(true)
     }
@@ -193,16 +230,35 @@ impl File {
     }
 
     pub(crate) fn write(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
+        match self.phase {
+            _ if self.level < Level::Write => Err(unlocked()),
+            Phase::Open => self.keep(position, bytes).inspect_err(|_| self.fail()),
+            Phase::Failed | Phase::Undoing => {
+                // The journal has the old page 1, with the counter that the commit has raised.
+                let first = <&Page>::try_from(bytes).ok().filter(|_| position == 0);
+                if first.is_some_and(|first| Field::ChangeCounter.get(first) == self.counter) {
+                    self.phase = Phase::Undoing;
+                }
+                Ok(())
+            }
+            Phase::Committed | Phase::Undone => Err(Error::invalid(
+                "SQLite writes after the end of a transaction: either another file's part of the commit has failed, or the \
+                 connection has locking_mode=EXCLUSIVE, which does not work with a replicated database",
+            )),
+        }
+    }
+
+    fn keep(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
         let (number, _) = locate(position, bytes.len())?;
         let content = <&Page>::try_from(bytes).map_err(|_| other_page_size())?;
-        if self.phase == Phase::Committed {
-            return Err(Error::invalid(
-                "locking_mode=EXCLUSIVE does not work with a replicated database",
-            ));
-        }
         *self.page_to_write(number)? = *content;
         self.size = self.size.max(number);
         Ok(())
+    }
+
+    fn fail(&mut self) {
+        self.phase = Phase::Failed;
+        self.written.clear();
     }
 
     fn page_to_write(&mut self, number: u32) -> Result<&mut Page> {
@@ -224,26 +280,33 @@ impl File {
 
     pub(crate) fn truncate(&mut self, size: u64) {
         self.size = u32::try_from(size / PAGE_SIZE as u64).unwrap_or(u32::MAX);
+        self.written.split_off(&self.size.saturating_add(1));
     }
 
-    /// Commits, unless the host is rolling back: only a commit has changed the counter in page 1.
+    /// Returns page 1 if the host has written a commit and not a rollback. Only a commit changes the counter in that page.
+    fn first_page_of_commit(&self) -> Option<&Page> {
+        let first = self.written.get(&1)?;
+        (Field::ChangeCounter.get(first) != self.counter).then_some(first)
+    }
+
+    /// Commits the written pages, unless the host is rolling back or they are committed already.
     pub(crate) fn sync(&mut self, host: &dyn Host) -> Result<()> {
-        let first = self
-            .written
-            .get(&1)
-            .filter(|first| Field::ChangeCounter.get(first) != self.counter);
-        let (Some(first), Phase::Open) = (first.map(|first| **first), self.phase) else {
-            return Ok(());
-        };
-        self.phase = Phase::Failed;
-        self.commit(&first, host)?;
-        self.phase = Phase::Committed;
+        match (self.phase, self.first_page_of_commit().copied()) {
+            (Phase::Open, Some(first)) => {
+                self.commit(first, host).inspect_err(|_| self.fail())?;
+                self.phase = Phase::Committed;
+            }
+            (Phase::Undoing, _) => self.phase = Phase::Undone,
+            // An error makes the host drop its cache. Otherwise its next commit would contain the failed changes.
+            (Phase::Failed, _) => return Err(Error::invalid("the transaction has failed, and nothing of it was kept")),
+            _ => {}
+        }
         Ok(())
     }
 
-    fn commit(&mut self, hosts_first: &Page, host: &dyn Host) -> Result<()> {
+    fn commit(&mut self, mut hosts_first: Page, host: &dyn Host) -> Result<()> {
         // The host truncates the file only after the commit.
-        let size = Field::Size.get(hosts_first);
+        let size = Field::Size.get(&hosts_first);
         // The host skips new pages that are free again, and the engine allows no gap.
         for number in (self.stored_size..size)
             .map(|number| number + 1)
@@ -253,27 +316,41 @@ impl File {
         }
         let mut stored = [0; PAGE_SIZE];
         self.read_stored(1, 0, &mut stored)?;
-        let first = pages::to_commit(hosts_first, &stored);
+        let old_cookie = Field::SchemaVersion.get(&stored);
+        let cookie = match self.cookie.to_stored(Field::SchemaVersion.get(&hosts_first)) {
+            // VACUUM INTO counts on from its source, but other connections may have read the empty schema.
+            cookie if self.stored_size == 0 => cookie.max(old_cookie.saturating_add(1)),
+            cookie => cookie,
+        };
+        Field::SchemaVersion.set(&mut hosts_first, cookie);
+        let first = pages::to_commit(&hosts_first, &stored);
         let others = self.written.range(2..).take_while(|(number, _)| **number <= size);
         let others = others.map(|(number, page)| (*number, &**page));
         let pages: Vec<(u32, &Page)> = first.iter().map(|first| (1, first)).chain(others).collect();
-        let snapshot = self.snapshot.as_mut().ok_or_else(unlocked)?;
-        let is_placed = snapshot.commit(&self.database, &pages, size)?;
+        let (snapshot, database) = (self.snapshot.as_mut().ok_or_else(unlocked)?, &self.database);
+        let is_placed = (self.feigns_lock && pages.is_empty()) || snapshot.commit(database, &pages, size)?;
 
         // A backup copies the header of its source. If that says WAL, the host has to forget it.
-        self.counter = Field::ChangeCounter
-            .get(hosts_first)
-            .wrapping_add(pages::is_in_wal_mode(hosts_first).into());
-        self.cached = is_placed.then_some(snapshot.state);
+        let says_wal = pages::is_in_wal_mode(&hosts_first);
+        self.counter = Field::ChangeCounter.get(&hosts_first);
+        self.cached = (is_placed && !says_wal).then_some(snapshot.state);
         (self.stored_size, self.size) = (size, size);
         let written = std::mem::take(&mut self.written);
+        let state = snapshot.state;
+        let read = &mut |number, page: &mut Page| match written.get(&number) {
+            Some(own) => {
+                *page = **own;
+                Ok(())
+            }
+            None => snapshot.read(database, number, 0, page),
+        };
+        self.cookie.follow_own(state, cookie, size, read);
         if !is_placed {
             self.unplaced = written;
         }
-        let changes_schema = Field::SchemaVersion.get(hosts_first) != Field::SchemaVersion.get(&stored);
-        if changes_schema
-            && self.database.should_look_for_older_members()
-            && let Some(address) = snapshot.older_member(&self.database)
+        if cookie != old_cookie
+            && database.should_look_for_older_members()
+            && let Some(address) = snapshot.older_member(database)
         {
             host.warn(&format!(
                 "the member {address} runs go-dqlite or an earlier release. It cannot start from a snapshot whose schema needs \
@@ -286,24 +363,8 @@ impl File {
 
 impl Drop for File {
     fn drop(&mut self) {
-        self.unlock(Level::None);
-    }
-}
-
-/// Waits in the leader's queue in place of each sleep of the host's busy handler, so that the host's timeout holds and writers
-/// get the lock in the order in which they came.
-fn patiently<T>(host: &dyn Host, mut attempt: impl FnMut(Wait) -> Result<T>) -> Result<T> {
-    let mut wait = Wait::default();
-    loop {
-        match attempt(wait) {
-            Err(error) if error.sqlite_code() == BUSY => {
-                wait = Wait {
-                    so_far: wait.so_far + wait.more,
-                    more: host.next_wait().ok_or(error)?,
-                }
-            }
-            result => return result,
-        }
+        // The host is closing the file, and takes no error any more.
+        let _ = self.unlock(Level::None);
     }
 }
 

@@ -3,10 +3,16 @@
 mod cache;
 mod database;
 mod file;
+mod host;
 mod keeper;
+mod locking;
 mod marker;
+mod pragmas;
+mod schema;
 mod settings;
 mod snapshot;
 
-pub(crate) use file::{File, Host, Level};
+pub(crate) use file::{File, Level};
+pub(crate) use host::{Host, Place, Running};
+pub(crate) use pragmas::{Answer, Pragmas};
 pub(crate) use settings::Settings;

@@ -24,7 +24,7 @@ const KEYS: [&str; 12] = [
     "tls_ca",
 ];
 /// Keys of a URI that SQLite reads itself. Drivers' own keys begin with an underscore.
-const SQLITE_KEYS: [&str; 5] = ["vfs", "mode", "cache", "psow", "modeof"];
+const SQLITE_KEYS: [&str; 7] = ["vfs", "mode", "cache", "psow", "modeof", "nolock", "immutable"];
 
 /// The node that one process of the host runs.
 #[derive(Clone, PartialEq, Eq)]

@@ -69,13 +69,22 @@ pub(crate) fn is_in_wal_mode(page: &Page) -> bool {
     page[JOURNAL_MODE] != [1, 1]
 }
 
-/// Changes bytes of a replicated page 1, from `offset` on, into those of a file with a rollback journal and this change counter.
-pub(crate) fn show_as_file(bytes: &mut [u8], offset: usize, counter: u32, size: u32) {
-    let (counter, size) = (counter.to_be_bytes(), size.to_be_bytes());
+/// Returns true if this page 1 is the whole database, and holds neither a schema nor a number of the program's.
+pub(crate) fn is_unused(page: &Page) -> bool {
+    let has_schema = page[HEADER_SIZE + 3..][..2] != [0, 0];
+    Field::Size.get(page) <= 1
+        && !has_schema
+        && (Field::UserVersion.get(page), Field::ApplicationId.get(page)) == (0, 0)
+}
+
+/// Changes bytes of a replicated page 1, from `offset` on, into those of a file with a rollback journal and these fields.
+pub(crate) fn show_as_file(bytes: &mut [u8], offset: usize, counter: u32, size: u32, schema_version: u32) {
+    let [counter, size, schema_version] = [counter, size, schema_version].map(u32::to_be_bytes);
     for (start, values) in [
         (JOURNAL_MODE.start, &[1, 1][..]),
         (Field::ChangeCounter as usize, &counter),
         (Field::Size as usize, &size),
+        (Field::SchemaVersion as usize, &schema_version),
         (Field::ValidFor as usize, &counter),
     ] {
         for (at, value) in (start..).zip(values) {

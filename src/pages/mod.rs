@@ -10,7 +10,9 @@ mod undo;
 pub(crate) use answers::{MOST_FETCHED, UNKNOWN, describe, fetch};
 pub(crate) use commit::{Commit, LARGEST_COMMIT};
 pub(crate) use empty::EmptyDatabase;
-pub(crate) use header::{Field, HEADER_SIZE, for_file, for_replication, is_in_wal_mode, show_as_file, to_commit};
+pub(crate) use header::{
+    Field, HEADER_SIZE, for_file, for_replication, is_in_wal_mode, is_unused, show_as_file, to_commit,
+};
 pub(crate) use history::{Histories, Version};
 pub(crate) use undo::{Current, Undo};
 

@@ -238,8 +238,6 @@ def test_wrong_uris_and_conflicting_settings_fail(path, db, node, tmp_path):
         with pytest.raises(sqlite3.OperationalError, match="unable to open"):
             wrong.execute("SELECT * FROM t")
         assert cause in one(wrong, "PRAGMA dqlitepy_error")
-    with pytest.raises(sqlite3.OperationalError, match="unable to open"):
-        connect(f"file:{path}?immutable=1", uri=True)
 
 
 def test_a_transaction_beyond_the_limit_changes_nothing(db):

@@ -245,6 +245,11 @@ pub(crate) fn statements(sql: &str) -> impl Iterator<Item = Statement<'_>> {
     }
 }
 
+/// Returns the keywords and bare names in `sql`.
+pub(crate) fn words(sql: &str) -> impl Iterator<Item = &str> {
+    Tokens::new(sql).filter_map(|token| (token.class == Class::Word).then_some(token.text))
+}
+
 struct Statements<'a> {
     sql: &'a str,
     tokens: Tokens<'a>,

@@ -2,16 +2,18 @@
 //! PRAGMA.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
-use std::{ptr, slice};
+use std::slice;
 
-use super::host::{Api, Connection, Methods, RawFile, code, text};
+use super::connection::Connection;
+use super::host::{Methods, RawFile, code, text};
 use super::journal::IN_MEMORY;
-use super::names;
+use super::names::Names;
 use crate::error::{Error, Kind, Result};
-use crate::extension::{File, Level, Settings};
+use crate::extension::{Answer, File, Host, Level, Pragmas, Settings};
 use crate::ffi::guard::caught;
 use crate::log;
 use crate::net::fork;
+use crate::pages::{HEADER_SIZE, PAGE_SIZE};
 
 #[repr(C)]
 pub(super) struct Database {
@@ -23,45 +25,48 @@ struct Inner {
     /// A database with wrong settings opens too, and fails at its first use. Only then can a program ask for the cause.
     file: Result<File>,
     connection: Connection,
-    /// The addresses of the names of its journal and its WAL.
-    names: [usize; 2],
+    names: Names,
     generation: u64,
     last_error: String,
-    /// The program has asked for WAL mode, or for no other. Readers and the writer do not block each other, as in that mode.
-    says_wal: bool,
+    pragmas: Pragmas,
+    /// A file control has arrived. SQLite sends some while it opens a file, but a stacked VFS may withhold them all.
+    gets_controls: bool,
 }
 
-static METHODS: Methods = Methods {
+const READ_ONLY: Methods = Methods {
     close,
     read,
     write,
     truncate,
+    sync,
     size,
     lock,
     unlock,
     control,
     ..IN_MEMORY
 };
+static READ_ONLY_METHODS: Methods = READ_ONLY;
+/// Version 2 lets the host try to enter WAL mode, which ends journal_mode=OFF. It finds no WAL, and keeps its journal.
+static METHODS: Methods = Methods {
+    version: 2,
+    ..READ_ONLY
+};
 
 impl Database {
-    pub(super) fn new(settings: Result<Settings>, is_read_only: bool, api: Api, names: [usize; 2]) -> Self {
-        names::add(names);
+    pub(super) fn new(settings: Result<Settings>, is_read_only: bool, connection: Connection, names: Names) -> Self {
         let file = settings.and_then(|settings| File::open(settings, is_read_only));
         let inner = Box::new(Inner {
             last_error: file.as_ref().err().map(ToString::to_string).unwrap_or_default(),
             file,
-            connection: Connection {
-                api,
-                handle: ptr::null(),
-                busy_handler: ptr::null(),
-            },
+            connection,
             names,
             generation: fork::generation(),
-            says_wal: true,
+            pragmas: Pragmas::default(),
+            gets_controls: false,
         });
         Self {
             base: RawFile {
-                methods: &raw const METHODS,
+                methods: if is_read_only { &READ_ONLY_METHODS } else { &METHODS },
             },
             inner: Box::into_raw(inner),
         }
@@ -111,24 +116,34 @@ impl Inner {
         code
     }
 
-    /// Returns the result of a PRAGMA that the host must not handle itself.
-    fn pragma(&mut self, name: &CStr, value: Option<&CStr>) -> Option<&str> {
-        let is = |text: &CStr, wanted: &str| text.to_bytes().eq_ignore_ascii_case(wanted.as_bytes());
-        if is(name, "dqlitepy_error") {
-            return Some(&self.last_error);
+    fn commit(&mut self) -> c_int {
+        self.call(code::IOERR_WRITE, |file, host| file.sync(host).map(|()| code::OK))
+    }
+
+    /// Checks that a VFS which is stacked above ours lets this file write safely.
+    fn check_stack(&self) -> Result<()> {
+        if !self.gets_controls {
+            return Err(Error::invalid(
+                "a VFS above dqlitepy withholds xFileControl, so a commit could go unnoticed: make it pass those calls on",
+            ));
         }
-        if is(name, "dqlitepy_database") {
-            return Some(self.file.as_ref().map_or("", File::name));
+        if self.names.is_ambiguous() {
+            return Err(Error::invalid(format!(
+                "under another VFS its journal would be taken for that of the plain database {}: give the URI another path",
+                self.names.path().display()
+            )));
         }
-        // That mode never unlocks, so the connection would not see what others write.
-        if is(name, "locking_mode") && value.is_some_and(|value| is(value, "exclusive")) {
-            return Some("normal");
+        Ok(())
+    }
+
+    fn pragma(&mut self, name: &str, value: Option<&str>) -> Answer<'_> {
+        if name.eq_ignore_ascii_case("dqlitepy_error") {
+            return Answer::Text(&self.last_error);
         }
-        if is(name, "journal_mode") {
-            self.says_wal = value.map_or(self.says_wal, |value| is(value, "wal"));
-            return self.says_wal.then_some("wal");
+        if name.eq_ignore_ascii_case("dqlitepy_database") {
+            return Answer::Text(self.file.as_ref().map_or("", File::name));
         }
-        None
+        self.pragmas.answer(name, value, self.connection.place())
     }
 }
 
@@ -141,7 +156,6 @@ unsafe extern "C" fn close(file: *mut RawFile) -> c_int {
         return code::OK;
     }
     let _ = caught(|| {
-        names::remove(inner.names);
         drop(inner);
         Ok(())
     });
@@ -152,14 +166,15 @@ unsafe extern "C" fn read(file: *mut RawFile, into: *mut u8, length: c_int, posi
     // SAFETY: SQLite passes its file, and room for `length` bytes.
     let (inner, into) = unsafe { (inner(file), slice::from_raw_parts_mut(into, length as usize)) };
     let code = match inner.file {
-        Ok(_) => inner.call(code::IOERR_READ, |file, _| {
+        // SQLite reads the header while it opens the file.
+        Err(_) if into.len() <= HEADER_SIZE => code::IOERR_SHORT_READ,
+        _ => inner.call(code::IOERR_READ, |file, _| {
             Ok(if file.read(position as u64, into)? {
                 code::OK
             } else {
                 code::IOERR_SHORT_READ
             })
         }),
-        Err(_) => code::IOERR_SHORT_READ,
     };
     if code != code::OK {
         into.fill(0);
@@ -183,9 +198,15 @@ unsafe extern "C" fn truncate(file: *mut RawFile, size: i64) -> c_int {
     })
 }
 
+unsafe extern "C" fn sync(file: *mut RawFile, _: c_int) -> c_int {
+    // SAFETY: SQLite passes its file.
+    unsafe { inner(file) }.commit()
+}
+
 unsafe extern "C" fn size(file: *mut RawFile, size: *mut i64) -> c_int {
+    // Without locks, SQLite would take a file of no bytes for an empty database instead of failing to read it.
     // SAFETY: SQLite passes its file, and a place for the size.
-    unsafe { *size = inner(file).file.as_ref().map_or(0, File::size) as i64 };
+    unsafe { *size = inner(file).file.as_ref().map_or(PAGE_SIZE as u64, File::size) as i64 };
     code::OK
 }
 
@@ -193,51 +214,82 @@ fn level(sqlites: c_int) -> Level {
     match sqlites {
         0 => Level::None,
         1 => Level::Read,
-        _ => Level::Write,
+        2 => Level::Write,
+        _ => Level::Exclusive,
     }
 }
 
 unsafe extern "C" fn lock(file: *mut RawFile, wanted: c_int) -> c_int {
+    let wanted = level(wanted);
+    let connection = {
+        // SAFETY: SQLite passes its file. The borrow ends before `is_exclusive` may call another method.
+        let inner = unsafe { inner(file) };
+        inner.connection.find_place(file, inner.names.path());
+        inner.connection
+    };
+    let is_exclusive = wanted == Level::Read && connection.is_exclusive();
     // SAFETY: SQLite passes its file.
-    unsafe { inner(file) }.call(code::IOERR_LOCK, |file, host| {
-        file.lock(level(wanted), host).map(|()| code::OK)
+    let inner = unsafe { inner(file) };
+    let allowed = match wanted {
+        // SQLite would never unlock the file, and so never ask for a newer state.
+        _ if is_exclusive => Err(Error::invalid(
+            "locking_mode=EXCLUSIVE would hide the commits of other connections: name the plain database that needs it, as in \
+             PRAGMA main.locking_mode=EXCLUSIVE, after PRAGMA locking_mode=NORMAL",
+        )),
+        Level::Write => caught(|| inner.check_stack()),
+        _ => Ok(()),
+    };
+    inner.call(code::IOERR_LOCK, |file, host| {
+        allowed.and_then(|()| file.lock(wanted, host)).map(|()| code::OK)
     })
 }
 
 unsafe extern "C" fn unlock(file: *mut RawFile, wanted: c_int) -> c_int {
     // SAFETY: SQLite passes its file.
     let inner = unsafe { inner(file) };
-    if inner.file.is_ok() && inner.generation == fork::generation() {
-        inner.call(code::IOERR_LOCK, |file, _| {
-            file.unlock(level(wanted));
-            Ok(code::OK)
-        });
+    if inner.file.is_err() || inner.generation != fork::generation() {
+        return code::OK;
     }
-    code::OK
+    inner.call(code::IOERR_UNLOCK, |file, _| {
+        file.unlock(level(wanted)).map(|()| code::OK)
+    })
 }
 
 unsafe extern "C" fn control(file: *mut RawFile, operation: c_int, argument: *mut c_void) -> c_int {
     const VFSNAME: c_int = 12;
     const PRAGMA: c_int = 14;
     const BUSYHANDLER: c_int = 15;
+    const MMAP_SIZE: c_int = 18;
     const SYNC: c_int = 21;
+    const COMMIT_PHASETWO: c_int = 22;
     const PDB: c_int = 30;
     // SAFETY: SQLite passes its file.
     let inner = unsafe { inner(file) };
+    inner.gets_controls = true;
     let (api, words) = (inner.connection.api, argument.cast::<*mut c_char>());
     match operation {
         PDB => inner.connection.handle = argument.cast_const().cast(),
         BUSYHANDLER => inner.connection.busy_handler = argument.cast_const().cast(),
-        // SQLite skips xSync with synchronous=OFF, and ignores the errors of all later calls.
-        SYNC => return inner.call(code::IOERR_WRITE, |file, host| file.sync(host).map(|()| code::OK)),
+        // The first signal of a commit that arrives stores it. SQLite sends SYNC, then xSync unless synchronous is OFF, and then
+        // COMMIT_PHASETWO, whose error it ignores in a commit to several files.
+        SYNC | COMMIT_PHASETWO => return inner.commit(),
         // SAFETY: the argument is a place for a text.
         VFSNAME => unsafe { *words = api.copy("dqlitepy") },
-        // SAFETY: the argument is three texts: a place for the result, the name, and the value or NULL.
+        // SAFETY: the argument is a place for the number of bytes that may be mapped.
+        MMAP_SIZE => unsafe { *argument.cast::<i64>() = 0 },
+        // SAFETY: the argument is three texts: a place for the result, the name, and the value or NULL. The value is a copy that
+        // SQLite has made for this PRAGMA, and it is not empty if the answer is `PassZero`.
         PRAGMA => unsafe {
-            let Some(result) = text(*words.add(1)).and_then(|name| inner.pragma(name, text(*words.add(2)))) else {
-                return code::NOTFOUND;
-            };
-            *words = api.copy(result);
+            inner.connection.find_place(file, inner.names.path());
+            let [name, value] = [1, 2].map(|at| text(*words.add(at)).map(CStr::to_string_lossy));
+            match inner.pragma(&name.unwrap_or_default(), value.as_deref()) {
+                Answer::Pass => return code::NOTFOUND,
+                Answer::PassZero => {
+                    (*words.add(2)).copy_from(c"0".as_ptr(), 2);
+                    return code::NOTFOUND;
+                }
+                Answer::Text(result) => *words = api.copy(result),
+            }
         },
         _ => return code::NOTFOUND,
     }

@@ -1,13 +1,7 @@
 //! Declares the C interface of the host's SQLite. A process may hold several SQLites, and the engine's is another one, so every
 //! call goes through the table of functions that the host has passed to the entry point.
 
-use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
-use std::ptr;
-use std::time::Duration;
-
-use crate::extension;
-use crate::log;
 
 /// Result codes.
 pub(super) mod code {
@@ -20,12 +14,15 @@ pub(super) mod code {
     pub(in super::super) const FULL: c_int = 13;
     pub(in super::super) const CANTOPEN: c_int = 14;
     pub(in super::super) const WARNING: c_int = 28;
+    pub(in super::super) const ROW: c_int = 100;
     pub(in super::super) const IOERR_READ: c_int = 10 | 1 << 8;
     pub(in super::super) const IOERR_SHORT_READ: c_int = 10 | 2 << 8;
     pub(in super::super) const IOERR_WRITE: c_int = 10 | 3 << 8;
     pub(in super::super) const IOERR_FSYNC: c_int = 10 | 4 << 8;
+    pub(in super::super) const IOERR_UNLOCK: c_int = 10 | 8 << 8;
     pub(in super::super) const IOERR_NOMEM: c_int = 10 | 12 << 8;
     pub(in super::super) const IOERR_LOCK: c_int = 10 | 15 << 8;
+    pub(in super::super) const IOERR_SHMMAP: c_int = 10 | 21 << 8;
 }
 
 /// `sqlite3_file`.
@@ -34,7 +31,7 @@ pub(super) struct RawFile {
     pub(super) methods: *const Methods,
 }
 
-/// `sqlite3_io_methods` in version 1, which has no shared memory and so no WAL.
+/// `sqlite3_io_methods` in version 3. A stacked VFS may call any of its functions, whatever `version` says.
 #[repr(C)]
 pub(super) struct Methods {
     pub(super) version: c_int,
@@ -50,11 +47,16 @@ pub(super) struct Methods {
     pub(super) control: unsafe extern "C" fn(*mut RawFile, c_int, *mut c_void) -> c_int,
     pub(super) sector_size: unsafe extern "C" fn(*mut RawFile) -> c_int,
     pub(super) characteristics: unsafe extern "C" fn(*mut RawFile) -> c_int,
+    pub(super) map_shared: unsafe extern "C" fn(*mut RawFile, c_int, c_int, c_int, *mut *mut c_void) -> c_int,
+    pub(super) lock_shared: unsafe extern "C" fn(*mut RawFile, c_int, c_int, c_int) -> c_int,
+    pub(super) barrier: unsafe extern "C" fn(*mut RawFile),
+    pub(super) unmap_shared: unsafe extern "C" fn(*mut RawFile, c_int) -> c_int,
+    pub(super) fetch: unsafe extern "C" fn(*mut RawFile, i64, c_int, *mut *mut c_void) -> c_int,
+    pub(super) unfetch: unsafe extern "C" fn(*mut RawFile, i64, *mut c_void) -> c_int,
 }
 
 /// `sqlite3_vfs` in version 2.
 #[repr(C)]
-#[derive(Clone, Copy)]
 pub(super) struct RawVfs {
     pub(super) version: c_int,
     pub(super) file_size: c_int,
@@ -66,11 +68,15 @@ pub(super) struct RawVfs {
     pub(super) delete: unsafe extern "C" fn(*mut Self, *const c_char, c_int) -> c_int,
     pub(super) access: unsafe extern "C" fn(*mut Self, *const c_char, c_int, *mut c_int) -> c_int,
     pub(super) full_path: unsafe extern "C" fn(*mut Self, *const c_char, c_int, *mut c_char) -> c_int,
-    /// Loading libraries, and randomness.
-    pub(super) unchanged: [*const c_void; 5],
+    pub(super) open_library: Option<unsafe extern "C" fn(*mut Self, *const c_char) -> *mut c_void>,
+    pub(super) library_error: Option<unsafe extern "C" fn(*mut Self, c_int, *mut c_char)>,
+    pub(super) find_symbol: Option<unsafe extern "C" fn(*mut Self, *mut c_void, *const c_char) -> *mut c_void>,
+    pub(super) close_library: Option<unsafe extern "C" fn(*mut Self, *mut c_void)>,
+    pub(super) randomness: Option<unsafe extern "C" fn(*mut Self, c_int, *mut c_char) -> c_int>,
     pub(super) sleep: unsafe extern "C" fn(*mut Self, c_int) -> c_int,
-    /// The two clocks and the last error.
-    pub(super) also_unchanged: [*const c_void; 3],
+    pub(super) time_in_days: Option<unsafe extern "C" fn(*mut Self, *mut f64) -> c_int>,
+    pub(super) last_error: Option<unsafe extern "C" fn(*mut Self, c_int, *mut c_char) -> c_int>,
+    pub(super) time_in_ms: Option<unsafe extern "C" fn(*mut Self, *mut i64) -> c_int>,
 }
 
 /// `sqlite3_api_routines` of SQLite 3.37 or later. It only ever grows at its end.
@@ -104,17 +110,28 @@ impl Api {
     }
 
     functions! {
+        36 column_text(statement: *mut c_void, column: c_int) -> *const c_char;
+        57 finalize(statement: *mut c_void) -> c_int;
         60 get_autocommit(connection: *mut c_void) -> c_int;
         67 libversion_number() -> c_int;
+        94 step(statement: *mut c_void) -> c_int;
+        116 prepare_v2(
+            connection: *mut c_void, sql: *const c_char, size: c_int, statement: *mut *mut c_void, rest: *mut *const c_char
+        ) -> c_int;
+        127 file_control(connection: *mut c_void, schema: *const c_char, operation: c_int, argument: *mut c_void) -> c_int;
         141 vfs_find(name: *const c_char) -> *mut RawVfs;
         142 vfs_register(vfs: *mut RawVfs, is_default: c_int) -> c_int;
         152 next_stmt(connection: *mut c_void, statement: *mut c_void) -> *mut c_void;
+        153 sql(statement: *mut c_void) -> *const c_char;
+        180 db_filename(connection: *mut c_void, schema: *const c_char) -> *const c_char;
         184 stmt_busy(statement: *mut c_void) -> c_int;
         185 stmt_readonly(statement: *mut c_void) -> c_int;
+        187 uri_boolean(name: *const c_char, key: *const c_char, default: c_int) -> c_int;
         189 uri_parameter(name: *const c_char, key: *const c_char) -> *const c_char;
         245 uri_key(name: *const c_char, position: c_int) -> *const c_char;
         247 filename_journal(name: *const c_char) -> *const c_char;
         248 filename_wal(name: *const c_char) -> *const c_char;
+        264 db_name(connection: *mut c_void, position: c_int) -> *const c_char;
     }
 
     /// Copies a text into memory that the host frees.
@@ -141,73 +158,4 @@ fn c_text(text: &str) -> CString {
 pub(super) unsafe fn text<'a>(text: *const c_char) -> Option<&'a CStr> {
     // SAFETY: the caller's promise.
     (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) })
-}
-
-thread_local! {
-    /// While the busy handler is asked, its sleeps are added up here and not slept.
-    static OWED_SLEEP: Cell<Option<Duration>> = const { Cell::new(None) };
-}
-
-/// Returns false if the thread has to sleep now.
-pub(super) fn defer_sleep(time: Duration) -> bool {
-    let owed = OWED_SLEEP.get().map(|owed| owed + time);
-    OWED_SLEEP.set(owed);
-    owed.is_some()
-}
-
-/// The argument of SQLITE_FCNTL_BUSYHANDLER.
-#[repr(C)]
-pub(super) struct BusyHandler {
-    call: Option<unsafe extern "C" fn(*mut c_void) -> c_int>,
-    argument: *mut c_void,
-}
-
-/// What the host has told a file about its connection. The pointers are NULL or valid while the file is open, and the host holds the
-/// connection's mutex during each call of the file.
-pub(super) struct Connection {
-    pub(super) api: Api,
-    pub(super) handle: *const *mut c_void,
-    pub(super) busy_handler: *const BusyHandler,
-}
-
-impl Connection {
-    fn handle(&self) -> Option<*mut c_void> {
-        // SAFETY: see the type.
-        unsafe { self.handle.as_ref() }
-            .copied()
-            .filter(|handle| !handle.is_null())
-    }
-}
-
-impl extension::Host for Connection {
-    fn runs_writer(&self) -> bool {
-        let Some(handle) = self.handle() else { return false };
-        // SAFETY: the connection is open, and its statements stay while its mutex is held.
-        unsafe {
-            let next = |statement| Some(self.api.next_stmt(handle, statement)).filter(|next| !next.is_null());
-            std::iter::successors(next(ptr::null_mut()), |statement| next(*statement))
-                .any(|statement| self.api.stmt_busy(statement) != 0 && self.api.stmt_readonly(statement) == 0)
-        }
-    }
-
-    fn is_in_transaction(&self) -> bool {
-        // SAFETY: the connection is open.
-        self.handle()
-            .is_some_and(|handle| unsafe { self.api.get_autocommit(handle) } == 0)
-    }
-
-    fn next_wait(&self) -> Option<Duration> {
-        // SAFETY: see the type.
-        let handler = unsafe { self.busy_handler.as_ref() }?;
-        let call = handler.call?;
-        let outer = OWED_SLEEP.replace(Some(Duration::ZERO));
-        // SAFETY: SQLite has offered this function with this argument for this purpose.
-        let goes_on = unsafe { call(handler.argument) } != 0;
-        OWED_SLEEP.replace(outer).filter(|_| goes_on)
-    }
-
-    fn warn(&self, message: &str) {
-        self.api.log(code::WARNING, message);
-        log::warn(format_args!("{message}"));
-    }
 }

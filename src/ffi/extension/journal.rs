@@ -1,9 +1,12 @@
 //! Keeps the rollback journal of a replicated database in memory, because a crash loses the uncommitted pages too.
 
 use std::ffi::{c_int, c_void};
-use std::slice;
+use std::{ptr, slice};
 
 use super::host::{Methods, RawFile, code};
+
+/// The last bytes of a record that names a super-journal, which ties the commits of several files together.
+const MAGIC: &[u8] = b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7";
 
 #[repr(C)]
 pub(super) struct Journal {
@@ -36,6 +39,12 @@ pub(super) const IN_MEMORY: Methods = Methods {
     control,
     sector_size,
     characteristics,
+    map_shared,
+    lock_shared,
+    barrier,
+    unmap_shared: accept,
+    fetch,
+    unfetch,
 };
 static METHODS: Methods = IN_MEMORY;
 
@@ -75,7 +84,9 @@ unsafe extern "C" fn write(file: *mut RawFile, from: *const u8, length: c_int, p
         return code::IOERR_NOMEM;
     }
     bytes.resize(bytes.len().max(end), 0);
-    bytes[start..end].copy_from_slice(from);
+    // SQLite skips the rollback if the super-journal is gone, and another file's rollback deletes it because this journal is not on
+    // the disk. So the record must not be recognized.
+    bytes[start..end].copy_from_slice(if from == MAGIC { &[0; 8] } else { from });
     code::OK
 }
 
@@ -95,9 +106,11 @@ extern "C" fn accept(_: *mut RawFile, _: c_int) -> c_int {
     code::OK
 }
 
+/// Claims that a writer is at work. Otherwise SQLite would take any journal on the disk, such as one that a stacked VFS has left, for
+/// that of a crashed writer, and replay it over later commits.
 unsafe extern "C" fn check_reserved(_: *mut RawFile, is_reserved: *mut c_int) -> c_int {
     // SAFETY: SQLite passes a place for the answer.
-    unsafe { *is_reserved = 0 };
+    unsafe { *is_reserved = 1 };
     code::OK
 }
 
@@ -112,4 +125,25 @@ extern "C" fn sector_size(_: *mut RawFile) -> c_int {
 /// SAFE_APPEND, SEQUENTIAL and POWERSAFE_OVERWRITE, which spare SQLite its precautions against a loss of power.
 extern "C" fn characteristics(_: *mut RawFile) -> c_int {
     0x200 | 0x400 | 0x1000
+}
+
+extern "C" fn map_shared(_: *mut RawFile, _: c_int, _: c_int, _: c_int, _: *mut *mut c_void) -> c_int {
+    code::IOERR_SHMMAP
+}
+
+extern "C" fn lock_shared(_: *mut RawFile, _: c_int, _: c_int, _: c_int) -> c_int {
+    code::IOERR_SHMMAP
+}
+
+extern "C" fn barrier(_: *mut RawFile) {}
+
+/// Maps nothing, so SQLite reads the page instead.
+unsafe extern "C" fn fetch(_: *mut RawFile, _: i64, _: c_int, mapped: *mut *mut c_void) -> c_int {
+    // SAFETY: SQLite passes a place for the answer.
+    unsafe { *mapped = ptr::null_mut() };
+    code::OK
+}
+
+extern "C" fn unfetch(_: *mut RawFile, _: i64, _: *mut c_void) -> c_int {
+    code::OK
 }

@@ -1,13 +1,13 @@
 //! Exports the entry point of the SQLite extension, and registers its VFS. Files that are not replicated go to the host's
 //! former default VFS.
 
+mod connection;
 mod database;
 mod host;
 mod journal;
 mod names;
 
-use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
-use std::os::unix::ffi::OsStrExt;
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::path::Path;
 use std::ptr;
 use std::time::Duration;
@@ -15,9 +15,11 @@ use std::time::Duration;
 use crate::error::{Error, Result};
 use crate::extension::Settings;
 use crate::ffi::guard::{caught, guard_value};
+use connection::Connection;
 use database::Database;
 use host::{Api, RawFile, RawVfs, code, text};
 use journal::Journal;
+use names::Names;
 
 const NAME: &CStr = c"dqlitepy";
 const OLDEST_HOST: c_int = 3_037_000;
@@ -26,6 +28,7 @@ const OLDEST_HOST: c_int = 3_037_000;
 const READONLY: c_int = 0x1;
 const MAIN_DB: c_int = 0x100;
 const MAIN_JOURNAL: c_int = 0x800;
+const SHARED_CACHE: c_int = 0x2_0000;
 const WAL: c_int = 0x8_0000;
 
 /// The VFS of one host. It is never freed.
@@ -40,7 +43,8 @@ struct Vfs {
 /// docs/using/extension.md.
 ///
 /// It registers the VFS "dqlitepy" as the default. Connections that are opened later use a replicated database if their file is a
-/// marker or their URI has vfs=dqlitepy, address or cluster; all other files work as before. Further calls do nothing.
+/// marker or their URI has vfs=dqlitepy, address or cluster; all other files work as before. Further calls do nothing, except
+/// that they make it the default again after sqlite3_shutdown.
 ///
 /// @param connection the sqlite3 connection that loads the extension; it may be closed afterwards
 /// @param message_out NULL, or receives the reason for a failure, which the caller frees with sqlite3_free
@@ -89,6 +93,14 @@ unsafe fn register(api: Api) -> Result<()> {
         return Err(Error::invalid("dqlitepy needs SQLite 3.37 or later"));
     }
     if !ours.is_null() {
+        // sqlite3_shutdown keeps the list of VFSes, and the next start makes "unix" the default again. Any other default has been
+        // chosen by the program, and may be stacked above ours.
+        // SAFETY: as above; the list is not empty, so there is a default.
+        unsafe {
+            if text((*former).name) == Some(c"unix") {
+                api.vfs_register(ours, 1);
+            }
+        }
         return Ok(());
     }
     // SAFETY: as above; version 2 has all fields of `RawVfs`.
@@ -98,20 +110,28 @@ unsafe fn register(api: Api) -> Result<()> {
         ));
     }
     // SAFETY: as above.
-    let base = unsafe { *former };
+    let theirs = unsafe { &*former };
     let own_size = size_of::<Journal>().max(size_of::<Database>()) as c_int;
-    // The functions that are kept find their own `data` in the copy.
     let base = RawVfs {
         version: 2,
-        file_size: base.file_size.max(own_size),
+        file_size: theirs.file_size.max(own_size),
+        longest_path: theirs.longest_path,
         next: ptr::null_mut(),
         name: NAME.as_ptr(),
+        data: ptr::null_mut(),
         open,
         delete,
         access,
         full_path,
+        open_library: theirs.open_library.and(Some(open_library)),
+        library_error: theirs.library_error.and(Some(library_error)),
+        find_symbol: theirs.find_symbol.and(Some(find_symbol)),
+        close_library: theirs.close_library.and(Some(close_library)),
+        randomness: theirs.randomness.and(Some(randomness)),
         sleep,
-        ..base
+        time_in_days: theirs.time_in_days.and(Some(time_in_days)),
+        last_error: theirs.last_error.and(Some(last_error)),
+        time_in_ms: theirs.time_in_ms.and(Some(time_in_ms)),
     };
     // SAFETY: the VFS is whole and is never freed, and the library is never unloaded (-z nodelete).
     match unsafe { api.vfs_register(Box::into_raw(Box::new(Vfs { base, former, api })).cast(), 1) } {
@@ -124,10 +144,9 @@ unsafe fn register(api: Api) -> Result<()> {
 ///
 /// # Safety
 /// `name` is the name of a main database that SQLite has passed to xOpen.
-unsafe fn settings_of(api: Api, name: *const c_char) -> Option<Result<Settings>> {
+unsafe fn settings_of(api: Api, name: *const c_char, path: &Path) -> Option<Result<Settings>> {
     // SAFETY: the caller's promise; the keys and values of such a name are strings.
     unsafe {
-        let path = Path::new(OsStr::from_bytes(text(name)?.to_bytes()));
         let value = |key: &CStr| text(api.uri_parameter(name, key.as_ptr()));
         // A URI that forgets the VFS must not silently open a local file.
         if value(c"vfs") != Some(NAME) && value(c"address").or(value(c"cluster")).is_none() {
@@ -145,6 +164,21 @@ unsafe fn settings_of(api: Api, name: *const c_char) -> Option<Result<Settings>>
         });
         Some(Settings::of_uri(path, &pairs.collect::<Vec<_>>()))
     }
+}
+
+/// Refuses the options of a URI with which SQLite takes no locks.
+///
+/// # Safety
+/// As for `settings_of`.
+unsafe fn check_locks(api: Api, name: *const c_char) -> Result<()> {
+    // SAFETY: the caller's promise.
+    let is_set = |key: &&CStr| unsafe { api.uri_boolean(name, key.as_ptr(), 0) } != 0;
+    [c"nolock", c"immutable"].into_iter().find(is_set).map_or(Ok(()), |key| {
+        Err(Error::invalid(format!(
+            "{}=1 turns SQLite's locks off, and a replicated database needs them to see commits: remove it, or use mode=ro",
+            key.to_string_lossy()
+        )))
+    })
 }
 
 /// # Safety
@@ -171,17 +205,14 @@ unsafe extern "C" fn open(
                     return Err(Error::invalid("a replicated database has no WAL file"));
                 }
                 file.cast::<Journal>().write(Journal::new());
-            } else if let Some(settings) = (flags & MAIN_DB != 0).then(|| settings_of(api, name)).flatten() {
-                // Without locks the database would look empty, and never fail.
-                let bypasses = |key: &CStr| !api.uri_parameter(name, key.as_ptr()).is_null();
-                if bypasses(c"nolock") || bypasses(c"immutable") {
-                    return Err(Error::invalid(
-                        "nolock and immutable do not work with a replicated database",
-                    ));
-                }
-                let names = [api.filename_journal(name).addr(), api.filename_wal(name).addr()];
+            } else if let Some(path) = text(name).filter(|_| flags & MAIN_DB != 0).map(names::path_of)
+                && let Some(settings) = settings_of(api, name, path)
+            {
+                let settings = check_locks(api, name).and(settings);
+                let connection = Connection::new(api, flags & SHARED_CACHE != 0);
+                let names = Names::new(path, api.filename_journal(name), api.filename_wal(name));
                 file.cast::<Database>()
-                    .write(Database::new(settings, flags & READONLY != 0, api, names));
+                    .write(Database::new(settings, flags & READONLY != 0, connection, names));
             }
             Ok(!(*file).methods.is_null())
         });
@@ -202,11 +233,14 @@ unsafe extern "C" fn open(
 }
 
 unsafe extern "C" fn delete(vfs: *mut RawVfs, name: *const c_char, syncs: c_int) -> c_int {
-    if names::is_ours(name) {
-        return code::OK;
+    // SAFETY: SQLite passes a name, and its arguments are passed on unchanged.
+    unsafe {
+        if names::is_ours(name) {
+            code::OK
+        } else {
+            ((*former(vfs)).delete)(former(vfs), name, syncs)
+        }
     }
-    // SAFETY: SQLite's arguments are passed on unchanged.
-    unsafe { ((*former(vfs)).delete)(former(vfs), name, syncs) }
 }
 
 unsafe extern "C" fn access(vfs: *mut RawVfs, name: *const c_char, flags: c_int, result: *mut c_int) -> c_int {
@@ -227,9 +261,31 @@ unsafe extern "C" fn full_path(vfs: *mut RawVfs, name: *const c_char, room: c_in
 }
 
 unsafe extern "C" fn sleep(vfs: *mut RawVfs, microseconds: c_int) -> c_int {
-    if host::defer_sleep(Duration::from_micros(microseconds.unsigned_abs().into())) {
+    if connection::defer_sleep(Duration::from_micros(microseconds.unsigned_abs().into())) {
         return microseconds;
     }
     // SAFETY: SQLite's arguments are passed on unchanged.
     unsafe { ((*former(vfs)).sleep)(former(vfs), microseconds) }
+}
+
+/// Defines functions that call those of the former VFS with that VFS as their argument, because it may keep its data behind its
+/// `sqlite3_vfs`.
+macro_rules! pass_on {
+    ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
+        unsafe extern "C" fn $name(vfs: *mut RawVfs, $($argument: $type),*) -> $result {
+            // SAFETY: SQLite's arguments are passed on unchanged.
+            unsafe { (*former(vfs)).$name.map(|call| call(former(vfs), $($argument),*)).unwrap_or_default() }
+        }
+    )*};
+}
+
+pass_on! {
+    open_library(path: *const c_char) -> *mut c_void;
+    library_error(room: c_int, message: *mut c_char) -> ();
+    find_symbol(library: *mut c_void, name: *const c_char) -> *mut c_void;
+    close_library(library: *mut c_void) -> ();
+    randomness(size: c_int, bytes: *mut c_char) -> c_int;
+    time_in_days(time: *mut f64) -> c_int;
+    last_error(room: c_int, message: *mut c_char) -> c_int;
+    time_in_ms(time: *mut i64) -> c_int;
 }

@@ -1,27 +1,94 @@
 //! Recognizes the names of the journals and WALs of open replicated databases, which must not reach the file system.
 //!
-//! SQLite passes the same pointer for such a name each time, so its address identifies it.
+//! SQLite passes the same pointer for such a name each time, so its address identifies it. A VFS that is stacked above ours may
+//! pass a copy. Then the text decides, unless a plain database has the same path, which is possible with a URI.
 
-use std::collections::BTreeSet;
-use std::ffi::c_char;
+use std::collections::BTreeMap;
+use std::ffi::{CStr, OsStr, c_char};
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
+use super::host::text;
 use crate::net::fork::PerProcess;
 
-static ADDRESSES: PerProcess<Mutex<BTreeSet<usize>>> = PerProcess::new();
-
-pub(super) fn add(names: [usize; 2]) {
-    ADDRESSES.get().lock().extend(names);
+#[derive(Default)]
+struct Registry {
+    /// The addresses of the names, and whether each has been passed to the VFS.
+    addresses: BTreeMap<usize, bool>,
+    /// The number of open replicated databases at each path.
+    paths: BTreeMap<PathBuf, usize>,
 }
 
-pub(super) fn remove(names: [usize; 2]) {
-    let mut addresses = ADDRESSES.get().lock();
-    for name in names {
-        addresses.remove(&name);
+static REGISTRY: PerProcess<Mutex<Registry>> = PerProcess::new();
+
+/// The names of one open database. They are recognized until this is dropped.
+pub(super) struct Names {
+    path: PathBuf,
+    journal: usize,
+    wal: usize,
+}
+
+impl Names {
+    pub(super) fn new(path: &Path, journal: *const c_char, wal: *const c_char) -> Self {
+        let (journal, wal) = (journal.addr(), wal.addr());
+        let mut registry = REGISTRY.get().lock();
+        registry.addresses.extend([(journal, false), (wal, false)]);
+        *registry.paths.entry(path.to_owned()).or_default() += 1;
+        Self {
+            path: path.to_owned(),
+            journal,
+            wal,
+        }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns true if the journal would be taken for that of a plain database. Call it after the first read lock, at which SQLite
+    /// looks for the journal.
+    pub(super) fn is_ambiguous(&self) -> bool {
+        let is_passed_by_address = REGISTRY.get().lock().addresses.get(&self.journal) == Some(&true);
+        !is_passed_by_address && is_plain_database(&self.path)
     }
 }
 
-pub(super) fn is_ours(name: *const c_char) -> bool {
-    ADDRESSES.get().lock().contains(&name.addr())
+impl Drop for Names {
+    fn drop(&mut self) {
+        let mut registry = REGISTRY.get().lock();
+        registry.addresses.remove(&self.journal);
+        registry.addresses.remove(&self.wal);
+        if let Some(count) = registry.paths.remove(&self.path).filter(|count| *count > 1) {
+            registry.paths.insert(std::mem::take(&mut self.path), count - 1);
+        }
+    }
+}
+
+/// A marker's size is no multiple of 512.
+fn is_plain_database(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|found| found.is_file() && found.len().is_multiple_of(512))
+}
+
+pub(super) fn path_of(name: &CStr) -> &Path {
+    Path::new(OsStr::from_bytes(name.to_bytes()))
+}
+
+/// # Safety
+/// `name` is NULL or NUL-terminated.
+pub(super) unsafe fn is_ours(name: *const c_char) -> bool {
+    let mut registry = REGISTRY.get().lock();
+    if let Some(was_passed) = registry.addresses.get_mut(&name.addr()) {
+        *was_passed = true;
+        return true;
+    }
+    // SAFETY: the caller's promise.
+    let name = unsafe { text(name) }.unwrap_or_default().to_bytes();
+    let database = name.strip_suffix(b"-journal").or_else(|| name.strip_suffix(b"-wal"));
+    let database = database.map(|database| Path::new(OsStr::from_bytes(database)));
+    let replicated = database.filter(|database| registry.paths.contains_key(*database));
+    drop(registry);
+    replicated.is_some_and(|database| !is_plain_database(database))
 }

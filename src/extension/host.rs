@@ -1,0 +1,77 @@
+//! Describes what a replicated file needs to know about the host's connection, and what the running statement intends.
+
+use std::time::Duration;
+
+use crate::db::words;
+use crate::engine::checksum::checksum;
+
+/// The host's connection.
+pub(crate) trait Host {
+    /// Returns a running statement, preferably one that can write.
+    fn running(&self) -> Option<Running<'_>>;
+    fn is_in_transaction(&self) -> bool;
+    /// Returns false if the connection has, or may have, a temporary or an attached database.
+    fn has_one_database(&self) -> bool;
+    fn place(&self) -> Place;
+    /// Asks the busy handler. Returns the time that it would have slept, or None if it gives up.
+    fn next_wait(&self) -> Option<Duration>;
+    fn warn(&self, message: &str);
+}
+
+/// How a connection reaches a file. SQLite reports a PRAGMA without a schema name only to the main database's topmost VFS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    Main,
+    /// The main database, through a VFS that is stacked above ours.
+    Stacked,
+    Attached,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Running<'a> {
+    pub(crate) sql: &'a [u8],
+    pub(crate) can_write: bool,
+}
+
+impl Running<'_> {
+    /// Returns a number by which a retry of the statement is recognized.
+    pub(super) fn fingerprint(self) -> u32 {
+        checksum(self.sql, 0)
+    }
+}
+
+/// What the running statement will do with the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Intent {
+    Read,
+    /// The statement is certain to ask for the write lock.
+    Write,
+    /// The statement may write, or only read: it may write to another database, or find that there is nothing to do.
+    Unknown,
+    /// VACUUM writes to its database, but VACUUM INTO only reads it.
+    Vacuum,
+    /// SQLite takes the write lock to change the journal mode, but no replicated page changes.
+    JournalMode,
+}
+
+impl Intent {
+    pub(super) fn of(running: Option<Running<'_>>, host: &dyn Host) -> Self {
+        let Some(writer) = running.filter(|running| running.can_write) else {
+            return Self::Read;
+        };
+        let mut words = words(str::from_utf8(writer.sql).unwrap_or_default());
+        let verb = words.next().unwrap_or_default();
+        let is = |wanted: &str| verb.eq_ignore_ascii_case(wanted);
+        let changes_rows = ["INSERT", "UPDATE", "DELETE", "REPLACE", "WITH"].into_iter().any(is);
+        // A BEGIN that can write is IMMEDIATE or EXCLUSIVE, and locks every database of the connection.
+        if is("BEGIN") || (changes_rows && host.has_one_database()) {
+            Self::Write
+        } else if is("VACUUM") {
+            Self::Vacuum
+        } else if is("PRAGMA") && words.any(|word| word.eq_ignore_ascii_case("journal_mode")) {
+            Self::JournalMode
+        } else {
+            Self::Unknown
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Decides whether a transaction takes the cluster's write lock together with its snapshot, and waits for that lock.
+//!
+//! SQLite asks for a read lock before the write lock, even for BEGIN IMMEDIATE. A writer that took its snapshot before it waited for
+//! the write lock would find it outdated every time. But a statement that only reads must neither wait for the lock nor hold it.
+
+use super::database::Database;
+use super::host::{Host, Intent, Running};
+use super::snapshot::{BUSY_SNAPSHOT, Snapshot};
+use crate::db::{ReadMode, Wait};
+use crate::error::{Error, Result};
+
+const BUSY: i32 = 5;
+
+/// The locking of one connection.
+pub(super) struct Locking {
+    is_read_only: bool,
+    reads_may_be_stale: bool,
+    /// The fingerprint of the statement that began the present transaction, if that may write.
+    opener: Option<u32>,
+    /// The same for the last such transaction, if another writer came between its snapshot and its write lock.
+    outrun: Option<u32>,
+}
+
+impl Locking {
+    pub(super) fn new(read_mode: ReadMode, is_read_only: bool) -> Self {
+        Self {
+            is_read_only,
+            reads_may_be_stale: matches!(read_mode, ReadMode::Bounded(_)),
+            opener: None,
+            outrun: None,
+        }
+    }
+
+    /// Takes the snapshot of a new transaction, with the write lock if the transaction is expected to write.
+    pub(super) fn begin(
+        &mut self,
+        database: &Database,
+        running: Option<Running<'_>>,
+        intent: Intent,
+        host: &dyn Host,
+    ) -> Result<Snapshot> {
+        let may_write = |running: &Running<'_>| running.can_write || host.is_in_transaction();
+        self.opener = running.filter(may_write).map(Running::fingerprint);
+        // Both the program and SQLite's busy handler retry with the same statement. Without this, writers on followers would starve.
+        let is_retry = self.opener.is_some() && self.outrun.take() == self.opener;
+        let with_lock = |wait| Snapshot::take(database, Some(wait));
+        let hoped = match intent {
+            _ if self.is_read_only => return Snapshot::take(database, None),
+            Intent::Write => return patiently(host, with_lock),
+            _ if is_retry => patiently(host, with_lock),
+            // The lock brings the newest state, which a writer needs.
+            Intent::Unknown | Intent::Vacuum if self.reads_may_be_stale => {
+                with_lock(Wait::default()).map(|mut newest| {
+                    newest.unlock(database);
+                    newest
+                })
+            }
+            _ => return Snapshot::take(database, None),
+        };
+        match hoped {
+            Err(error) if error.sqlite_code() == BUSY => Snapshot::take(database, None),
+            other => other,
+        }
+    }
+
+    /// Takes the error with which the present transaction was refused the write lock.
+    pub(super) fn note_refusal(&mut self, error: &Error) {
+        self.outrun = self.opener.filter(|_| error.sqlite_code() == BUSY_SNAPSHOT);
+    }
+}
+
+/// Waits in the leader's queue in place of each sleep of the host's busy handler, so that the host's timeout holds and writers
+/// get the lock in the order in which they came.
+pub(super) fn patiently<T>(host: &dyn Host, mut attempt: impl FnMut(Wait) -> Result<T>) -> Result<T> {
+    let mut wait = Wait::default();
+    loop {
+        match attempt(wait) {
+            Err(error) if error.sqlite_code() == BUSY => {
+                wait = Wait {
+                    so_far: wait.so_far + wait.more,
+                    more: host.next_wait().ok_or(error)?,
+                }
+            }
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Answers the PRAGMAs whose effect in the host's SQLite would not suit a replicated database.
+
+use super::host::Place;
+
+/// In the order in which SQLite tries them. It accepts any prefix of a mode.
+const JOURNAL_MODES: [&str; 6] = ["delete", "persist", "off", "truncate", "memory", "wal"];
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Answer<'a> {
+    /// The host runs the PRAGMA.
+    Pass,
+    /// The host runs the PRAGMA with the value 0, which changes nothing. Unlike `Text` this returns no row.
+    PassZero,
+    /// The PRAGMA only returns this text.
+    Text(&'a str),
+}
+
+/// The state of one connection's PRAGMAs.
+pub(crate) struct Pragmas {
+    /// The journal mode that the program has asked for, if the host has another one.
+    shown_mode: Option<&'static str>,
+}
+
+impl Default for Pragmas {
+    fn default() -> Self {
+        // Readers and the writer do not block each other, as in that mode.
+        Self {
+            shown_mode: Some("wal"),
+        }
+    }
+}
+
+impl Pragmas {
+    pub(crate) fn answer(&mut self, name: &str, value: Option<&str>, place: Place) -> Answer<'static> {
+        let value = value.map(str::to_ascii_lowercase);
+        match (name.to_ascii_lowercase().as_str(), value.as_deref()) {
+            // That mode never unlocks, so the connection would not see what others write.
+            ("locking_mode", Some("exclusive")) => Answer::Text("normal"),
+            // A file in WAL mode keeps its page size too. The host would use the new one for the next VACUUM.
+            ("page_size", Some(value)) if !value.is_empty() => Answer::PassZero,
+            ("journal_mode", value) => self.journal_mode(value, place),
+            _ => Answer::Pass,
+        }
+    }
+
+    fn journal_mode(&mut self, value: Option<&str>, place: Place) -> Answer<'static> {
+        let asked = value.and_then(|value| JOURNAL_MODES.into_iter().find(|mode| mode.starts_with(value)));
+        if let Some(mode) = asked {
+            // Without a journal ROLLBACK TO and failed statements would undo nothing, so the host keeps the one that it has.
+            self.shown_mode = matches!(mode, "wal" | "off").then_some(mode);
+        }
+        // A PRAGMA on the main database may have turned the journal off unseen. The host turns it on when it tries to enter WAL mode.
+        if asked == Some("wal") && place == Place::Attached {
+            return Answer::Pass;
+        }
+        self.shown_mode.map_or(Answer::Pass, Answer::Text)
+    }
+}

@@ -1,0 +1,120 @@
+//! Makes the host read the schema again when a database was replaced by one with another schema and the same schema cookie.
+//!
+//! The host keeps a parsed schema for as long as the cookie in page 1 stays the same. Within one history of a database the cookie
+//! only grows. After a deletion, a recovery or a new cluster it can repeat, and then the connection is shown a higher one.
+
+use super::cache::State;
+use crate::engine::checksum::checksum;
+use crate::error::Result;
+use crate::pages::{HEADER_SIZE, PAGE_SIZE, Page};
+
+/// Fills a buffer with the page of a number.
+pub(super) type ReadPage<'a> = &'a mut dyn FnMut(u32, &mut Page) -> Result<()>;
+
+/// The schema cookie that one connection sees.
+#[derive(Default)]
+pub(super) struct Cookie {
+    /// The cookie in the database, and what is added to it for the host.
+    stored: u32,
+    offset: u32,
+    /// The last state of the database that the host has seen.
+    state: Option<State>,
+    /// The checksum of that state's schema table, unless it could not be read.
+    checksum: Option<u32>,
+}
+
+impl Cookie {
+    pub(super) fn shown(&self) -> u32 {
+        self.stored.wrapping_add(self.offset)
+    }
+
+    /// Returns the cookie to store for one that the host has written.
+    pub(super) fn to_stored(&self, shown: u32) -> u32 {
+        shown.wrapping_sub(self.offset)
+    }
+
+    /// Moves to a state that another writer has made, which has the cookie `stored` and `size` pages.
+    pub(super) fn follow(&mut self, state: State, stored: u32, size: u32, read: ReadPage<'_>) -> Result<()> {
+        let may_repeat = self.state.is_some_and(|seen| !seen.has_history_of(&state));
+        if may_repeat || stored != self.stored || self.checksum.is_none() {
+            let checksum = Some(schema_checksum(size, read)?);
+            // A change of the leader looks like another history too, and should not change PRAGMA schema_version.
+            if may_repeat && (stored, checksum) != (self.stored, self.checksum) {
+                self.offset = self.shown().saturating_add(1).saturating_sub(stored);
+            }
+            (self.stored, self.checksum) = (stored, checksum);
+        }
+        self.state = Some(state);
+        Ok(())
+    }
+
+    /// Moves to the state after the connection's own commit. The host has that schema already.
+    pub(super) fn follow_own(&mut self, state: State, stored: u32, size: u32, read: ReadPage<'_>) {
+        if stored != self.stored {
+            (self.stored, self.checksum) = (stored, schema_checksum(size, read).ok());
+        }
+        self.state = Some(state);
+    }
+}
+
+/// The first byte of a page of a table's b-tree (sqlite.org/fileformat2.html, section 1.6).
+const INTERIOR: u8 = 5;
+const LEAF: u8 = 13;
+
+/// Returns a checksum of the pages of the schema table. A damaged table has one too: the host reports the damage.
+fn schema_checksum(size: u32, read: ReadPage<'_>) -> Result<u32> {
+    let (mut sum, mut page, mut usable) = (0, [0; PAGE_SIZE], PAGE_SIZE);
+    // The numbers of pages to visit, and whether each is an overflow page.
+    let mut pending = vec![(1, false)];
+    // Damaged pages may form a cycle.
+    for _ in 0..size {
+        let Some((number, is_overflow)) = pending.pop() else {
+            break;
+        };
+        read(number, &mut page)?;
+        let start = if number == 1 { HEADER_SIZE } else { 0 };
+        if number == 1 {
+            usable -= usize::from(page[20]);
+        }
+        sum = checksum(&page[start..], sum);
+        let mut visit = |at: Option<usize>, is_overflow| {
+            let next = at.and_then(|at| page.get(at..)?.first_chunk().copied().map(u32::from_be_bytes));
+            pending.extend(
+                next.filter(|next| (2..=size).contains(next))
+                    .map(|next| (next, is_overflow)),
+            );
+        };
+        match page[start] {
+            _ if is_overflow => visit(Some(0), true),
+            INTERIOR => cells(&page, start, 12)
+                .chain([start + 8])
+                .for_each(|at| visit(Some(at), false)),
+            LEAF => cells(&page, start, 8).for_each(|at| visit(overflow_pointer(&page, at, usable), true)),
+            _ => {}
+        }
+    }
+    Ok(sum)
+}
+
+/// Returns the offsets of the cells of a page whose b-tree header begins at `start`.
+fn cells(page: &Page, start: usize, header_size: usize) -> impl Iterator<Item = usize> {
+    let count = u16::from_be_bytes([page[start + 3], page[start + 4]]);
+    let (pointers, _) = page[start + header_size..].as_chunks();
+    pointers
+        .iter()
+        .take(count.into())
+        .map(|at| u16::from_be_bytes(*at).into())
+}
+
+/// Returns the offset of the number of a leaf cell's first overflow page, if it has one.
+fn overflow_pointer(page: &Page, cell: usize, usable: usize) -> Option<usize> {
+    let varint_size = |at: usize| Some(page.get(at..)?.iter().take(8).take_while(|byte| **byte >= 0x80).count() + 1);
+    let rowid = cell + varint_size(cell)?;
+    let payload = (page.get(cell..rowid)?.iter()).fold(0, |size, byte| size << 7 | usize::from(byte & 0x7f));
+    let (most, least) = (usable - 35, (usable - 12) * 32 / 255 - 23);
+    if payload <= most {
+        return None;
+    }
+    let local = least + (payload - least) % (usable - 4);
+    Some(rowid + varint_size(rowid)? + if local <= most { local } else { least })
+}

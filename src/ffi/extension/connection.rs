@@ -1,0 +1,157 @@
+//! Answers a replicated file's questions about the host's connection, through the host's C interface.
+
+use std::cell::Cell;
+use std::ffi::{c_int, c_void};
+use std::path::Path;
+use std::ptr;
+use std::time::Duration;
+
+use super::host::{Api, RawFile, code, text};
+use super::names::path_of;
+use crate::extension::{Host, Place, Running};
+use crate::log;
+
+thread_local! {
+    /// While the busy handler is asked, its sleeps are added up here and not slept.
+    static OWED_SLEEP: Cell<Option<Duration>> = const { Cell::new(None) };
+}
+
+/// Returns false if the thread has to sleep now.
+pub(super) fn defer_sleep(time: Duration) -> bool {
+    let owed = OWED_SLEEP.get().map(|owed| owed + time);
+    OWED_SLEEP.set(owed);
+    owed.is_some()
+}
+
+/// The argument of SQLITE_FCNTL_BUSYHANDLER.
+#[repr(C)]
+pub(super) struct BusyHandler {
+    call: Option<unsafe extern "C" fn(*mut c_void) -> c_int>,
+    argument: *mut c_void,
+}
+
+/// What the host has told a file about its connection. The pointers are NULL or valid while the file is open, and the host holds the
+/// connection's mutex during each call of the file.
+#[derive(Clone, Copy)]
+pub(super) struct Connection {
+    pub(super) api: Api,
+    pub(super) handle: *const *mut c_void,
+    pub(super) busy_handler: *const BusyHandler,
+    /// None until `find_place` has been called.
+    place: Option<Place>,
+}
+
+impl Connection {
+    /// Other connections may be using a shared cache, so the file must not call functions that lock it.
+    pub(super) fn new(api: Api, shares_cache: bool) -> Self {
+        Self {
+            api,
+            handle: ptr::null(),
+            busy_handler: ptr::null(),
+            place: shares_cache.then_some(Place::Main),
+        }
+    }
+
+    fn handle(&self) -> Option<*mut c_void> {
+        // SAFETY: see the type.
+        unsafe { self.handle.as_ref() }
+            .copied()
+            .filter(|handle| !handle.is_null())
+    }
+
+    /// Finds out how the connection reaches `file`, which it has opened at `path`. The connection must have finished opening.
+    pub(super) fn find_place(&mut self, file: *mut RawFile, path: &Path) {
+        const FILE_POINTER: c_int = 7;
+        let (None, Some(handle)) = (self.place, self.handle()) else {
+            return;
+        };
+        let mut topmost: *mut RawFile = ptr::null_mut();
+        // SAFETY: the connection is open. SQLite answers this control itself, with a pointer.
+        let main_path = unsafe {
+            (self.api).file_control(handle, c"main".as_ptr(), FILE_POINTER, (&raw mut topmost).cast());
+            text(self.api.db_filename(handle, c"main".as_ptr())).map(path_of)
+        };
+        self.place = Some(match main_path == Some(path) {
+            _ if topmost == file => Place::Main,
+            true => Place::Stacked,
+            false => Place::Attached,
+        });
+    }
+
+    /// Returns true if a PRAGMA that the file has not seen has set locking_mode=EXCLUSIVE for all databases of the connection.
+    /// The query may call the file's `control` method.
+    pub(super) fn is_exclusive(&self) -> bool {
+        let Some(handle) = self.handle().filter(|_| self.place() != Place::Main) else {
+            return false;
+        };
+        let (sql, mut statement) = (c"PRAGMA locking_mode".as_ptr(), ptr::null_mut());
+        // SAFETY: the connection is open. This statement reads no schema and opens no transaction, so it may run inside another
+        // one. A failed prepare leaves NULL, which may be finalized.
+        unsafe {
+            let api = self.api;
+            let is_exclusive = api.prepare_v2(handle, sql, -1, &raw mut statement, ptr::null_mut()) == code::OK
+                && api.step(statement) == code::ROW
+                && text(api.column_text(statement, 0)) == Some(c"exclusive");
+            api.finalize(statement);
+            is_exclusive
+        }
+    }
+}
+
+impl Host for Connection {
+    fn running(&self) -> Option<Running<'_>> {
+        let (handle, api) = (self.handle()?, self.api);
+        // SAFETY: the connection is open, and its statements and their texts stay while its mutex is held.
+        unsafe {
+            let next = |statement| Some(api.next_stmt(handle, statement)).filter(|next| !next.is_null());
+            let all = std::iter::successors(next(ptr::null_mut()), |statement| next(*statement));
+            let mut found = None;
+            for statement in all.filter(|statement| api.stmt_busy(*statement) != 0) {
+                if api.stmt_readonly(statement) == 0 {
+                    found = Some((statement, true));
+                    break;
+                }
+                found = found.or(Some((statement, false)));
+            }
+            found.map(|(statement, can_write)| Running {
+                sql: text(api.sql(statement)).unwrap_or_default().to_bytes(),
+                can_write,
+            })
+        }
+    }
+
+    fn is_in_transaction(&self) -> bool {
+        // SAFETY: the connection is open.
+        self.handle()
+            .is_some_and(|handle| unsafe { self.api.get_autocommit(handle) } == 0)
+    }
+
+    fn has_one_database(&self) -> bool {
+        const FIRST_WITH_DB_NAME: c_int = 3_039_000;
+        // SAFETY: the connection is open, and sqlite3_db_name is called only in versions that have it.
+        self.handle().is_some_and(|handle| unsafe {
+            self.api.libversion_number() >= FIRST_WITH_DB_NAME
+                && self.api.db_name(handle, 2).is_null()
+                && self.api.db_filename(handle, c"temp".as_ptr()).is_null()
+        })
+    }
+
+    fn place(&self) -> Place {
+        self.place.unwrap_or(Place::Stacked)
+    }
+
+    fn next_wait(&self) -> Option<Duration> {
+        // SAFETY: see the type.
+        let handler = unsafe { self.busy_handler.as_ref() }?;
+        let call = handler.call?;
+        let outer = OWED_SLEEP.replace(Some(Duration::ZERO));
+        // SAFETY: SQLite has offered this function with this argument for this purpose.
+        let goes_on = unsafe { call(handler.argument) } != 0;
+        OWED_SLEEP.replace(outer).filter(|_| goes_on)
+    }
+
+    fn warn(&self, message: &str) {
+        self.api.log(code::WARNING, message);
+        log::warn(format_args!("{message}"));
+    }
+}
