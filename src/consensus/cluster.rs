@@ -1,6 +1,6 @@
 //! Holds the part of raft's state that the rules depend on, and computes majorities.
 
-/// Where a node stands in raft. `struct glue_standing` in vendor/glue/raft/rules.h has the same layout.
+/// A node's id, term and leader, copied from raft. `struct glue_standing` in vendor/glue/raft/rules.h has the same layout.
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
 pub(crate) struct Standing {

@@ -1,21 +1,27 @@
 //! Decides when a leader may answer reads, when a member may vote, and when a leader counts as silent, without I/O.
 //!
 //! Reads are safe because of `lease` and `promise` alone (docs/internals/adr/0015). `heartbeat` and `silence` only decide how soon a
-//! leader is replaced. Times are milliseconds of a clock that continues while the process is stopped or its host sleeps.
+//! leader is replaced. `doubt` and `starts` keep a member that has lost data from voting (adr/0020).
+//!
+//! Times are milliseconds of a clock that continues while the process is stopped or its host sleeps.
 
 mod cluster;
+mod doubt;
 mod heartbeat;
 mod lease;
 mod promise;
 mod silence;
+mod starts;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use cluster::{Cluster, Standing};
+pub(crate) use doubt::{Doubt, LogEnd, Question, Role, is_question};
 pub(crate) use heartbeat::{Beat, Heartbeat};
 pub(crate) use lease::{Lease, is_lease_request};
 pub(crate) use promise::Promise;
 pub(crate) use silence::Silence;
+pub(crate) use starts::{Greeting, STORED_SIZE, Starts};
 
 /// The state of one node. Events that concern several of its parts are methods here.
 #[derive(Default)]
@@ -25,10 +31,13 @@ pub(crate) struct Rules {
     pub(crate) promise: Promise,
     pub(crate) heartbeat: Heartbeat,
     pub(crate) silence: Silence,
+    /// Has a meaning only while the glue holds the member in doubt.
+    pub(crate) doubt: Doubt,
+    pub(crate) starts: Starts,
 }
 
 impl Rules {
-    /// Takes over raft's current state.
+    /// Copies raft's current state, and resets what belongs to a former term, leader or list of voters.
     pub(crate) fn observe(
         &mut self,
         standing: Standing,

@@ -9,7 +9,8 @@ use std::ptr::NonNull;
 use std::slice;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::consensus::{Beat, Rules, Standing, is_lease_request};
+use crate::consensus::{Beat, Doubt, Greeting, LogEnd, Question, Role, Rules, STORED_SIZE, Standing, Starts};
+use crate::consensus::{is_lease_request, is_question};
 
 /// The event loop and the heartbeat thread share the rules.
 type Shared = Mutex<Rules>;
@@ -18,7 +19,7 @@ fn lock(shared: &Shared) -> MutexGuard<'_, Rules> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// `struct raft_server`; heartbeat.c asserts the layout and the value of `VOTER`.
+/// `struct raft_server`; heartbeat.c asserts the layout and the values of the roles.
 #[repr(C)]
 struct Member {
     id: u64,
@@ -26,7 +27,11 @@ struct Member {
     role: c_int,
 }
 
+const STAND_BY: c_int = 0;
 const VOTER: c_int = 1;
+
+/// rules.h has this number as `GLUE_STARTS_SIZE`.
+const _: () = assert!(STORED_SIZE == 784);
 
 /// `struct glue_view`.
 #[repr(C)]
@@ -36,10 +41,26 @@ struct View {
     count: usize,
 }
 
+/// # Safety
+/// `first` points to `count` values, which do not change while the result lives.
+unsafe fn list<'a, T>(first: Option<NonNull<T>>, count: usize) -> &'a [T] {
+    // SAFETY: the caller's promise.
+    first.map_or(&[], |first| unsafe { slice::from_raw_parts(first.as_ptr(), count) })
+}
+
+fn id_and_role(member: &Member) -> (u64, Role) {
+    let role = match member.role {
+        VOTER => Role::Voter,
+        STAND_BY => Role::StandBy,
+        _ => Role::Spare,
+    };
+    (member.id, role)
+}
+
 fn observe(rules: &mut Rules, view: &View, heard_leader: bool, now: u64) {
     // SAFETY: this is raft's list of members with its length, and the caller holds the loop lock, so it does not change.
-    let members = (view.members).map(|first| unsafe { slice::from_raw_parts(first.as_ptr(), view.count) });
-    let voters = members.unwrap_or_default().iter().filter(|member| member.role == VOTER);
+    let members = unsafe { list(view.members, view.count) };
+    let voters = members.iter().filter(|member| member.role == VOTER);
     rules.observe(view.standing, voters.map(|member| member.id), heard_leader, now);
 }
 
@@ -64,6 +85,12 @@ extern "C" fn glue_rules_free(shared: Option<Box<Shared>>) {
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_is_lease_request(previous_index: u64) -> bool {
     is_lease_request(previous_index)
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_rules_is_question(term: u64, current_term: u64) -> bool {
+    is_question(term, current_term)
 }
 
 /// Defines C functions whose first argument is the shared state, which is locked while the body runs.
@@ -184,5 +211,67 @@ with_rules! {
     }
     fn glue_rules_end_connection(rules, to: u64, was_answered: bool) {
         rules.heartbeat.end_connection(to, was_answered);
+    }
+
+    fn glue_rules_doubt_begin(rules, term: u64) {
+        rules.doubt = Doubt::new(term);
+    }
+    fn glue_rules_doubt_members(rules, view: &View, stored: Option<NonNull<Member>>, count: usize) {
+        // SAFETY: both are lists of members with their lengths, and the caller holds the loop lock, so they do not change.
+        let (in_log, stored) = unsafe { (list(view.members, view.count), list(stored, count)) };
+        rules.doubt.set_members(view.standing.id, in_log.iter().chain(stored).map(id_and_role));
+    }
+    fn glue_rules_doubt_question(rules, term: u64, own: &LogEnd, random: u64, question: &mut Question) {
+        *question = rules.doubt.question(term, *own, random);
+    }
+    fn glue_rules_doubt_lacks_answer(rules, of: u64) -> bool {
+        rules.doubt.lacks_answer(of)
+    }
+    fn glue_rules_doubt_hear_candidate(rules, from: u64, term: u64, end: &LogEnd) {
+        rules.doubt.hear_candidate(from, term, *end);
+    }
+    fn glue_rules_doubt_take_vote(rules, from: u64, term: u64, granted: bool) -> bool {
+        rules.doubt.take_vote(from, term, granted)
+    }
+    fn glue_rules_doubt_take_report(rules, from: u64, number: u64, end: &LogEnd) -> bool {
+        rules.doubt.take_report(from, number, *end)
+    }
+    fn glue_rules_doubt_take_leader_report(rules, term: u64, number: u64, end: &LogEnd) {
+        rules.doubt.take_leader_report(term, number, *end);
+    }
+    fn glue_rules_doubt_needs_new_term(rules, term: u64) -> bool {
+        rules.doubt.needs_new_term(term)
+    }
+    fn glue_rules_doubt_may_vote_for(rules, candidate: &LogEnd) -> bool {
+        rules.doubt.may_vote_for(*candidate)
+    }
+    fn glue_rules_doubt_is_over(rules, stored: &LogEnd) -> bool {
+        rules.doubt.is_over(*stored)
+    }
+    fn glue_rules_doubt_has_heard_all(rules) -> bool {
+        rules.doubt.has_heard_all()
+    }
+    fn glue_rules_doubt_waits_for(rules, id: u64) -> bool {
+        rules.doubt.waits_for(id)
+    }
+
+    fn glue_rules_begin_start(rules, stored: Option<NonNull<u8>>, size: usize, has_log: bool, random: u64) {
+        // SAFETY: the glue passes a buffer of its stack and the number of bytes in it.
+        rules.starts = Starts::begin(unsafe { list(stored, size) }, has_log, random);
+    }
+    fn glue_rules_greeting_for(rules, to: u64) -> Greeting {
+        rules.starts.greeting_for(to)
+    }
+    fn glue_rules_is_set_back(rules, from: u64, greeting: &Greeting) -> bool {
+        rules.starts.is_set_back(from, *greeting)
+    }
+    fn glue_rules_take_greeting(rules, from: u64, greeting: &Greeting) -> bool {
+        rules.starts.take(from, *greeting)
+    }
+    fn glue_rules_starts_to_store(rules, bytes: &mut [u8; STORED_SIZE]) -> bool {
+        rules.starts.to_store().map(|content| *bytes = content).is_some()
+    }
+    fn glue_rules_starts_stored(rules) {
+        rules.starts.note_stored();
     }
 }

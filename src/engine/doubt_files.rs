@@ -1,6 +1,7 @@
-//! Reads and writes the file `in-doubt`, which marks a member that may have lost acknowledged entries.
+//! Reads and writes the files by which a member knows that it may have lost acknowledged entries.
 //!
-//! The first line says what may be lost, and the rest says why. go-dqlite and 0.2 ignore the file.
+//! The first line of the mark `in-doubt` says what may be lost, and the rest says why. `consensus::starts` defines the content of
+//! `starts`. go-dqlite and 0.2 ignore both files. vendor/glue/raft/doubt_files.h declares and documents the C functions.
 
 use std::ffi::{CStr, OsStr, c_char};
 use std::fs::{self, File, OpenOptions};
@@ -9,11 +10,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::panic::catch_unwind;
 use std::path::Path;
+use std::slice;
+use std::time::UNIX_EPOCH;
 
 use crate::error::{Error, Result};
 use crate::log;
+use crate::net::fork;
 
 pub(crate) const MARK: &str = "in-doubt";
+const STARTS: &str = "starts";
 
 const LOST_LOG: &str = "may have lost: entries\n";
 const LOST_TERM: &str = "may have lost: entries, term and vote\n";
@@ -81,8 +86,6 @@ unsafe fn path_of<'a>(dir: *const c_char) -> &'a Path {
     Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(dir) }.to_bytes()))
 }
 
-/// vendor/glue/raft/doubt_files.h declares and documents this function.
-///
 /// # Safety
 /// Both strings are NUL-terminated.
 // SAFETY: the C code does not define this name.
@@ -92,4 +95,98 @@ unsafe extern "C" fn glue_doubt_mark(dir: *const c_char, reason: *const c_char, 
     let (dir, reason) = unsafe { (path_of(dir), CStr::from_ptr(reason)) };
     let store = || mark(dir, &reason.to_string_lossy(), lost_term).map_err(|error| log::error(format_args!("{error}")));
     matches!(catch_unwind(store), Ok(Ok(())))
+}
+
+/// # Safety
+/// `dir` is NUL-terminated, and `reason` has room for `size` bytes, at least one.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_doubt_read(dir: *const c_char, reason: *mut u8, size: usize, lost_term: &mut bool) -> bool {
+    // SAFETY: the caller's promise.
+    let (dir, room) = unsafe { (path_of(dir), slice::from_raw_parts_mut(reason, size)) };
+    room.fill(0);
+    *lost_term = true;
+    let Ok(mark) = catch_unwind(|| read(dir)) else {
+        return true;
+    };
+    let Some(mark) = mark else { return false };
+    let fits = |length: &usize| mark.reason.is_char_boundary(*length);
+    let length = (0..size).rfind(fits).unwrap_or(0);
+    room[..length].copy_from_slice(&mark.reason.as_bytes()[..length]);
+    *lost_term = mark.lost_term;
+    true
+}
+
+/// # Safety
+/// `dir` is NUL-terminated.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_doubt_unmark(dir: *const c_char) {
+    // SAFETY: the caller's promise.
+    let dir = unsafe { path_of(dir) };
+    let _ = catch_unwind(|| fs::remove_file(dir.join(MARK)).and_then(|()| File::open(dir)?.sync_all()));
+}
+
+/// # Safety
+/// `address` is NUL-terminated, and so is `reason` unless it is NULL.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_doubt_log(id: u64, address: *const c_char, reason: *const c_char) {
+    // SAFETY: the caller's promise.
+    let (address, reason) = unsafe {
+        (
+            CStr::from_ptr(address),
+            (!reason.is_null()).then(|| CStr::from_ptr(reason)),
+        )
+    };
+    let _ = catch_unwind(|| {
+        let address = address.to_string_lossy();
+        match reason.map(CStr::to_string_lossy) {
+            Some(reason) => log::warn(format_args!(
+                "node {id} at {address} is in doubt, because it may have lost acknowledged writes: {reason}. It does not vote \
+                 until it has caught up with a leader or has heard all other voters. If one of them is lost for good, see \
+                 dqlitepy_node_recover"
+            )),
+            None => log::info(format_args!("node {id} at {address} is no longer in doubt")),
+        }
+    });
+}
+
+/// # Safety
+/// `dir` is NUL-terminated, and `bytes` has room for `size` bytes.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_starts_read(dir: *const c_char, bytes: *mut u8, size: usize) -> bool {
+    // SAFETY: the caller's promise.
+    let dir = unsafe { path_of(dir) };
+    match catch_unwind(|| fs::read(dir.join(STARTS))) {
+        Ok(Ok(content)) if content.len() == size => {
+            // SAFETY: the caller's promise; the vector is another allocation.
+            unsafe { bytes.copy_from_nonoverlapping(content.as_ptr(), size) };
+            true
+        }
+        _ => false,
+    }
+}
+
+/// # Safety
+/// `dir` is NUL-terminated, and `bytes` points to `size` bytes.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_starts_write(dir: *const c_char, bytes: *const u8, size: usize) -> bool {
+    // SAFETY: the caller's promise.
+    let (dir, bytes) = unsafe { (path_of(dir), slice::from_raw_parts(bytes, size)) };
+    matches!(catch_unwind(|| replace(dir, STARTS, bytes)), Ok(Ok(())))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_doubt_clock() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs())
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_doubt_random() -> u64 {
+    catch_unwind(fork::random).unwrap_or(0)
 }

@@ -22,6 +22,10 @@ use crate::render::Tree;
 /// Since 0.3, each database also has a `version`: an entry of the log after which the node has applied no change to it. It is
 /// null from nodes that run 0.2.
 ///
+/// Since 0.3, `doubt` is null unless the node may have lost acknowledged writes, and does not vote for that reason. It is then an
+/// object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. The node needs "answers" from all
+/// these members, or "entries" from one of them.
+///
 /// @param handle the client
 /// @param address NUL-terminated UTF-8 "host:port" of the node
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
@@ -64,6 +68,14 @@ pub unsafe extern "C" fn dqlitepy_client_status(
             Some(_) if profile.accepts_plain => "optional",
             Some(_) => "required",
         });
+        let doubt = more.and_then(|more| more.doubt.as_ref()).map(|doubt| {
+            let awaited = if doubt.awaits_entries { "entries" } else { "answers" };
+            Tree::Object(vec![
+                ("reason", Tree::text(&doubt.reason)),
+                ("waits_for", Tree::text(awaited)),
+                ("members", Tree::list(&doubt.addresses, |address| Tree::text(address))),
+            ])
+        });
         let tree = Tree::Object(vec![
             ("failure_domain", Tree::Number(status.metadata.failure_domain)),
             ("weight", Tree::Number(status.metadata.weight)),
@@ -80,6 +92,7 @@ pub unsafe extern "C" fn dqlitepy_client_status(
             ),
             ("tls", tls.map_or(Tree::Null, Tree::text)),
             ("certificate_expiry", expiry.map_or(Tree::Null, Tree::Number)),
+            ("doubt", doubt.unwrap_or(Tree::Null)),
         ]);
         *out = alloc::handed_over(tree.into_json())?;
         Ok(())

@@ -97,6 +97,17 @@ pub(crate) struct Status<'a> {
     pub(crate) databases: Vec<(&'a [u8], u64)>,
     /// A word for each database: no later entry of the log has changed it. Nodes of 0.2 send none.
     pub(crate) database_versions: &'a [[u8; 8]],
+    /// Follows the versions only while the node is in doubt.
+    pub(crate) doubt: Option<Doubt<'a>>,
+}
+
+/// Why a node may have lost acknowledged entries, and what it waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Doubt<'a> {
+    pub(crate) reason: &'a [u8],
+    /// True: it waits for the entries of one of these members. False: for an answer from each.
+    pub(crate) awaits_entries: bool,
+    pub(crate) addresses: Vec<&'a [u8]>,
 }
 
 /// The id under which a leader writes receipts for a connection. [protocol 5.6]
@@ -426,7 +437,7 @@ fn files<'a>(from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed> {
 }
 
 fn status<'a>(from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed> {
-    Ok(Response::Status(Status {
+    let mut status = Status {
         id: from.u64("node id")?,
         leader: from.u64("leader id")?,
         term: from.u64("term")?,
@@ -436,8 +447,22 @@ fn status<'a>(from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed> {
         databases: entries(from, 16, |from| {
             Ok((from.text("database name")?, from.u64("database size")?))
         })?,
-        database_versions: from.rest().as_chunks().0,
-    }))
+        database_versions: &[],
+        doubt: None,
+    };
+    if let Ok(versions) = from.bytes(8 * status.databases.len() as u64, "database versions") {
+        status.database_versions = versions.as_chunks().0;
+        status.doubt = doubt(from).ok();
+    }
+    Ok(Response::Status(status))
+}
+
+fn doubt<'a>(from: &mut Cursor<'a>) -> Result<Doubt<'a>, Malformed> {
+    Ok(Doubt {
+        reason: from.text("reason")?,
+        awaits_entries: from.u64("what it waits for")? != 0,
+        addresses: entries(from, 8, |from| from.text("address"))?,
+    })
 }
 
 /// A FAILURE that begins with `at` and fills the rest of the body. Anything behind the message

@@ -1,7 +1,7 @@
 /* Simulates raft's storage. Writes to the log end in order and take time; a crash keeps only some of those that have not ended. */
 #include <stdlib.h>
 
-#include "simulation.h"
+#include "damage.h"
 
 #include "raft/configuration.h"
 #include "raft/snapshot.h"
@@ -47,12 +47,14 @@ void format_disk(struct node *node, const struct raft_configuration *members)
 		disk->term = disk->last = 1;
 		disk->entries[1] = (struct stored_entry){ .term = 1, .type = RAFT_CHANGE };
 		configurationEncode(members, &disk->entries[1].bytes);
+		note_entry_written(node, 1);
 	}
 }
 
 /* Stores the first `n` entries if the job appends. */
-static void store(struct disk *disk, const struct disk_job *job, unsigned n)
+static void store(struct node *node, const struct disk_job *job, unsigned n)
 {
+	struct disk *disk = &node->disk;
 	if (job->kind == TRUNCATE) {
 		disk->last = job->index - 1;
 	} else if (job->kind == INSTALL) {
@@ -63,6 +65,7 @@ static void store(struct disk *disk, const struct disk_job *job, unsigned n)
 	for (unsigned i = 0; i < n; i++) {
 		const struct raft_entry *entry = &job->entries[i];
 		disk->entries[++disk->last] = (struct stored_entry){ entry->term, entry->type, copy_of(&entry->buf) };
+		note_entry_written(node, disk->last);
 	}
 }
 
@@ -76,7 +79,7 @@ static void finish_jobs(void *last, uint64_t number)
 		if (job->kind == TRUNCATE && raft_of(here)->last_stored >= job->index) {
 			violation("node %" PRIu64 " counts entry %" PRIu64 " as stored, which its disk truncates", here->id, job->index);
 		}
-		store(&here->disk, job, job->n);
+		store(here, job, job->n);
 		if (job->kind == APPEND) {
 			trace(here, "has stored up to %" PRIu64, here->disk.last);
 			job->append->cb(job->append, 0);
@@ -111,14 +114,18 @@ static int submit(struct disk_job what)
 void lose_unsynced_writes(struct node *node)
 {
 	const struct disk_job *job = node->process->first_job;
+	store_members(node);
 	for (; job != NULL && chance(400); job = job->next) {
-		store(&node->disk, job, job->n);
+		store(node, job, job->n);
 	}
 	if (job != NULL) {
 		reach(WRITES_LOST);
 	}
 	if (job != NULL && job->kind == APPEND) {
-		store(&node->disk, job, (unsigned)below(job->n));
+		store(node, job, (unsigned)below(job->n));
+		if (chance(500)) {
+			note_torn_write(node);
+		}
 	}
 }
 
@@ -201,6 +208,7 @@ static int load(struct raft_io *io,
 		size_t *n)
 {
 	struct disk *disk = &here->disk;
+	examine_disk(here);
 	/* As storage/remove-log-older-than-snapshot.patch. */
 	if (disk->snapshot != NULL && disk->last < disk->snapshot->index) {
 		disk->last = disk->snapshot->index;
@@ -221,6 +229,7 @@ static int load(struct raft_io *io,
 
 static int set_term(struct raft_io *io, raft_term term)
 {
+	note_term_written(term);
 	here->disk.term = term;
 	here->disk.vote = 0;
 	return 0;

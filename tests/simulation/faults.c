@@ -1,5 +1,5 @@
 /* Injects faults at random times, and right after the moments that matter. No fault knows of a particular bug. */
-#include "simulation.h"
+#include "damage.h"
 
 static bool faults_have_ended;
 
@@ -148,6 +148,38 @@ static void crash(struct node *node)
 	}
 }
 
+/* A node reads its disk only when it starts. */
+static void damage(struct node *node)
+{
+	damage_disk(node);
+	if (chance(700)) {
+		crash(node);
+	}
+}
+
+static void set_back(struct node *node)
+{
+	if (node->process != NULL) {
+		crash(node);
+		copy_or_set_back(node);
+	}
+}
+
+static void cut_power(struct node *first)
+{
+	trace_milestone(NULL, "FAULT: all hosts lose power");
+	EACH_NODE(node)
+	{
+		if (node->process != NULL) {
+			crash_node(node, true);
+			in_world(fault_duration(), restart, node, 0);
+		}
+		if (chance(500)) {
+			note_torn_write(node);
+		}
+	}
+}
+
 static void change_members(struct node *node)
 {
 	change_members_at(leads(node) ? node : any_leader());
@@ -208,10 +240,14 @@ void start_faults(void)
 {
 	static const fault of_network[] = { partition, partition, isolate, cut, cut, reset };
 	static const fault of_nodes[] = { change_members, change_members, transfer, crash, crash, pause_node };
+	static const fault of_disks[] = { damage, damage, damage, damage, set_back, set_back, cut_power };
 	kind_count = chance(600) ? 2 : 3 + (unsigned)below(MOST_KINDS - 2);
 	for (unsigned i = 0; i < kind_count; i++) {
 		bool is_of_network = i == 0 || (i > 1 && chance(300));
 		kinds[i] = is_of_network ? of_network[below(sizeof of_network / sizeof(fault))] : of_nodes[below(sizeof of_nodes / sizeof(fault))];
+	}
+	if (kind_count < MOST_KINDS && chance(250)) {
+		kinds[kind_count++] = of_disks[below(sizeof of_disks / sizeof(fault))];
 	}
 	in_world(MS * settings.election_timeout, inject_at_random, NULL, 0);
 }

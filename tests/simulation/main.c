@@ -7,7 +7,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "simulation.h"
+#include "damage.h"
 
 #include "raft/configuration.h"
 
@@ -95,6 +95,9 @@ static void simulate(uint64_t seed)
 	micros ended = now;
 	while (checks_progress && !has_recovered(ended)) {
 		if (now > ended + RECOVERY) {
+			if (needs_recovery()) {
+				return;
+			}
 			violation("no progress: the cluster has not recovered from the faults");
 		}
 		run_next_event();

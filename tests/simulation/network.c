@@ -120,7 +120,8 @@ static void receive(void *data, uint64_t number)
 	struct process *process = here->process;
 	const void *held = process->glue.promises.held;
 	trace_message(&packet->message);
-	if (packet->message.type == RAFT_IO_APPEND_ENTRIES_RESULT && packet->message.append_entries_result.features != 0) {
+	if (packet->message.type == RAFT_IO_APPEND_ENTRIES_RESULT && packet->message.append_entries_result.features != 0 &&
+	    glue_note_in(&packet->message).kind == GLUE_NO_NOTE) {
 		aim_at_promise(&nodes[packet->message.server_id]);
 	}
 	process->receive(&process->engine.raft_io, &packet->message);
@@ -136,6 +137,7 @@ static void accept_connection(void *data, uint64_t number)
 	struct connection *connection = data;
 	connection->receiver_has_it = true;
 	glue_loop_link_arrived(connection->from->id);
+	glue_doubt_link_arrived(raft_of(here), connection->from->id, connection->from->address);
 	glue_snapshot_in_doubt(raft_of(here), connection->from->id);
 }
 

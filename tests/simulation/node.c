@@ -127,6 +127,7 @@ static void boot(void *data, uint64_t number)
 	glue_voters_open(glue);
 	glue_outgoing_open(glue);
 	glue_election_open(&glue->election, raft, &engine->loop);
+	glue_doubt_open(&glue->doubt, raft, &engine->loop);
 	glue_lease_open(&glue->lease, raft, &engine->loop);
 	glue_promises_open(&glue->promises, raft, &engine->loop);
 	glue_install_open(&glue->install, raft, &engine->loop);
@@ -137,6 +138,7 @@ static void boot(void *data, uint64_t number)
 	if (raft_start(raft) != 0) {
 		violation("node %" PRIu64 " does not start: %s", here->id, raft->errmsg);
 	}
+	glue->doubt.is_started &= here->release == CURRENT;
 	aim_at(here);
 	trace_milestone(here, "starts in term %" PRIu64 " with a log up to %" PRIu64, raft->current_term, logLastIndex(raft->log));
 }

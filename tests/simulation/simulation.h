@@ -231,6 +231,12 @@ bool has_recovered(micros since);
 	X(EARLIER_LEASE, "lease of an earlier release renewed") \
 	X(SILENCE, "silence noticed by the heartbeat thread") \
 	X(WRITES_LOST, "unsynced write dropped by a crash") \
+	X(WRITE_DROPPED, "acknowledged write lost by a disk") \
+	X(WRITE_MISPLACED, "write misplaced by a disk") \
+	X(DAMAGE_FOUND, "damage found by a start") \
+	X(SET_BACK, "directory set back") \
+	X(DOUBT_CAUGHT_UP, "doubt ended by a leader") \
+	X(DOUBT_HEARD_ALL, "doubt ended without a leader") \
 	X(RESET, "connection reset") \
 	X(LOST, "message lost") \
 	X(DUPLICATED, "message duplicated") \

@@ -1,5 +1,5 @@
-//! `dqlitepy recover`: a cluster that has lost the majority of its voters for good goes on with the newest of what is left; and
-//! a member moves to a new address.
+//! Implements `dqlitepy recover`, which continues a cluster from its newest remaining directory after it has lost its majority for
+//! good, or moves a member to a new address.
 
 use std::fs;
 use std::io;
@@ -41,11 +41,11 @@ const LEADER_MS: u32 = 10_000;
 
 /// The steps of the recovery that these directories allow.
 struct Plan {
-    /// The directory that has the newest log, and what is in it.
+    /// The directory that has the newest log, and doctor's report on it.
     base: PathBuf,
     found: Value,
     id: u64,
-    /// The node's address so far, and from now on.
+    /// The node's old and new address.
     before: String,
     address: String,
     /// The other members, and their directories, which are emptied.
@@ -87,7 +87,7 @@ pub(crate) fn recover(options: &Recover) -> Result<i32> {
     Ok(0)
 }
 
-/// The leader of the cluster, if its other members have one: then nothing is lost, and the address is all there is to change.
+/// Returns the leader of the other members, if they have one. The cluster then needs no recovery, and only the address changes.
 fn leader_of_others(directory: &str) -> Result<Option<String>> {
     let found = doctor::examine(directory)?;
     check(std::slice::from_ref(&found))?;
@@ -174,7 +174,8 @@ fn check(found: &[Value]) -> Result<()> {
     Ok(())
 }
 
-/// A cluster and the one that was recovered from it have the same members, and the old one may have the longer log.
+/// Refuses directories with different cluster ids. A recovered cluster and its predecessor have the same members, and the
+/// predecessor may have the longer log.
 fn check_cluster_ids(found: &[Value]) -> Result<()> {
     let mut known = found.iter().filter_map(|directory| {
         let name = text(&directory["directory"]);
@@ -194,7 +195,7 @@ fn check_cluster_ids(found: &[Value]) -> Result<()> {
     }
 }
 
-/// Members that are a majority need no recovery, which would lose what one of them alone has.
+/// Refuses to recover members that can elect a leader, because a recovery keeps the log of only one of them.
 fn check_majority(found: &[Value]) -> Result<()> {
     let newest = found.iter().max_by_key(|directory| place(directory));
     let members = newest
@@ -205,10 +206,13 @@ fn check_majority(found: &[Value]) -> Result<()> {
         .filter(|member| member["role"] == 0)
         .map(|member| &member["id"])
         .collect();
-    let here = voters
-        .iter()
-        .filter(|id| found.iter().any(|directory| directory["node"]["id"] == ***id))
-        .count();
+    let is_here = |id: &Value| found.iter().any(|directory| directory["node"]["id"] == *id);
+    let can_vote = |id: &Value| found.iter().any(|it| it["node"]["id"] == *id && !is_in_doubt(it));
+    // Members in doubt vote again when all voters are there.
+    let here = match voters.iter().all(|id| is_here(id)) {
+        true => voters.len(),
+        false => voters.iter().filter(|id| can_vote(id)).count(),
+    };
     if found.len() > 1 && here > voters.len() / 2 {
         return Err(Failure::new(format!(
             "these are {here} of the cluster's {} voters, which is a majority. What to do: start them, and the cluster goes on \
@@ -219,13 +223,18 @@ fn check_majority(found: &[Value]) -> Result<()> {
     Ok(())
 }
 
-/// The position that decides which directory has the newest log.
+fn is_in_doubt(directory: &Value) -> bool {
+    let mut problems = directory["problems"].as_array().into_iter().flatten();
+    problems.any(|problem| problem["file"] == "in-doubt")
+}
+
+/// Returns the position that decides which directory has the newest log.
 fn place(directory: &Value) -> (Option<u64>, Option<u64>) {
     (directory["last_term"].as_u64(), directory["last_index"].as_u64())
 }
 
 fn plan(options: &Recover, mut found: Vec<Value>) -> Result<Plan> {
-    // Of equals the first one that was named.
+    // Among equal logs, the directory that was named first wins.
     let newest = (0..found.len()).rev().max_by_key(|n| place(&found[*n])).unwrap_or(0);
     let base = found.remove(newest);
     if doctor::is_damaged(&base) {
@@ -296,6 +305,12 @@ impl Plan {
             lines.push(format!(
                 "Writes that only {} had are lost, and no node may be started with such old data again.",
                 lost.join(" and ")
+            ));
+        }
+        if is_in_doubt(&self.found) {
+            lines.push(format!(
+                "{} is in doubt: it may lack acknowledged writes that another member has.",
+                self.base.display()
             ));
         }
         if self.before != self.address {
@@ -376,7 +391,7 @@ impl Plan {
     }
 }
 
-/// A free port on loopback, if `address` is not this host's. A directory may be recovered on another host or in another pod.
+/// Returns a free port on loopback if `address` is not this host's. A directory may be recovered on another host or in another pod.
 fn loopback_instead_of(address: &str) -> Option<String> {
     let error = TcpListener::bind(address).err()?;
     let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());

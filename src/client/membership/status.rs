@@ -37,6 +37,16 @@ pub(crate) struct More {
     pub(crate) databases: Vec<(String, u64)>,
     /// For each database, an entry of the log after which it has not changed. Empty from nodes of 0.2.
     pub(crate) database_versions: Vec<u64>,
+    pub(crate) doubt: Option<Doubt>,
+}
+
+/// Why a node may have lost acknowledged entries, and what it waits for before it votes again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Doubt {
+    pub(crate) reason: String,
+    /// True: it waits for the entries of one of these members. False: for an answer from each.
+    pub(crate) awaits_entries: bool,
+    pub(crate) addresses: Vec<String>,
 }
 
 impl Client {
@@ -95,6 +105,14 @@ fn more(conn: &mut Conn, deadline: Instant) -> Result<Option<More>> {
                     .into_iter()
                     .map(|(name, size)| Ok((text(name)?, size)))
                     .collect::<Result<_>>()?,
+                doubt: match status.doubt {
+                    Some(doubt) => Some(Doubt {
+                        reason: text(doubt.reason)?,
+                        awaits_entries: doubt.awaits_entries,
+                        addresses: doubt.addresses.into_iter().map(text).collect::<Result<_>>()?,
+                    }),
+                    None => None,
+                },
             }),
             Response::Failure { code, .. } if code == UNKNOWN_REQUEST => None,
             other => return Err(unexpected("STATUS", &other)),

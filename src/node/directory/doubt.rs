@@ -1,6 +1,60 @@
-//! Marks a member that may have lost acknowledged entries, so that it does not vote until that is safe.
+//! Marks a member that may have lost acknowledged entries, and describes that state for `doctor`.
 //!
 //! The engine writes and removes the mark too, so `engine::doubt_files` owns its format.
 
+use std::path::Path;
+
+use super::files::{self, Entry};
+use crate::client::Role;
 #[allow(unused_imports)]
 pub(crate) use crate::engine::doubt_files::{MARK, Mark, mark, read};
+
+pub(crate) const ADVICE: &str = "Start this node and the members that it waits for; `dqlitepy status` shows its progress. If they are \
+    lost for good, use `dqlitepy recover`. Do not delete the file";
+
+/// Returns the members of cluster.yaml if the member is in doubt. The engine needs them, because its log may have lost changes of
+/// members, and it waits for a list that is not empty.
+pub(crate) fn stored_members(dir: &Path, me: &Entry) -> Option<Vec<Entry>> {
+    read(dir)?;
+    let mut members: Vec<Entry> = Vec::new();
+    let own = Entry {
+        role: Role::Spare.into(),
+        ..me.clone()
+    };
+    for member in files::load_cluster(dir).into_iter().chain([own]) {
+        // go-dqlite's first cluster.yaml has no ids, and raft refuses a list that repeats an id or an address.
+        let is_new = members
+            .iter()
+            .all(|it| it.id != member.id && it.address != member.address);
+        if member.id != 0 && member.role <= Role::Spare.into() && is_new {
+            members.push(member);
+        }
+    }
+    Some(members)
+}
+
+/// Returns true if the member is in doubt and cluster.yaml lists that node. Its log may have lost the entry that added the node.
+pub(crate) fn is_stored_member(dir: &Path, id: u64, address: &str) -> bool {
+    let is_it = |member: &Entry| member.id == id && member.address == address;
+    read(dir).is_some() && files::load_cluster(dir).iter().any(is_it)
+}
+
+/// Says why the member is in doubt and whom it waits for, if it is. `in_log`: the members that its log names.
+pub(crate) fn describe(dir: &Path, own_id: u64, in_log: &[Entry]) -> Option<String> {
+    let mark = read(dir)?;
+    let stored = files::load_cluster(dir);
+    let others = |role: Role| {
+        let is_wanted = |it: &&Entry| it.id != own_id && it.role == u64::from(role);
+        let members = stored.iter().chain(in_log).filter(is_wanted);
+        let mut addresses: Vec<&str> = members.map(|it| it.address.as_str()).collect();
+        addresses.sort_unstable();
+        addresses.dedup();
+        (!addresses.is_empty()).then(|| addresses.join(" and "))
+    };
+    let awaited = others(Role::Voter).or_else(|| others(Role::StandBy))?;
+    Some(format!(
+        "says that node {own_id} may have lost acknowledged writes ({}). It does not vote until it has caught up with a leader or \
+         has heard from {awaited}",
+        mark.reason
+    ))
+}

@@ -30,6 +30,7 @@ use crate::metrics::Metrics;
 use crate::net::{self, Address, ListenSocket, Stream};
 use crate::node::config::Config;
 use crate::node::directory::busy::DirectoryGuard;
+use crate::node::directory::doubt;
 use crate::node::directory::files::{self, Entry};
 use crate::node::instance::background::Background;
 use crate::node::instance::engine_callbacks::EngineCallbacks;
@@ -160,7 +161,8 @@ impl Instance {
         }
         let engine = started.map_err(|error| files::explain_failed_start(&self.dir, error))?;
         let engine = Arc::new(engine);
-        let named = self.callbacks.name_cluster(self.config.goal);
+        let told = doubt::stored_members(&self.dir, &self.me).map_or(Ok(()), |members| tell(&engine, &members));
+        let named = told.and_then(|()| self.callbacks.name_cluster(self.config.goal));
         let listener = match named.and_then(|()| self.open_listener(socket, &engine)) {
             Ok(listener) => listener,
             Err(error) => {
@@ -228,7 +230,9 @@ impl Instance {
                 }
                 Ok(members) => {
                     let is_peer = |member: &Member| member.id == id && member.address == address;
-                    members.iter().any(is_peer) || callbacks.newcomers().admit(id, address)
+                    members.iter().any(is_peer)
+                        || doubt::is_stored_member(&config.dir, id, address)
+                        || callbacks.newcomers().admit(id, address)
                 }
                 Err(_) => false,
             }
@@ -355,8 +359,7 @@ impl Instance {
 
     /// Sets the member list that this node reports to clients. An empty list restores that of its log.
     pub(crate) fn tell(&self, members: &[Entry]) -> Result<()> {
-        let list: Vec<_> = members.iter().map(|it| (it.id, it.address.as_str(), it.role)).collect();
-        self.core()?.engine.tell(&list)
+        tell(&self.core()?.engine, members)
     }
 
     /// Opens an in-process connection to the engine.
@@ -521,6 +524,11 @@ impl Drop for Instance {
         // There is nobody left to tell.
         let _ = self.stop(Instant::now() + limits::STOP.get());
     }
+}
+
+fn tell(engine: &Engine, members: &[Entry]) -> Result<()> {
+    let list: Vec<_> = members.iter().map(|it| (it.id, it.address.as_str(), it.role)).collect();
+    engine.tell(&list)
 }
 
 fn upgrade(engine: &Weak<Engine>) -> Result<Arc<Engine>> {

@@ -10,6 +10,7 @@ use crate::limits;
 use crate::log;
 use crate::metrics::Metrics;
 use crate::net::Address;
+use crate::node::directory::doubt;
 use crate::node::directory::files::{self, Entry, entry};
 use crate::node::instance::Instance;
 use crate::node::instance::background::Background;
@@ -91,6 +92,10 @@ struct Maintenance {
     lost_role: bool,
     /// Since when this node has been the spare of a cluster of two, or has last asked to become a stand-by.
     spare_since: Option<Instant>,
+    /// False while the engine may hold the members of cluster.yaml, because the node is or was in doubt.
+    trusts_log: bool,
+    /// The engine's list of members when it first lacked a voter of cluster.yaml, and the last index of the log then.
+    dropped_at: Option<(u64, u64)>,
     split_detector: SplitDetector,
     checks: MemberChecks,
     warned_of_split: bool,
@@ -220,11 +225,22 @@ fn members_by_leader(connector: &Connector, slot: &Arc<WakeSlot>) -> Result<Vec<
 fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, slot: &Arc<WakeSlot>) -> Result<()> {
     // A leader that is not let in cannot say who the members are.
     let _ = join::confirm_newcomer(node, slot);
+    if let Some(stored) = doubt::stored_members(node.dir(), node.me())
+        && !known.has_lost_role(node, status, slot)
+    {
+        // Its log may have lost changes of members, so cluster.yaml stays as it is.
+        (known.trusts_log, known.configuration) = (false, None);
+        return node.tell(&stored);
+    }
+    if !std::mem::replace(&mut known.trusts_log, true) {
+        known.leader = None;
+        node.tell(&[])?;
+    }
     let members = known.look(node, status, slot)?;
     let changed = members != known.members;
     if !changed {
         known.configuration = Some(status.configuration);
-    } else if !members.is_empty() {
+    } else if !members.is_empty() && !drops_voter_early(node, status, known, &members) {
         let entries: Vec<Entry> = members.iter().map(entry).collect();
         if node.callbacks().keep(&entries, known.moves).unwrap_or(false) {
             node.callbacks().newcomers().forget();
@@ -244,6 +260,22 @@ fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, sl
         known.warn_of_even_voters(changed);
     }
     known.ask_for_copy(node, slot)
+}
+
+/// Returns true if cluster.yaml would lose a voter by a change that may not be committed yet. After damage to its log, this node
+/// would not ask that voter for the entries that it has lost.
+fn drops_voter_early(node: &Instance, status: &Status, known: &mut Maintenance, members: &[Member]) -> bool {
+    let stays = |id: u64| members.iter().any(|it| it.id == id && it.role == Role::Voter);
+    let is_dropped = |it: &Entry| it.role == u64::from(Role::Voter) && it.id != 0 && !stays(it.id);
+    // A member that is sent no log has its list from the leader.
+    if known.leader.is_some() || !files::load_cluster(node.dir()).iter().any(is_dropped) {
+        return false;
+    }
+    let earlier = known.dropped_at.filter(|(list, _)| *list == status.configuration);
+    let (_, index) = *known
+        .dropped_at
+        .insert(earlier.unwrap_or((status.configuration, status.last_index)));
+    status.applied_index < index
 }
 
 fn adjust_roles(node: &Arc<Instance>, targets: Targets, slot: &Arc<WakeSlot>) {

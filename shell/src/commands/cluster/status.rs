@@ -1,4 +1,4 @@
-//! `dqlitepy status`: what each member says of itself.
+//! Implements `dqlitepy status`, which asks each member for its state.
 
 use std::io::{self, IsTerminal};
 use std::thread;
@@ -25,7 +25,7 @@ pub(crate) struct Status {
     /// Show it anew every so many seconds
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2")]
     watch: Option<u32>,
-    /// Exit with 1 if a member is unreachable, lags, or belongs to another cluster
+    /// Exit with 1 if a member is unreachable, lags, is in doubt, or belongs to another cluster
     #[arg(long, conflicts_with = "watch")]
     check: bool,
 }
@@ -58,7 +58,7 @@ pub(crate) fn status(options: Status) -> Result<i32> {
             found => found?,
         };
         if watch.is_some() && io::stdout().is_terminal() && !cluster.json {
-            // To the upper left corner, and nothing behind it.
+            // Moves the cursor to the upper left corner and clears the screen.
             report::text("\x1b[H\x1b[J")?;
         }
         show(&found, cluster.json)?;
@@ -88,7 +88,7 @@ fn exit_code(found: &Value, check: bool) -> i32 {
     1
 }
 
-/// Asks the leader for the members, and each of them how it is. Without a leader the given addresses have to do.
+/// Asks the leader for the members, and each member for its state. Without a leader it asks the given addresses.
 fn look(client: &Client, addresses: &str) -> Result<Value> {
     let listed = client.members().and_then(|members| Ok((members, client.leader()?)));
     let (members, leader, problem) = match listed.map_err(Failure::from) {
@@ -96,7 +96,7 @@ fn look(client: &Client, addresses: &str) -> Result<Value> {
         Err(failure) if failure.is_interrupt() => return Err(failure),
         Err(failure) => (given(addresses), None, Some(failure.message)),
     };
-    // The leader first: members that are asked later are then never behind what it said without being behind.
+    // The leader is asked first, so that entries written meanwhile do not count as a lag of the others.
     let (first, others): (Vec<&Member>, Vec<&Member>) = members
         .iter()
         .partition(|member| Some(&member.address) == leader.as_ref());
@@ -169,6 +169,7 @@ fn ask(member: &Member) -> Value {
                 "cluster_id",
                 "tls",
                 "certificate_expiry",
+                "doubt",
             ] {
                 described[name] = answer[name].clone();
             }
@@ -216,6 +217,20 @@ fn show(found: &Value, as_json: bool) -> Result<()> {
     {
         eprintln!("Warning: {}", for_terminal(warning));
     }
+    for member in members {
+        if let Some(doubt) = verdict::doubt(member) {
+            let (address, reason) = (member["address"].as_str(), member["doubt"]["reason"].as_str());
+            let line = format!(
+                "{} {doubt}. It may have lost acknowledged writes ({}), so it does not vote",
+                address.unwrap_or_default(),
+                reason.unwrap_or_default()
+            );
+            eprintln!("{}", for_terminal(&line));
+        }
+    }
+    if found["leader"].is_null() && members.iter().any(|member| !member["doubt"].is_null()) {
+        eprintln!("What to do: start the members that it waits for. If they are lost for good, use dqlitepy recover");
+    }
     if let Some(id) = found["cluster_id"].as_str() {
         eprintln!("Cluster id: {}", for_terminal(id));
     }
@@ -231,6 +246,7 @@ fn row(member: &Value) -> Vec<String> {
     let unknown = if reachable { "unknown" } else { "-" };
     let state = match (reachable, member["leader"] == true) {
         (true, true) => "leader",
+        (true, false) if !member["doubt"].is_null() => "in doubt",
         (true, false) => "reachable",
         (false, _) => "unreachable",
     };
@@ -259,7 +275,7 @@ fn row(member: &Value) -> Vec<String> {
     ]
 }
 
-/// A few databases with their sizes, or how many there are.
+/// Lists a few databases with their sizes, or gives the number and total size of many.
 fn describe(databases: &[Value]) -> String {
     const FEW: usize = 3;
     let bytes = |database: &Value| database["bytes"].as_u64().unwrap_or(0);

@@ -33,9 +33,26 @@ pub(super) fn warnings(members: &[Value]) -> Vec<String> {
     }
 }
 
+/// Says what a member in doubt waits for. Returns None for other members.
+pub(super) fn doubt(member: &Value) -> Option<String> {
+    let doubt = member["doubt"].as_object()?;
+    let addresses = doubt.get("members")?.as_array()?.iter().filter_map(Value::as_str);
+    let addresses: Vec<&str> = addresses.collect();
+    let awaited = match doubt.get("waits_for")?.as_str() {
+        _ if addresses.is_empty() => "a leader".to_owned(),
+        Some("answers") => format!("an answer from {}", addresses.join(" and ")),
+        _ => format!("the log of {}", addresses.join(" or ")),
+    };
+    Some(format!("is in doubt and waits for {awaited}"))
+}
+
 fn fault(member: &Value, leader: Option<&Value>) -> Option<String> {
     if member["reachable"] != true {
         return Some("is unreachable".to_owned());
+    }
+    // A spare never votes, and catches up when it gets another role.
+    if let Some(doubt) = doubt(member).filter(|_| member["role"] != "spare") {
+        return Some(doubt);
     }
     let leader = leader?;
     if let (Some(its), Some(ours)) = (member["cluster_id"].as_str(), leader["cluster_id"].as_str())

@@ -14,6 +14,7 @@ use std::path::Path;
 use crate::engine::segment_entries::word;
 use crate::error::{Error, Result};
 use crate::node::directory::cluster_identity;
+use crate::node::directory::doubt;
 use crate::node::directory::files::{self, Entry};
 use log::Log;
 use problems::Findings;
@@ -185,6 +186,13 @@ fn read(dir: &Path) -> Result<Option<Directory>> {
             advice: cluster_identity::REPLACED_ADVICE.to_owned(),
             ..Problem::damage(cluster_identity::REPLACED, &reason)
         }));
+    let own_id = directory.node.as_ref().map_or(0, |me| me.id);
+    let in_doubt = doubt::describe(dir, own_id, &directory.members).map(|what| Problem {
+        severe: false,
+        advice: doubt::ADVICE.to_owned(),
+        ..Problem::damage(doubt::MARK, &what)
+    });
+    directory.problems.extend(in_doubt);
     // A running node may have renamed or removed a segment while the names were listed, which looks like a gap.
     if directory.running && directory.problems.iter().any(|problem| problem.severe) && list(dir)? != names {
         return Ok(None);

@@ -1,0 +1,155 @@
+//! Detects that a member's directory was set back to an earlier copy (docs/internals/adr/0020).
+//!
+//! Every start has a token, which the other members store. A directory that does not know a token of its own member is older than
+//! that start.
+
+/// The number of own tokens, and of other members, that a directory remembers.
+const KEPT: usize = 32;
+/// A token is the number of the start, followed by so many random bits. 0 is no token.
+const RANDOM_BITS: u32 = 24;
+const LAST_NUMBER: u64 = (1 << 24) - 1;
+
+const WORDS: usize = 3 * KEPT + 2;
+/// The size of the file `starts`: a word of flags, the own tokens, id and token of each other member, and a checksum.
+pub(crate) const STORED_SIZE: usize = 8 * WORDS;
+
+/// What one member tells another about their starts. `struct glue_greeting` has the same layout.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(C)]
+pub(crate) struct Greeting {
+    /// The sender's current start.
+    pub(crate) mine: u64,
+    /// The receiver's start that the sender remembers.
+    pub(crate) yours: u64,
+    /// The last `yours` that the sender has received and checked. Until then the receiver must not forget that token.
+    pub(crate) checked: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Peer {
+    id: u64,
+    token: u64,
+    /// Not stored.
+    checked: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Starts {
+    /// The directory began empty, so a member that it meets for the first time may remember a former directory.
+    began_empty: bool,
+    /// The newest first, as in `peers`.
+    own: [u64; KEPT],
+    peers: [Peer; KEPT],
+    current: u64,
+    /// Nobody learns the current token before it is on the disk.
+    current_is_stored: bool,
+    has_changed: bool,
+}
+
+impl Starts {
+    /// Begins a start. `stored` is the content of the file; one that is damaged counts as missing.
+    pub(crate) fn begin(stored: &[u8], has_log: bool, random: u64) -> Self {
+        let mut starts = Self::decode(stored).unwrap_or_else(|| Self {
+            began_empty: !has_log,
+            ..Self::default()
+        });
+        let last = starts.own.iter().max().map_or(0, |token| token >> RANDOM_BITS);
+        starts.current = (last + 1).min(LAST_NUMBER) << RANDOM_BITS | (random % (1 << RANDOM_BITS));
+        starts.add_own(starts.current);
+        starts
+    }
+
+    fn add_own(&mut self, token: u64) {
+        self.own.rotate_right(1);
+        self.own[0] = token;
+        self.has_changed = true;
+    }
+
+    fn peer(&self, id: u64) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.id == id)
+    }
+
+    pub(crate) fn greeting_for(&self, id: u64) -> Greeting {
+        let peer = self.peer(id).copied().unwrap_or_default();
+        Greeting {
+            mine: if self.current_is_stored { self.current } else { 0 },
+            yours: peer.token,
+            checked: peer.checked,
+        }
+    }
+
+    fn knows(&self, token: u64) -> bool {
+        // The list is full, and the token is older than all of it.
+        let is_forgotten = self.own.iter().all(|own| token >> RANDOM_BITS < own >> RANDOM_BITS);
+        token == 0 || self.own.contains(&token) || is_forgotten
+    }
+
+    /// Returns true if the sender remembers a start that this directory has not seen. Store the mark before `take`.
+    pub(crate) fn is_set_back(&self, from: u64, greeting: Greeting) -> bool {
+        !self.knows(greeting.yours) && (self.peer(from).is_some() || !self.began_empty)
+    }
+
+    /// Takes a greeting. Returns true if the sender needs an answer.
+    pub(crate) fn take(&mut self, from: u64, greeting: Greeting) -> bool {
+        if !self.knows(greeting.yours) {
+            self.add_own(greeting.yours);
+        }
+        let before = self.greeting_for(from);
+        let place = self.peers.iter().position(|peer| peer.id == from);
+        self.peers[..=place.unwrap_or(KEPT - 1)].rotate_right(1);
+        let may_replace = greeting.mine != 0 && (before.yours == 0 || before.yours == greeting.checked);
+        let token = if may_replace { greeting.mine } else { before.yours };
+        self.peers[0] = Peer {
+            id: from,
+            token,
+            checked: greeting.yours,
+        };
+        self.has_changed |= place.is_none() || token != before.yours;
+        self.greeting_for(from) != before
+    }
+
+    /// Returns the new content of the file, if it has to be written. Call `note_stored` afterwards.
+    pub(crate) fn to_store(&self) -> Option<[u8; STORED_SIZE]> {
+        if !self.has_changed {
+            return None;
+        }
+        let peers = self.peers.iter().flat_map(|peer| [peer.id, peer.token]);
+        let words = [u64::from(self.began_empty)].into_iter().chain(self.own).chain(peers);
+        let sum = checksum(words.clone());
+        let mut bytes = [0; STORED_SIZE];
+        for (place, word) in bytes.as_chunks_mut().0.iter_mut().zip(words.chain([sum])) {
+            *place = word.to_le_bytes();
+        }
+        Some(bytes)
+    }
+
+    pub(crate) fn note_stored(&mut self) {
+        self.has_changed = false;
+        self.current_is_stored = true;
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let chunks: &[[u8; 8]; WORDS] = bytes.as_chunks().0.try_into().ok()?;
+        let words = chunks.map(u64::from_le_bytes);
+        (checksum(words[..WORDS - 1].iter().copied()) == words[WORDS - 1]).then(|| Self {
+            began_empty: words[0] & 1 != 0,
+            own: std::array::from_fn(|i| words[1 + i]),
+            peers: std::array::from_fn(|i| Peer {
+                id: words[1 + KEPT + 2 * i],
+                token: words[2 + KEPT + 2 * i],
+                checked: 0,
+            }),
+            ..Self::default()
+        })
+    }
+}
+
+/// FNV-1a over words. Each step is a bijection, so a change of one word always changes the result.
+fn checksum(words: impl Iterator<Item = u64>) -> u64 {
+    words.fold(0xcbf2_9ce4_8422_2325, |sum, word| {
+        (sum ^ word).wrapping_mul(0x100_0000_01b3)
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,233 @@
+"""A member that may have lost acknowledged writes does not vote until that is safe. The members run on the loopback network."""
+
+import json
+import os
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+from support import wait_until
+from support.program import addresses, run, servers
+
+ROWS = 60
+WAIT = 60
+
+
+@pytest.fixture
+def three(tmp_path):
+    """A cluster whose members all hold 10 rows."""
+    with servers(tmp_path, 3) as cluster:
+        sql(cluster.nodes, "CREATE TABLE t(a)")
+        insert(cluster.nodes, range(10))
+        cluster.settle()
+        for node in cluster.nodes:
+            wait_until(lambda node=node: (node.dir / "cluster.yaml").read_text().count("Role: 0") == 3, WAIT, "cluster.yaml")
+        yield cluster
+
+
+def sql(members, text):
+    done = run("--create", "--timeout", WAIT, addresses(members), "app.db", text, timeout=2 * WAIT)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.strip()
+
+
+def insert(members, numbers):
+    sql(members, "".join(f"INSERT INTO t VALUES ('row-{number}-');" for number in numbers))
+
+
+def kill(*members):
+    """Nobody is elected in between, because all are paused first."""
+    for member in members:
+        member.worker.process.send_signal(signal.SIGSTOP)
+    for member in members:
+        member.stop(signal.SIGKILL)
+
+
+def write_without(cluster, absent):
+    """Leaves the other two members stopped, with 50 rows that only they have."""
+    others = [node for node in cluster.nodes if node is not absent]
+    kill(absent)
+    cluster.settle(roles=False)
+    insert(others, range(10, ROWS))
+    kill(*others)
+
+
+def flip_bit(member, row):
+    """Damages the entry that inserted this row. Later entries repeat it in their copy of the page."""
+    text = f"row-{row}-".encode()
+    segment = next(path for path in sorted(member.dir.glob("open-*")) if text in path.read_bytes())
+    content = bytearray(segment.read_bytes())
+    content[content.index(text)] ^= 1
+    segment.write_bytes(content)
+
+
+def state(cluster, member):
+    reply = cluster.watch("status", address=member.address)
+    return reply.value if reply.code == 0 else {}
+
+
+def wait_until_it_waits_for(cluster, member, awaited):
+    def waits():
+        doubt = state(cluster, member).get("doubt")
+        return doubt if doubt and (doubt["waits_for"], doubt["members"]) == ("answers", [awaited.address]) else None
+
+    return wait_until(waits, WAIT, lambda: f"{state(cluster, member)}: {member.log()}")
+
+
+def assert_no_leader(members):
+    """Returns what status says after it has looked for a leader for longer than raft's timers need."""
+    done = run("status", "--timeout", 7, addresses(members))
+    assert done.returncode == 3, done.stdout
+    return done
+
+
+def assert_healed(cluster, rows=ROWS):
+    assert sql(cluster.nodes, "SELECT count(*) FROM t") == str(rows)
+    for node in cluster.nodes:
+        wait_until(lambda node=node: not (node.dir / "in-doubt").exists(), WAIT, node.log)
+    cluster.settle()
+
+
+@pytest.mark.parametrize("row", [10, pytest.param(ROWS - 1, id="last")])
+def test_a_member_with_a_flipped_bit_waits_for_the_intact_copy(three, row):
+    a, b, c = three.nodes
+    write_without(three, c)
+    flip_bit(b, row)
+    b.serve()
+    c.serve()
+    assert "open-" in wait_until_it_waits_for(three, b, a)["reason"]
+
+    status = assert_no_leader([b, c])
+    assert "in doubt" in next(line for line in status.stdout.splitlines() if b.address in line)
+    assert f"{b.address} is in doubt and waits for an answer from {a.address}" in status.stderr
+    assert "is in doubt" in b.log()
+    (note,) = (it for it in json.loads(run("doctor", "--json", b.dir).stdout)["problems"] if it["file"] == "in-doubt")
+    assert a.address in note["problem"]
+    assert "recover" in note["advice"]
+
+    # The damaged bytes are gone by now, so only the mark tells the next start.
+    kill(b)
+    b.serve()
+    wait_until_it_waits_for(three, b, a)
+    a.serve()
+    assert_healed(three)
+
+
+def test_a_founder_that_has_lost_its_list_of_members_does_not_lead_alone(three):
+    a, b, c = three.nodes
+    write_without(three, c)
+    # The second entry of its log adds the second member.
+    segment = next(path for path in sorted(a.dir.glob("open-*")) if b.address.encode() in path.read_bytes())
+    content = bytearray(segment.read_bytes())
+    content[min(content.index(other.address.encode()) for other in (b, c))] ^= 1
+    segment.write_bytes(content)
+    a.serve()
+    c.serve()
+    wait_until_it_waits_for(three, a, b)
+    assert (a.dir / "cluster.yaml").read_text().count("Role: 0") == 3
+    b.serve()
+    assert_healed(three)
+
+
+def test_all_members_in_doubt_start_by_themselves(three):
+    """A power loss may tear a write on every member."""
+    kill(*three.nodes)
+    for node in three.nodes:
+        (node.dir / "in-doubt").write_text("may have lost: entries\na torn write\n")
+        node.serve()
+    assert_healed(three, rows=10)
+    assert all("no longer in doubt" in node.log() for node in three.nodes)
+
+
+def test_a_damaged_follower_catches_up_under_the_same_leader(three):
+    leader = three.settle()
+    follower = next(node for node in three.nodes if node is not leader)
+    term = three.status(leader)["term"]
+    kill(follower)
+    flip_bit(follower, 5)
+    follower.serve()
+    follower.wait_for_log("no longer in doubt")
+    assert three.settle() is leader
+    assert three.status(follower)["term"] == term
+    kill(leader)
+    assert sql(three.nodes, "SELECT count(*) FROM t") == "10"
+
+
+def test_recover_ends_the_wait(three):
+    a, b, c = three.nodes
+    write_without(three, c)
+    flip_bit(b, ROWS - 1)
+    b.serve()
+    c.serve()
+    wait_until_it_waits_for(three, b, a)
+    kill(b, c)
+
+    assert "is in doubt" in run("recover", "--dry-run", b.dir, c.dir).stdout
+    done = run("recover", "--yes", b.dir, c.dir)
+    assert done.returncode == 0, done.stderr
+    assert not (b.dir / "in-doubt").exists()
+    b.serve([b])
+    assert sql([b], "SELECT count(*) FROM t") == str(ROWS - 1)
+
+
+def test_a_directory_that_was_set_back_does_not_vote(three, tmp_path):
+    a, b, c = three.nodes
+    kill(b)
+    shutil.copytree(b.dir, tmp_path / "copy")
+    b.serve()
+    three.settle()
+
+    def remembers_start():
+        return (b.dir / "starts").read_bytes()[8:16] in (c.dir / "starts").read_bytes()
+
+    wait_until(remembers_start, WAIT, "the third member stores the token of the new start")
+    write_without(three, c)
+    b.wipe()
+    shutil.copytree(tmp_path / "copy", b.dir)
+    b.serve()
+    c.serve()
+    assert "set back" in wait_until_it_waits_for(three, b, a)["reason"]
+    a.serve()
+    assert_healed(three)
+
+
+def test_a_leader_notices_a_copy_of_the_same_run(three, tmp_path):
+    leader = three.settle()
+    follower = next(node for node in three.nodes if node is not leader)
+    shutil.copytree(follower.dir, tmp_path / "copy")
+    insert(three.nodes, range(10, ROWS))
+    three.settle()
+    kill(follower)
+    follower.wipe()
+    shutil.copytree(tmp_path / "copy", follower.dir)
+    follower.serve()
+    follower.wait_for_log("is in doubt")
+    assert_healed(three)
+
+
+@pytest.mark.long
+@pytest.mark.skipif("DQLITEPY_OLD_PROGRAM" not in os.environ, reason="DQLITEPY_OLD_PROGRAM names no build of 0.2")
+def test_it_waits_and_heals_beside_members_of_0_2(three):
+    old = Path(os.environ["DQLITEPY_OLD_PROGRAM"])
+    a, b, c = three.nodes
+    write_without(three, c)
+    flip_bit(b, 10)
+    b.serve()
+    c.serve(program=old)
+    wait_until_it_waits_for(three, b, a)
+    assert_no_leader([b, c])
+    (a.dir / "in-doubt").write_text("may have lost: entries\nwhich 0.2 ignores\n")
+    a.serve(program=old)
+    a.wait_for_log(" serves ")
+    (a.dir / "in-doubt").unlink()
+    assert_healed(three)
+
+    three.make_leader(a)
+    insert(three.nodes, range(ROWS, ROWS + 5))
+    three.settle()
+    kill(b)
+    flip_bit(b, ROWS + 2)
+    b.serve()
+    b.wait_for_log("no longer in doubt")
+    assert_healed(three, rows=ROWS + 5)

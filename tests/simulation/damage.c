@@ -1,0 +1,322 @@
+/*
+ * Corrupts, loses and misplaces writes, sets directories back, and simulates the files of a member in doubt.
+ *
+ * Faults change the checksums that the disk keeps beside its entries. No algorithm survives the loss of every copy, so only one disk is
+ * damaged at a time, and none once the cluster has had a single voter.
+ */
+#include "damage.h"
+
+#include "glue/raft/doubt_files.h"
+#include "raft/configuration.h"
+#include "raft/membership.h"
+#include "raft/replication.h"
+
+/* The part of a data directory that `struct disk` lacks. */
+struct directory {
+	uint64_t *checksums; /* by index; each covers its index */
+	bool has_bad_snapshot, has_bad_term;
+	bool is_marked, has_lost_term;
+	bool has_starts;
+	union {
+		uint8_t bytes[GLUE_STARTS_SIZE];
+		uint64_t words[GLUE_STARTS_SIZE / sizeof(uint64_t)];
+	} starts;
+	struct raft_configuration members; /* cluster.yaml; replaced and never changed */
+};
+
+static struct directory directories[MOST_NODES + 1];
+
+static struct copy {
+	bool exists;
+	struct disk disk;
+	struct directory directory;
+} copies[MOST_NODES + 1];
+
+static struct node *victim;
+static enum { WRITES_WELL, LOSES_WRITE, MISPLACES_WRITE } next_write;
+static bool hides_set_back; /* the victim has not found out yet */
+static bool had_single_voter;
+static raft_term highest_term;
+
+static uint64_t checksum_of(const struct disk *disk, raft_index index)
+{
+	return digest_of(index << 20 ^ disk->entries[index].term, &disk->entries[index].bytes);
+}
+
+static raft_index any_index(const struct disk *disk)
+{
+	raft_index count = disk->last + 1 - disk->first;
+	return disk->last - below(chance(700) && count > 4 ? 4 : count);
+}
+
+void note_entry_written(struct node *node, raft_index index)
+{
+	struct directory *directory = &directories[node->id];
+	const struct stored_entry *entry = &node->disk.entries[index];
+	if (directory->checksums == NULL) {
+		directory->checksums = allocate(MOST_ENTRIES * sizeof *directory->checksums);
+	}
+	if (entry->type == RAFT_CHANGE) {
+		struct raft_configuration members;
+		configurationDecode(&entry->bytes, &members);
+		had_single_voter |= configurationVoterCount(&members) < 2;
+		configurationClose(&members);
+	}
+	if (node != victim || next_write == WRITES_WELL) {
+		directory->checksums[index] = checksum_of(&node->disk, index);
+		return;
+	}
+	trace_milestone(node, "FAULT: the disk %s entry %" PRIu64, next_write == LOSES_WRITE ? "loses" : "misplaces", index);
+	reach(next_write == LOSES_WRITE ? WRITE_DROPPED : WRITE_MISPLACED);
+	if (next_write == MISPLACES_WRITE) {
+		directory->checksums[any_index(&node->disk)] = checksum_of(&node->disk, index);
+	}
+	next_write = WRITES_WELL;
+}
+
+void note_term_written(raft_term term)
+{
+	highest_term = term > highest_term ? term : highest_term;
+}
+
+void note_torn_write(struct node *node)
+{
+	if (node->release == CURRENT && !had_single_voter) {
+		directories[node->id].is_marked = true;
+	}
+}
+
+/* Returns the index behind the log if all entries are intact. */
+static raft_index first_bad_entry(const struct node *node)
+{
+	raft_index index = node->disk.first;
+	while (index <= node->disk.last && directories[node->id].checksums[index] == checksum_of(&node->disk, index)) {
+		index++;
+	}
+	return index;
+}
+
+static bool is_repaired(const struct node *node)
+{
+	const struct directory *directory = &directories[node->id];
+	return next_write == WRITES_WELL && !hides_set_back && !directory->has_bad_snapshot && !directory->has_bad_term &&
+	       !directory->is_marked && first_bad_entry(node) > node->disk.last;
+}
+
+static bool may_damage(const struct node *node)
+{
+	return node->release == CURRENT && !had_single_voter && (victim == NULL || is_repaired(victim));
+}
+
+void damage_disk(struct node *node)
+{
+	struct directory *directory = &directories[node->id];
+	if (!may_damage(node) || node->disk.last < node->disk.first) {
+		return;
+	}
+	victim = node;
+	if (chance(250)) {
+		next_write = chance(500) ? LOSES_WRITE : MISPLACES_WRITE;
+	} else if (chance(150)) {
+		trace_milestone(node, "FAULT: a bit flips in the term");
+		directory->has_bad_term = true;
+	} else if (node->disk.snapshot != NULL && chance(150)) {
+		trace_milestone(node, "FAULT: a bit flips in the snapshot");
+		directory->has_bad_snapshot = true;
+	} else {
+		raft_index index = any_index(&node->disk);
+		trace_milestone(node, "FAULT: a bit flips in entry %" PRIu64, index);
+		directory->checksums[index] ^= UINT64_C(1) << below(64);
+	}
+}
+
+/* A real node rewrites cluster.yaml soon after every change, but drops no voter before that is committed (maintenance.rs). */
+void store_members(struct node *node)
+{
+	struct raft *raft = raft_of(node);
+	struct raft_configuration committed;
+	if (directories[node->id].is_marked || raft->configuration.n == 0) {
+		return;
+	}
+	configurationCopy(&raft->configuration, &directories[node->id].members);
+	if (raft->configuration_uncommitted_index != 0 && !replicationInstallSnapshotBusy(raft) &&
+	    membershipFetchLastCommittedConfiguration(raft, &committed) == 0) {
+		if (configurationVoterCount(&committed) > configurationVoterCount(&raft->configuration)) {
+			configurationCopy(&committed, &directories[node->id].members);
+		}
+		configurationClose(&committed);
+	}
+}
+
+/* As src/node/directory/doubt.rs. */
+static void tell_members(struct node *node)
+{
+	struct raft_configuration *told = &node->process->glue.told;
+	configurationCopy(&directories[node->id].members, told);
+	if (told->n == 0) {
+		configurationAdd(told, node->id, node->address, RAFT_SPARE);
+	}
+}
+
+static void drop_damage(struct node *node)
+{
+	struct directory *directory = &directories[node->id];
+	struct disk *disk = &node->disk;
+	raft_index bad = first_bad_entry(node);
+	if (bad > disk->last && !directory->has_bad_snapshot && !directory->has_bad_term) {
+		return;
+	}
+	reach(DAMAGE_FOUND);
+	directory->is_marked = true;
+	disk->last = bad - 1;
+	if (directory->has_bad_snapshot) {
+		disk->snapshot = NULL;
+		disk->last = disk->first == 1 ? disk->last : 0;
+		disk->first = 1;
+	}
+	if (directory->has_bad_term) {
+		directory->has_lost_term = true;
+		disk->term = disk->vote = 0;
+	}
+}
+
+void examine_disk(struct node *node)
+{
+	struct directory *directory = &directories[node->id];
+	if (!had_single_voter) {
+		drop_damage(node);
+	}
+	directory->has_bad_snapshot = directory->has_bad_term = false;
+	tell_members(node);
+}
+
+bool needs_recovery(void)
+{
+	bool waits = false;
+	EACH_NODE(node)
+	{
+		EACH_NODE(other)
+		{
+			const struct raft_configuration *members = &raft_of(other)->configuration;
+			waits |= node->process->glue.doubt.is_active && other->release != CURRENT &&
+				 configurationIndexOfVoter(members, other->id) == members->n &&
+				 glue_rules_doubt_lacks_answer(node->process->glue.rules, other->id);
+		}
+	}
+	return waits;
+}
+
+/* ---- copies ---- */
+
+static void *duplicate(void *bytes, size_t used, size_t size)
+{
+	uint8_t *copy = allocate(size);
+	for (size_t i = 0; bytes != NULL && i < used; i++) {
+		copy[i] = ((const uint8_t *)bytes)[i];
+	}
+	return copy;
+}
+
+static bool has_token(const struct directory *directory, uint64_t token)
+{
+	bool found = token == 0;
+	for (size_t i = 0; i < sizeof directory->starts.words / sizeof token; i++) {
+		found |= directory->starts.words[i] == token;
+	}
+	return found;
+}
+
+/* Greetings rely on the order within a connection, and on members that remember a start after the copy. */
+static bool is_detectable(const struct node *node, const struct directory *copy)
+{
+	bool is = settings.loss + settings.delay + settings.duplication == 0;
+	EACH_NODE(other)
+	{
+		is &= other == node || (other->release == CURRENT && other->process != NULL && other->process->glue.rules != NULL &&
+					!has_token(copy, glue_rules_greeting_for(other->process->glue.rules, node->id).yours));
+	}
+	return is;
+}
+
+void copy_or_set_back(struct node *node)
+{
+	struct copy *copy = &copies[node->id];
+	size_t count = node->disk.last + 1;
+	if (!may_damage(node) || !directories[node->id].has_starts) {
+		return;
+	}
+	if (!copy->exists) {
+		*copy = (struct copy){ true, node->disk, directories[node->id] };
+		copy->disk.entries = duplicate(copy->disk.entries, count * sizeof(struct stored_entry), MOST_ENTRIES * sizeof(struct stored_entry));
+		copy->directory.checksums = duplicate(copy->directory.checksums, count * sizeof(uint64_t), MOST_ENTRIES * sizeof(uint64_t));
+	} else if (is_detectable(node, &copy->directory) && node->id <= settings.voters && settings.nodes == settings.voters) {
+		trace_milestone(node, "FAULT: the directory is set back to entry %" PRIu64, copy->disk.last);
+		reach(SET_BACK);
+		node->disk = copy->disk;
+		directories[node->id] = copy->directory;
+		copy->exists = false;
+		victim = node;
+		hides_set_back = true;
+	}
+}
+
+/* ---- stand-ins for src/engine/doubt_files.rs ---- */
+
+bool glue_doubt_mark(const char *dir, const char *reason, bool lost_term)
+{
+	store_members(here);
+	tell_members(here);
+	hides_set_back &= here != victim || !lost_term;
+	directories[here->id].is_marked = true;
+	directories[here->id].has_lost_term |= lost_term;
+	return true;
+}
+
+bool glue_doubt_read(const char *dir, char *reason, size_t size, bool *lost_term)
+{
+	reason[0] = '\0';
+	*lost_term = directories[here->id].has_lost_term;
+	return directories[here->id].is_marked;
+}
+
+void glue_doubt_unmark(const char *dir)
+{
+	directories[here->id].is_marked = directories[here->id].has_lost_term = false;
+}
+
+void glue_doubt_log(uint64_t id, const char *address, const char *reason)
+{
+	const struct raft *raft = raft_of(here);
+	trace_milestone(here, "is %sin doubt. %s", reason != NULL ? "" : "no longer ", reason != NULL ? reason : "");
+	if (reason == NULL) {
+		reach(raft->state == RAFT_FOLLOWER && raft->follower_state.current_leader.id != 0 ? DOUBT_CAUGHT_UP : DOUBT_HEARD_ALL);
+	}
+	aim_at(here);
+}
+
+bool glue_starts_read(const char *dir, uint8_t *bytes, size_t size)
+{
+	for (size_t i = 0; i < size; i++) {
+		bytes[i] = directories[here->id].starts.bytes[i];
+	}
+	return directories[here->id].has_starts;
+}
+
+bool glue_starts_write(const char *dir, const uint8_t *bytes, size_t size)
+{
+	for (size_t i = 0; i < size; i++) {
+		directories[here->id].starts.bytes[i] = bytes[i];
+	}
+	return directories[here->id].has_starts = true;
+}
+
+/* The real clock is beyond every term. This one is too, and keeps the terms small. */
+uint64_t glue_doubt_clock(void)
+{
+	return highest_term + 2;
+}
+
+uint64_t glue_doubt_random(void)
+{
+	return below(UINT32_MAX);
+}

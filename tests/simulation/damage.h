@@ -1,0 +1,27 @@
+/* Declares the faults of the simulated disk. */
+#ifndef DQLITEPY_DAMAGE_H
+#define DQLITEPY_DAMAGE_H
+
+#include "simulation.h"
+
+/* The disk reports these writes as done. */
+void note_entry_written(struct node *node, raft_index index);
+void note_term_written(raft_term term);
+/* The power failed in the middle of a write that nobody has acknowledged. */
+void note_torn_write(struct node *node);
+
+/* Writes cluster.yaml, just before the process ends. */
+void store_members(struct node *node);
+
+/* Drops what a start cannot verify, and stores the mark, as vendor/glue/storage does. */
+void examine_disk(struct node *node);
+
+/* Damages the disk, unless another one is not repaired yet. Only the next start notices. */
+void damage_disk(struct node *node);
+/* Copies the directory of a node that has crashed, or sets it back to that copy. */
+void copy_or_set_back(struct node *node);
+
+/* True: a member in doubt waits for a non-voter of an earlier release, which never stands for election. Only a recovery ends that. */
+bool needs_recovery(void);
+
+#endif
