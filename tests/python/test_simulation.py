@@ -10,8 +10,9 @@ import pytest
 RUN = Path(__file__).resolve().parents[1] / "simulation/run"
 
 
-def simulate(*arguments, without=None):
-    environment = os.environ if without is None else {**os.environ, "DQLITEPY_WITHOUT": without}
+def simulate(*arguments, without=None, bug=None):
+    changes = {"DQLITEPY_WITHOUT": without, "DQLITEPY_BUG": bug}
+    environment = {**os.environ, **{name: value for name, value in changes.items() if value}}
     done = subprocess.run([RUN, *map(str, arguments)], env=environment, text=True, capture_output=True, check=False)
     assert done.returncode == 0 or "FAIL seed" in done.stdout, done.stderr
     return done.stdout
@@ -26,8 +27,9 @@ def test_a_minute_of_faults():
     assert not [name for name, count in counts.items() if count == 0]
 
 
-def test_a_seed_repeats_its_run():
-    first, again, other = (simulate("--seed", seed, "--trace") for seed in (7, 7, 8))
+@pytest.mark.parametrize("seed", [7, 9], ids=["raft", "pages"])
+def test_a_seed_repeats_its_run(seed):
+    first, again, other = (simulate("--seed", number, "--trace") for number in (seed, seed, seed + 1))
     assert first.count("\n") > 100
     assert first == again != other
 
@@ -41,8 +43,34 @@ def test_a_seed_repeats_its_run():
         ("promise_in_transfer", "stale read"),
         ("promise_after_start", "stale read"),
         ("applied_term", "wrong outcome"),
+        ("unchanged", "stale answer|stale pages"),
     ],
 )
 def test_it_finds_the_fault_that_a_fix_prevents(fix, violation):
     output = simulate("--runs", 50_000, "--seconds", 400, "--safety-only", without=fix)
+    assert re.search(f"^VIOLATION: ({violation})", output, re.MULTILINE), output[-2000:]
+
+
+BUGS = {
+    "cut_off_pages": "wrong pages",
+    "first_shared_page": "wrong entry",
+    "late_grant": "lost update|stale pages|wrong pages",
+    "older_term": "committed entry",
+    "other_cluster": "lost update|stale pages|wrong pages",
+    "unproven_commit": "stale answer|stale pages",
+    "unproven_empty_commit": "stale pages",
+    "unproven_index": "stale answer|stale pages",
+}
+
+
+@pytest.mark.parametrize("patch", sorted(RUN.parent.glob("bugs/*.patch")), ids=lambda patch: patch.stem)
+def test_each_bug_can_be_planted(patch):
+    assert patch.stem in BUGS
+    subprocess.run(["patch", "--dry-run", "--batch", "--fuzz=0", "-p1", "-i", patch], cwd=RUN.parents[2], check=True)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("bug", "violation"), BUGS.items())
+def test_it_finds_a_planted_bug(bug, violation):
+    output = simulate("--runs", 200_000, "--seconds", 900, "--safety-only", bug=bug)
     assert re.search(f"^VIOLATION: ({violation})", output, re.MULTILINE), output[-2000:]

@@ -51,8 +51,9 @@ extern "C" fn start_programs(node_count: u32) {
             });
         }
     }
+    let single_writes = if chance(400) { 950 } else { 300 };
     for _ in 0..below(7) {
-        spawn(run_session);
+        spawn(move || run_session(single_writes));
     }
 }
 
@@ -187,12 +188,12 @@ fn expect_passing(error: &Error) {
     }
 }
 
-/// Runs statements at a leader. They write few values to few pages, so that many of them change nothing.
-fn run_session() {
+/// Runs transactions at a leader. `single_writes` per mille of them are one statement that changes a page.
+fn run_session(single_writes: u32) {
     loop {
         thread_idle(between(1000, election_time()));
         if let Some(mut conn) = Link::open(0, false, true).map(Conn::new) {
-            while run_statements(&mut conn).is_some() {
+            while run_statements(&mut conn, single_writes).is_some() {
                 // Sessions begin at the same moments, so that their transactions share entries.
                 thread_idle_until_multiple(election_time() / 2);
             }
@@ -201,10 +202,14 @@ fn run_session() {
 }
 
 /// Runs one transaction. Returns None if a request has failed.
-fn run_statements(conn: &mut Conn) -> Option<()> {
+fn run_statements(conn: &mut Conn, single_writes: u32) -> Option<()> {
     let id = model().begin();
-    let set = || format!("SET {id} {} {}", 1 + up_to(2), up_to(2));
-    if chance(200) {
+    // It writes few values to few pages, so that it often changes nothing.
+    let set = || format!("SET {id} {} {}", 1 + up_to(2), below(3));
+    if chance(single_writes) {
+        let number = 1 + up_to(2);
+        execute(conn, &format!("SET {id} {number} {}", stamp(id, number)))?;
+    } else if chance(250) {
         let sql = format!("GET {id} {}", up_to(4));
         send(
             conn,
@@ -214,7 +219,7 @@ fn run_statements(conn: &mut Conn) -> Option<()> {
                 params: Params::NONE,
             },
         )?;
-    } else if chance(650) {
+    } else if chance(350) {
         execute(conn, &set())?;
     } else {
         execute(conn, if chance(500) { "BEGIN" } else { "BEGIN IMMEDIATE" })?;
@@ -222,6 +227,9 @@ fn run_statements(conn: &mut Conn) -> Option<()> {
             execute(conn, &set())?;
             model().check_reads(id);
             pause();
+        }
+        if chance(200) {
+            thread_idle(below(3 * election_time()));
         }
         model().demand_newest(id);
         execute(conn, "COMMIT")?;

@@ -1,6 +1,7 @@
 /*
  * Replaces SQLite and the engine's VFS. A page is one number, its stamp, and the low byte of page 1's stamp is the database's size.
  * Besides the statements that control transactions there are "GET transaction page" and "SET transaction page stamp".
+ * The stamp 0 stands for the one that the page has.
  */
 #include <sqlite3.h>
 #include <stdlib.h>
@@ -119,7 +120,7 @@ static void access_page(const sqlite3_stmt *stmt)
 	}
 	conn->has_write_lock = conn->in_transaction;
 	conn->changes = exists;
-	if (exists && stamp != stmt->stamp) {
+	if (exists && stmt->stamp != 0 && stamp != stmt->stamp) {
 		put(&conn->written, stmt->page, stmt->stamp);
 		model_write(stmt->transaction, (uint32_t)stmt->page, stmt->stamp);
 	}
