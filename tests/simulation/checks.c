@@ -138,9 +138,25 @@ void check_snapshot(const struct raft_snapshot *snapshot)
 	}
 }
 
+/* Voters prefer the log with the higher last term. So such a log must have the last committed entry, or its node could win without. */
+static void check_rivals(void)
+{
+	raft_term term = history[committed].term;
+	EACH_NODE(node)
+	{
+		const struct disk *disk = &node->disk;
+		bool is_preferred = disk->last >= disk->first && disk->entries[disk->last].term > term;
+		if (is_preferred && disk->first <= committed && (disk->last < committed || disk->entries[committed].term != term)) {
+			violation("committed entry in danger: node %" PRIu64 " lacks entry %" PRIu64 " of term %" PRIu64 " and has a later term",
+				  node->id, committed, term);
+		}
+	}
+}
+
 static void check_commits(struct node *node)
 {
 	struct raft *raft = raft_of(node);
+	raft_index before = committed;
 	for (raft_index index = node->process->seen_commit + 1; index <= raft->commit_index; index++) {
 		raft_term term = logTermOf(raft->log, index);
 		if (index > committed) {
@@ -152,6 +168,9 @@ static void check_commits(struct node *node)
 		}
 	}
 	node->process->seen_commit = raft->commit_index;
+	if (committed > before && history[committed].term != 0) {
+		check_rivals();
+	}
 }
 
 static void check_new_leader(struct node *node)
