@@ -22,16 +22,18 @@ def file_of(path, megabytes):
 def assert_has_room(node):
     """Writes more than the node could hold beside one part."""
     with closing(libdqlitepy.connect(node, "other.db", autocommit=True)) as other:
+        other.execute("CREATE TABLE t(a)")
 
         def grows():
             try:
-                other.execute("CREATE TABLE t AS SELECT zeroblob(?)", (25 * MIB,))
+                other.execute("INSERT INTO t VALUES (zeroblob(?))", (MIB,))
             except libdqlitepy.OperationalError as error:
                 assert "memory limit" in str(error)
                 return False
             return True
 
-        wait_until(grows, 5, "room for another database")
+        for _ in range(25):
+            wait_until(grows, 5, "room for another database")
 
 
 @pytest.mark.parametrize("ending", ["limit", "callback", "interrupt"])

@@ -89,9 +89,11 @@ impl Session {
                 }
                 Response::Failure { code, message } => {
                     let message = String::from_utf8_lossy(message);
-                    return Err(
-                        failure(code, &message).at(format!("opening the database {:?} at {address}", self.database))
-                    );
+                    let error = match code {
+                        code::NOT_LEADER if self.role != Role::Copy => Error::new(Kind::NoLeader, message),
+                        _ => failure(code, &message),
+                    };
+                    return Err(error.at(format!("opening the database {:?} at {address}", self.database)));
                 }
                 other => return Err(Error::internal(format!("OPEN was answered with {}", other.name()))),
             }
