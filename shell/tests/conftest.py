@@ -13,6 +13,8 @@ from support import wait_until
 from support.harness import Cluster
 from support.program import servers
 
+ACCOUNTS = ("AWS_", "AZURE_", "GOOGLE_", "DQLITEPY_METADATA_SERVICE", "SSL_CERT_FILE")
+
 
 def pytest_itemcollected(item: pytest.Function) -> None:
     """Gives the tests of buckets to one worker, so that only one SeaweedFS runs."""
@@ -51,8 +53,9 @@ def seaweed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seaweed]:
 @pytest.fixture
 def isolated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """No account or proxy of the machine is used, and safety copies go to the test's folder."""
-    for name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
+    for name in [name for name in os.environ if name.startswith(ACCOUNTS) or name.lower().endswith("_proxy")]:
         monkeypatch.delenv(name)
+    monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.chdir(tmp_path)
 
 

@@ -8,7 +8,7 @@ use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use super::clock::{Time, parse_duration};
+use super::clock::Time;
 use super::codec::{Identities, Recipients};
 use super::format::Step;
 use super::founding::CLAIM_DATABASE;
@@ -16,6 +16,7 @@ use super::job::{FULL_EVERY, Job};
 use super::metrics::Metrics;
 use super::source::Source;
 use super::task::{RetryLog, Stop, Task, spawn};
+use super::time_arguments::parse_duration;
 use super::writer::{Target, Writer};
 use super::{databases, follow, inspect, retention, store};
 use crate::connect::{self, Connect, Connection};
@@ -36,7 +37,7 @@ pub(crate) struct Backup {
     /// Addresses of members, a node's data directory, or a cluster.yaml. With --list or --verify, the store instead
     #[arg(value_name = "CLUSTER")]
     first: String,
-    /// A folder, or s3://BUCKET/PREFIX
+    /// A folder, or a bucket such as s3://BUCKET/PREFIX
     #[arg(required_unless_present = "inspect")]
     store: Option<String>,
     /// Only this database; may be repeated [default: all]

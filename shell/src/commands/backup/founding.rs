@@ -1,23 +1,28 @@
 //! `serve --restore-from`: fills a cluster from a store when the cluster is founded.
 //!
 //! Two records let an interrupted restore resume. A file in the data directory exists until the node's first start is
-//! complete. A database in the cluster names the member that restores; the other members are not ready while it exists.
+//! complete. A database in the cluster, the claim, names the member that restores; the other members wait while it exists.
+//!
+//! Until its first start is complete, each member holds all clients back. Only sessions of the node's own process get
+//! through, so the member that restores has to be the leader.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlitepy::{Connection as Session, RestoreMode};
+use dqlitepy::{Connection as Session, Node, RestoreMode, Role};
 
+use super::clock::Time;
 use super::codec::Identities;
 use super::plan::{Choice, Plan};
 use super::store::{self, Store};
-use super::temporary::TemporaryFile;
+use super::temporary::{self, TemporaryFile};
 use super::{catalog, databases};
-use crate::connect::{Connection, text_rows};
+use crate::connect::{self, Connection, text_rows};
 use crate::failure::{Failure, Result};
 use crate::secret::Secret;
 use crate::terminal::say;
@@ -31,34 +36,56 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// A node whose first start is not complete.
 pub(super) struct FirstStart {
     file: PathBuf,
-    /// An earlier attempt was interrupted, so the library cannot tell any more whether this node founded the cluster.
+    /// An earlier start was interrupted, so the library no longer knows whether this node founded the cluster.
     is_resumed: bool,
     /// None if the option was removed after an earlier attempt.
-    origin: Option<(Box<dyn Store>, Identities)>,
+    origin: Option<Origin>,
+}
+
+/// The backup from which a new cluster is filled.
+struct Origin {
+    store: Box<dyn Store>,
+    identities: Identities,
+    /// None for the newest state.
+    time: Option<Time>,
 }
 
 /// The running node.
 pub(super) struct Member<'a> {
+    pub(super) node: &'a Node,
+    /// The node's address and the timeout, for requests that go through the network.
     pub(super) connection: &'a Connection,
     pub(super) has_founded: bool,
-    /// Called during long work; false cancels it.
+    /// Is called again and again during the restore, and returns false to cancel it.
     pub(super) proceed: &'a dyn Fn() -> bool,
 }
 
+/// Quotes a text for SQL.
 fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
 impl FirstStart {
-    /// Must be called before the node touches its directory. Returns None if there is nothing to do at this start.
-    pub(super) fn detect(directory: &str, store: Option<&str>, identity: Option<&Secret>) -> Result<Option<Self>> {
+    /// Returns None if this start has nothing to restore or to wait for. Must be called before the node is created.
+    pub(super) fn detect(
+        directory: &str,
+        store: Option<&str>,
+        identity: Option<&Secret>,
+        time: Option<Time>,
+    ) -> Result<Option<Self>> {
         let file = Path::new(directory).join(PENDING_FILE);
         let is_resumed = file.exists();
         let is_new = || !dqlitepy::inspect_directory(directory).is_ok_and(|found| found["node"]["address"].is_string());
         if !(is_resumed || (store.is_some() && is_new())) {
             return Ok(None);
         }
-        let origin = store.map(|store| Ok::<_, Failure>((store::open(store, false)?, Identities::read(identity)?)));
+        let origin = store.map(|store| {
+            Ok::<_, Failure>(Origin {
+                store: store::open(store, false)?,
+                identities: Identities::read(identity)?,
+                time,
+            })
+        });
         let origin = origin.transpose()?;
         let create = || {
             DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
@@ -73,8 +100,14 @@ impl FirstStart {
         }))
     }
 
-    /// Restores the cluster if this member has to, or waits for the member that does.
+    /// Makes clients wait until `complete` has succeeded. Must be called before the node starts.
+    pub(super) fn hold_clients(&self, node: &Node) -> Result<()> {
+        Ok(node.hold_clients(CLAIM_DATABASE)?)
+    }
+
+    /// Restores the cluster if this member has to, or waits for the member that does. Then it lets the clients in.
     pub(super) fn complete(self, member: &Member<'_>) -> Result<()> {
+        temporary::remove_leftovers(&self.file.with_file_name(".").to_string_lossy());
         let address = &member.connection.addresses;
         let (began, mut has_logged) = (Instant::now(), false);
         loop {
@@ -86,8 +119,8 @@ impl FirstStart {
             match (claim, &self.origin) {
                 (Claim::By(owner), origin) if owner == *address => {
                     let claim = databases::open(member.connection, CLAIM_DATABASE)?;
-                    if let Some((store, identities)) = origin {
-                        restore(&**store, identities, member, &claim).map_err(explain)?;
+                    if let Some(origin) = origin {
+                        as_leader(member.connection, || restore(origin, member, &claim)).map_err(explain)?;
                     }
                     databases::remove(&claim)?;
                     break;
@@ -109,7 +142,7 @@ impl FirstStart {
                     databases::open(member.connection, CLAIM_DATABASE)?.execute_batch(&sql)?;
                     continue;
                 }
-                (Claim::None { is_empty }, Some((store, _))) => {
+                (Claim::None { is_empty }, Some(Origin { store, .. })) => {
                     let may_have_backups = || !catalog::databases(&**store).is_ok_and(|names| names.is_empty());
                     if !(is_empty && began.elapsed() < CLAIM_WAIT && may_have_backups()) {
                         say("info", "this node has joined a cluster, so it restores nothing itself");
@@ -127,18 +160,48 @@ impl FirstStart {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(Failure::new(format!("cannot remove {}: {error}", self.file.display())))
             }
-            _ => Ok(()),
+            _ => Ok(member.node.release_clients()?),
         }
     }
 }
 
+/// Runs `work`, and meanwhile takes the leadership back whenever another member has it.
+fn as_leader(connection: &Connection, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let take_leadership = || -> Result<()> {
+        let (client, address) = (databases::client(connection)?, &connection.addresses);
+        if client.leader()? == *address {
+            return Ok(());
+        }
+        for own in client.members()?.iter().filter(|member| member.address == *address) {
+            if own.role != Role::Voter {
+                client.assign(own.id, Role::Voter)?;
+            }
+            client.transfer(Some(own.id))?;
+        }
+        Ok(())
+    };
+    thread::scope(|scope| {
+        // Dropping the sender ends the thread.
+        let (_working, ended) = mpsc::channel::<()>();
+        let watch = move || {
+            while ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
+                // A failed attempt is repeated. If all fail, `work` times out and reports that.
+                let _ = take_leadership();
+            }
+        };
+        let spawned = thread::Builder::new().spawn_scoped(scope, watch);
+        spawned.map_err(|error| Failure::new(format!("starting a thread: {error}")))?;
+        work()
+    })
+}
+
+/// What the cluster says about its restore.
 enum Claim {
     /// The member at this address restores.
     By(String),
     /// No member restores; `is_empty` if the cluster has no tables.
-    None {
-        is_empty: bool,
-    },
+    None { is_empty: bool },
+    /// The cluster cannot be asked at the moment.
     Unknown,
 }
 
@@ -169,8 +232,17 @@ fn explain(failure: Failure) -> Failure {
     }
 }
 
-fn restore(store: &dyn Store, identities: &Identities, member: &Member<'_>, claim: &Session) -> Result<()> {
-    let plan = Plan::new(store, &[], None)?;
+/// Restores the databases that an earlier start has not restored yet. `claim` records each one before it is filled.
+fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> {
+    let (store, identities) = (&*origin.store, &origin.identities);
+    let plan = Plan::new(store, &[], origin.time)?;
+    if let (Some(time), true) = (origin.time, plan.choices.is_empty()) {
+        let reasons: String = plan.omitted.iter().map(|reason| format!("; {reason}")).collect();
+        return Err(Failure::new(format!(
+            "{} has no backup of {time}{reasons}",
+            store.name()
+        )));
+    }
     if plan.choices.is_empty() {
         say(
             "info",
@@ -191,7 +263,8 @@ fn restore(store: &dyn Store, identities: &Identities, member: &Member<'_>, clai
     let begun = text_rows(claim, "SELECT name FROM begun")?.concat();
     for choice in &plan.choices {
         let database = &choice.database;
-        let session = databases::open(member.connection, database)?;
+        let session = member.node.open(database)?;
+        session.set_timeout(connect::milliseconds(member.connection.timeout_ms))?;
         // A restore is atomic, so one that was begun and has left content is complete.
         if begun.contains(database) && databases::has_content(&session)? {
             continue;

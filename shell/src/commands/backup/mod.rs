@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | commands | `command` (backup), `inspect`, `restore`, `databases`, `node` (serve) |
 //! | cluster to store | `election`, `follow`, `follower`, `source`, `writer`, `retention` |
-//! | store to cluster | `catalog`, `plan`, `rebuild`, `founding` |
+//! | store to cluster | `catalog`, `plan`, `rebuild`, `founding`, `missing_rows` |
 //! | both | `format`, `codec`, `store` |
 
 mod ages;
@@ -21,6 +21,7 @@ mod founding;
 mod inspect;
 mod job;
 mod metrics;
+mod missing_rows;
 mod node;
 mod plan;
 mod rebuild;
@@ -30,6 +31,7 @@ mod source;
 mod store;
 mod task;
 mod temporary;
+mod time_arguments;
 mod writer;
 
 use clap::Subcommand;
@@ -40,7 +42,7 @@ pub(crate) use node::{NodeBackup, NodeOptions};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Copy a cluster's databases to a folder or an S3 store, once or continuously; list and verify the backups
+    /// Copy a cluster's databases to a folder or a bucket, once or continuously; list and verify the backups
     Backup(command::Backup),
     /// Bring databases back from a backup: the newest state, or that of any earlier time
     Restore(restore::Restore),

@@ -5,16 +5,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use dqlitepy::Node;
 use sd_notify::NotifyState;
 
-use super::clock::parse_duration;
+use super::clock::Time;
 use super::codec::Recipients;
 use super::founding::{FirstStart, Member};
 use super::job::{FULL_EVERY, Job};
 use super::metrics::Metrics;
 use super::task::Task;
+use super::time_arguments::{parse_date, parse_duration};
 use super::writer::Target;
-use super::{election, store};
+use super::{election, store, temporary};
 use crate::connect::{self, Connect, Connection};
 use crate::failure::Result;
 use crate::secret::Secret;
@@ -25,7 +27,7 @@ const RESTORE_TIMEOUT_MS: u32 = 600_000;
 
 #[derive(Args, Debug)]
 pub(crate) struct NodeOptions {
-    /// Back up all databases continuously to a folder or to s3://BUCKET/PREFIX. One of the members with this option does it
+    /// Back up all databases continuously to a folder, or to a bucket such as s3://BUCKET/PREFIX. One of the members with this option does it
     #[arg(long, value_name = "STORE", env = "DQLITEPY_BACKUP", help_heading = "Backup")]
     backup: Option<String>,
     /// The time between full copies [default: 6h]
@@ -48,6 +50,10 @@ pub(crate) struct NodeOptions {
     /// If this start founds the cluster, fill it with the newest backups in this store
     #[arg(long, value_name = "STORE", env = "DQLITEPY_RESTORE_FROM", help_heading = "Backup")]
     restore_from: Option<String>,
+    /// With --restore-from, restore the last state at or before this time, such as 2026-01-31T12:00:00Z [default: the newest]
+    #[arg(long, value_name = "TIME", env = "DQLITEPY_RESTORE_TIME", help_heading = "Backup")]
+    #[arg(value_parser = parse_date, requires = "restore_from")]
+    restore_time: Option<Time>,
     /// A file with the secret age key for --restore-from
     #[arg(
         long,
@@ -71,6 +77,7 @@ pub(crate) struct NodeBackup {
 impl NodeBackup {
     /// Checks the options. Must be called before the node is created.
     pub(crate) fn prepare(options: &NodeOptions, directory: &str, address: &str) -> Result<Self> {
+        temporary::use_data_directory(directory);
         let job = options.backup.as_ref().map(|store| -> Result<_> {
             Ok(Arc::new(Job {
                 connection: connection(address, BACKUP_TIMEOUT_MS),
@@ -93,9 +100,17 @@ impl NodeBackup {
                 directory,
                 options.restore_from.as_deref(),
                 options.restore_identity.as_ref(),
+                options.restore_time,
             )?,
             task: None,
         })
+    }
+
+    /// Makes clients wait if the cluster may have to be restored. Must be called before the node starts.
+    pub(crate) fn hold_clients(&self, node: &Node) -> Result<()> {
+        self.first_start
+            .as_ref()
+            .map_or(Ok(()), |first_start| first_start.hold_clients(node))
     }
 
     /// Returns a function that writes the backup's metrics, if the node has `--backup`.
@@ -106,7 +121,7 @@ impl NodeBackup {
 
     /// Restores a new cluster, then starts the backup. The node must be running. Returns false if `is_stopping` has
     /// cancelled the restore.
-    pub(crate) fn start(&mut self, has_founded: bool, is_stopping: &dyn Fn() -> bool) -> Result<bool> {
+    pub(crate) fn start(&mut self, node: &Node, is_stopping: &dyn Fn() -> bool) -> Result<bool> {
         if self.first_start.is_some() || self.job.is_some() {
             // The backup is a client of the cluster, and needs the node's certificate if there is one.
             let defaults = Connect {
@@ -128,7 +143,8 @@ impl NodeBackup {
             };
             let completed = first_start.complete(&Member {
                 connection: &connection(&self.address, RESTORE_TIMEOUT_MS),
-                has_founded,
+                node,
+                has_founded: node.status()?.founded,
                 proceed: &proceed,
             });
             if is_stopping() {

@@ -8,9 +8,11 @@ use serde_json::{Value, json};
 use super::clock::Time;
 use super::codec::Identities;
 use super::databases;
+use super::missing_rows::{PastState, RowCopy};
 use super::plan::{Choice, Plan};
 use super::store::{self, Store};
 use super::temporary::TemporaryFile;
+use super::time_arguments::parse_time;
 use crate::connect::{self, Confirm, Connect, Connection};
 use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
@@ -26,14 +28,14 @@ pub(crate) struct Restore {
     /// Addresses of members, a node's data directory, or a cluster.yaml. With --output, the store instead
     #[arg(value_name = "CLUSTER")]
     first: String,
-    /// A folder, or s3://BUCKET/PREFIX
+    /// A folder, or a bucket such as s3://BUCKET/PREFIX
     #[arg(required_unless_present = "output", conflicts_with = "output")]
     store: Option<String>,
     /// Restore only this database; may be repeated [default: all in the store]
     #[arg(long = "database", value_name = "NAME")]
     databases: Vec<String>,
-    /// Restore the last state at or before this time: RFC 3339, or "10 minutes ago" [default: the newest state]
-    #[arg(long, value_parser = Time::parse)]
+    /// Restore the last state at or before this time: RFC 3339, the output of `date -u` or `date -R`, or "10 minutes ago" [default: the newest state]
+    #[arg(long, value_parser = parse_time)]
     time: Option<Time>,
     /// Restore one database under this name
     #[arg(long = "as", value_name = "NAME")]
@@ -41,6 +43,9 @@ pub(crate) struct Restore {
     /// Write one database to a new SQLite file instead of a cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["new_name", "timeout", "cert"])]
     output: Option<String>,
+    /// Only copy the rows that this table has lost back into it, and keep everything else; may be repeated
+    #[arg(long, value_name = "TABLE", conflicts_with = "output")]
+    missing_rows: Vec<String>,
     /// A file with the secret age key of an encrypted backup
     #[arg(long, value_name = "FILE")]
     identity: Option<Secret>,
@@ -56,7 +61,7 @@ pub(crate) struct Restore {
     connect: Connect,
 }
 
-/// A restore whose plan is made.
+/// A restore that has chosen the states to bring back.
 struct Run<'a> {
     options: &'a Restore,
     store: Box<dyn Store>,
@@ -73,6 +78,9 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
         store,
     };
     run.check_plan()?;
+    if !options.missing_rows.is_empty() {
+        return run.copy_missing_rows();
+    }
     let copies = match &options.output {
         Some(path) => run.write_file(path).map(|()| Vec::new())?,
         None => run.fill_cluster(&connect::connection(&options.first, &options.connect, 600)?)?,
@@ -94,13 +102,18 @@ impl Run<'_> {
             format!("there is no backup in {}", self.store.name())
         } else if choices.is_empty() {
             format!("nothing was restored: {}", omitted.join("; "))
-        } else if choices.len() > 1 && (options.new_name.is_some() || options.output.is_some()) {
+        } else if choices.len() > 1
+            && (options.new_name.is_some() || options.output.is_some() || !options.missing_rows.is_empty())
+        {
             let names: Vec<&str> = choices.iter().map(|choice| &*choice.database).collect();
             format!(
-                "--as and --output take one database. What to do: choose one of {} with --database",
+                "--as, --output and --missing-rows take one database. What to do: choose one of {} with --database",
                 names.join(", ")
             )
-        } else if !options.dry_run && self.identities.is_empty() && choices.iter().any(Choice::is_encrypted) {
+        } else if (!options.dry_run || !options.missing_rows.is_empty())
+            && self.identities.is_empty()
+            && choices.iter().any(Choice::is_encrypted)
+        {
             "the backup is encrypted. What to do: name the file with its secret key with --identity".to_owned()
         } else {
             return Ok(());
@@ -113,7 +126,7 @@ impl Run<'_> {
         if self.options.json { Ok(()) } else { report::line(line) }
     }
 
-    /// `destinations` has a text for each choice.
+    /// Shows which states will be restored. `destinations` says for each one where it goes.
     fn show_plan(&self, destinations: &[String]) -> Result<()> {
         for (choice, destination) in self.plan.choices.iter().zip(destinations) {
             self.say(&format!("Restore {} {destination}.", choice.describe()))?;
@@ -127,6 +140,7 @@ impl Run<'_> {
             .try_for_each(|reason| self.say(&format!("Left out: {reason}.")))
     }
 
+    /// Rebuilds one state in `file`, with a progress bar.
     fn fetch(&self, choice: &Choice, file: TemporaryFile) -> Result<TemporaryFile> {
         let bar = Bar::new(&format!("read {}", for_terminal(&choice.database)), Unit::Bytes);
         let fetched = choice.fetch(&*self.store, &self.identities, &file, &mut |done, total| {
@@ -154,7 +168,40 @@ impl Run<'_> {
         self.say(&format!("{path} was written."))
     }
 
-    /// Returns the name of each database's safety copy.
+    /// Copies the rows that tables have lost, and returns the exit code.
+    fn copy_missing_rows(&self) -> Result<i32> {
+        let options = self.options;
+        let Some(choice) = self.plan.choices.first() else {
+            return Ok(0);
+        };
+        let name = options.new_name.as_ref().unwrap_or(&choice.database);
+        self.show_plan(&[format!("into {name}, but only the rows that are missing there")])?;
+        let past = PastState::load(self.fetch(choice, TemporaryFile::new()?)?)?;
+        let connection = connect::connection(&options.first, &options.connect, 600)?;
+        let present = connect::open(&connection, name, false)?;
+        let copy = RowCopy::new(past.session(), &present, &options.missing_rows)?;
+        let mut outcome = copy.plan()?;
+        outcome.summary().iter().try_for_each(|line| self.say(line))?;
+        if !options.dry_run && outcome.copied() > 0 {
+            confirm(&format!("This inserts rows into {name}."), options.confirm.yes)?;
+            outcome = copy.run()?;
+            self.say(&format!("Rows copied: {}.", outcome.copied()))?;
+        }
+        outcome.unplaced_rows().try_for_each(|line| self.say(&line))?;
+        if options.json {
+            let (databases, tables) = ([choice.json()], outcome.json());
+            report::json(&json!({"restored": !options.dry_run, "databases": databases, "tables": tables}))?;
+        }
+        match outcome.unplaced_rows().count() {
+            count if count == 0 || options.dry_run => Ok(0),
+            count => Err(Failure::new(format!(
+                "rows copied: {}; rows that could not be placed: {count}. The output lists their values",
+                outcome.copied()
+            ))),
+        }
+    }
+
+    /// Replaces the cluster's databases, and returns the name of each one's safety copy.
     fn fill_cluster(&self, connection: &Connection) -> Result<Vec<Option<String>>> {
         let choices = &self.plan.choices;
         let names: Vec<&String> = choices

@@ -1,20 +1,51 @@
-//! A temporary file that only its owner can read, and that is removed even if a signal ends the program.
+//! Chooses the folder for temporary files, and creates files there that are private and removed even after a signal.
 
 use std::env;
-use std::fs::File;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use tempfile::NamedTempFile;
 
 use crate::failure::{Failure, Result};
 use crate::terminal;
 
+/// The beginning of the names of temporary files.
+pub(super) const PREFIX: &str = ".dqlitepy-";
+
+static DATA_DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
+
+/// Makes a node's data directory the default folder for temporary files.
+pub(super) fn use_data_directory(directory: &str) {
+    DATA_DIRECTORY.get_or_init(|| directory.into());
+}
+
+/// Removes the temporary files that a killed node has left in its data directory. The node must be running, because only
+/// its lock proves that no other process uses them.
+pub(super) fn remove_leftovers(directory: &str) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(PREFIX) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
+/// Returns the folder for temporary files: TMPDIR if it is set, or else the data directory of this process's node, or else
+/// /tmp. In a container with a read-only root, the current folder replaces /tmp.
+pub(super) fn folder() -> PathBuf {
+    let named = env::var_os("TMPDIR").filter(|name| !name.is_empty()).map(PathBuf::from);
+    named.or_else(|| DATA_DIRECTORY.get().cloned()).unwrap_or_else(|| {
+        let is_writable = rustix::fs::access("/tmp", rustix::fs::Access::WRITE_OK).is_ok();
+        PathBuf::from(if is_writable { "/tmp" } else { "." })
+    })
+}
+
 pub(super) struct TemporaryFile {
     file: NamedTempFile,
     path: Registered,
 }
 
-/// A path that `terminal::exit` removes.
+/// A path that `terminal::exit` removes, for as long as this value lives.
 struct Registered(String);
 
 impl Drop for Registered {
@@ -24,9 +55,9 @@ impl Drop for Registered {
 }
 
 impl TemporaryFile {
-    /// Creates a file in the folder that TMPDIR names.
+    /// Creates a file in the folder for temporary files.
     pub(super) fn new() -> Result<Self> {
-        Self::inside(&env::temp_dir())
+        Self::inside(&folder())
     }
 
     pub(super) fn inside(folder: &Path) -> Result<Self> {
@@ -36,8 +67,7 @@ impl TemporaryFile {
                 folder.display()
             ))
         };
-        let file =
-            NamedTempFile::with_prefix_in(".dqlitepy-", folder).map_err(|error| failed(&error.kind().to_string()))?;
+        let file = NamedTempFile::with_prefix_in(PREFIX, folder).map_err(|error| failed(&error.kind().to_string()))?;
         let path = file
             .path()
             .to_str()

@@ -35,6 +35,7 @@ pub(crate) fn serve(options: &Serve) -> Result<i32> {
     let address = address(options)?;
     let mut backup = NodeBackup::prepare(&options.backup, &options.directory, &address)?;
     let node = Arc::new(create(options, &address)?);
+    backup.hold_clients(&node)?;
     let service = Service::new(&node);
     service.add_metrics(backup.metrics());
     let events = events::listen(Arc::clone(&service))?;
@@ -45,7 +46,7 @@ pub(crate) fn serve(options: &Serve) -> Result<i32> {
         let pages = format!("HTTP: http://{at}/metrics, /livez, /healthz and /readyz");
         say("info", &pages);
     }
-    if start(&node, &service)? && backup.start(node.status()?.founded, &|| service.is_stopping())? {
+    if start(&node, &service)? && backup.start(&node, &|| service.is_stopping())? {
         drop(starting);
         notify(&[NotifyState::Ready, NotifyState::Status("the node serves")]);
         let cluster = if node.status()?.founded {

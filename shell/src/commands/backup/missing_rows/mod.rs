@@ -1,0 +1,184 @@
+//! `dqlitepy restore --missing-rows`: copies the rows that tables have lost from a past state back into the cluster.
+//!
+//! It only inserts. A row that cannot be inserted as it was is reported with all its values.
+
+mod past;
+mod table;
+
+use dqlitepy::{Connection as Session, ErrorKind, Statement};
+use serde_json::{Map, Value, json};
+
+use crate::failure::{Failure, Result};
+pub(super) use past::PastState;
+use table::{Row, Standing, Table};
+
+/// SQLite's codes for a row that the table refuses: SQLITE_CONSTRAINT and SQLITE_MISMATCH.
+const REFUSALS: [i32; 2] = [19, 20];
+const KEY_IS_TAKEN: &str = "its key belongs to a row with other values, which was updated or is new";
+
+/// A copy of missing rows whose tables have been checked.
+pub(super) struct RowCopy<'a> {
+    past: &'a Session,
+    present: &'a Session,
+    tables: Vec<Table>,
+}
+
+/// What a copy has done, or would do, in each table.
+pub(super) struct Outcome<'a>(Vec<Tally<'a>>);
+
+struct Tally<'a> {
+    table: &'a Table,
+    present: u64,
+    copied: u64,
+    /// Rows of the past state that are not in the table afterwards, and why.
+    unplaced: Vec<(Row, String)>,
+}
+
+impl<'a> RowCopy<'a> {
+    pub(super) fn new(past: &'a Session, present: &'a Session, names: &[String]) -> Result<Self> {
+        let mut tables: Vec<Table> = Vec::new();
+        for name in names {
+            if !tables.iter().any(|table| table.name.eq_ignore_ascii_case(name)) {
+                tables.push(Table::new(past, present, name)?);
+            }
+        }
+        Ok(Self { past, present, tables })
+    }
+
+    /// Counts the missing rows, and changes nothing. Constraints other than the primary key are not checked.
+    pub(super) fn plan(&self) -> Result<Outcome<'_>> {
+        let tallies = self.tables.iter().map(|table| self.tally(table, |_| Ok(None)));
+        Ok(Outcome(tallies.collect::<Result<_>>()?))
+    }
+
+    /// Inserts the missing rows in one transaction. It compares the tables again, because they may have changed since the plan.
+    pub(super) fn run(&self) -> Result<Outcome<'_>> {
+        self.present.execute_batch("BEGIN IMMEDIATE")?;
+        let done = self.insert_all().and_then(|outcome| {
+            self.present.execute_batch("COMMIT")?;
+            Ok(outcome)
+        });
+        // Closing the session rolls the transaction back.
+        done.map_err(|failure| match failure.kind {
+            Some(ErrorKind::Unknown) => failure,
+            _ => Failure {
+                message: format!("nothing was changed: {failure}"),
+                ..failure
+            },
+        })
+    }
+
+    fn insert_all(&self) -> Result<Outcome<'_>> {
+        let (mut tallies, mut statements) = (Vec::new(), Vec::new());
+        for table in &self.tables {
+            let mut statement = self.present.prepare(&table.insert_statement())?;
+            tallies.push(self.tally(table, |row| self.insert(&mut statement, row))?);
+            statements.push(statement);
+        }
+        // A foreign key refuses a row whose parent is inserted later, so refused rows are tried until none is accepted.
+        // Each round reverses their order, which places a whole chain of parents at once.
+        let mut has_progress = tallies.iter().any(|tally| tally.copied > 0);
+        while std::mem::take(&mut has_progress) {
+            for (tally, statement) in tallies.iter_mut().zip(&mut statements) {
+                for (row, reason) in std::mem::take(&mut tally.unplaced).into_iter().rev() {
+                    let refusal = match reason.contains("FOREIGN KEY") {
+                        true => self.insert(statement, &row)?,
+                        false => Some(reason),
+                    };
+                    match refusal {
+                        Some(reason) => tally.unplaced.push((row, reason)),
+                        None => (tally.copied, has_progress) = (tally.copied + 1, true),
+                    }
+                }
+            }
+        }
+        Ok(Outcome(tallies))
+    }
+
+    /// Compares a table with its past. `insert` gets each missing row, and returns the reason if the row is refused.
+    fn tally<'t>(&self, table: &'t Table, mut insert: impl FnMut(&Row) -> Result<Option<String>>) -> Result<Tally<'t>> {
+        let mut tally = Tally {
+            table,
+            present: 0,
+            copied: 0,
+            unplaced: Vec::new(),
+        };
+        table.compare(self.past, self.present, |standing, row| {
+            match standing {
+                Standing::Present => tally.present += 1,
+                Standing::KeyIsTaken => tally.unplaced.push((row, KEY_IS_TAKEN.to_owned())),
+                Standing::Missing => match insert(&row)? {
+                    Some(reason) => tally.unplaced.push((row, reason)),
+                    None => tally.copied += 1,
+                },
+            }
+            Ok(())
+        })?;
+        Ok(tally)
+    }
+
+    /// Inserts a row, and returns the reason if the table refuses it.
+    fn insert(&self, statement: &mut Statement<'_>, row: &Row) -> Result<Option<String>> {
+        match statement.execute(row) {
+            Ok(0) => Ok(Some("a trigger has ignored it".to_owned())),
+            Ok(_) => Ok(None),
+            // A trigger may have rolled the whole transaction back.
+            Err(error)
+                if error
+                    .sqlite_code()
+                    .is_some_and(|code| REFUSALS.contains(&(code & 0xff)))
+                    && self.present.in_transaction() =>
+            {
+                Ok(Some(error.to_string()))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+impl Outcome<'_> {
+    pub(super) fn copied(&self) -> u64 {
+        self.0.iter().map(|tally| tally.copied).sum()
+    }
+
+    /// Returns the lines that present a plan.
+    pub(super) fn summary(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for tally in &self.0 {
+            let (name, taken) = (&tally.table.name, tally.unplaced.len());
+            lines.push(format!(
+                "Rows of {name}: {} to copy, {} still there, {taken} whose key belongs to a row with other values.",
+                tally.copied, tally.present
+            ));
+            lines.extend(tally.table.notes.iter().map(|note| format!("Note on {name}: {note}.")));
+        }
+        lines
+    }
+
+    /// Returns a line for each row that was not placed.
+    pub(super) fn unplaced_rows(&self) -> impl Iterator<Item = String> {
+        self.0.iter().flat_map(|Tally { table, unplaced, .. }| {
+            let line = |(row, reason): &(Row, String)| {
+                format!("Not placed in {}: {} ({reason})", table.name, table.describe(row))
+            };
+            unplaced.iter().map(line)
+        })
+    }
+
+    pub(super) fn json(&self) -> Vec<Value> {
+        let of_table = |tally: &Tally<'_>| {
+            let unplaced = tally.unplaced.iter().map(|(row, reason)| {
+                let values = row.iter().map(|value| json!(table::literal(value)));
+                json!({"values": tally.table.columns.iter().cloned().zip(values).collect::<Map<_, _>>(), "reason": reason})
+            });
+            json!({
+                "name": tally.table.name,
+                "present": tally.present,
+                "copied": tally.copied,
+                "unplaced": unplaced.collect::<Vec<_>>(),
+                "notes": tally.table.notes,
+            })
+        };
+        self.0.iter().map(of_table).collect()
+    }
+}

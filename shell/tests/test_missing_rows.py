@@ -1,0 +1,103 @@
+"""`restore --missing-rows` copies deleted rows back, and reports each one that it cannot place."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import re
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from stores import Folder, fails, ok, sql
+from support.harness import Cluster
+from support.program import run
+
+pytestmark = pytest.mark.usefixtures("isolated")
+
+
+def accident(node: Cluster, folder: Folder, before: str, after: str) -> list[str]:
+    """Backs up the state between two scripts, and returns the beginning of the command."""
+    sql(node, before)
+    ok("backup", node.list, folder.name)
+    sql(node, after)
+    return ["restore", node.list, folder.name, "--missing-rows"]
+
+
+def numbers(count: int) -> str:
+    return f"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count})"
+
+
+def test_rows_whose_key_was_reused_are_reported(node: Cluster, folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
+    Path("tmp").mkdir()
+    monkeypatch.setenv("TMPDIR", "tmp")
+    command = accident(
+        node,
+        folder,
+        f"CREATE TABLE orders(id INTEGER PRIMARY KEY, item); {numbers(100)} INSERT INTO orders SELECT i, 'old' FROM n",
+        f"DELETE FROM orders; {numbers(30)} INSERT INTO orders(item) SELECT 'new' FROM n",
+    )
+    assert "70 to copy, 0 still there, 30 whose key" in ok(*command, "orders", "--dry-run")
+    assert "--yes" in fails(*command, "orders")
+    assert "the backup has no table order" in fails(*command, "order", "--yes")
+    assert sql(node, "SELECT count(*) FROM orders") == "30"
+    for copied in (70, 0):
+        done = run(*command, "orders", "--yes")
+        assert (done.returncode, f"rows copied: {copied};" in done.stderr) == (1, True), done.stderr
+        reported = re.findall(r"^Not placed in orders: id = (\d+), item = 'old' ", done.stdout, re.M)
+        assert sorted(map(int, reported)) == list(range(1, 31))
+        assert sql(node, "SELECT item, count(*) FROM orders GROUP BY 1") == "new|30\nold|70"
+    assert os.listdir("tmp") == []
+
+
+def test_constraints_hold_and_parents_may_come_last(node: Cluster, folder: Folder) -> None:
+    command = accident(
+        node,
+        folder,
+        f"""CREATE TABLE parent(id PRIMARY KEY, name UNIQUE ON CONFLICT REPLACE, gone) WITHOUT ROWID;
+        CREATE TABLE child(id INTEGER PRIMARY KEY, next REFERENCES child, parent REFERENCES parent, twice AS (id * 2));
+        INSERT INTO parent VALUES (1, 'free', 0), (2, 'taken', 0), (3, 'ignored', 0);
+        {numbers(20)} INSERT INTO child SELECT i, nullif(i + 1, 21), 1 FROM n; INSERT INTO child VALUES (99, NULL, 2)""",
+        """DELETE FROM child; DELETE FROM parent; ALTER TABLE parent DROP gone; ALTER TABLE parent ADD added DEFAULT 7;
+        INSERT INTO parent VALUES (4, 'taken', 0);
+        CREATE TRIGGER picky BEFORE INSERT ON parent WHEN new.id = 3 BEGIN SELECT RAISE(IGNORE); END""",
+    )
+    done = run(*command, "child", "--missing-rows", "parent", "--yes", "--json")
+    child, parent = json.loads(done.stdout)["tables"]
+    assert (done.returncode, child["copied"], parent["copied"], len(parent["notes"])) == (1, 20, 1, 2)
+    reasons = {row["values"]["id"]: row["reason"] for row in child["unplaced"] + parent["unplaced"]}
+    assert len(reasons) == 3 and "FOREIGN KEY" in reasons["99"] and "UNIQUE" in reasons["2"] and "trigger" in reasons["3"]
+    assert sql(node, "SELECT * FROM parent") == "1|free|7\n4|taken|0"
+
+
+def test_a_trigger_that_rolls_back_leaves_nothing_half_done(node: Cluster, folder: Folder) -> None:
+    trigger = "CREATE TRIGGER no BEFORE INSERT ON t WHEN new.a = 2 BEGIN SELECT RAISE(ROLLBACK, 'no'); END"
+    command = accident(node, folder, "CREATE TABLE t(a); INSERT INTO t VALUES (1), (2), (3)", f"DELETE FROM t; {trigger}")
+    assert "nothing was changed" in fails(*command, "t", "--yes")
+    assert sql(node, "SELECT count(*) FROM t") == "0"
+
+
+def test_random_rows_come_back_exactly(node: Cluster, folder: Folder) -> None:
+    """The table has no key and equal rows, and its values are those that the protocol likes to convert."""
+
+    def content() -> list[Any]:
+        ok(node.list, "app.db", ".backup now.db")
+        with closing(sqlite3.connect("now.db")) as connection:
+            rows = connection.execute(f"SELECT {described} FROM {table}").fetchall()
+        Path("now.db").unlink()
+        return sorted(rows)
+
+    table, columns = '"a ""table"""', ["a", "[b c]", "d", "e"]
+    described = ", ".join(f"typeof({name}), hex({name}), hex(quote({name}))" for name in columns)
+    values = ["NULL", "0", "2", "-9223372036854775808", "0.1", "1.0", "9e999", "''", "x''", "'t'", "x'74'", "x'00ff'", "'it''s'"]
+    values += ["CAST(x'610062' AS TEXT)", "CAST(x'ff' AS TEXT)", "'2026-01-31 12:00:00'", "'ü' || char(10)"]
+    choose = random.Random(45).choice
+    rows = ", ".join(f"({', '.join(choose(values) for _ in columns)})" for _ in range(200))
+    sql(node, f"CREATE TABLE {table}(a, [b c] DATETIME, d BOOLEAN, e TEXT); INSERT INTO {table} VALUES {rows}, {rows}")
+    before = content()
+    command = accident(node, folder, "SELECT 1", f"DELETE FROM {table} WHERE rowid % 3 > 0")
+    assert "Rows copied: 267." in ok(*command, 'a "table"', "--yes")
+    assert content() == before
