@@ -1316,6 +1316,10 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * Since 0.3, each database also has a `version`: an entry of the log after which the node has applied no change to it. It is
  * null from nodes that run 0.2.
  *
+ * Since 0.3, `doubt` is null unless the node may have lost acknowledged writes, and does not vote for that reason. It is then an
+ * object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. The node needs "answers" from all
+ * these members, or "entries" from one of them.
+ *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure

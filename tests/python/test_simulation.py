@@ -44,6 +44,7 @@ def test_a_seed_repeats_its_run(seed):
         ("promise_after_start", "stale read"),
         ("applied_term", "wrong outcome"),
         ("unchanged", "stale answer|stale pages"),
+        ("member_in_doubt", "committed entry"),
     ],
 )
 def test_it_finds_the_fault_that_a_fix_prevents(fix, violation):
