@@ -7,6 +7,8 @@ use dqlitepy as _;
 
 #[path = "architecture/imports.rs"]
 mod imports;
+#[path = "architecture/panics.rs"]
+mod panics;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -180,6 +180,7 @@ def test_an_encrypted_backup_needs_its_key(node: Cluster, folder: Folder) -> Non
     assert "not decrypted" in ok("backup", "--verify", folder.name)
     assert sql(node, "SELECT count(*) FROM t") == "0"
     assert query_backup(folder, "SELECT a FROM t", "--identity", "key") == ["confidential"]
+    assert query_backup(folder, "SELECT a FROM t", "--identity", f"# the key itself\n{IDENTITY}") == ["confidential"]
 
 
 @pytest.mark.parametrize("tools", [["lz4"], ["age", "lz4"]], ids="+".join)

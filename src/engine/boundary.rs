@@ -1,26 +1,26 @@
 //! Stops panics in the functions that C calls. A panic that reached an `extern "C"` function would abort the host.
 //!
-//! tests/architecture.rs checks that every such function is guarded.
+//! tests/architecture/panics.rs checks that every such function is guarded.
 
 use std::ffi::c_char;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Runs `body`, and returns None if it panics.
 #[inline(always)]
-pub(super) fn caught<T>(body: impl FnOnce() -> T) -> Option<T> {
+pub(crate) fn caught<T>(body: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(body)).ok()
 }
 
 /// Runs the body of a function whose caller takes the default value for a failure, or that returns nothing.
 #[inline(always)]
-pub(super) fn or_default<T: Default>(body: impl FnOnce() -> T) -> T {
+pub(crate) fn or_default<T: Default>(body: impl FnOnce() -> T) -> T {
     caught(body).unwrap_or_default()
 }
 
 /// Runs the body of a function that has no way to report a failure. A panic fails the node, as an assertion of the engine does.
 /// On a thread that does not run the engine it gives the default value.
 #[inline(always)]
-pub(super) fn or_fail_node<T: Default>(body: impl FnOnce() -> T) -> T {
+pub(crate) fn or_fail_node<T: Default>(body: impl FnOnce() -> T) -> T {
     caught(body).unwrap_or_else(|| {
         fail_node();
         T::default()

@@ -4,6 +4,8 @@ use std::slice;
 
 use crc_fast::{CrcAlgorithm, Digest};
 
+use crate::engine::boundary::or_fail_node;
+
 /// CRC-32 with the polynomial 0x04c11db7, highest bit first and not inverted. `crc` is that of the bytes before, or 0.
 pub(crate) fn checksum(bytes: &[u8], crc: u32) -> u32 {
     let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Mpeg2, crc.into());
@@ -18,11 +20,13 @@ pub(crate) fn checksum(bytes: &[u8], crc: u32) -> u32 {
 // SAFETY: the C code does not define this name.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_crc32(data: *const u8, size: usize, crc: u32) -> u32 {
-    if size == 0 {
-        return crc;
-    }
-    // SAFETY: the caller's promise.
-    checksum(unsafe { slice::from_raw_parts(data, size) }, crc)
+    or_fail_node(|| {
+        if size == 0 {
+            return crc;
+        }
+        // SAFETY: the caller's promise.
+        checksum(unsafe { slice::from_raw_parts(data, size) }, crc)
+    })
 }
 
 #[cfg(test)]

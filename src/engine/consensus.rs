@@ -1,22 +1,25 @@
 //! Lets the glue call the rules of `consensus`. vendor/glue/raft/rules.h declares and documents these functions.
 //!
-//! That header declares them as hidden, so the library does not export them. None of them can panic. The glue passes only
+//! That header declares them as hidden, so the library does not export them. The glue passes only
 //! pointers that are valid for the call, which makes the references in the signatures sound.
 
 use std::alloc::{Layout, alloc};
 use std::ffi::{c_char, c_int};
+use std::panic::resume_unwind;
 use std::ptr::NonNull;
 use std::slice;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use crate::consensus::{Beat, Doubt, Greeting, LogEnd, Question, Role, Rules, STORED_SIZE, Standing, Starts};
 use crate::consensus::{is_lease_request, is_question};
+use crate::engine::boundary::{or_default, or_fail_node};
 
 /// The event loop and the heartbeat thread share the rules.
 type Shared = Mutex<Rules>;
 
+/// Repeats an earlier panic, which may have left the rules inconsistent. The heartbeat thread cannot fail the node by itself.
 fn lock(shared: &Shared) -> MutexGuard<'_, Rules> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+    shared.lock().unwrap_or_else(|_| resume_unwind(Box::new(())))
 }
 
 /// `struct raft_server`; heartbeat.c asserts the layout and the values of the roles.
@@ -67,30 +70,34 @@ fn observe(rules: &mut Rules, view: &View, heard_leader: bool, now: u64) {
 // SAFETY: no other symbol begins with glue_rules_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_new() -> Option<Box<Shared>> {
-    // SAFETY: the layout is not empty, and it is the one that Box frees. Box::new would abort if memory is short.
-    unsafe {
-        let place = NonNull::new(alloc(Layout::new::<Shared>()).cast::<Shared>())?;
-        place.write(Shared::default());
-        Some(Box::from_raw(place.as_ptr()))
-    }
+    or_default(|| {
+        // SAFETY: the layout is not empty, and it is the one that Box frees. Box::new would abort if memory is short.
+        unsafe {
+            let place = NonNull::new(alloc(Layout::new::<Shared>()).cast::<Shared>())?;
+            place.write(Shared::default());
+            Some(Box::from_raw(place.as_ptr()))
+        }
+    })
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_free(shared: Option<Box<Shared>>) {
-    drop(shared);
+    or_default(|| {
+        drop(shared);
+    });
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_is_lease_request(previous_index: u64) -> bool {
-    is_lease_request(previous_index)
+    or_fail_node(|| is_lease_request(previous_index))
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_is_question(term: u64, current_term: u64) -> bool {
-    is_question(term, current_term)
+    or_fail_node(|| is_question(term, current_term))
 }
 
 /// Defines C functions whose first argument is the shared state, which is locked while the body runs.
@@ -99,8 +106,10 @@ macro_rules! with_rules {
         // SAFETY: as above.
         #[unsafe(no_mangle)]
         extern "C" fn $name(shared: &Shared $(, $argument: $type)*) $(-> $result)? {
-            let $rules = &mut *lock(shared);
-            $body
+            or_fail_node(|| {
+                let $rules = &mut *lock(shared);
+                $body
+            })
         }
     )*};
 }

@@ -13,6 +13,7 @@ use std::path::Path;
 use std::slice;
 use std::time::UNIX_EPOCH;
 
+use crate::engine::boundary::or_fail_node;
 use crate::error::{Error, Result};
 use crate::log;
 use crate::net::fork;
@@ -182,7 +183,7 @@ unsafe extern "C" fn glue_starts_write(dir: *const c_char, bytes: *const u8, siz
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_doubt_clock() -> u64 {
-    UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs())
+    or_fail_node(|| UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs()))
 }
 
 // SAFETY: as above.

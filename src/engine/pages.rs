@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::{ptr, slice};
 
 use super::{callbacks, sys};
+use crate::engine::boundary::or_fail_node;
 use crate::pages::{Commit, Version};
 
 pub(super) static FUNCTIONS: sys::glue_page_functions = sys::glue_page_functions {
@@ -30,9 +31,12 @@ unsafe extern "C" fn note(data: *mut c_void, database: *const c_char, index: u64
 }
 
 unsafe extern "C" fn forget(data: *mut c_void, database: *const c_char) {
-    // SAFETY: see `callbacks`; the glue passes a string or NULL.
-    let (callbacks, database) = unsafe { (callbacks(data), (!database.is_null()).then(|| CStr::from_ptr(database))) };
-    callbacks.histories.lock().forget(database.map(CStr::to_bytes));
+    or_fail_node(|| {
+        // SAFETY: see `callbacks`; the glue passes a string or NULL.
+        let (callbacks, database) =
+            unsafe { (callbacks(data), (!database.is_null()).then(|| CStr::from_ptr(database))) };
+        callbacks.histories.lock().forget(database.map(CStr::to_bytes));
+    });
 }
 
 unsafe extern "C" fn list(

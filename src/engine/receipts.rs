@@ -1,6 +1,6 @@
 //! Lets the glue call `receipts`. vendor/glue/gateway/receipts.h declares and documents these functions.
 //!
-//! That header declares them as hidden, so the library does not export them. None of them can panic. The glue calls them with
+//! That header declares them as hidden, so the library does not export them. The glue calls them with
 //! the loop lock and passes only pointers that are valid for the call, which makes the references in the signatures sound.
 
 use std::alloc::{Layout, alloc};
@@ -8,6 +8,7 @@ use std::ffi::{c_int, c_void};
 use std::ptr::{self, NonNull};
 use std::slice;
 
+use crate::engine::boundary::{or_default, or_fail_node};
 use crate::receipts::{Outcome, Question, Receipt, Standing, Table, trailer_size, write_trailer};
 
 /// `struct glue_bytes`.
@@ -55,45 +56,53 @@ impl RawReceipt {
 // SAFETY: no other symbol begins with glue_receipts_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_receipts_new() -> Option<Box<Table>> {
-    // SAFETY: the layout is not empty, and it is the one that Box frees. Box::new would abort if memory is short.
-    unsafe {
-        let place = NonNull::new(alloc(Layout::new::<Table>()).cast::<Table>())?;
-        place.write(Table::default());
-        Some(Box::from_raw(place.as_ptr()))
-    }
+    or_default(|| {
+        // SAFETY: the layout is not empty, and it is the one that Box frees. Box::new would abort if memory is short.
+        unsafe {
+            let place = NonNull::new(alloc(Layout::new::<Table>()).cast::<Table>())?;
+            place.write(Table::default());
+            Some(Box::from_raw(place.as_ptr()))
+        }
+    })
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_receipts_free(table: Option<Box<Table>>) {
-    drop(table);
+    or_default(|| {
+        drop(table);
+    });
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_receipts_encode(receipts: *const RawReceipt, count: usize, out: *mut u8) -> usize {
-    let receipts = || {
-        // SAFETY: the glue passes `count` receipts, at least one.
-        unsafe { slice::from_raw_parts(receipts, count) }
-            .iter()
-            .map(RawReceipt::get)
-    };
-    let size = trailer_size(receipts());
-    if !out.is_null() {
-        // SAFETY: the glue has asked for the size before, and passes so much room.
-        write_trailer(receipts(), unsafe { slice::from_raw_parts_mut(out, size) });
-    }
-    size
+    or_fail_node(|| {
+        let receipts = || {
+            // SAFETY: the glue passes `count` receipts, at least one.
+            unsafe { slice::from_raw_parts(receipts, count) }
+                .iter()
+                .map(RawReceipt::get)
+        };
+        let size = trailer_size(receipts());
+        if !out.is_null() {
+            // SAFETY: the glue has asked for the size before, and passes so much room.
+            write_trailer(receipts(), unsafe { slice::from_raw_parts_mut(out, size) });
+        }
+        size
+    })
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_receipts_note(table: &mut Table, index: u64, command: Bytes) {
-    // SAFETY: the glue passes the bytes of an entry, or NULL.
-    match unsafe { command.get() } {
-        Some(command) => table.note(index, command),
-        None => table.skip_to(index),
-    }
+    or_fail_node(|| {
+        // SAFETY: the glue passes the bytes of an entry, or NULL.
+        match unsafe { command.get() } {
+            Some(command) => table.note(index, command),
+            None => table.skip_to(index),
+        }
+    });
 }
 
 // SAFETY: as above.
@@ -106,31 +115,33 @@ unsafe extern "C" fn glue_receipts_outcome(
     log: *mut c_void,
     found: &mut RawReceipt,
 ) -> c_int {
-    /// A command of no kind, which stands for entries that are none.
-    const NO_COMMAND: &[u8] = &[0; 8];
-    // SAFETY: the glue passes a function for this log, whose entries stay while the caller has the loop lock.
-    let command =
-        |index| unsafe { command(log, index).get() }.map(|bytes| if bytes.is_empty() { NO_COMMAND } else { bytes });
-    match table.outcome(question, node, command) {
-        Outcome::NotYet { fence } => {
-            question.fence = fence;
-            0
+    or_fail_node(|| {
+        /// A command of no kind, which stands for entries that are none.
+        const NO_COMMAND: &[u8] = &[0; 8];
+        // SAFETY: the glue passes a function for this log, whose entries stay while the caller has the loop lock.
+        let command =
+            |index| unsafe { command(log, index).get() }.map(|bytes| if bytes.is_empty() { NO_COMMAND } else { bytes });
+        match table.outcome(question, node, command) {
+            Outcome::NotYet { fence } => {
+                question.fence = fence;
+                0
+            }
+            Outcome::Applied(receipt) => {
+                *found = RawReceipt {
+                    writer: receipt.writer,
+                    request: receipt.request,
+                    last_rowid: receipt.last_rowid,
+                    changes: receipt.changes,
+                    code: receipt.code,
+                    payload: Bytes {
+                        start: receipt.payload.map_or(ptr::null(), <[u8]>::as_ptr),
+                        size: receipt.payload.unwrap_or_default().len(),
+                    },
+                };
+                1
+            }
+            Outcome::NotApplied => 2,
+            Outcome::Forgotten => 3,
         }
-        Outcome::Applied(receipt) => {
-            *found = RawReceipt {
-                writer: receipt.writer,
-                request: receipt.request,
-                last_rowid: receipt.last_rowid,
-                changes: receipt.changes,
-                code: receipt.code,
-                payload: Bytes {
-                    start: receipt.payload.map_or(ptr::null(), <[u8]>::as_ptr),
-                    size: receipt.payload.unwrap_or_default().len(),
-                },
-            };
-            1
-        }
-        Outcome::NotApplied => 2,
-        Outcome::Forgotten => 3,
-    }
+    })
 }

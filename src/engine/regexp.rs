@@ -11,6 +11,8 @@ use libsqlite3_sys as ffi;
 use crate::engine::sys;
 use pattern::{Pattern, Stopped};
 
+use crate::engine::boundary::or_default;
+
 /// How many compiled patterns a connection keeps, and how many bytes besides those of the newest one.
 const KEPT: usize = 32;
 const KEPT_BYTES: usize = 8 << 20;
@@ -77,8 +79,10 @@ pub(super) unsafe fn define(conn: *mut ffi::sqlite3, defined: bool) -> c_int {
 /// # Safety
 /// `patterns` is the box that `define` has made, and is not used afterwards.
 unsafe extern "C" fn release(patterns: *mut c_void) {
-    // SAFETY: the caller's promise.
-    drop(unsafe { Box::from_raw(patterns.cast::<Patterns>()) });
+    or_default(|| {
+        // SAFETY: the caller's promise.
+        drop(unsafe { Box::from_raw(patterns.cast::<Patterns>()) });
+    });
 }
 
 /// # Safety

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::{ptr, slice};
 
 use super::{callbacks, sys};
+use crate::engine::boundary::or_fail_node;
 use crate::pages::{self, Current, Page, Position, Undo};
 
 const _: () = assert!(sys::GLUE_MOST_FETCHED == pages::MOST_FETCHED);
@@ -80,9 +81,12 @@ unsafe extern "C" fn keep(
 }
 
 unsafe extern "C" fn forget(data: *mut c_void, database: *const c_char) {
-    // SAFETY: see `callbacks`; the glue passes a string or NULL.
-    let (callbacks, database) = unsafe { (callbacks(data), (!database.is_null()).then(|| CStr::from_ptr(database))) };
-    callbacks.undo.lock().forget(database.map(CStr::to_bytes));
+    or_fail_node(|| {
+        // SAFETY: see `callbacks`; the glue passes a string or NULL.
+        let (callbacks, database) =
+            unsafe { (callbacks(data), (!database.is_null()).then(|| CStr::from_ptr(database))) };
+        callbacks.undo.lock().forget(database.map(CStr::to_bytes));
+    });
 }
 
 unsafe extern "C" fn describe(

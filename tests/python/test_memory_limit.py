@@ -9,6 +9,7 @@ from contextlib import closing
 import libdqlitepy
 import pytest
 from support import free_address, program, run_python, start_node, wait_until
+from support.wire import Failure, Wire, word
 
 MIB = 1 << 20
 LIMIT, CAPACITY = 16 * MIB, 8 * MIB
@@ -181,6 +182,7 @@ def test_the_program_passes_its_limit_to_the_node(tmp_path, address):
 
 
 ABORT, NOMEM = 4, 7
+SNAPSHOT, PAGES = 204, 205
 ROWS = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n LIMIT {}) SELECT i, {} AS a FROM n"
 # 60 MB that the database does not have to hold.
 LARGE = ROWS.format(600, "hex(zeroblob(50000)) || i")
@@ -236,6 +238,28 @@ def test_a_cursor_that_is_not_read_is_ended(limited):
     rewrite(limited, 15)
     fails(ABORT, lambda: [cursor.fetchone() for _ in range(100_000)])
     assert count(db) == 1000
+
+
+def test_a_transaction_on_a_followers_copy_is_ended(limited, tmp_path_factory):
+    options = {"cluster": [limited.address], "memory_limit": 32 * MIB}
+    with closing(start_node(free_address(), tmp_path_factory.mktemp("follower"), 2, **options)) as follower:
+        db, other = (libdqlitepy.connect(follower, "a.db", autocommit=True, read_mode="linearizable") for _ in range(2))
+        db.execute("BEGIN READ ONLY")
+        assert count(db) == 1000
+        rewrite(limited, 20)
+        assert count(other) == 1000  # the follower has applied all of it
+        fails(ABORT, count, db)
+        db.execute("ROLLBACK")
+        assert count(db) == 1000
+
+
+def test_a_transfer_of_pages_that_stalls_is_ended(limited):
+    with Wire(limited.address) as wire:
+        wire.open("a.db")
+        wire.call(SNAPSHOT, word(0) * 2, SNAPSHOT)
+        rewrite(limited, 15)
+        with pytest.raises(Failure, match="memory limit"):
+            wire.call(PAGES, word(0), PAGES)
 
 
 def test_a_query_that_runs_is_ended(limited):

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 
 use super::held_pages::HeldPages;
+use crate::engine::boundary::{caught, or_default, or_fail_node};
 use crate::net::fork::PerProcess;
 use crate::pages::PAGE_SIZE;
 
@@ -92,67 +93,89 @@ impl Image {
 // SAFETY: no other symbol begins with glue_image_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_new() -> Option<Box<Image>> {
-    // SAFETY: the layout is not empty, and it is the one that Box frees. Box::new would abort if memory is short.
-    let mut image = unsafe {
-        let room = NonNull::new(alloc(Layout::new::<Image>()).cast::<Image>())?;
-        room.write(Image::default());
-        Box::from_raw(room.as_ptr())
-    };
-    image.head[0] = FORMAT.to_le_bytes();
-    image.push(0, size_of_val(&image.head))?;
-    IMAGES.fetch_add(1, Ordering::SeqCst);
-    Some(image)
+    or_default(|| {
+        // SAFETY: the layout is not empty, and it is the one that Box frees. Box::new would abort if memory is short.
+        let mut image = unsafe {
+            let room = NonNull::new(alloc(Layout::new::<Image>()).cast::<Image>())?;
+            room.write(Image::default());
+            Box::from_raw(room.as_ptr())
+        };
+        image.head[0] = FORMAT.to_le_bytes();
+        image.push(0, size_of_val(&image.head))?;
+        IMAGES.fetch_add(1, Ordering::SeqCst);
+        Some(image)
+    })
 }
 
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_add(image: &mut Image, name: *const c_char, pages: NonNull<usize>, count: usize) -> bool {
-    // SAFETY: the glue passes a string, and an array of `count` pointers, which have the layout of addresses.
-    let (name, pages) = unsafe { (CStr::from_ptr(name), slice::from_raw_parts(pages.as_ptr(), count)) };
-    image.add(name.to_bytes(), pages).is_some()
+    or_fail_node(|| {
+        // SAFETY: the glue passes a string, and an array of `count` pointers, which have the layout of addresses.
+        let (name, pages) = unsafe { (CStr::from_ptr(name), slice::from_raw_parts(pages.as_ptr(), count)) };
+        image.add(name.to_bytes(), pages).is_some()
+    })
 }
 
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_pieces(image: &mut Image, count: &mut usize) -> *mut Piece {
-    image.pieces[0].start = image.head.as_ptr().expose_provenance();
-    *count = image.pieces.len();
-    image.pieces.as_mut_ptr()
+    or_fail_node(|| {
+        image.pieces[0].start = image.head.as_ptr().expose_provenance();
+        *count = image.pieces.len();
+        image.pieces.as_mut_ptr()
+    })
 }
 
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_release(image: Box<Image>, free_page: extern "C" fn(*mut c_void)) {
-    for pages in image.pages.chunks(256) {
-        // `free_page` takes the lock too.
-        let (mut unused, mut count) = ([0; 256], 0);
-        HELD.get().lock().release(pages, |page| {
-            unused[count] = page;
-            count += 1;
-        });
-        REPLACED.get().fetch_sub(count, Ordering::Relaxed);
-        for page in &unused[..count] {
-            free_page(std::ptr::with_exposed_provenance_mut(*page));
+    or_fail_node(|| {
+        for pages in image.pages.chunks(256) {
+            // `free_page` takes the lock too.
+            let (mut unused, mut count) = ([0; 256], 0);
+            HELD.get().lock().release(pages, |page| {
+                unused[count] = page;
+                count += 1;
+            });
+            REPLACED.get().fetch_sub(count, Ordering::Relaxed);
+            for page in &unused[..count] {
+                free_page(std::ptr::with_exposed_provenance_mut(*page));
+            }
         }
-    }
-    IMAGES.fetch_sub(1, Ordering::SeqCst);
+        IMAGES.fetch_sub(1, Ordering::SeqCst);
+    });
 }
 
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_holds(page: *const c_void) -> bool {
-    IMAGES.load(Ordering::SeqCst) > 0 && HELD.get().lock().is_held(page.addr())
+    caught(|| IMAGES.load(Ordering::SeqCst) > 0 && HELD.get().lock().is_held(page.addr())).unwrap_or(true)
 }
 
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_image_frees_later(page: *const c_void) -> bool {
-    if IMAGES.load(Ordering::SeqCst) == 0 {
-        return false;
+    caught(|| {
+        if IMAGES.load(Ordering::SeqCst) == 0 {
+            return false;
+        }
+        // The page is counted with the lock, so before its release subtracts it.
+        let mut held = HELD.get().lock();
+        let is_held = held.free_later(page.addr());
+        REPLACED.get().fetch_add(is_held.into(), Ordering::Relaxed);
+        is_held
+    })
+    .unwrap_or(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An image that `glue_image_new` has not made lacks its first piece.
+    #[test]
+    fn a_panic_does_not_reach_the_caller() {
+        assert!(glue_image_pieces(&mut Image::default(), &mut 0).is_null());
     }
-    // The page is counted with the lock, so before its release subtracts it.
-    let mut held = HELD.get().lock();
-    let is_held = held.free_later(page.addr());
-    REPLACED.get().fetch_add(is_held.into(), Ordering::Relaxed);
-    is_held
 }

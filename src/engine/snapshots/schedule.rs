@@ -4,6 +4,8 @@
 //! exceed the data by a share of the data. That bounds the memory of a start, and the bytes that snapshots add to each write do
 //! not depend on the size of the data. vendor/glue/storage/snapshot_rules.h declares the functions.
 
+use crate::engine::boundary::or_fail_node;
+
 const MB: u64 = 1 << 20;
 
 /// The size of a log segment. A snapshot closes the open one, whose prepared rest was written in vain.
@@ -64,13 +66,13 @@ impl Sizes {
 // SAFETY: no other symbol begins with glue_schedule_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_schedule_is_due(sizes: &Sizes) -> bool {
-    sizes.is_due()
+    or_fail_node(|| sizes.is_due())
 }
 
 // SAFETY: see above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_schedule_frees_disk(sizes: &Sizes) -> bool {
-    sizes.frees_disk()
+    or_fail_node(|| sizes.frees_disk())
 }
 
 #[cfg(test)]

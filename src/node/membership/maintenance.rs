@@ -18,14 +18,14 @@ use crate::node::membership::join;
 use crate::node::membership::member_checks::MemberChecks;
 use crate::node::membership::split_cluster::{self, SplitDetector};
 
-/// Between two looks at the members while there is something to wait for; a node that waits to join tries more often.
+/// The pause between two checks of the members while a change is expected.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The same while this node is the only member. Another one ends the pause when it connects.
 const PAUSE_ALONE: Duration = Duration::from_secs(5);
 /// The same in a cluster at rest. The engine ends the pause when the leader or the members change.
 const PAUSE_AT_REST: Duration = Duration::from_secs(10);
 const JOIN_PAUSE: Duration = Duration::from_millis(100);
-/// How often the leader looks whether the roles fit, if the members stay the same.
+/// How often the leader checks the roles while the members stay the same.
 const ADJUST_EVERY: Duration = Duration::from_secs(5);
 /// How often a member that is sent no log asks the leader for the members, and how long that may take.
 const ASK_EVERY: Duration = Duration::from_secs(5);
@@ -75,18 +75,18 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
     }
 }
 
-/// What the thread remembers from one look to the next.
+/// The state that the thread keeps between its checks.
 #[derive(Default)]
 struct Maintenance {
     members: Vec<Member>,
-    /// Before it looked: what it sees is of no use if the node has left its cluster since.
+    /// How often the node had changed its cluster when the check began. The check's result is dropped if that number has changed.
     moves: u64,
-    /// By which the engine tells whether they are still the same.
+    /// The engine's identifier of the configuration from which `members` was read.
     configuration: Option<u64>,
     adjusted: Option<Instant>,
-    /// The even number of voters that the operator was told of.
+    /// The even number of voters about which a warning was logged; 0: none.
     told_of_voters: usize,
-    /// On a member that is sent no log: the way to the leader, and when it was asked last.
+    /// The connector with which a spare asks the leader for the members.
     leader: Option<Connector>,
     asked: Option<Instant>,
     lost_role: bool,
@@ -120,9 +120,8 @@ impl Maintenance {
         self.split_detector.look(node, status, &self.members, slot)
     }
 
-    /// Whether there is nothing to do until the engine tells of a change. The nodes of the list that are no members may belong to
-    /// another cluster, the leader looks whether others are there who could vote instead, and without a leader the log gets a warning
-    /// in a while.
+    /// Returns true if there is nothing to do until the engine reports a change. Checks continue while a listed node is no
+    /// member, because it may belong to another cluster, while the leader may change roles, and while there is no leader.
     fn is_at_rest(&self, node: &Instance, status: &Status) -> bool {
         let is_member = |address: &Address| self.members.iter().any(|it| it.address == address.to_string());
         status.leader != 0
@@ -138,7 +137,7 @@ impl Maintenance {
         client::may_change(node.config().options.targets, roles)
     }
 
-    /// Whether the cluster has made this node a spare while it was away. Its log does not say so, and never will.
+    /// Returns true if this node was made a spare while it was down. A spare receives no log, so it has to ask the leader.
     fn has_lost_role(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> bool {
         let due = self.asked.is_none_or(|before| before.elapsed() >= ASK_EVERY);
         if status.leader != 0 {
@@ -155,8 +154,7 @@ impl Maintenance {
         self.lost_role
     }
 
-    /// The members now. A spare is sent no log, and what it knows of the cluster would be of the day when it joined; so it
-    /// asks the leader, and tells others who ask it.
+    /// Returns the current members. A spare receives no log, so it asks the leader, and reports that list to its own clients.
     fn look(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> Result<Vec<Member>> {
         let is_spare = status.role.is_none_or(|role| role == u64::from(Role::Spare));
         if !is_spare && !self.has_lost_role(node, status, slot) {
@@ -197,7 +195,7 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Says so when the roles have come to rest on a number of voters that nobody would choose.
+    /// Logs a warning once if the cluster has settled on an even number of voters.
     fn warn_of_even_voters(&mut self, changed: bool) {
         let voters = self.members.iter().filter(|member| member.role == Role::Voter).count();
         if voters % 2 == 1 {
@@ -221,7 +219,7 @@ fn members_by_leader(connector: &Connector, slot: &Arc<WakeSlot>) -> Result<Vec<
     client::members(&mut conn, deadline)
 }
 
-/// Keeps cluster.yaml like the members, for the next start and for go-dqlite, and deals out the roles if this node leads.
+/// Writes the members to cluster.yaml, for the next start and for go-dqlite, and assigns roles if this node leads.
 fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, slot: &Arc<WakeSlot>) -> Result<()> {
     // A leader that is not let in cannot say who the members are.
     let _ = join::confirm_newcomer(node, slot);

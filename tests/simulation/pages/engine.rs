@@ -1,5 +1,7 @@
 //! Holds the functions through which the glue reaches src/pages, and the records that they keep for each node.
 
+#[path = "../../../src/engine/boundary.rs"]
+pub(crate) mod boundary;
 #[path = "../../../src/engine/pages.rs"]
 mod pages;
 #[path = "../../../src/engine/sys.rs"]
