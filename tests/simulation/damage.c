@@ -190,6 +190,13 @@ void examine_disk(struct node *node)
 	tell_members(node);
 }
 
+static bool can_be_elected(const struct node *node)
+{
+	struct raft *raft = raft_of(node);
+	return configurationIndexOfVoter(&raft->configuration, node->id) < raft->configuration.n ||
+	       (node->release == CURRENT && membershipIsLosingVote(raft));
+}
+
 bool needs_recovery(void)
 {
 	bool waits = false;
@@ -197,10 +204,10 @@ bool needs_recovery(void)
 	{
 		EACH_NODE(other)
 		{
-			const struct raft_configuration *members = &raft_of(other)->configuration;
-			waits |= node->process->glue.doubt.is_active && other->release != CURRENT &&
-				 configurationIndexOfVoter(members, other->id) == members->n &&
-				 glue_rules_doubt_lacks_answer(node->process->glue.rules, other->id);
+			struct glue_rules *rules = node->process->glue.rules;
+			bool is_awaited = other->release == CURRENT ? glue_rules_doubt_has_heard_all(rules) && glue_rules_doubt_waits_for(rules, other->id)
+								    : glue_rules_doubt_lacks_answer(rules, other->id);
+			waits |= node->process->glue.doubt.is_active && is_awaited && !can_be_elected(other);
 		}
 	}
 	return waits;

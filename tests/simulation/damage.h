@@ -21,7 +21,7 @@ void damage_disk(struct node *node);
 /* Copies the directory of a node that has crashed, or sets it back to that copy. */
 void copy_or_set_back(struct node *node);
 
-/* True: a member in doubt waits for a non-voter of an earlier release, which never stands for election. Only a recovery ends that. */
+/* True: a member in doubt waits for the log of a non-voter, which never stands for election. Only a recovery ends that. */
 bool needs_recovery(void);
 
 #endif

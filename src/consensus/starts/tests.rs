@@ -53,7 +53,7 @@ fn meet<'a>(mut from: &'a mut Member, mut to: &'a mut Member) -> Vec<u64> {
 
 fn pair() -> (Member, Member) {
     let (mut one, mut other) = (Member::new(1, 1000), Member::new(2, 2000));
-    assert_eq!(meet(&mut one, &mut other), []);
+    assert!(meet(&mut one, &mut other).is_empty());
     (one, other)
 }
 
@@ -63,13 +63,13 @@ fn an_earlier_copy_is_detected_once_also_after_more_starts() {
         let (mut one, mut other) = pair();
         let copy = one.file.clone();
         one.restart();
-        assert_eq!(meet(&mut one, &mut other), []);
+        assert!(meet(&mut one, &mut other).is_empty());
         one.file = copy;
         (0..starts).for_each(|_| one.restart());
         other.restart();
         assert_eq!(meet(&mut one, &mut other), [1]);
         one.restart();
-        assert_eq!(meet(&mut other, &mut one), []);
+        assert!(meet(&mut other, &mut one).is_empty());
     }
 }
 
@@ -77,10 +77,10 @@ fn an_earlier_copy_is_detected_once_also_after_more_starts() {
 fn many_starts_and_an_empty_directory_are_no_copy() {
     let (mut one, mut other) = pair();
     (0..3 * KEPT).for_each(|_| one.restart());
-    assert_eq!(meet(&mut one, &mut other), []);
+    assert!(meet(&mut one, &mut other).is_empty());
     one = Member::new(1, 5000);
     one.restart();
-    assert_eq!(meet(&mut one, &mut other), []);
+    assert!(meet(&mut one, &mut other).is_empty());
 }
 
 #[test]
