@@ -81,9 +81,13 @@ def one_round(three: Cluster, case: Case, number: int) -> float:
         # Another letter in each round, because SQLite does not write what is the same already.
         large = other.worker.send("exec", sql=f"UPDATE large SET a = printf('%.*c', 1000000, char({97 + number % 26}))")
         time.sleep(random.uniform(0.0, 2.0))
+    term = three.status(leader)["term"]
     case.fault(victim)
     began = time.monotonic()
     write(survivor)
+    # A leader that was told to stop may still acknowledge writes.
+    while case.fault is stop and three.status(survivor)["term"] == term:
+        write(survivor)
     seconds = time.monotonic() - began
     if large:
         large.wait()

@@ -156,6 +156,7 @@ def test_a_name_that_does_not_resolve(cluster):
 def test_a_node_whose_cluster_is_not_there_waits_and_joins_when_it_comes(cluster):
     three = cluster(3, options={"timeout": 2000})
     second = three[2]
+    second.options["start_timeout"] = 2000
     reply = second.begin().wait(START)
     assert reply.code == NOLEADER, str(reply)
     assert "not joined yet" in reply.error
@@ -163,7 +164,7 @@ def test_a_node_whose_cluster_is_not_there_waits_and_joins_when_it_comes(cluster
     reply = second.worker.call("open_db")
     assert reply.code == NOLEADER, str(reply)
     three[1].start(START)
-    second.worker.ok("start")
+    wait_until(lambda: second.worker.call("start").code == OK, START, "it has joined")
     three[3].start(START)
     expect_one_cluster(three)
 
@@ -588,13 +589,21 @@ def test_the_wiped_first_has_got_company_when_the_others_return(cluster, company
 # ---- minorities ----
 
 
+def add_hurried_handle(node):
+    """A second handle for the calls that are to be refused. Those that must succeed keep the default timeout."""
+    settings = {"id": node.id, "address": node.address, "dir": str(node.dir), "cluster": node.list}
+    node.worker.ok("create", name="hurried", options={"timeout": 1000}, **settings)
+    node.worker.ok("start", name="hurried")
+    wait_until(lambda: node.worker.call("open_db", name="hurried").code == OK)
+
+
 def expect_refusal(node):
-    """Each call ends by the node's own timeout, and soon each says that there is no leader."""
+    """Each call of the hurried handle ends by its own timeout, and soon each says that there is no leader."""
     replies = []
 
     def refused():
         with before_timer(NODE_TIMEOUT):
-            reply = node.worker.call("exec", sql="INSERT INTO seen VALUES(-1)")
+            reply = node.worker.call("exec", sql="INSERT INTO seen VALUES(-1)", name="hurried")
         replies.append(str(reply))
         # Unknown: it may have been sent before the node saw that it is alone.
         assert reply.code in (NOLEADER, UNKNOWN, TIMEOUT, RETRY), str(reply)
@@ -605,12 +614,13 @@ def expect_refusal(node):
 
 @pytest.mark.long
 def test_a_minority_refuses_and_recovers(cluster):
-    three = cluster(3, options={"timeout": 3000}).start()
+    three = cluster(3).start()
     expect_one_cluster(three)
     for killed in [(1, 2), (2, 3)]:
+        left = next(node for node in three.nodes if node.number not in killed)
+        add_hurried_handle(left)
         for number in killed:
             three[number].kill()
-        left = next(node for node in three.nodes if node.number not in killed)
         expect_refusal(left)
         three[killed[0]].start(START)
         expect_a_write(left)
@@ -621,12 +631,12 @@ def test_a_minority_refuses_and_recovers(cluster):
 
 @pytest.mark.parametrize("who", ["leader", pytest.param("follower", marks=pytest.mark.long)])
 def test_a_partitioned_minority_refuses_and_recovers(cluster, who):
-    # The calls that must succeed have the same timeout as those that are refused.
-    three = cluster(3, options={"timeout": 8000}).start()
+    three = cluster(3).start()
     expect_one_cluster(three)
     leader = three.leader()
     alone = leader if who == "leader" else next(node for node in three.nodes if node is not leader)
     rest = [node for node in three.nodes if node is not alone]
+    add_hurried_handle(alone)
     three.net.partition([node.number for node in rest] + [three.net.size], [alone.number])
     expect_refusal(alone)
     expect_a_write(rest[0], unknown=True)

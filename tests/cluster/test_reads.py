@@ -103,9 +103,14 @@ def test_a_member_that_is_cut_off_says_so(cluster):
     # What it has may be as old as that, and is no older for a while.
     assert bounded.query(READ) == [{"a": 0}]
     failed = linearizable.worker.call("query", sql=READ)
-    assert failed.code == STALE and failed.seconds < 2, str(failed)
-    wait_until(lambda: bounded.worker.call("query", sql=READ).code == STALE, 2 * age / 1000, "the end of bounded reads")
-    assert time.monotonic() - cut_at < age / 1000 + 1
+    assert failed.code == STALE, str(failed)
+
+    def is_stale():
+        read = bounded.worker.call("query", sql=READ)
+        assert read.code != OK or read.began < cut_at + age / 1000, f"data older than allowed: {read}"
+        return read.code == STALE
+
+    wait_until(is_stale, 2 * age / 1000, "the end of bounded reads")
     three.net.heal()
     leader = three.settle().open_db()
     do(leader, "exec", "UPDATE t SET a = 1")

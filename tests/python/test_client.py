@@ -4,6 +4,7 @@ import pytest
 from dqlitepy import Client, ClientClosedError, ClientConnectionError, ClientError, ErrorCode, NodeInfo, NoLeaderError
 
 import support
+from libdqlitepy._library import check, lib
 
 
 @pytest.mark.smoke
@@ -81,8 +82,10 @@ def test_node_goes_away(tmp_path, address):
     node = support.running_node(address, tmp_path / "n")
     client = Client([address])
     support.end(node)
+    check(lib.dqlitepy_client_set_timeout(client._handle, 200))
     with pytest.raises(ClientError):
         client.leader()
+    check(lib.dqlitepy_client_set_timeout(client._handle, 1000 * support.CLIENT_TIMEOUT))
     node = support.running_node(address, tmp_path / "n")
     assert client.leader() == address  # the client finds it again
     client.close()
