@@ -1,4 +1,4 @@
-"""The state that a transaction reads and writes stays the right one when pages return, answers are late and clusters are replaced."""
+"""A transaction keeps the right state when pages return, answers are late and clusters are replaced."""
 
 import socket
 import sqlite3

@@ -33,6 +33,8 @@ fn pause() {
 
 #[unsafe(no_mangle)]
 extern "C" fn start_programs(node_count: u32) {
+    // Where threads rest for long, a leader that was cut off is not blocked by a write when the next one is elected.
+    let period = election_time() * if chance(500) { 1 } else { 16 } / 2;
     for _ in 0..up_to(3) {
         let home = if chance(700) { up_to(node_count) } else { 0 };
         let database = Rc::new(Database::new(Connector {
@@ -47,13 +49,13 @@ extern "C" fn start_programs(node_count: u32) {
                     cached: None,
                     pages: BTreeMap::new(),
                 }
-                .run()
+                .run(period)
             });
         }
     }
-    let single_writes = if chance(400) { 950 } else { 300 };
+    let single_writes = if chance(300) { 950 } else { 150 };
     for _ in 0..below(7) {
-        spawn(move || run_session(single_writes));
+        spawn(move || run_session(period, single_writes));
     }
 }
 
@@ -70,9 +72,9 @@ fn any_wait() -> Wait {
 }
 
 impl Connection {
-    fn run(mut self) {
+    fn run(mut self, period: u64) {
         loop {
-            thread_idle(between(100, 2 * election_time()));
+            thread_idle(between(period / 200, 4 * period));
             let (mut id, locks) = (model().begin(), chance(250));
             let Ok(mut snapshot) = Snapshot::take(&self.database, locks.then(any_wait)).inspect_err(expect_passing)
             else {
@@ -189,23 +191,24 @@ fn expect_passing(error: &Error) {
 }
 
 /// Runs transactions at a leader. `single_writes` per mille of them are one statement that changes a page.
-fn run_session(single_writes: u32) {
+fn run_session(period: u64, single_writes: u32) {
     loop {
         thread_idle(between(1000, election_time()));
         if let Some(mut conn) = Link::open(0, false, true).map(Conn::new) {
-            while run_statements(&mut conn, single_writes).is_some() {
+            while run_statements(&mut conn, period, single_writes).is_some() {
                 // Sessions begin at the same moments, so that their transactions share entries.
-                thread_idle_until_multiple(election_time() / 2);
+                thread_idle_until_multiple(period);
             }
         }
     }
 }
 
 /// Runs one transaction. Returns None if a request has failed.
-fn run_statements(conn: &mut Conn, single_writes: u32) -> Option<()> {
+fn run_statements(conn: &mut Conn, period: u64, single_writes: u32) -> Option<()> {
     let id = model().begin();
     // It writes few values to few pages, so that it often changes nothing.
-    let set = || format!("SET {id} {} {}", 1 + up_to(2), below(3));
+    let values = if chance(500) { 1 } else { 3 };
+    let set = || format!("SET {id} {} {}", 1 + up_to(2), below(values));
     if chance(single_writes) {
         let number = 1 + up_to(2);
         execute(conn, &format!("SET {id} {number} {}", stamp(id, number)))?;
@@ -228,8 +231,8 @@ fn run_statements(conn: &mut Conn, single_writes: u32) -> Option<()> {
             model().check_reads(id);
             pause();
         }
-        if chance(200) {
-            thread_idle(below(3 * election_time()));
+        if chance(400) {
+            thread_idle(below(2 * period));
         }
         model().demand_newest(id);
         execute(conn, "COMMIT")?;
