@@ -138,6 +138,25 @@ bool glue_is_deaf(struct raft *which)
 
 bool has_promised;
 
+int glue_doubt_start(struct raft *which)
+{
+	(void)which;
+	return 0;
+}
+
+bool glue_is_in_doubt(struct raft *which)
+{
+	(void)which;
+	return false;
+}
+
+bool glue_may_vote(struct raft *which, const struct raft_request_vote *request)
+{
+	(void)which;
+	(void)request;
+	return true;
+}
+
 bool glue_may_stand(struct raft *which)
 {
 	(void)which;

@@ -61,7 +61,11 @@ impl Ear {
             _ => 0,
         };
         self.words(payload / 8)?;
-        Ok((kind, header))
+        match kind == APPEND_ENTRIES_RESULT && header[0] == 0 {
+            // A result without a term is a greeting.
+            true => self.message(),
+            false => Ok((kind, header)),
+        }
     }
 
     /// Says that it has nothing, until it has been sent a snapshot.
