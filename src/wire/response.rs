@@ -32,14 +32,14 @@ pub(super) const EMPTY: u8 = kind::EMPTY;
 pub(super) const FAILURE: u8 = kind::FAILURE;
 pub(super) const FILES: u8 = kind::FILES;
 
-/// What a member of a cluster does. [protocol 5]
+/// A member's role in its cluster. [protocol 5]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     /// Holds the data and takes part in elections.
     Voter,
     /// Holds the data.
     StandBy,
-    /// Does neither.
+    /// Holds no data and does not vote.
     Spare,
 }
 
@@ -54,7 +54,7 @@ impl From<Role> for u64 {
 }
 
 impl TryFrom<u64> for Role {
-    /// The number that is no role.
+    /// The invalid role number.
     type Error = u64;
 
     fn try_from(number: u64) -> Result<Self, u64> {
@@ -82,7 +82,7 @@ pub(crate) struct File<'a> {
     pub(crate) data: &'a [u8],
 }
 
-/// How a node is. Only nodes of this library from 0.2.0 on say it.
+/// A node's answer to STATUS. Only nodes of this library, from 0.2.0 on, send it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Status<'a> {
     pub(crate) id: u64,
@@ -91,9 +91,9 @@ pub(crate) struct Status<'a> {
     pub(crate) term: u64,
     pub(crate) last_index: u64,
     pub(crate) applied_index: u64,
-    /// Of this library.
+    /// The version of this library that the node runs.
     pub(crate) version: &'a [u8],
-    /// Names and sizes in bytes.
+    /// The name and the size in bytes of each database.
     pub(crate) databases: Vec<(&'a [u8], u64)>,
     /// A word for each database: no later entry of the log has changed it. Nodes of 0.2 send none.
     pub(crate) database_versions: &'a [[u8; 8]],
@@ -134,7 +134,7 @@ pub(crate) enum Response<'a> {
         id: u64,
         address: &'a [u8],
     },
-    /// The client is known. The node never insists on the heartbeat.
+    /// The answer to CLIENT. The node never enforces the heartbeat.
     Welcome {
         heartbeat_ms: u64,
     },
@@ -146,7 +146,7 @@ pub(crate) enum Response<'a> {
         /// Only from a leader of this release, if OPEN has asked for it.
         writer: Option<Writer>,
     },
-    /// The statement is prepared. `tail` is the offset of the SQL behind it, in schema 1 only.
+    /// The statement is prepared. `tail` is the offset of the remaining SQL, in schema 1 only.
     Stmt {
         db: u32,
         id: u32,
@@ -161,17 +161,17 @@ pub(crate) enum Response<'a> {
     },
     /// The first or a further part of a result.
     Rows(Rows<'a>),
-    /// Done, nothing to say.
+    /// The request succeeded and has no result.
     Empty,
     /// A database and its WAL.
     Files(Vec<File<'a>>),
-    /// How the node wants to be weighed when roles are dealt.
+    /// The node's failure domain and weight, which guide the assignment of roles.
     Metadata {
         failure_domain: u64,
         weight: u64,
     },
     Status(Status<'a>),
-    /// So much of the log is committed; 0: the member that asked is not sent the log.
+    /// The leader's commit index, or 0 if the asking member receives no log.
     Index {
         index: u64,
     },
@@ -225,8 +225,8 @@ fn update<'a>(from: &mut Cursor<'a>) -> Result<Update<'a>, Malformed> {
 }
 
 impl<'a> Response<'a> {
-    /// Decodes the answer to anything but QUERY and QUERY_SQL. Words behind the known fields of a
-    /// fixed layout are ignored; a FAILURE or NODES or FILES has to fill its body.
+    /// Decodes the answer to any request but QUERY and QUERY_SQL. Words after the known fields are ignored, except in
+    /// FAILURE, NODES and FILES, which must fill their body exactly.
     pub(crate) fn decode(header: Header, body: &'a [u8]) -> Result<Self, Malformed> {
         let mut from = Cursor::new(body);
         if header.body_len() != body.len() as u64 {
@@ -282,7 +282,7 @@ impl<'a> Response<'a> {
     }
 }
 
-/// The responses that are a few fields in a row.
+/// Decodes the responses that consist of a fixed sequence of fields.
 fn fixed<'a>(code: u8, from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed> {
     Ok(match code {
         kind::NODE => Response::Node {
@@ -373,10 +373,10 @@ fn stmt<'a>(schema: u8, from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed
     })
 }
 
-/// Bytes of a FAILURE's text that are taken; SQLite puts the statement's words into some.
+/// The most bytes of a FAILURE's message that are kept. SQLite quotes the statement in some messages.
 const MESSAGE: usize = 64 << 10;
 
-/// A list that fills the rest of its body.
+/// Decodes a list that fills the rest of the body.
 fn list<'a, T>(
     from: &mut Cursor<'a>,
     least: usize,
@@ -389,7 +389,7 @@ fn list<'a, T>(
     Ok(entries)
 }
 
-/// A list with a count in front. The least size of an entry bounds what a count may claim.
+/// Decodes a list that begins with its count. `least`, the smallest size of an entry, bounds the count.
 fn entries<'a, T>(
     from: &mut Cursor<'a>,
     least: usize,
@@ -465,8 +465,8 @@ fn doubt<'a>(from: &mut Cursor<'a>) -> Result<Doubt<'a>, Malformed> {
     })
 }
 
-/// A FAILURE that begins with `at` and fills the rest of the body. Anything behind the message
-/// means that these words are something else, and a wrong code may cost a write done twice.
+/// Decodes a FAILURE that must fill `at` exactly. Trailing bytes mean that it is something else, and a misread code
+/// could make the client repeat a write.
 fn failure(at: &[u8]) -> Result<Response<'_>, Malformed> {
     let mut from = Cursor::new(at);
     let code = from.u64("failure code")?;
@@ -478,8 +478,8 @@ fn failure(at: &[u8]) -> Result<Response<'_>, Malformed> {
     Ok(Response::Failure { code, message })
 }
 
-/// The message fills the end of the body and its code is far below 2^56, so the last NUL that is
-/// not in the last word is the top byte of the code. The rows in front of it must end just there.
+/// Decodes a FAILURE that follows partial rows. The message fills the end of the body and the code is far below 2^56,
+/// so the last NUL before the final word is the code's top byte. The rows must end exactly where the code begins.
 fn failure_behind_rows(header: Header, body: &[u8]) -> Result<Response<'_>, Malformed> {
     let unreadable = Malformed {
         what: "failure behind rows",
