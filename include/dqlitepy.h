@@ -865,8 +865,9 @@ int dqlitepy_node_probe(dqlitepy_handle handle, int probe, char **leader_out);
 int dqlitepy_node_set_bind_address(dqlitepy_handle handle, const char *address);
 
 /**
- * Sets whether a start sets damaged log files aside (default: 1) or fails and names them.
+ * Sets whether a start sets damaged files of raft aside (default: 1) or fails and names them.
  *
+ * A node drops log entries only if another member votes; otherwise its start fails with either value.
  * The remains of a write that a crash interrupted are not damage.
  *
  * @param handle a node that does not run

@@ -261,10 +261,43 @@ bool glue_first_write_failed(struct uv *uv, const struct uvSegmentInfo *segment,
 	return false;
 }
 
-bool glue_is_behind_damage(struct uv *uv, const struct uvSegmentInfo *segment, int *rv)
+void glue_store_sector_count(void *buffer, size_t size, size_t at)
 {
-	(void)uv, (void)segment, (void)rv;
-	return false;
+	(void)buffer, (void)size, (void)at;
+}
+
+int glue_check_segment(struct uv *uv, raft_index first, const void *segment, size_t size)
+{
+	(void)uv, (void)first, (void)segment, (void)size;
+	return 0;
+}
+
+void glue_log_written(struct uv *uv, uint64_t open, raft_index first, raft_index last, const struct uvSegmentBuffer *buffer, size_t written)
+{
+	(void)uv, (void)open, (void)first, (void)last, (void)buffer, (void)written;
+}
+
+int glue_store_vote(struct uv *uv)
+{
+	return uvMetadataStore(uv->dir, &uv->metadata, uv->io->errmsg);
+}
+
+int glue_before_truncation(struct uv *uv, raft_index index)
+{
+	(void)uv, (void)index;
+	return 0;
+}
+
+int glue_make_meta(struct uv *uv, const char *name, const struct raft_buffer meta[2], const struct raft_snapshot *snapshot, char *errmsg)
+{
+	struct raft_buffer parts[] = { meta[0], meta[1] };
+	(void)snapshot;
+	return UvFsMakeFile(uv->dir, name, parts, 2, errmsg);
+}
+
+void glue_snapshot_stored(struct uv *uv, raft_index index)
+{
+	(void)uv, (void)index;
 }
 
 void dqlite_fail(const char *, const char *, unsigned, const char *) __attribute__((noreturn));
@@ -290,11 +323,6 @@ int glue_finish_later(const char *dir, size_t size, const char *from, const char
 int glue_truncate_and_rename(const char *dir, size_t size, const char *from, const char *to, char *errmsg)
 {
 	return UvFsTruncateAndRenameFile(dir, size, from, to, errmsg);
-}
-
-int glue_rename_later(const char *dir, const char *from, const char *to, char *errmsg)
-{
-	return UvFsRenameFile(dir, from, to, errmsg);
 }
 
 int glue_remove_later(const char *dir, const char *name, char *errmsg)

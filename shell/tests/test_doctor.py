@@ -16,12 +16,12 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 from support import LIBRARY, PROGRAM, free_address, wait_until
+from support.damage import KINDS, in_order, is_recorded, put, unrecord_last_write
 from support.program import all_vote, run, servers
 
 ROWS = 40
@@ -40,6 +40,7 @@ def write(directory: Path, address: str, compression: int, size: int) -> None:
     for snapshots, rows in ((1, 16), (2, 16), (2, ROWS - 32)):
         assert run(address, "app.db", insert * rows).returncode == 0
         wait_for_snapshots(directory, address, snapshots)
+    wait_until(lambda: is_recorded(directory), what="the manifest")
     os._exit(0)
 
 
@@ -68,7 +69,7 @@ class Node:
         return Node(shutil.copytree(self.directory, target), self.address)
 
     def files(self, pattern: str) -> list[Path]:
-        return sorted(self.directory.glob(pattern), key=lambda path: [int(n) for n in re.findall(r"\d+", path.name)])
+        return in_order(self.directory, pattern)
 
     def start(self, *options: str, memory: int | None = None, sql: str = "") -> tuple[str, int | None]:
         """Returns the log of a start, and the number of rows after `sql`; None if the start fails."""
@@ -133,36 +134,11 @@ def compare(node: Node, place: Path) -> str:
         assert "are damaged" not in said, report + said
         assert repaired >= (rows or 0), report
         if "up to" not in report.partition("What to do")[2] and not options:
-            # Damage in the last write looks like a crash during it.
-            assert repaired >= ROWS - 1, report
+            assert repaired >= ROWS, report
         assert run("doctor", node.directory).returncode == 0
     return report
 
 
-def position(data: bytes, rng: random.Random) -> int:
-    return rng.randrange(max(1, len(data.rstrip(b"\0"))))
-
-
-def overwrite(data: bytes, rng: random.Random, filling: Callable[[int], bytes]) -> bytes:
-    at = position(data, rng)
-    size = min(len(data) - at, rng.choice((1, 8, 512, 4096)))
-    return data[:at] + filling(size) + data[at + size :]
-
-
-def flip(data: bytes, rng: random.Random) -> bytes:
-    at = position(data, rng)
-    return data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1 :]
-
-
-# Those of tests/python/test_damage.py.
-KINDS: dict[str, Callable[[bytes, random.Random], bytes | None]] = {
-    "cut": lambda data, rng: data[: position(data, rng)],
-    "empty": lambda *_: b"",
-    "zeroed": lambda data, rng: overwrite(data, rng, bytes),
-    "flipped": flip,
-    "noise": lambda data, rng: overwrite(data, rng, rng.randbytes),
-    "missing": lambda *_: None,
-}
 FILES = {
     "first segment": ("0*", 0),
     "last segment": ("0*", -1),
@@ -171,6 +147,7 @@ FILES = {
     "snapshot": ("snapshot-*[0-9]", -1),
     "older meta": ("*.meta", 0),
     "meta": ("*.meta", -1),
+    "manifest": ("manifest", 0),
     "vote": ("metadata2", 0),
     "info": ("info.yaml", 0),
     "cluster": ("cluster.yaml", 0),
@@ -178,14 +155,7 @@ FILES = {
 
 
 def damage(path: Path, kind: str, rng: random.Random) -> None:
-    data = KINDS[kind](path.read_bytes(), rng)
-    if data is None:
-        path.unlink()
-    elif path.name != "info.yaml" or not re.search(rb"Address: [\w.]+:\d+\s*(\n|$)", data) or kind == "zeroed":
-        path.write_bytes(data)
-    else:
-        # With another valid address the node would listen there.
-        path.write_bytes(data.replace(b"Address", b"Addrdss"))
+    put(path, KINDS[kind](path.read_bytes(), rng))
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -201,9 +171,7 @@ def test_several_damaged_files(whole: Node, tmp_path: Path, seed: int) -> None:
     node, rng = whole.copy(tmp_path), random.Random(seed)
     paths = sorted({node.files(pattern)[index] for pattern, index in FILES.values()})
     for path in rng.sample(paths, 3):
-        # Nothing shows that the newest segments are gone, so no advice can tell of the loss.
-        is_segment = re.match("open|0", path.name)
-        damage(path, rng.choice(["flipped", "noise"] if is_segment else list(KINDS)), rng)
+        damage(path, rng.choice(list(KINDS)), rng)
     compare(node, tmp_path)
 
 
@@ -251,6 +219,7 @@ def test_a_file_that_is_put_back_after_further_writes(whole: Node, tmp_path: Pat
     old = node.files("0*")[-1]
     content = old.read_bytes()
     old.unlink()
+    (node.directory / "manifest").unlink()  # as the commands of doctor do, which accept the loss
     rows = node.start(sql="INSERT INTO t VALUES (3);")[1]
     for _ in range(restarts):
         rows = node.start(sql="INSERT INTO t VALUES (4);")[1]
@@ -267,9 +236,10 @@ def test_a_file_that_is_put_back_after_further_writes(whole: Node, tmp_path: Pat
 def test_what_a_crash_leaves_is_no_damage(whole: Node, tmp_path: Path) -> None:
     node = whole.copy(tmp_path)
     # A write that was cut off, and a truncation that has written the shorter segment only.
+    unrecord_last_write(node.directory)
     segment = node.files("open-*")[0]
     data = segment.read_bytes()
-    segment.write_bytes(data[: len(data.rstrip(b"\0")) - 8].ljust(len(data), b"\0"))
+    segment.write_bytes(data[: (len(data.rstrip(b"\0")) - 1) // 512 * 512].ljust(len(data), b"\0"))
     last = node.files("0*")[-1]
     shutil.copy(last, last.with_name(f"{last.name[:16]}-{int(last.name[17:]) - 1:016}"))
     assert "No problems found" in compare(node, tmp_path)
@@ -329,7 +299,8 @@ def test_a_member_joins_anew(tmp_path: Path) -> None:
         cluster[1].stop(signal.SIGKILL)
         node = Node(cluster[1].dir, cluster.addresses[0])
         me = json.loads(run("doctor", "--json", node.directory).stdout)["node"]
-        (node.directory / "info.yaml").unlink()
+        for path in node.files("info.yaml*"):
+            path.unlink()
         for segment in node.files("open-*"):
             os.truncate(segment, 100)
         lines = re.search(f'"(ID: {me["id"]})" and "(.*?)"', run("doctor", node.directory).stdout)

@@ -6,7 +6,9 @@ use crc_fast::{CrcAlgorithm, Digest};
 
 use crate::engine::boundary::or_fail_node;
 
-/// CRC-32 with the polynomial 0x04c11db7, highest bit first and not inverted. `crc` is that of the bytes before, or 0.
+pub(super) const POLYNOMIAL: u32 = 0x04c1_1db7;
+
+/// Returns the CRC-32 with `POLYNOMIAL`, highest bit first and not inverted. `crc` is that of the preceding bytes, or 0.
 pub(crate) fn checksum(bytes: &[u8], crc: u32) -> u32 {
     let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Mpeg2, crc.into());
     digest.update(bytes);

@@ -9,6 +9,7 @@ mod consensus;
 pub(crate) mod doubt_files;
 mod fork;
 pub(crate) mod lz4;
+pub(crate) mod manifest;
 mod memory_limit;
 mod names;
 mod pages;
@@ -17,6 +18,8 @@ mod regexp;
 pub(crate) mod reserve;
 pub(crate) mod segment_entries;
 pub(crate) mod segment_index;
+pub(crate) mod segment_tail;
+pub(crate) mod snapshot_trailer;
 mod snapshots;
 mod sql_functions;
 pub(crate) mod sqlite;
@@ -62,7 +65,6 @@ pub(crate) struct Options<'a> {
     pub(crate) busy_timeout_ms: u32,
     /// None: the engine's own timers.
     pub(crate) network_latency_ms: Option<u32>,
-    pub(crate) auto_recovery: bool,
     pub(crate) snapshot_compression: bool,
     /// None: the engine's own.
     pub(crate) snapshots: Option<Snapshots>,
@@ -238,8 +240,6 @@ pub(crate) trait Owner: Send + Sync {
     fn database_version(&self, _database: &str) -> Option<u64> {
         None
     }
-    /// A part of the log, named here, was left out of a start because it cannot be read. Called as above.
-    fn damaged(&self, what: &str);
     /// Another node leads, or the members or their roles have changed. Called on the engine's own thread, so it must only take
     /// note.
     fn changed(&self);
@@ -311,7 +311,6 @@ impl Engine {
             snapshot_dynamic: options.snapshots.is_some_and(|it| it.strategy == Trailing::Dynamic),
             block_size: options.block_size.unwrap_or(0),
             caller_threads: options.caller_threads,
-            auto_recovery: options.auto_recovery,
             snapshot_compression: options.snapshot_compression,
             prepare: Some(prepare),
             connect: Some(connect),
@@ -322,7 +321,6 @@ impl Engine {
             applied: Some(applied),
             restored: Some(restored),
             database_version: Some(database_version),
-            damaged: Some(damaged),
             changed: Some(changed),
             snapshot_failed: Some(snapshots::failed),
             unchecked: Some(snapshots::unchecked),
@@ -630,12 +628,6 @@ unsafe extern "C" fn database_version(data: *mut c_void, database: *const c_char
     let ask = || callbacks.owner.database_version(&database.to_string_lossy());
     // The highest version tells the client that the database may have changed at any time.
     catch_unwind(AssertUnwindSafe(ask)).ok().flatten().unwrap_or(u64::MAX)
-}
-
-unsafe extern "C" fn damaged(data: *mut c_void, what: *const c_char) {
-    // SAFETY: see `callbacks`; the glue passes a string.
-    let (callbacks, what) = unsafe { (callbacks(data), CStr::from_ptr(what)) };
-    let _ = catch_unwind(AssertUnwindSafe(|| callbacks.owner.damaged(&what.to_string_lossy())));
 }
 
 unsafe extern "C" fn changed(data: *mut c_void) {

@@ -36,31 +36,66 @@ pub(crate) fn read(segment: &[u8]) -> (Vec<LogEntry<'_>>, usize) {
     (entries, end)
 }
 
-/// The header of a batch, if one begins here: the number of entries, and where their data begins.
-pub(crate) fn header(bytes: &[u8]) -> Option<(usize, usize)> {
+/// What the header of a batch says.
+pub(super) struct Outline {
+    /// The checksum of the header in the lower half, and that of the data in the upper one.
+    pub(super) checksums: u64,
+    /// The number of entries.
+    pub(super) count: usize,
+    /// The offset of the data in the batch.
+    pub(super) data: usize,
+    pub(super) size: usize,
+}
+
+/// Reads a batch's header without verifying its checksum. Returns None if the bytes cannot be a header.
+pub(super) fn outline(bytes: &[u8]) -> Option<Outline> {
     let count = usize::try_from(word(bytes, 8)?).ok().filter(|count| *count > 0)?;
-    let end = count.checked_mul(16)?.checked_add(16)?;
-    let header = bytes.get(8..end)?;
-    let (sum, _) = bytes.split_first_chunk()?;
-    (checksum(header, 0) == u32::from_le_bytes(*sum)).then_some((count, end))
+    let data = count.checked_mul(16)?.checked_add(16)?;
+    let mut size = data;
+    for entry in bytes.get(16..data)?.chunks(16) {
+        let kind_and_size = word(entry, 8).filter(|word| matches!(*word as u8, 1..=3))?;
+        size = size.checked_add(usize::try_from(kind_and_size >> 32).ok()?)?;
+    }
+    Some(Outline {
+        checksums: word(bytes, 0)?,
+        count,
+        data,
+        size,
+    })
+}
+
+/// Returns the outlines of consecutive batches, without verifying checksums.
+pub(super) fn outlines(mut bytes: &[u8]) -> impl Iterator<Item = Outline> {
+    std::iter::from_fn(move || {
+        let batch = outline(bytes)?;
+        bytes = bytes.get(batch.size..)?;
+        Some(batch)
+    })
+}
+
+/// Returns the outline of a batch whose header has the right checksum.
+pub(super) fn header(bytes: &[u8]) -> Option<Outline> {
+    outline(bytes).filter(|batch| checksum(&bytes[8..batch.data], 0) == batch.checksums as u32)
 }
 
 /// Returns a batch's entries and its size; None if it is not whole.
 fn batch(bytes: &[u8]) -> Option<(Vec<LogEntry<'_>>, usize)> {
-    let (count, start) = header(bytes)?;
-    let (mut entries, mut end) = (Vec::with_capacity(count), start);
-    for n in 0..count {
+    let batch = header(bytes)?;
+    let mut rest = bytes.get(batch.data..batch.size)?;
+    if checksum(rest, 0) != (batch.checksums >> 32) as u32 {
+        return None;
+    }
+    let mut entries = Vec::with_capacity(batch.count);
+    for n in 0..batch.count {
         let (term, kind_and_size) = (word(bytes, 16 + 16 * n)?, word(bytes, 24 + 16 * n)?);
-        let data = bytes.get(end..)?.get(..usize::try_from(kind_and_size >> 32).ok()?)?;
+        let data = rest.split_off(..usize::try_from(kind_and_size >> 32).ok()?)?;
         let kind = kind_and_size.to_le_bytes()[0];
         entries.push(LogEntry { term, kind, data });
-        end += data.len();
     }
-    let (sum, _) = bytes.get(4..)?.split_first_chunk()?;
-    (checksum(&bytes[start..end], 0) == u32::from_le_bytes(*sum)).then_some((entries, end))
+    Some((entries, batch.size))
 }
 
-/// Whether two segments with the same first index hold different entries at some index. Their batches may differ.
+/// Returns true if two segments with the same first index hold different entries at some index. Their batches may differ.
 pub(crate) fn differ(one: &[u8], other: &[u8]) -> bool {
     read(one).0.iter().zip(&read(other).0).any(|(one, other)| one != other)
 }

@@ -1,10 +1,11 @@
-"""Damaged files of a stopped node: the start names a file and changes nothing, or the node serves what is there; no process ends.
+"""Damaged files of a stopped node: the start names a file and changes nothing, or the node serves all rows; no process ends.
 
 DAMAGE_SEED and DAMAGE_CASES choose other cases, and more of them.
 """
 
 import json
 import os
+import random
 import shutil
 import struct
 import time
@@ -12,43 +13,21 @@ from pathlib import Path
 
 import pytest
 import support
+from support import godqlite
+from support.damage import flipped, in_order, inspect, is_recorded, unrecord_last_write
+
 from .test_growth import db, node_with, taken
 
 # Each gets a directory and reports before what it does, so that the one that ended the process is known.
 CASES = """
 import json, random, shutil, sys
 from pathlib import Path
-import support
+import support, support.damage
 from python.test_damage import contents, db, started
 
 whole, place, address, seed, count = sys.argv[1], Path(sys.argv[2]), sys.argv[3], int(sys.argv[4]), int(sys.argv[5])
 
-def sector(data, rng):
-    at = rng.randrange(max(1, len(data.rstrip(bytes(1)))))  # what is prepared for later is zeros
-    return at, min(len(data), at + rng.choice((1, 8, 512, 4096)))
-
-def cut(data, rng):
-    return data[: rng.randrange(max(1, len(data)))]
-
-def empty(data, rng):
-    return b""
-
-def zeroed(data, rng):
-    begin, end = sector(data, rng)
-    return data[:begin] + bytes(end - begin) + data[end:]
-
-def flipped(data, rng):
-    at = rng.randrange(max(1, len(data.rstrip(bytes(1)))))
-    return data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1 :] if data else b"?"
-
-def noise(data, rng):
-    begin, end = sector(data, rng)
-    return data[:begin] + rng.randbytes(end - begin) + data[end:]
-
-def missing(data, rng):
-    return None
-
-KINDS = (cut, empty, zeroed, flipped, noise, missing)
+KINDS = list(support.damage.KINDS)
 names = sorted(path.name for path in Path(whole).iterdir() if path.name != "dqlite-lock")
 for number in range(count):
     rng = random.Random(f"{seed}-{number}")
@@ -59,9 +38,8 @@ for number in range(count):
     shutil.rmtree(place, ignore_errors=True)
     shutil.copytree(whole, place)
     for name, kind in damaged.items():
-        data = kind((place / name).read_bytes(), rng)
-        (place / name).unlink() if data is None else (place / name).write_bytes(data)
-    result = {"damaged": {name: kind.__name__ for name, kind in damaged.items()}, "recovers": recovers}
+        support.damage.put(place / name, support.damage.KINDS[kind]((place / name).read_bytes(), rng))
+    result = {"damaged": damaged, "recovers": recovers}
     print(json.dumps(result), flush=True)
     node, before, former = None, contents(place), support.last_error()
     try:
@@ -76,15 +54,16 @@ for number in range(count):
         result["rows"] = rows
     except db.Error as error:
         result["error"] = str(error)
-        # info.yaml and cluster.yaml are written anew from what the caller says.
-        result["unchanged"] = node is not None or all(contents(place).get(n) == d for n, d in before.items() if "yaml" not in n)
+        # The small files are written anew, from their copies or from what the caller says.
+        kept = {n: d for n, d in before.items() if not n.startswith(("info.", "cluster"))}
+        result["unchanged"] = node is not None or all(contents(place).get(n) == d for n, d in kept.items())
     print(json.dumps(result), flush=True)
     if node is not None:
         node.close()
 """
 
 ROWS = 40
-CASE_COUNT = int(os.environ.get("DAMAGE_CASES", "66"))
+CASE_COUNT = int(os.environ.get("DAMAGE_CASES", "96"))
 
 
 def contents(directory):
@@ -116,9 +95,9 @@ def wait_for_second_snapshot(connection, directory):
     support.wait_until(is_taken, 20, directory)
 
 
-def node_with_every_file(directory, address, trailing=16):
+def node_with_every_file(directory, address, trailing=16, compression=True):
     """Two snapshots with their metadata, closed and open segments, both files of the term and the vote, the two of ours."""
-    node = node_with(address, directory, 16, trailing)
+    node = node_with(address, directory, 16, trailing, compression)
     with db.connect(node=node, database="test.db", autocommit=True) as connection:
         connection.execute("CREATE TABLE t (a)")
         for number in range(ROWS):
@@ -139,17 +118,17 @@ def run(whole, place, address, seed, count, seconds):
 
 
 def check(case):
-    """What a start makes of damaged files. What is gone without a word is what no one can miss: see below."""
+    """A lone node serves all rows, or it names a file and changes nothing."""
     names = [name.removesuffix(".meta") for name in case["damaged"]]
+    # Without the manifest, a log that has lost its end looks whole.
+    is_unchecked = "manifest" in names or ".probe" in names
     if "error" in case:
-        assert any(name in case["error"] for name in names) and case["unchanged"], case
+        is_named = any(name in case["error"] for name in names) or "are missing" in case["error"]
+        assert is_named and case["unchanged"], case
         return
     assert all(name in case["said"] for name in case["aside"]), case
-    assert case["recovers"] or not case["said"], case
-    told = any(name in case["said"] for name in names)
-    # Open segments come and go. And the last write, which a sector can share with the one before, may be one that a crash cut off.
-    unseen = any(name.startswith("open-") and kind in ("empty", "missing") for name, kind in case["damaged"].items())
-    assert case["rows"] >= ROWS - 2 or told or unseen, case
+    assert case["recovers"] or all("cluster" in name or "info" in name for name in case["aside"]), case
+    assert case["rows"] == ROWS or (is_unchecked and len(names) > 1), case
 
 
 def is_unchanged_copy(place, to):
@@ -157,7 +136,7 @@ def is_unchanged_copy(place, to):
     shutil.rmtree(to, ignore_errors=True)
     try:
         shutil.copytree(place, to)
-        return contents(to) == contents(place)
+        return contents(to) == contents(place) and is_recorded(to)
     except (shutil.Error, FileNotFoundError):
         return False
 
@@ -219,7 +198,7 @@ def check_recovered(address, directory, name):
     damaged = (directory / name).read_bytes()
     node = started(address, directory)
     said = support.last_error()
-    (aside,) = directory.glob(f"corrupt-*-{name}")
+    aside = max(directory.glob(f"corrupt-*-{name}"))
     assert said.startswith("warning: ") and aside.name in said
     assert aside.read_bytes() == damaged
     return rows_of(node)
@@ -231,8 +210,8 @@ def test_damage_in_an_open_segment(copy, address):
     data = bytearray(segment.read_bytes())
     data[len(data.rstrip(b"\0")) // 2] ^= 1
     segment.write_bytes(data)
-    check_refused(address, copy, False, segment.name)
-    assert check_recovered(address, copy, segment.name) < ROWS
+    for recovers in (False, True):
+        check_refused(address, copy, recovers, segment.name, "backup")
 
 
 def test_an_open_segment_that_is_cut_off(copy, address):
@@ -240,8 +219,8 @@ def test_an_open_segment_that_is_cut_off(copy, address):
     segment = min(copy.glob("open-*"))
     data = segment.read_bytes()
     segment.write_bytes(data[: len(data.rstrip(b"\0")) // 2])
-    check_refused(address, copy, False, segment.name)
-    assert check_recovered(address, copy, segment.name) < ROWS
+    for recovers in (False, True):
+        check_refused(address, copy, recovers, segment.name, "backup")
 
 
 @pytest.mark.parametrize("recovers", [True, False])
@@ -249,7 +228,13 @@ def test_a_write_that_a_crash_cut_off_is_no_damage(copy, address, recovers):
     segment = min(copy.glob("open-*"))
     data = segment.read_bytes()
     written = len(data.rstrip(b"\0")) - 8
+    recorded = (copy / "manifest").read_bytes()
+    unrecord_last_write(copy)
+    unrecorded = (copy / "manifest").read_bytes()
     segment.write_bytes(data[:written] + bytes(len(data) - written))
+    (copy / "manifest").write_bytes(recorded)  # the write had ended, so this is damage
+    check_refused(address, copy, recovers, segment.name)
+    (copy / "manifest").write_bytes(unrecorded)
     former = support.last_error()
     node = started(address, copy, recovers)
     assert support.last_error() == former and not list(copy.glob("corrupt-*"))
@@ -293,7 +278,7 @@ def test_a_snapshot_that_cannot_be_read(copy, address, half):
     log = {path: path.read_bytes() for path in copy.glob("0*-*")}
     for path in log:
         path.unlink()
-    check_refused(address, copy, True, newer.name, "joins anew")
+    check_refused(address, copy, True, newer.name, "backup")
     for path, content in log.items():
         path.write_bytes(content)
     assert check_recovered(address, copy, damaged.name) == ROWS
@@ -311,6 +296,7 @@ def remove_first_index(segment):
             checksum = checksum << 1 ^ (0x104C11DB7 if checksum >> 31 else 0)
     data[8:12] = checksum.to_bytes(4, "little")
     segment.write_bytes(data)
+    segment.with_name(".probe").unlink()
 
 
 def test_an_open_segment_without_its_first_index(copy, address):
@@ -343,14 +329,12 @@ def test_a_missing_segment_behind_the_snapshot(restarted, address, recovers):
     assert rows_of(started(address, later, recovers)) == ROWS + 1
 
 
-@pytest.mark.parametrize("recovers", [True, False])
-def test_a_segment_under_both_of_its_names(restarted, address, recovers):
+def test_a_segment_under_both_of_its_names(restarted, address):
     """As after copying a directory over an older copy of it. The entries would be applied twice."""
     earlier, later = restarted
     outdated = shutil.copy(min(earlier.glob("open-*")), later / "open-99")
-    check_refused(address, later, recovers, outdated.name, "different times")
-    outdated.unlink()
-    assert rows_of(started(address, later, recovers)) == ROWS + 1
+    check_refused(address, later, False, outdated.name, "different times")
+    assert check_recovered(address, later, outdated.name) == ROWS + 1
 
 
 @pytest.mark.parametrize("stores_index", [True, False])
@@ -365,7 +349,10 @@ def test_a_missing_segment_in_front_of_an_open_one(tmp_path, address, recovers, 
         remove_first_index(min(copy.glob("open-*")))
     missing = max(copy.glob("0*-*"))
     missing.unlink()
-    check_refused(address, copy, recovers, "missing", missing.name)
+    if recovers and stores_index:  # the snapshot holds the missing entries, and the open segment is known to follow it
+        assert rows_of(started(address, copy)) == ROWS
+    else:
+        check_refused(address, copy, recovers, "missing", missing.name)
 
 
 def test_an_overlapping_segment_that_cannot_be_read(copy, address):
@@ -378,6 +365,107 @@ def test_an_overlapping_segment_that_cannot_be_read(copy, address):
     assert shorter.is_symlink()
     shorter.unlink()
     assert rows_of(started(address, copy)) == ROWS
+
+
+def insert_and_stop(address, directory, value):
+    """Leaves one more closed segment."""
+    node = started(address, directory)
+    with db.connect(node=node, database="test.db", autocommit=True) as connection:
+        connection.execute("INSERT INTO t VALUES (?)", (value,))
+    connection.close()
+    node.close()
+    return max(directory.glob("0*-*"))
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+def test_a_deleted_newest_segment(copy, address, is_open):
+    """The remaining files form a whole log."""
+    newest = min(copy.glob("open-*")) if is_open else insert_and_stop(address, copy, 1)
+    content = newest.read_bytes()
+    newest.unlink()
+    check_refused(address, copy, True, newest.name, "missing", "backup")
+    newest.write_bytes(content)
+    assert rows_of(started(address, copy)) == ROWS + (not is_open)
+
+
+def test_a_deleted_log(copy, address):
+    """The node must not found an empty cluster in its place."""
+    for pattern in ("0*", "open-*", "snapshot-*", "metadata?"):
+        for path in copy.glob(pattern):
+            path.unlink()
+    check_refused(address, copy, True, "missing", "backup")
+
+
+def test_a_segment_of_another_history(copy, address, tmp_path):
+    """It has the same name, size and term, and right checksums."""
+    other = insert_and_stop(address, Path(shutil.copytree(copy, tmp_path / "other")), 1)
+    own = insert_and_stop(address, copy, 2)
+    assert own.name == other.name
+    insert_and_stop(address, copy, 3)
+    shutil.copy(other, own)
+    check_refused(address, copy, True, own.name, "other entries")
+
+
+def test_a_flipped_bit_in_the_last_write(copy, address):
+    """The node has ended before its manifest had the write, and yet this is no torn write."""
+    unrecord_last_write(copy)
+    segment = min(copy.glob("open-*"))
+    data = bytearray(segment.read_bytes())
+    data[len(data.rstrip(b"\0")) - 600] ^= 1
+    segment.write_bytes(data)
+    check_refused(address, copy, True, segment.name, "backup")
+
+
+def test_a_flipped_bit_in_a_snapshot_without_compression(tmp_path, address):
+    node = node_with_every_file(tmp_path / "n", address, compression=False)
+    node.close()
+    snapshot = in_order(tmp_path / "n", "snapshot-*[0-9]")[-1]
+    data = bytearray(snapshot.read_bytes())
+    data[-100] ^= 1
+    snapshot.write_bytes(data)
+    check_refused(address, tmp_path / "n", False, snapshot.name)
+    assert check_recovered(address, tmp_path / "n", snapshot.name) == ROWS
+
+
+def test_an_older_snapshot_under_the_name_of_the_newest(copy, address):
+    older, newer = in_order(copy, "snapshot-*[0-9]")
+    shutil.copy(older, newer)
+    assert check_recovered(address, copy, newer.name) == ROWS
+
+
+def test_doctor_finds_every_flipped_bit_of_the_term_and_the_vote(copy, address):
+    path = copy / "metadata1"
+    for segment in copy.glob("open-*"):
+        os.truncate(segment, len(segment.read_bytes().rstrip(b"\0")) + 4096)  # quicker to read
+    whole = int.from_bytes(path.read_bytes(), "little")
+    for bit in (*range(256), 128 + 40):
+        path.write_bytes((whole ^ 1 << bit).to_bytes(32, "little"))
+        assert any(it["severe"] and it["file"].startswith("metadata") for it in inspect(copy)["problems"]), bit
+    assert check_recovered(address, copy, path.name) == ROWS
+    assert last_term(copy) < 1 << 40
+
+
+@pytest.mark.parametrize("name", ["info.yaml", "cluster.yaml", "cluster-id"])
+def test_a_small_file_is_restored_from_its_copy(copy, address, name):
+    whole = (copy / name).read_bytes()
+    (copy / name).write_bytes(flipped(whole, random.Random(name)))
+    assert [it["file"] for it in inspect(copy)["problems"] if it["severe"]] == [name]
+    assert check_recovered(address, copy, name) == ROWS
+    assert (copy / name).read_bytes() == whole
+
+
+def test_go_dqlite_runs_in_between(go, tmp_path, address):
+    """It reads our files, and what it changes is not called damage."""
+    directory = tmp_path / address
+    node_with_every_file(directory, address, compression=False).close()
+    for number in range(2):
+        demo = godqlite.Demo(go, tmp_path, address)
+        assert demo.put(f"key{number}", "value")
+        demo.end(9)
+        assert not (directory / ".probe").exists()
+        assert not inspect(directory)["problems"]
+        assert rows_of(started(address, directory, recovers=False)) == ROWS
+        assert not list(directory.glob("corrupt-*"))
 
 
 def words(path, count):

@@ -130,11 +130,11 @@ def test_auto_recovery_off(tmp_path, address):
 
 
 def test_auto_recovery_on(tmp_path, address):
-    """The node starts without the damaged part, which is set aside and not deleted."""
+    """The node starts without a damaged file that it can do without, which is set aside and not deleted."""
     directory = tmp_path / "n"
     node_with_closed_segment(address, directory)
-    segment = damage_last_segment(directory)
-    damaged = segment.read_bytes()
+    damaged = b"no term and no vote"
+    (directory / "metadata1").write_bytes(damaged)
     logged = []
     callback = ctypes.CFUNCTYPE(None, ctypes.c_void_p, ctypes.c_int, ctypes.c_char_p)
     told = callback(lambda _, level, line: logged.append((level, line.decode())))

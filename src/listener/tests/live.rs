@@ -52,8 +52,6 @@ impl engine::Owner for Owner {
 
     fn restored(&self, _: u64) {}
 
-    fn damaged(&self, _: &str) {}
-
     fn changed(&self) {}
 }
 
@@ -75,7 +73,6 @@ impl Live {
             dir: &dir,
             busy_timeout_ms: 1000,
             network_latency_ms: None,
-            auto_recovery: true,
             snapshot_compression: true,
             snapshots: None,
             block_size: None,

@@ -30,7 +30,7 @@ pub(crate) struct ClusterIdentity {
 impl ClusterIdentity {
     /// Reads the file. A damaged one counts as missing, because the other members have the same.
     pub(crate) fn load(dir: &Path) -> Self {
-        let text = files::read(&dir.join(CLUSTER_ID)).ok().flatten().unwrap_or_default();
+        let text = files::read_checked(dir, CLUSTER_ID).ok().flatten().unwrap_or_default();
         let alone = text.ends_with(ALONE);
         let identity = Identity::parse(&text).filter(|_| !alone || files::load_cluster(dir).len() <= 1);
         Self {

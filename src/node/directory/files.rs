@@ -5,8 +5,13 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
 
+use super::copies;
+use super::yaml::mapping;
+pub(crate) use super::yaml::{Entry, parse, sequence};
 use crate::client::Member;
+use crate::engine::manifest::{MANIFEST, VOTE_FILES};
 use crate::error::{Error, Result};
 
 const INFO: &str = "info.yaml";
@@ -16,23 +21,17 @@ const HANDED_OVER: &str = "handed-over";
 pub(super) const CLUSTER_ID: &str = "cluster-id";
 const LOCK: &str = "dqlite-lock";
 
-/// What the file `join` holds while a node gives up a history of its own, or is here for the first time; go-dqlite's is
-/// always empty.
+/// The files that have a checksummed copy. cluster.yaml comes before info.yaml, which is compared with it.
+const COPIED: [&str; 4] = [CLUSTER, INFO, CLUSTER_ID, JOIN];
+
+/// The content of the file `join` for `Join::Reset` and `Join::New`. go-dqlite's is always empty.
 const RESET: &str = "reset\n";
 const NEW: &str = "new\n";
-
-/// A node as the files name it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Entry {
-    pub(crate) id: u64,
-    pub(crate) address: String,
-    pub(crate) role: u64,
-}
 
 /// Reads info.yaml; None if there is none.
 pub(crate) fn load_info(dir: &Path) -> Result<Option<Entry>> {
     let path = dir.join(INFO);
-    let Some(text) = read(&path)? else {
+    let Some(text) = read_checked(dir, INFO)? else {
         return Ok(None);
     };
     let damaged = |reason: &str| {
@@ -48,7 +47,7 @@ pub(crate) fn load_info(dir: &Path) -> Result<Option<Entry>> {
     }
 }
 
-/// Both files of a node that is new here, with one wait for the disk less than one after the other.
+/// Writes cluster.yaml and info.yaml of a new node, with one sync of the directory for both.
 pub(crate) fn store_new(dir: &Path, me: &Entry) -> Result<()> {
     put(dir, CLUSTER, &sequence(std::slice::from_ref(me)))?;
     store_info(dir, me)
@@ -67,37 +66,27 @@ pub(crate) fn store_cluster(dir: &Path, entries: &[Entry]) -> Result<()> {
     replace(dir, CLUSTER, &text)
 }
 
-pub(crate) fn sequence(entries: &[Entry]) -> String {
-    let mut text = String::new();
-    for entry in entries {
-        let lines = mapping(entry, "  ");
-        text.push('-');
-        text.push_str(lines.get(1..).unwrap_or_default());
-    }
-    if text.is_empty() { "[]\n".to_owned() } else { text }
-}
-
 /// Reads cluster.yaml. It can be rebuilt from the engine, so a missing or damaged one is an empty list.
 pub(crate) fn load_cluster(dir: &Path) -> Vec<Entry> {
-    match read(&dir.join(CLUSTER)) {
+    match read_checked(dir, CLUSTER) {
         Ok(Some(text)) => parse(&text).unwrap_or_default(),
         _ => Vec::new(),
     }
 }
 
-/// What the file `join` says: this node has been told to join a cluster and is not a member yet.
+/// The content of the file `join`, which exists while a node waits to become a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Join {
-    /// To be added by the leader, and the directory was empty: what the members know of this node is from before.
+    /// Like `Pending`, but the directory was empty, so a member with this id is an earlier node that lost its data.
     New,
-    /// To be added by the leader; until then it never founds a cluster.
+    /// The node waits for the leader to add it, and never founds a cluster.
     Pending,
-    /// The same, and what raft has written here is to be removed first.
+    /// Like `Pending`, but raft's files have to be removed first.
     Reset,
 }
 
 pub(crate) fn load_join(dir: &Path) -> Result<Option<Join>> {
-    Ok(read(&dir.join(JOIN))?.map(|text| match text.as_str() {
+    Ok(read_checked(dir, JOIN)?.map(|text| match text.as_str() {
         NEW => Join::New,
         RESET => Join::Reset,
         _ => Join::Pending,
@@ -120,7 +109,7 @@ pub(crate) fn remove_join(dir: &Path) -> Result<()> {
     remove(dir, JOIN)
 }
 
-/// Notes that the node gives its vote away, to ask for it when it is started again.
+/// Records that the node has handed its vote over, so that it asks for the vote at its next start.
 pub(crate) fn note_handover(dir: &Path) -> Result<()> {
     replace(dir, HANDED_OVER, "")
 }
@@ -135,7 +124,8 @@ pub(crate) fn forget_handover(dir: &Path) -> Result<()> {
 
 pub(crate) fn remove(dir: &Path, name: &str) -> Result<()> {
     let path = dir.join(name);
-    match fs::remove_file(&path).and_then(|()| File::open(dir)?.sync_all()) {
+    let removed = copies::remove(dir, name).and_then(|()| fs::remove_file(&path));
+    match removed.and_then(|()| File::open(dir)?.sync_all()) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(Error::internal(format!("removing {}: {error}", path.display())))
         }
@@ -143,8 +133,9 @@ pub(crate) fn remove(dir: &Path, name: &str) -> Result<()> {
     }
 }
 
-/// Removes what raft has written: the history of a node that gives it up.
+/// Removes raft's files, for a node that gives up its own empty cluster.
 pub(crate) fn remove_raft_state(dir: &Path) -> Result<()> {
+    remove(dir, MANIFEST)?;
     for name in list(dir)?.iter().filter(|name| is_raft_file(name)) {
         let path = dir.join(name);
         fs::remove_file(&path).map_err(|error| Error::internal(format!("removing {}: {error}", path.display())))?;
@@ -154,17 +145,17 @@ pub(crate) fn remove_raft_state(dir: &Path) -> Result<()> {
         .map_err(|error| Error::internal(format!("writing to {}: {error}", dir.display())))
 }
 
-/// Whether raft has written anything here, so that a bootstrap would fork history.
+/// Returns true if the directory has any file of raft. Founding a cluster there would create a second history.
 pub(crate) fn has_raft_state(dir: &Path) -> Result<bool> {
     Ok(list(dir)?.iter().any(|name| is_raft_file(name)))
 }
 
-/// Whether there is a log or a snapshot. Metadata alone is what an interrupted founding leaves, or a spare has.
+/// Returns true if there is a log or a snapshot. A spare and an interrupted founding have only metadata.
 pub(crate) fn has_raft_log(dir: &Path) -> Result<bool> {
     Ok(list(dir)?.iter().any(|name| is_raft_file(name) && !is_metadata(name)))
 }
 
-/// Removes what a founding left that was interrupted before its log; with it there, the engine refuses to begin again.
+/// Removes the metadata of a founding that was interrupted before it wrote the log. The engine would refuse to found again.
 pub(crate) fn remove_lone_metadata(dir: &Path) -> Result<()> {
     if has_raft_state(dir)? && !has_raft_log(dir)? {
         return remove_raft_state(dir);
@@ -173,19 +164,19 @@ pub(crate) fn remove_lone_metadata(dir: &Path) -> Result<()> {
 }
 
 fn is_metadata(name: &str) -> bool {
-    matches!(name, "metadata1" | "metadata2")
+    VOTE_FILES.contains(&name)
 }
 
 fn is_raft_file(name: &str) -> bool {
     is_metadata(name) || name.starts_with("snapshot-") || is_segment(name)
 }
 
-/// Whether it is a piece of raft's log that can still be written to.
+/// Returns true for the name of a log segment that can still be written to.
 pub(crate) fn is_open_segment(name: &str) -> bool {
     name.starts_with("open-")
 }
 
-/// Whether it is a piece of raft's log.
+/// Returns true for the name of a log segment.
 pub(crate) fn is_segment(name: &str) -> bool {
     let indexes = name.split_once('-');
     is_open_segment(name) || indexes.is_some_and(|(first, last)| is_index(first) && is_index(last))
@@ -195,7 +186,7 @@ fn is_index(text: &str) -> bool {
     text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// The names in a directory.
+/// Returns the names in a directory.
 pub(crate) fn list(dir: &Path) -> Result<Vec<String>> {
     let failed = |error: std::io::Error| Error::internal(format!("reading the directory {}: {error}", dir.display()));
     fs::read_dir(dir)
@@ -204,20 +195,18 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<String>> {
         .collect()
 }
 
-/// What the engine did not want to read, under the names that it gave it. [C src/raft/uv_segment.c]
-pub(crate) fn list_set_aside(dir: &Path) -> Result<Vec<String>> {
-    let mut names = list(dir)?;
-    names.retain(|name| name.starts_with("corrupt-"));
-    names.sort();
-    Ok(names)
+/// Returns the prefix for the names of damaged files that are set aside now. dqlite uses similar names.
+pub(crate) fn aside_prefix() -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    format!("corrupt-{}-", now.as_micros())
 }
 
-/// What `make_dir` had to create, outermost first.
+/// The directories that `make_dir` has created, outermost first.
 #[derive(Default)]
 pub(crate) struct Created(Vec<PathBuf>);
 
 impl Created {
-    /// Takes back what is still empty.
+    /// Removes those of the directories that are still empty.
     pub(crate) fn undo(self) {
         for dir in self.0.iter().rev() {
             let _ = fs::remove_dir(dir);
@@ -225,7 +214,7 @@ impl Created {
     }
 }
 
-/// Sees to it that the directory is there, readable by its owner only if it is new, and writable.
+/// Creates the directory if needed, with access for its owner only, and checks that it is writable.
 pub(crate) fn make_dir(dir: &Path) -> Result<Created> {
     let missing = dir
         .ancestors()
@@ -241,7 +230,7 @@ pub(crate) fn make_dir(dir: &Path) -> Result<Created> {
         created.undo();
         return Err(error);
     }
-    // What is acknowledged is kept with all that leads to it. Who may not read a directory cannot do that.
+    // The path to acknowledged data has to be durable too. A parent that is not readable cannot be synced.
     for parent in created.0.iter().filter_map(|dir| dir.parent()) {
         let _ = File::open(parent).and_then(|parent| parent.sync_all());
     }
@@ -280,13 +269,13 @@ fn describe(dir: &Path, error: &std::io::Error) -> Error {
     ))
 }
 
-/// Whether an engine that locks its directory was ever here.
+/// Returns true if an engine that locks its directory has ever run here.
 pub(crate) fn has_lock_file(dir: &Path) -> bool {
     dir.join(LOCK).exists()
 }
 
-/// Fails if another node, of this process or another, runs on the directory. The engine takes the lock later and for
-/// good; asking first means that nothing was touched.
+/// Fails if another node, of this process or another, runs on the directory. The engine takes the lock later; this
+/// check comes before anything is changed.
 pub(crate) fn check_unlocked(dir: &Path) -> Result<()> {
     let Ok(file) = File::open(dir.join(LOCK)) else {
         return Ok(());
@@ -298,7 +287,32 @@ pub(crate) fn check_unlocked(dir: &Path) -> Result<()> {
     }
 }
 
-/// Why the engine did not start, with what is wrong with its directory, if anything is. The engine gives no codes for that.
+/// The engine's lock on a directory, held while the directory is repaired.
+pub(crate) struct DirectoryLock(File);
+
+impl DirectoryLock {
+    /// Returns None if another node holds the lock, or it cannot be taken. The engine's start then reports why.
+    pub(crate) fn take(dir: &Path) -> Option<Self> {
+        let mut options = OpenOptions::new();
+        let file = options
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(dir.join(LOCK))
+            .ok()?;
+        file.try_lock().ok().map(|()| Self(file))
+    }
+}
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // Closing is not enough if a forked child has the descriptor.
+        let _ = self.0.unlock();
+    }
+}
+
+/// Explains a failed start by a locked directory or a full disk, for which the engine has no error codes.
 pub(crate) fn explain_failed_start(dir: &Path, error: Error) -> Error {
     let lock = OpenOptions::new().write(true).open(dir.join(LOCK));
     match lock.map(|lock| lock.try_lock()) {
@@ -320,7 +334,7 @@ pub(crate) fn explain_failed_start(dir: &Path, error: Error) -> Error {
     }
 }
 
-/// False also where it cannot be told, because the file system has no files without a name.
+/// Returns true if the disk is full. Without support for O_TMPFILE it returns false.
 fn is_full(dir: &Path) -> bool {
     const NEEDED: usize = 64 << 10;
     let file = OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).open(dir);
@@ -328,7 +342,7 @@ fn is_full(dir: &Path) -> bool {
     written.is_err_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }
 
-/// Which directory a path leads to: device and inode. None if that cannot be told now.
+/// Returns the device and the inode of a directory: zeros if it is missing, None after another error.
 pub(crate) fn identity(dir: &Path) -> Option<(u64, u64)> {
     match fs::metadata(dir) {
         Ok(found) => Some((found.dev(), found.ino())),
@@ -352,7 +366,50 @@ pub(crate) fn read(path: &Path) -> Result<Option<String>> {
     }
 }
 
-/// Removes the drafts that a crash left. With the lock on the directory held, and before anything is written there.
+/// Reads a small file, or its copy if the file is missing or differs from that.
+pub(super) fn read_checked(dir: &Path, name: &str) -> Result<Option<String>> {
+    replacement(dir, name).map_or_else(|| read(&dir.join(name)), |text| Ok(Some(text)))
+}
+
+/// Returns the content of the file's copy, if the file is missing or differs from that.
+fn replacement(dir: &Path, name: &str) -> Option<String> {
+    let copy = copies::read(dir, name)?;
+    let found = match fs::read(dir.join(name)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Some(copy),
+        other => other.ok().filter(|found| found != copy.as_bytes())?,
+    };
+    // go-dqlite's guide for restoring a cluster copies one directory to all members, which keep their own info.yaml.
+    let is_member = |me: &Entry| {
+        load_cluster(dir)
+            .iter()
+            .any(|it| (it.id, &it.address) == (me.id, &me.address))
+    };
+    let is_other_member = name == INFO
+        && matches!(
+            (parse(&String::from_utf8_lossy(&found)).as_deref(), parse(&copy).as_deref()),
+            (Ok([me]), Ok([before])) if me.id != before.id && is_member(me)
+        );
+    (!is_other_member).then_some(copy)
+}
+
+/// Returns the small files that are missing or differ from their copies, each with the content that it should have.
+pub(crate) fn restorable(dir: &Path) -> Vec<(&'static str, String)> {
+    COPIED
+        .into_iter()
+        .filter_map(|name| Some((name, replacement(dir, name)?)))
+        .collect()
+}
+
+/// Writes the copies that are missing or invalid. Call it when the engine has started, which creates the token.
+pub(crate) fn renew_copies(dir: &Path) {
+    for name in COPIED {
+        if read_checked(dir, name).is_ok_and(|text| text != copies::read(dir, name)) {
+            copies::write(dir, name);
+        }
+    }
+}
+
+/// Removes the drafts that a crash left. Call it with the lock on the directory, before anything is written.
 pub(crate) fn remove_drafts(dir: &Path) -> Result<()> {
     for name in list(dir)?.iter().filter(|name| is_draft(name)) {
         // One that stays does no harm.
@@ -375,7 +432,7 @@ fn is_draft(name: &str) -> bool {
     })
 }
 
-/// Writes a file so that after a crash there is the old one or the new one, whole; and which, is certain when this returns.
+/// Replaces a file atomically and durably.
 pub(crate) fn replace(dir: &Path, name: &str, text: &str) -> Result<()> {
     put(dir, name, text)?;
     File::open(dir)
@@ -383,7 +440,7 @@ pub(crate) fn replace(dir: &Path, name: &str, text: &str) -> Result<()> {
         .map_err(|error| Error::internal(format!("writing {} in {}: {error}", name, dir.display())))
 }
 
-/// The same, but which one is certain only once the directory is written.
+/// Replaces a file atomically. The change is durable once the directory is synced.
 fn put(dir: &Path, name: &str, text: &str) -> Result<()> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let path = dir.join(name);
@@ -397,82 +454,18 @@ fn put(dir: &Path, name: &str, text: &str) -> Result<()> {
             .mode(0o600)
             .open(&temporary)?;
         file.write_all(text.as_bytes())?;
+        copies::remove(dir, name)?;
         file.sync_all()?;
-        fs::rename(&temporary, &path)
+        fs::rename(&temporary, &path)?;
+        if COPIED.contains(&name) {
+            copies::write(dir, name);
+        }
+        Ok(())
     };
-    write().map_err(|error| {
+    write().map_err(|error: std::io::Error| {
         let _ = fs::remove_file(&temporary);
         Error::internal(format!("writing {}: {error}", path.display()))
     })
-}
-
-fn mapping(entry: &Entry, indent: &str) -> String {
-    format!(
-        "{indent}ID: {}\n{indent}Address: {}\n{indent}Role: {}\n",
-        entry.id,
-        scalar(&entry.address),
-        entry.role
-    )
-}
-
-/// Quotes what YAML would not read plainly, as Go's library does.
-fn scalar(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".:-_%[]".contains(&byte);
-    if text.starts_with(|first: char| first.is_ascii_alphanumeric()) && text.bytes().all(plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', "''"))
-    }
-}
-
-/// Reads a mapping or a sequence of mappings of scalars. Missing keys are zero, unknown ones are ignored; more YAML than
-/// that is in neither file.
-pub(crate) fn parse(text: &str) -> std::result::Result<Vec<Entry>, String> {
-    let mut entries = Vec::new();
-    for (number, line) in text.lines().enumerate() {
-        let bad = || format!("is damaged in line {}", number + 1);
-        if line.contains('\0') {
-            return Err(bad());
-        }
-        let line = line.trim_end();
-        if line.trim_start().is_empty() || line.trim_start().starts_with('#') || matches!(line, "---" | "[]") {
-            continue;
-        }
-        let pair = match line.strip_prefix("- ") {
-            Some(rest) => {
-                entries.push(Entry::default());
-                rest
-            }
-            None => line,
-        };
-        if entries.is_empty() {
-            entries.push(Entry::default());
-        }
-        let (key, value) = pair.trim().split_once(':').ok_or_else(bad)?;
-        let value = unquote(value.trim());
-        let Some(entry) = entries.last_mut() else {
-            return Err(bad());
-        };
-        match key {
-            "ID" => entry.id = value.parse().map_err(|_| bad())?,
-            "Address" => entry.address = value,
-            "Role" => entry.role = value.parse().map_err(|_| bad())?,
-            _ => {}
-        }
-    }
-    Ok(entries)
-}
-
-fn unquote(text: &str) -> String {
-    let inner = |quote: char| text.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote));
-    if let Some(text) = inner('\'') {
-        return text.replace("''", "'");
-    }
-    if let Some(text) = inner('"') {
-        return text.replace("\\\"", "\"").replace("\\\\", "\\");
-    }
-    // A comment needs a blank before it.
-    text.split(" #").next().unwrap_or_default().trim_end().to_owned()
 }
 
 pub(crate) fn entry(member: &Member) -> Entry {

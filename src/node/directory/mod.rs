@@ -2,9 +2,11 @@
 
 pub(super) mod busy;
 pub(super) mod cluster_identity;
+mod copies;
 pub(super) mod disk_probe;
 pub(super) mod doubt;
 pub(super) mod files;
 pub(super) mod inspect;
 pub(super) mod node_id;
 pub(super) mod tls_settings;
+mod yaml;

@@ -66,8 +66,6 @@ pub(crate) struct EngineCallbacks {
     traffic: Arc<Traffic>,
     address_check: AddressCheck,
     newcomers: Newcomers,
-    /// Parts of the log that the last start left out.
-    damage: Mutex<Vec<String>>,
     /// The count of refused raft messages, for the log.
     refused: Mutex<Refused>,
     /// The device and inode of the data directory at the start.
@@ -120,7 +118,6 @@ impl EngineCallbacks {
             moves: Mutex::default(),
             address_check: AddressCheck::new(),
             newcomers: Newcomers::default(),
-            damage: Mutex::default(),
             refused: Mutex::default(),
             place: OnceLock::new(),
             looked_at_place: Mutex::new(Instant::now()),
@@ -355,10 +352,6 @@ impl EngineCallbacks {
         matches!((now.flatten(), self.place.get()), (Some(now), Some(before)) if now != *before)
     }
 
-    pub(crate) fn take_damage(&self) -> Vec<String> {
-        std::mem::take(&mut self.damage.lock())
-    }
-
     fn refuse(&self, peer: u64, why: &str) {
         let mut refused = self.refused.lock();
         if refused.told.is_some_and(|told| told.elapsed() < TELL_AGAIN) {
@@ -504,14 +497,6 @@ impl engine::Owner for EngineCallbacks {
 
     fn database_version(&self, database: &str) -> Option<u64> {
         self.reads.replica().version(database).ok()
-    }
-
-    fn damaged(&self, what: &str) {
-        let mut damage = self.damage.lock();
-        // A start that has set something aside reads the rest again.
-        if !damage.iter().any(|known| known == what) {
-            damage.push(what.to_owned());
-        }
     }
 
     fn changed(&self) {

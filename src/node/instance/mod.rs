@@ -142,7 +142,6 @@ impl Instance {
             dir: &self.dir,
             busy_timeout_ms: set.busy_timeout_ms,
             network_latency_ms: set.network_latency_ms,
-            auto_recovery: set.auto_recovery,
             snapshot_compression: set.snapshot_compression,
             snapshots: set.snapshots,
             block_size: set.block_size,
@@ -154,12 +153,8 @@ impl Instance {
         };
         self.callbacks.reads().begin();
         let owner: Arc<dyn engine::Owner> = Arc::<EngineCallbacks>::clone(&self.callbacks);
-        let before = files::list_set_aside(&self.dir)?;
-        let started = Engine::start(&options, owner);
-        if started.is_ok() {
-            self.tell_damage(&before);
-        }
-        let engine = started.map_err(|error| files::explain_failed_start(&self.dir, error))?;
+        let engine = Engine::start(&options, owner).map_err(|error| files::explain_failed_start(&self.dir, error))?;
+        files::renew_copies(&self.dir);
         let engine = Arc::new(engine);
         let told = doubt::stored_members(&self.dir, &self.me).map_or(Ok(()), |members| tell(&engine, &members));
         let named = told.and_then(|()| self.callbacks.name_cluster(self.config.goal));
@@ -174,29 +169,8 @@ impl Instance {
         Ok(())
     }
 
-    /// Logs the damaged files that the engine set aside during this start, which it does not report itself.
-    fn tell_damage(&self, before: &[String]) {
-        let mut names = files::list_set_aside(&self.dir).unwrap_or_default();
-        names.retain(|name| !before.contains(name));
-        names.extend(self.callbacks.take_damage());
-        if !names.is_empty() {
-            // Without a snapshot a node starts only where nothing else is lacking (vendor/glue/storage/damaged_files.c).
-            let outcome = if names.iter().all(|name| name.contains("-snapshot-")) {
-                "Nothing is lost: the rest of the directory holds the same"
-            } else {
-                "All behind it is left out, too. A member of a cluster gets from the others what it lacks. A node that is \
-                 alone has lost it, unless the machine had crashed amid a write that nobody was told is kept, or there is a \
-                 copy of the directory"
-            };
-            let warning = format!(
-                "files in {} are damaged, and this start left out what cannot be read: {}. Whole files as they were have \
-                 corrupt- before their names. {outcome}",
-                self.dir.display(),
-                names.join(", ")
-            );
-            log::warn(format_args!("node {} at {}: {warning}", self.me.id, self.me.address));
-            let _ = self.warning.set(warning);
-        }
+    pub(crate) fn set_warning(&self, warning: String) {
+        let _ = self.warning.set(warning);
     }
 
     pub(crate) fn warning(&self) -> Option<&str> {

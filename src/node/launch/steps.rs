@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::log;
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Entry};
@@ -13,6 +13,7 @@ use crate::node::membership::join;
 use crate::node::membership::maintenance;
 use crate::node::membership::member_checks;
 use crate::node::membership::split_cluster;
+use crate::node::start::healing;
 use crate::node::start::new_files::{NewFiles, listen};
 use crate::node::start::occupied;
 use crate::node::start::reachability;
@@ -26,8 +27,35 @@ pub(crate) fn start_or_attach(config: &Config) -> Result<Arc<Instance>> {
 /// Starts a node. On failure nothing is left behind that was not there before.
 fn start(config: &Config) -> Result<Arc<Instance>> {
     let config = &tls_settings::decide(config)?;
+    let mut warnings = Vec::from_iter(healing::restore_own_files(&config.dir)?);
     let known = files::load_info(&config.dir)?;
     occupied::check(config, known.as_ref())?;
+    warnings.extend(healing::before_start(config)?);
+    let instance = match open(config, known)? {
+        Ok(instance) => instance,
+        Err(error) => {
+            let refused = |refusal: Error| refusal.with(format!("the engine said: {error}"));
+            warnings.push(healing::heal(config).map_err(refused)?.ok_or(error)?);
+            open(config, files::load_info(&config.dir)?)??
+        }
+    };
+    if !warnings.is_empty() {
+        instance.set_warning(warnings.join(". "));
+    }
+    instance.publish();
+    tls_settings::note(config, instance.me());
+    log::info(format_args!(
+        "node {} at {} started in {}",
+        instance.me().id,
+        instance.me().address,
+        config.dir.display()
+    ));
+    instance.background().begin(&instance, maintenance::run);
+    Ok(instance)
+}
+
+/// Plans the start and runs the engine. The inner error is the engine's, which damaged files may have caused.
+fn open(config: &Config, known: Option<Entry>) -> Result<Result<Arc<Instance>>> {
     // Before the port is bound, so that members which start together do not wait for each other's answers.
     let foreign = member_checks::before_start(config, known.as_ref())?;
     let (listener, bound, address) = listen(config, known.as_ref())?;
@@ -49,20 +77,11 @@ fn start(config: &Config) -> Result<Arc<Instance>> {
             {
                 return Err(other.verdict);
             }
-            instance.publish();
-            tls_settings::note(config, instance.me());
-            log::info(format_args!(
-                "node {} at {} started in {}",
-                instance.me().id,
-                instance.me().address,
-                config.dir.display()
-            ));
-            instance.background().begin(&instance, maintenance::run);
-            Ok(instance)
+            Ok(Ok(instance))
         }
         Err((error, prepared)) => {
             fresh.undo(prepared);
-            Err(error)
+            Ok(Err(error))
         }
     }
 }

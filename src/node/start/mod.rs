@@ -2,6 +2,7 @@
 
 pub(super) mod address_change;
 pub(super) mod founding;
+pub(super) mod healing;
 pub(super) mod new_files;
 pub(super) mod occupied;
 pub(super) mod plan;

@@ -10,6 +10,7 @@ use crate::node::config::Bootstrap;
 use crate::node::config::Config;
 use crate::node::config::Goal;
 use crate::node::directory::cluster_identity::ClusterIdentity;
+use crate::node::directory::doubt;
 use crate::node::directory::files::{self, Entry, Join};
 use crate::node::start::Plan;
 use crate::node::start::address_change;
@@ -52,7 +53,9 @@ impl Plan {
         let members = files::load_cluster(&config.dir);
         let is_me = |member: &Entry| member.address == address || member.id == me.id;
         let is_spare = |member: &Entry| is_me(member) && member.role == u64::from(Role::Spare);
-        let heard = members.iter().any(is_spare) || files::has_raft_state(&config.dir)?;
+        // A repair may have set all of raft's files aside.
+        let is_in_doubt = doubt::read(&config.dir).is_some();
+        let heard = members.iter().any(is_spare) || is_in_doubt || files::has_raft_state(&config.dir)?;
         if (members.len() > 1 && heard) || files::has_raft_log(&config.dir)? {
             return Ok(Self::Restart);
         }

@@ -116,7 +116,7 @@ fn a_start_clears_away_the_drafts_that_a_crash_left() {
     std::fs::write(dir.join(".cluster.yaml.14.new"), "").unwrap();
     started(&dir).stop().unwrap();
     assert!(
-        names(&dir).iter().all(|name| !name.starts_with('.')),
+        names(&dir).iter().all(|name| !name.ends_with(".new")),
         "{:?}",
         names(&dir)
     );

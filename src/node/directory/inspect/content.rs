@@ -6,6 +6,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 use std::path::Path;
 
 use crate::engine::lz4::Decompressor;
+use crate::engine::snapshot_trailer::Content;
 
 /// The first bytes of a compressed snapshot.
 const LZ4: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
@@ -13,16 +14,32 @@ const FORMAT: u64 = 1;
 const PAGE: u64 = 4096;
 const BUFFER: usize = 1 << 18;
 
-/// Whether a start can restore the snapshot. One without compression has no checksum, so only its structure is verified.
-pub(crate) fn is_whole(path: &Path) -> io::Result<bool> {
+/// Returns true if a start can restore the snapshot. `expected` comes from the trailer of its .meta file. A snapshot without
+/// trailer and compression has no checksum, so only its structure is verified.
+pub(super) fn is_whole(path: &Path, expected: Option<Content>) -> io::Result<bool> {
     let mut file = BufReader::with_capacity(BUFFER, File::open(path)?);
     let checked = match file.fill_buf()?.starts_with(&LZ4) {
-        true => databases(&mut BufReader::with_capacity(BUFFER, Decompressor::new(file)?)),
-        false => databases(&mut file),
+        true => verify(Decompressor::new(file)?, expected),
+        false => verify(file, expected),
     };
     match checked {
         Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => Ok(false),
         other => other.map(|()| true),
+    }
+}
+
+fn verify(from: impl Read, expected: Option<Content>) -> io::Result<()> {
+    let mut from = BufReader::with_capacity(BUFFER, Summed(from, Content::default()));
+    databases(&mut from)?;
+    require(expected.is_none_or(|expected| expected == from.get_ref().1))
+}
+
+/// Computes the checksum of the bytes that are read.
+struct Summed<R>(R, Content);
+
+impl<R: Read> Read for Summed<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.0.read(into).inspect(|size| self.1.add(&into[..*size]))
     }
 }
 

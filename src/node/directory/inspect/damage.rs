@@ -1,63 +1,54 @@
-//! Tells which files of raft keep a node from starting, or make its start set data aside.
+//! Finds the snapshots and log segments that the engine refuses to load.
 //!
 //! The rules are those of a start: vendor/glue/storage/damaged_files.c and [C src/raft/uv.c]. shell/tests/test_doctor.py compares
 //! the two.
 
-use std::path::Path;
-
+use super::Problem;
 use super::log::Segment;
 use super::snapshots::{Snapshot, State};
-use super::{Problem, word};
+use crate::engine::manifest::Manifest;
 
-pub(super) const VOTES: [&str; 2] = ["metadata1", "metadata2"];
-
-/// The term and the vote. They are written to two files in turn, and the one with the higher version counts.
-#[derive(Default)]
-pub(super) struct Votes {
-    pub(crate) term: u64,
-    pub(super) voted_for: u64,
-    pub(super) problems: Vec<Problem>,
-}
-
-pub(crate) fn votes(dir: &Path, has_log: bool) -> Votes {
-    const SIZE: usize = 32;
-    let mut problems = Vec::new();
-    let (mut whole, mut lacking) = (Vec::new(), Vec::new());
-    for name in VOTES {
-        match std::fs::read(dir.join(name)) {
-            Ok(bytes) if bytes.len() >= SIZE => {
-                let [format, version, term, vote] = [0, 8, 16, 24].map(|at| word(&bytes, at).unwrap_or(0));
-                if bytes.len() > SIZE || format != 1 || version == 0 || whole.iter().any(|(it, _, _)| *it == version) {
-                    problems.push(Problem::damage(name, "is damaged; it holds the node's term and vote"));
-                } else {
-                    whole.push((version, term, vote));
-                }
-            }
-            read => lacking.push((name, read.is_ok())),
-        }
-    }
-    let (version, term, voted_for) = whole.into_iter().max().unwrap_or_default();
-    for (name, exists) in lacking {
-        // A copy without both files is in order, and so is a crash in the first write to one of them.
-        if version > 1 || (version == 0 && has_log && exists) {
-            let what = "is missing or cut off; it may have held the node's last vote";
-            problems.push(Problem::damage(name, what));
-        }
-    }
-    Votes {
-        term,
-        voted_for,
-        problems,
-    }
-}
-
-/// Returns the problems of the snapshots and of the log. Those of files that a start does not need are not severe.
-pub(crate) fn data(snapshots: &[Snapshot], segments: &[Segment]) -> Vec<Problem> {
+/// Returns the problems of the snapshots and of the segments that are in use. Those of files that a start does not need are not
+/// severe.
+pub(super) fn data(snapshots: &[Snapshot], segments: &[&Segment], manifest: &Manifest) -> Vec<Problem> {
     let listed: Vec<&Snapshot> = snapshots.iter().filter(|snapshot| snapshot.is_listed()).collect();
-    let segments: Vec<&Segment> = segments.iter().filter(|segment| !segment.is_unused).collect();
-    let mut problems = of_snapshots(snapshots, &listed, &segments);
-    problems.extend(of_log(listed.last().map(|newest| newest.index), &segments));
+    let newest = listed.last().map(|newest| newest.index);
+    let mut problems = of_snapshots(snapshots, &listed, segments);
+    problems.extend(of_log(newest, segments));
+    let reach = segments
+        .iter()
+        .map(|segment| segment.last_index)
+        .chain(newest)
+        .max()
+        .unwrap_or(0);
+    if reach < manifest.end() {
+        let missing = of_end(reach, segments, manifest);
+        if !problems
+            .iter()
+            .any(|problem| problem.severe && problem.file == missing.file)
+        {
+            problems.push(missing);
+        }
+    } else if let Some(last) = segments
+        .last()
+        .filter(|last| last.has_unclear_tail && last.damage.is_none())
+    {
+        let what = "ends in an unreadable write, which a crash has probably interrupted; the next start drops it";
+        problems.push(Problem::note(&last.name, what, ""));
+    }
     problems
+}
+
+/// Describes a log that ends at `reach`, before the end that the manifest has recorded.
+fn of_end(reach: u64, segments: &[&Segment], manifest: &Manifest) -> Problem {
+    let lost = format!("entries {} to {} are missing", reach + 1, manifest.end());
+    let exists = |name: &str| segments.iter().any(|segment| segment.name == name);
+    match manifest.segment_of(reach + 1) {
+        Some((_, Some(open))) if exists(&open) => Problem::damage(&open, &format!("is damaged or outdated: {lost}")),
+        Some((closed, Some(open))) => Problem::damage(&closed, &format!("(or {open}) is missing or empty: {lost}")),
+        Some((closed, None)) => Problem::damage(&closed, &format!("is missing: {lost}")),
+        None => Problem::damage("snapshot-*", &format!("or a log segment is missing: {lost}")),
+    }
 }
 
 fn of_snapshots(snapshots: &[Snapshot], listed: &[&Snapshot], segments: &[&Segment]) -> Vec<Problem> {

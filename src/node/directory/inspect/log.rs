@@ -5,16 +5,15 @@
 
 use std::path::Path;
 
-use super::{configuration, content, word};
-use crate::engine::segment_entries::{self, header};
-use crate::engine::segment_index;
+use super::{configuration, content};
+use crate::engine::manifest::Manifest;
+use crate::engine::segment_tail::{self, Tail};
+use crate::engine::{segment_entries, segment_index};
 use crate::error::Result;
 use crate::node::directory::files::{self, Entry};
 
 /// The type of an entry that holds the cluster's members.
 const CHANGE: u8 = 3;
-/// The size with which open segments are created.
-const PREPARED: usize = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Log {
@@ -29,12 +28,12 @@ pub(crate) struct Log {
 pub(crate) struct Segment {
     pub(crate) name: String,
     pub(crate) open: bool,
-    /// 0 in an open one without entries.
+    /// 0 in an open segment without entries.
     pub(crate) first_index: u64,
-    /// Those that can be read.
+    /// The number of readable entries.
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
-    /// Of a closed one as its name says, also if it is damaged.
+    /// The last entry. For a closed segment it comes from the name, also if the segment is damaged.
     pub(crate) last_index: u64,
     /// The bytes up to the end of the last entry that can be read.
     pub(crate) readable: usize,
@@ -43,6 +42,8 @@ pub(crate) struct Segment {
     pub(super) expected_index: Option<u64>,
     /// A closed segment with the same first index has all of its entries.
     pub(super) is_copy: bool,
+    /// Its last write cannot be read, and may have been acknowledged.
+    pub(super) has_unclear_tail: bool,
     pub(super) begins_with_members: bool,
     /// A start removes it unread: it was only prepared, or a crash has interrupted the truncation that wrote it.
     pub(super) is_unused: bool,
@@ -76,8 +77,14 @@ fn place(name: &str) -> Option<Place> {
     )
 }
 
-/// None if a segment vanished meanwhile. `reach` is the last entry that the snapshot holds.
-pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> Result<Option<Log>> {
+/// Returns None if a segment vanished meanwhile. `reach` is the last entry that the snapshot holds.
+pub(crate) fn read(
+    dir: &Path,
+    names: &[String],
+    reach: u64,
+    running: bool,
+    manifest: &Manifest,
+) -> Result<Option<Log>> {
     let mut places: Vec<_> = names.iter().filter_map(|name| Some((place(name)?, name))).collect();
     places.sort_unstable();
     let mut log = Log::default();
@@ -88,8 +95,8 @@ pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> R
         let Some(bytes) = content(dir, name)? else {
             return Ok(None);
         };
-        let found = batches(&bytes);
-        let has_rest = bytes[found.end..].iter().any(|byte| *byte != 0);
+        let mut found = batches(&bytes);
+        let has_rest = !segment_tail::is_blank(&bytes[found.end..]);
         let from_here = format!("is damaged from byte {} on", found.end);
         // The closed segment must have at least `readable` undamaged entries.
         let is_copy_of_closed = |first: u64, last: u64, readable: u64| -> Result<bool> {
@@ -104,7 +111,8 @@ pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> R
                 .is_some_and(|other| batches(&other).entries >= readable && !segment_entries::differ(&bytes, &other)))
         };
         let (expected_index, is_copy);
-        let (first_index, last_index, is_unused, damage) = match place {
+        let mut tail = None;
+        let (first_index, last_index, is_unused, mut damage) = match place {
             Place::Closed { first, last } => {
                 let expected = (last + 1).saturating_sub(first);
                 (expected_index, is_copy) = (None, is_copy_of_closed(first, last, 0)?);
@@ -120,7 +128,8 @@ pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> R
                 }
                 let is_torn = has_rest && !running;
                 torn = is_torn.then_some(at).or(torn);
-                let damage = (is_torn && is_damage(&bytes, found.end)).then_some(from_here);
+                tail = is_torn.then(|| segment_tail::judge(&bytes, found.end, manifest.is_current()));
+                let damage = (tail == Some(Tail::Damaged)).then_some(from_here);
                 // A running node may have added to the previous segment since that was read.
                 let stored = segment_index::stored(&bytes, before + 1).filter(|_| found.entries > 0 && !running);
                 let first = stored.unwrap_or(before + 1);
@@ -130,6 +139,12 @@ pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> R
                 (if found.entries > 0 { first } else { 0 }, last, is_unused, damage)
             }
         };
+        if !is_unused && manifest.contradicts(first_index, &bytes[..found.end]) {
+            damage = Some(
+                "holds other entries than the node wrote; the directory mixes files of different times".to_owned(),
+            );
+            found = Batches::default();
+        }
         let is_outdated = expected_index.is_some_and(|expected| last_index < expected);
         if !is_unused && !is_outdated {
             before = last_index;
@@ -150,6 +165,7 @@ pub(crate) fn read(dir: &Path, names: &[String], reach: u64, running: bool) -> R
             damage,
             expected_index,
             is_copy,
+            has_unclear_tail: tail == Some(Tail::Unclear),
             begins_with_members: found.begins_with_members,
             is_unused,
         });
@@ -167,11 +183,4 @@ fn batches(bytes: &[u8]) -> Batches {
         begins_with_members: entries.first().is_some_and(|entry| entry.kind == CHANGE),
         end,
     }
-}
-
-/// Whether the rest of an open segment that cannot be read is damage. A crash interrupts only the last write, and leaves the
-/// file's size as it is, and its format valid or zero.
-fn is_damage(bytes: &[u8], at: usize) -> bool {
-    let mut later = (at + 8..bytes.len()).step_by(8);
-    bytes.len() < PREPARED || !matches!(word(bytes, 0), Some(0 | 1)) || later.any(|at| header(&bytes[at..]).is_some())
 }

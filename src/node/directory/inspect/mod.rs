@@ -6,11 +6,14 @@ mod damage;
 mod log;
 mod problems;
 mod repair;
+mod salvage;
 mod snapshots;
+mod votes;
 
 use std::io::ErrorKind;
 use std::path::Path;
 
+use crate::engine::manifest::Manifest;
 use crate::engine::segment_entries::word;
 use crate::error::{Error, Result};
 use crate::node::directory::cluster_identity;
@@ -18,9 +21,11 @@ use crate::node::directory::doubt;
 use crate::node::directory::files::{self, Entry};
 use log::Log;
 use problems::Findings;
+pub(crate) use salvage::Prefix;
+use salvage::Salvage;
 use snapshots::{Snapshot, State};
 
-/// A running node renames and removes files. Then the reading begins again, so many times at most.
+/// How often a directory is read if its running node renames or removes files meanwhile.
 const ATTEMPTS: usize = 5;
 
 /// The contents of a data directory.
@@ -30,22 +35,35 @@ pub(crate) struct Directory {
     pub(crate) running: bool,
     /// The node's id, address and role in info.yaml.
     pub(crate) node: Option<Entry>,
-    /// The members as the log has them; those of cluster.yaml where there is no log.
+    /// The members in the log, or in cluster.yaml if there is no log.
     pub(crate) members: Vec<Entry>,
     /// The term and the vote that the node remembers.
     pub(crate) term: u64,
     pub(crate) voted_for: u64,
     pub(crate) log: Log,
-    /// Those that are whole.
+    /// The undamaged snapshots.
     pub(crate) snapshots: Vec<Snapshot>,
     pub(crate) problems: Vec<Problem>,
     /// The shell commands that the advice refers to.
     pub(crate) commands: Vec<String>,
-    /// Bytes of all files.
+    /// The size of all files.
     pub(crate) bytes: u64,
+    damage: Option<Damage>,
 }
 
-/// Something that an operator should know.
+/// The damage to raft's files, and how a start can repair it.
+#[derive(Debug)]
+pub(crate) struct Damage {
+    /// Names each damaged file and its fault.
+    pub(crate) description: String,
+    /// The term and the vote cannot be trusted.
+    pub(crate) of_votes: bool,
+    pub(crate) salvage: Salvage,
+    pub(crate) has_other_voters: bool,
+    pub(crate) members: Vec<Entry>,
+}
+
+/// A fault of a file, or a note about it, for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
     /// The node does not start with it, or only by setting damaged files aside.
@@ -65,6 +83,14 @@ impl Problem {
         }
     }
 
+    fn note(file: &str, what: &str, advice: &str) -> Self {
+        Self {
+            severe: false,
+            advice: advice.to_owned(),
+            ..Self::damage(file, what)
+        }
+    }
+
     /// Turns the damage into a note unless a start needs the file.
     fn needed_if(mut self, is_needed: bool) -> Self {
         if !is_needed {
@@ -76,8 +102,8 @@ impl Problem {
 }
 
 impl Directory {
-    /// The last entry that the directory holds, with its term: of two directories of a cluster the one with the higher term,
-    /// and then the higher index, has all that was acknowledged.
+    /// Returns the term and the index of the last entry. Of two members, the one with the greater pair has every committed
+    /// entry that the other has.
     pub(crate) fn last(&self) -> (u64, u64) {
         let snapshot = self
             .snapshots
@@ -90,8 +116,9 @@ impl Directory {
 
 /// Reads a data directory, of this library or of go-dqlite. Takes as long as reading its log and its newest snapshot does.
 pub(crate) fn inspect(dir: &Path) -> Result<Directory> {
+    let read = || read(dir, files::check_unlocked(dir).is_err());
     for _ in 1..ATTEMPTS {
-        match read(dir)? {
+        match read()? {
             Some(directory) => return Ok(directory),
             None => continue,
         }
@@ -102,10 +129,23 @@ pub(crate) fn inspect(dir: &Path) -> Result<Directory> {
             dir.display()
         ))
     };
-    read(dir)?.ok_or_else(changing)
+    read()?.ok_or_else(changing)
 }
 
-/// The addresses of the members that a data directory, or a file like its cluster.yaml, names.
+/// Inspects a directory whose lock the caller holds. Returns None if the engine can load it.
+pub(crate) fn damage_of_locked(dir: &Path) -> Result<Option<Damage>> {
+    Ok(read(dir, false)?.and_then(|directory| directory.damage))
+}
+
+/// Returns true if the term or the vote is damaged, or the whole log is missing. Reads only small files.
+pub(crate) fn is_suspicious(dir: &Path) -> Result<bool> {
+    let (manifest, has_log) = (Manifest::read(dir), files::has_raft_log(dir)?);
+    // A log of blank segments is no log, but only the inspection can tell.
+    let votes = votes::read(dir, has_log, &manifest);
+    Ok(votes.problems.iter().any(|problem| problem.severe) || (manifest.end() > 0 && !has_log))
+}
+
+/// Returns the members' addresses from a data directory, or from a file in the format of cluster.yaml.
 pub(crate) fn addresses(path: &Path) -> Result<Vec<String>> {
     let entries = if path.is_dir() {
         let mut entries = files::load_cluster(path);
@@ -115,7 +155,9 @@ pub(crate) fn addresses(path: &Path) -> Result<Vec<String>> {
         entries
     } else {
         let failed = |reason: String| Error::invalid(format!("{}: {reason}", path.display()));
-        let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
+        let checked = || files::read_checked(path.parent()?, path.file_name()?.to_str()?).ok()?;
+        let text = checked().map_or_else(|| std::fs::read_to_string(path), Ok);
+        let text = text.map_err(|error| failed(error.to_string()))?;
         files::parse(&text).map_err(failed)?
     };
     let addresses: Vec<String> = entries
@@ -132,8 +174,10 @@ pub(crate) fn addresses(path: &Path) -> Result<Vec<String>> {
     Ok(addresses)
 }
 
-/// None if a file vanished in between.
-fn read(dir: &Path) -> Result<Option<Directory>> {
+/// Returns None if a file vanished meanwhile.
+fn read(dir: &Path, running: bool) -> Result<Option<Directory>> {
+    // First, because a running node records only what its files already hold.
+    let manifest = Manifest::read(dir);
     let names = list(dir)?;
     let node = files::load_info(dir);
     if node.as_ref().is_ok_and(Option::is_none) && !files::has_raft_state(dir)? {
@@ -143,7 +187,7 @@ fn read(dir: &Path) -> Result<Option<Directory>> {
         )));
     }
     let mut directory = Directory {
-        running: files::check_unlocked(dir).is_err(),
+        running,
         ..Directory::default()
     };
     for name in &names {
@@ -157,14 +201,15 @@ fn read(dir: &Path) -> Result<Option<Directory>> {
         dir,
         &names,
         reach.map_or(0, |snapshot| snapshot.index),
-        directory.running,
+        running,
+        &manifest,
     )?
     else {
         return Ok(None);
     };
     let has_log = snapshots.iter().any(Snapshot::is_listed) || log.segments.iter().any(|segment| !segment.is_unused);
-    let votes = damage::votes(dir, has_log);
-    (directory.term, directory.voted_for) = (votes.term, votes.voted_for);
+    let votes = votes::read(dir, has_log, &manifest);
+    (directory.term, directory.voted_for) = (votes.newest.term, votes.newest.voted_for);
     directory.node = node.as_ref().ok().cloned().flatten();
     directory.snapshots = snapshots
         .iter()
@@ -178,8 +223,9 @@ fn read(dir: &Path) -> Result<Option<Directory>> {
         info: node.err(),
         votes: votes.problems,
         snapshots: &snapshots,
+        manifest: &manifest,
     };
-    (directory.problems, directory.commands) = problems::find(dir, &directory, findings);
+    problems::find(dir, &mut directory, findings);
     directory
         .problems
         .extend(cluster_identity::replacement(dir).map(|reason| Problem {
@@ -218,7 +264,7 @@ fn list(dir: &Path) -> Result<Vec<String>> {
     }
 }
 
-/// The newest configuration: that of the log, else that of the snapshot, else what the node has noted beside them.
+/// Returns the newest list of members: from the log, else from the snapshot, else from cluster.yaml.
 fn members(dir: &Path, directory: &Directory) -> Vec<Entry> {
     let snapshot = directory
         .snapshots
@@ -258,7 +304,7 @@ fn configuration(bytes: &[u8]) -> Option<Vec<Entry>> {
     Some(members)
 }
 
-/// A file's content; None if it has vanished.
+/// Returns a file's content, or None if it has vanished.
 fn content(dir: &Path, name: &str) -> Result<Option<Vec<u8>>> {
     match std::fs::read(dir.join(name)) {
         Ok(bytes) => Ok(Some(bytes)),

@@ -2,9 +2,14 @@
 
 use std::path::Path;
 
+use super::log::Segment;
 use super::repair::Repair;
+use super::salvage::Salvage;
 use super::snapshots::Snapshot;
-use super::{Directory, Problem, damage};
+use super::{Damage, Directory, Problem, damage, salvage};
+use crate::client::Role;
+use crate::engine::manifest::{MANIFEST, Manifest};
+use crate::engine::segment_tail::UNREADABLE;
 use crate::error::Error;
 use crate::net::Address;
 use crate::node::directory::files::{self, Entry};
@@ -12,21 +17,25 @@ use crate::node::directory::tls_settings;
 
 /// What was read of a directory besides the content of `Directory`.
 pub(super) struct Findings<'a> {
-    pub(crate) names: &'a [String],
+    pub(super) names: &'a [String],
     /// Why info.yaml cannot be read.
-    pub(crate) info: Option<Error>,
-    pub(crate) votes: Vec<Problem>,
-    /// Also those that are not whole.
-    pub(crate) snapshots: &'a [Snapshot],
+    pub(super) info: Option<Error>,
+    pub(super) votes: Vec<Problem>,
+    /// All snapshots, including incomplete ones.
+    pub(super) snapshots: &'a [Snapshot],
+    pub(super) manifest: &'a Manifest,
 }
 
-/// Returns the problems, and the commands that repair them.
-pub(crate) fn find(dir: &Path, directory: &Directory, findings: Findings<'_>) -> (Vec<Problem>, Vec<String>) {
+/// Fills in the directory's problems, the commands that repair them, and the damage that a start has to handle.
+pub(super) fn find(dir: &Path, directory: &mut Directory, findings: Findings<'_>) {
     let segments = &directory.log.segments;
-    let mut data = damage::data(findings.snapshots, segments);
+    let used: Vec<&Segment> = segments.iter().filter(|segment| !segment.is_unused).collect();
+    let mut data = damage::data(findings.snapshots, &used, findings.manifest);
+    let mut own_files: Vec<&str> = files::restorable(dir).into_iter().map(|(name, _)| name).collect();
     if directory.running {
         // The node may be writing or removing these.
-        data.retain(|problem| problem.severe && !problem.what.contains("missing or empty"));
+        data.retain(|problem| problem.severe && !problem.what.ends_with("missing or empty"));
+        own_files.clear();
     }
     // Damage may hide the entries that added members, and the advice for a lone node would endanger a cluster.
     let noted = files::load_cluster(dir);
@@ -39,6 +48,18 @@ pub(crate) fn find(dir: &Path, directory: &Directory, findings: Findings<'_>) ->
         (Some(_), [only]) => Some(only),
         (Some(_), _) => None,
     };
+    let severe = findings.votes.iter().chain(&data).filter(|problem| problem.severe);
+    let described: Vec<String> = severe
+        .map(|problem| format!("{} {}", problem.file, problem.what))
+        .collect();
+    let damage = Damage {
+        description: described.join("; "),
+        of_votes: findings.votes.iter().any(|problem| problem.severe),
+        salvage: salvage::plan(findings.snapshots, segments, findings.manifest),
+        has_other_voters: me.is_some_and(|me| has_other_voters(dir, me, &noted, &directory.members)),
+        members: members.clone(),
+    };
+
     let mut repair = Repair::new(dir, me, members);
     let mut problems = Vec::new();
     let mut add = |mut found: Vec<Problem>, plan: &mut dyn FnMut() -> String| {
@@ -51,13 +72,40 @@ pub(crate) fn find(dir: &Path, directory: &Directory, findings: Findings<'_>) ->
         }
         problems.append(&mut found);
     };
+    let differs = |name: &&str| Problem::damage(name, &format!("is missing or differs from {name}.copy"));
+    add(own_files.iter().map(differs).collect(), &mut || {
+        repair.own_files(&own_files)
+    });
     add(Vec::from_iter(info), &mut || repair.info());
     add(findings.votes, &mut || repair.votes());
-    data.extend(lost_log(dir, directory, &noted));
-    add(data, &mut || repair.data(findings.snapshots, segments));
+    let nothing = Salvage {
+        is_lossy: true,
+        ..Salvage::default()
+    };
+    let lost = lost_log(dir, directory, &noted);
+    let salvage = if lost.is_some() { &nothing } else { &damage.salvage };
+    data.extend(lost);
+    add(data, &mut || repair.data(salvage, damage.has_other_voters));
     problems.extend(certificates(dir));
+    if findings.manifest.has_unreadable_lines() && !directory.running {
+        let what = "has lines that cannot be read; the next start writes them again";
+        problems.push(Problem::note(MANIFEST, what, ""));
+    }
     problems.extend(notes(dir, findings.names, directory.node.as_ref(), members));
-    (problems, repair.into_commands())
+    (directory.problems, directory.commands) = (problems, repair.into_commands());
+    directory.damage = (!described.is_empty()).then_some(damage);
+}
+
+/// Returns true if another member votes, and so has all committed entries or belongs to a majority that has them.
+///
+/// A damaged log may still name members that have left, so one counts only if cluster.yaml (`noted`) lists it too. That file is
+/// incomplete while the node joins.
+fn has_other_voters(dir: &Path, me: &Entry, noted: &[Entry], in_log: &[Entry]) -> bool {
+    let is_incomplete = noted.is_empty() || matches!(files::load_join(dir), Ok(Some(_)));
+    let is_current = |member: &&Entry| is_incomplete || noted.iter().any(|other| other.id == member.id);
+    let mut members = noted.iter().chain(in_log.iter().filter(is_current));
+    // go-dqlite's first cluster.yaml has no ids.
+    members.any(|it| it.id != me.id && it.address != me.address && it.role == u64::from(Role::Voter))
 }
 
 fn info_damage(dir: &Path, directory: &Directory, members: &[Entry], error: Option<Error>) -> Option<Problem> {
@@ -102,17 +150,18 @@ fn certificates(dir: &Path) -> Option<Problem> {
 
 fn notes(dir: &Path, names: &[String], me: Option<&Entry>, members: &[Entry]) -> Vec<Problem> {
     let mut found = Vec::new();
-    let mut note = |file: &str, what: String, advice: &str| {
-        found.push(Problem {
-            severe: false,
-            file: file.to_owned(),
-            what,
-            advice: advice.to_owned(),
-        });
-    };
+    let mut note = |file: &str, what: String, advice: &str| found.push(Problem::note(file, &what, advice));
     for name in names.iter().filter(|name| name.starts_with("corrupt-")) {
         let advice = "Check that the databases are complete, then remove the files whose names begin with corrupt-";
         note(name, "was set aside because of damage".to_owned(), advice);
+    }
+    for name in names.iter().filter(|name| name.starts_with(UNREADABLE)) {
+        let what = "holds an unreadable last write, which a start has dropped";
+        note(
+            name,
+            what.to_owned(),
+            "Check that the newest writes are there, then remove the file",
+        );
     }
     if let Ok(Some(_)) = files::load_join(dir) {
         let advice = "Start it while the cluster has a leader";

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::{configuration, content, word};
 use crate::engine::checksum::checksum;
+use crate::engine::snapshot_trailer::{self, Trailer};
 use crate::error::{Error, Result};
 use crate::node::directory::files::Entry;
 
@@ -36,13 +37,13 @@ impl Snapshot {
         format!("{}.meta", self.name)
     }
 
-    /// Whether the engine counts it as a snapshot.
+    /// Returns true if both files exist, so that the engine counts them as a snapshot.
     pub(super) fn is_listed(&self) -> bool {
         !matches!(self.state, State::NoContent | State::NoMeta)
     }
 }
 
-/// All snapshots of which a file exists, from the oldest to the newest; None if one vanished meanwhile.
+/// Returns all snapshots of which a file exists, from the oldest to the newest; None if one vanished meanwhile.
 pub(crate) fn read(dir: &Path, names: &[String]) -> Result<Option<Vec<Snapshot>>> {
     let stems = names.iter().map(|name| name.strip_suffix(".meta").unwrap_or(name));
     let mut found: Vec<_> = stems.filter_map(|name| Some((parse(name)?, name))).collect();
@@ -54,13 +55,18 @@ pub(crate) fn read(dir: &Path, names: &[String]) -> Result<Option<Vec<Snapshot>>
         let bytes = std::fs::metadata(&path).map_or(0, |found| found.len());
         let meta = content(dir, &format!("{name}.meta"))?;
         let members = meta.as_deref().and_then(members);
+        let trailer = snapshot_trailer::read(meta.as_deref().unwrap_or_default(), term, index);
+        let expected = match trailer {
+            Trailer::Whole(content) => Some(content),
+            _ => None,
+        };
         let state = match meta {
             _ if bytes == 0 => State::NoContent,
             None => State::NoMeta,
             Some(meta) if meta.is_empty() => State::EmptyMeta,
-            _ if members.is_none() => State::DamagedMeta,
+            _ if members.is_none() || trailer == Trailer::Damaged => State::DamagedMeta,
             _ if snapshots.iter().any(|newer| newer.state == State::Whole) => State::Whole,
-            _ => match super::content::is_whole(&path) {
+            _ => match super::content::is_whole(&path, expected) {
                 Ok(true) => State::Whole,
                 Ok(false) => State::DamagedContent,
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -80,14 +86,15 @@ pub(crate) fn read(dir: &Path, names: &[String]) -> Result<Option<Vec<Snapshot>>
     Ok(Some(snapshots))
 }
 
-/// "snapshot-TERM-INDEX-TIME"
+/// Parses the name "snapshot-TERM-INDEX-TIME".
 fn parse(name: &str) -> Option<(u64, u64, u64)> {
     let mut numbers = name.strip_prefix("snapshot-")?.split('-').map(str::parse::<u64>);
     let (term, index, time) = (numbers.next()?.ok()?, numbers.next()?.ok()?, numbers.next()?.ok()?);
     numbers.next().is_none().then_some((term, index, time))
 }
 
-/// Format, checksum (in the lower half of its word), the index of the configuration, its size, and the configuration.
+/// Returns the members in a .meta file, which holds a format, a checksum (in the lower half of its word), the index of the
+/// configuration, its size, and the configuration.
 fn members(meta: &[u8]) -> Option<Vec<Entry>> {
     let size = usize::try_from(word(meta, 24)?).ok()?;
     let described = meta.get(16..32_usize.checked_add(size)?)?;

@@ -1,0 +1,102 @@
+//! Exports the recorder to the glue. vendor/glue/storage/manifest.h declares and documents the functions. The glue passes only
+//! pointers that are valid for the call, which makes the references in the signatures sound.
+
+use std::ffi::{CStr, OsStr, c_char};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::slice;
+
+use super::Vote;
+use super::recorder::Recorder;
+use crate::engine::boundary::or_default;
+
+// SAFETY: no other symbol begins with glue_manifest_.
+#[unsafe(no_mangle)]
+extern "C" fn glue_manifest_open(dir: *const c_char) -> Option<Box<Recorder>> {
+    // SAFETY: the glue passes a string.
+    let dir = Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(dir) }.to_bytes()));
+    or_default(|| Some(Box::new(Recorder::open(dir))))
+}
+
+// SAFETY: see above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_manifest_free(recorder: Option<Box<Recorder>>) {
+    or_default(|| recorder.iter().for_each(|recorder| recorder.close(true)));
+}
+
+// SAFETY: see above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_manifest_abandon(recorder: Option<&Recorder>) {
+    or_default(|| recorder.iter().for_each(|recorder| recorder.close(false)));
+}
+
+// SAFETY: see above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_manifest_is_current(recorder: &Recorder) -> bool {
+    or_default(|| recorder.is_current())
+}
+
+// SAFETY: see above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_manifest_load_segment(recorder: &Recorder, first: u64, segment: *const u8, size: usize) -> bool {
+    // SAFETY: the glue passes `size` bytes.
+    let segment = unsafe { slice::from_raw_parts(segment, size) };
+    or_default(|| recorder.load_segment(first, segment))
+}
+
+// SAFETY: see above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_manifest_load_snapshot(recorder: &Recorder, index: u64) {
+    or_default(|| recorder.load_snapshot(index));
+}
+
+// SAFETY: see above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_manifest_misses(recorder: &Recorder, first: &mut u64, last: &mut u64) -> bool {
+    or_default(|| recorder.missing().map(|missing| (*first, *last) = missing).is_some())
+}
+
+// SAFETY: see above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_manifest_begin(recorder: &Recorder, last: u64, has_entries: bool) {
+    or_default(|| recorder.begin(last, has_entries));
+}
+
+// SAFETY: see above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_manifest_log_written(
+    recorder: &Recorder,
+    open: u64,
+    first: u64,
+    last: u64,
+    batches: *const u8,
+    size: usize,
+    begins_segment: bool,
+) {
+    // SAFETY: the glue passes `size` bytes.
+    let batches = unsafe { slice::from_raw_parts(batches, size) };
+    or_default(|| recorder.log_written(open, first, last, batches, begins_segment));
+}
+
+// SAFETY: see above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_manifest_snapshot_written(recorder: &Recorder, index: u64) {
+    or_default(|| recorder.snapshot_written(index));
+}
+
+// SAFETY: see above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_manifest_vote_written(recorder: &Recorder, version: u64, term: u64, voted_for: u64) {
+    let vote = Vote {
+        version,
+        term,
+        voted_for,
+    };
+    or_default(|| recorder.vote_written(vote));
+}
+
+// SAFETY: see above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_manifest_forget_from(recorder: &Recorder, index: u64) -> bool {
+    or_default(|| recorder.forget_from(index).is_ok())
+}

@@ -1,0 +1,234 @@
+//! Defines the file `manifest`, which says what raft's files held, so that a start notices missing and exchanged ones.
+//!
+//! The file is a list of facts. Each is written after it has become true on the disk, and is withdrawn before it becomes false.
+//! So any mixture of older and newer lines is true, and the file needs neither atomic nor synchronous writes.
+//!
+//! go-dqlite and 0.2 change the directory without updating the file. But every engine except ours deletes the file `.probe`
+//! when it starts. That file holds a random token, which is a part of each line's checksum: without it no line counts.
+//! docs/reference/data-directory.md describes the format.
+
+mod glue;
+mod recorder;
+
+use std::fs;
+use std::path::Path;
+
+use super::checksum::checksum;
+use super::segment_entries::{self, word};
+
+pub(crate) const MANIFEST: &str = "manifest";
+const TOKEN: &str = ".probe";
+
+/// The size of a line. It divides a sector, so a power loss does not tear one.
+const LINE: usize = 128;
+
+/// The files with raft's term and vote. Odd versions go to the first one.
+pub(crate) const VOTE_FILES: [&str; 2] = ["metadata1", "metadata2"];
+
+/// Returns the directory's token, or None if another engine has started there since ours.
+pub(crate) fn token(dir: &Path) -> Option<u32> {
+    let text = fs::read_to_string(dir.join(TOKEN)).ok()?;
+    u32::from_str_radix(text.strip_suffix('\n')?, 16).ok()
+}
+
+/// The content of `metadata1` or `metadata2`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Vote {
+    pub(crate) version: u64,
+    pub(crate) term: u64,
+    pub(crate) voted_for: u64,
+}
+
+impl Vote {
+    pub(crate) const SIZE: usize = 32;
+
+    /// Returns None if the engine would not accept the file.
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        let vote = Self {
+            version: word(bytes, 8)?,
+            term: word(bytes, 16)?,
+            voted_for: word(bytes, 24)?,
+        };
+        (bytes.len() == Self::SIZE && word(bytes, 0)? == 1 && vote.version > 0).then_some(vote)
+    }
+
+    /// Returns the name of the file that the engine writes this version to.
+    pub(crate) fn file(self) -> &'static str {
+        VOTE_FILES[usize::from(self.version.is_multiple_of(2))]
+    }
+}
+
+/// The first entries of a segment, up to the end of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Run {
+    first: u64,
+    last: u64,
+    /// A hash of the checksums of the batches.
+    digest: u64,
+    /// N of the name `open-N` under which the segment was written; 0 if it is not known.
+    open: u64,
+}
+
+impl Run {
+    fn empty(first: u64) -> Self {
+        Self {
+            first,
+            last: first.saturating_sub(1),
+            digest: 0,
+            open: 0,
+        }
+    }
+
+    /// Returns the run after each of the batches, whose checksums the caller has computed or verified.
+    fn extended(self, batches: &[u8]) -> impl Iterator<Item = Self> {
+        segment_entries::outlines(batches).scan(self, |run, batch| {
+            run.last = run.last.saturating_add(batch.count as u64);
+            run.digest = (run.digest.rotate_left(23) ^ batch.checksums).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            Some(*run)
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fact {
+    /// The log, or a snapshot, reaches this index.
+    End(u64),
+    Vote(Vote),
+    /// A segment that begins at this run's first index holds the run.
+    Log(Run),
+}
+
+impl Fact {
+    fn line(self, token: u32) -> String {
+        let text = match self {
+            Self::End(index) => format!("end {index}"),
+            Self::Vote(vote) => format!("vote {} {} {}", vote.version, vote.term, vote.voted_for),
+            Self::Log(run) => format!("log {} {} {} {}", run.first, run.last, run.digest, run.open),
+        };
+        let text = format!("{text:<0$}", LINE - 9);
+        format!("{text}{:08x}\n", checksum(text.as_bytes(), token))
+    }
+
+    fn parse(line: &[u8], token: u32) -> Option<Self> {
+        let mut words = str::from_utf8(line.get(..LINE - 9)?).ok()?.split(' ');
+        let kind = words.next()?;
+        let mut number = || words.next()?.parse().ok();
+        let fact = match kind {
+            "end" => Self::End(number()?),
+            "vote" => Self::Vote(Vote {
+                version: number()?,
+                term: number()?,
+                voted_for: number()?,
+            }),
+            "log" => Self::Log(Run {
+                first: number()?,
+                last: number()?,
+                digest: number()?,
+                open: number()?,
+            }),
+            _ => return None,
+        };
+        (fact.line(token).as_bytes() == line).then_some(fact)
+    }
+}
+
+/// The facts of a directory. It has none if the file is missing or another engine has run since.
+#[derive(Debug, Default)]
+pub(crate) struct Manifest {
+    /// None: the line is damaged, or a power loss has kept it from being written.
+    lines: Vec<Option<Fact>>,
+}
+
+impl Manifest {
+    pub(crate) fn read(dir: &Path) -> Self {
+        token(dir).map_or_else(Self::default, |token| {
+            let bytes = fs::read(dir.join(MANIFEST)).unwrap_or_default();
+            let lines = bytes.chunks(LINE).map(|line| Fact::parse(line, token)).collect();
+            Self { lines }
+        })
+    }
+
+    fn facts(&self) -> impl Iterator<Item = Fact> {
+        self.lines.iter().flatten().copied()
+    }
+
+    /// Returns true if this library has written all open segments of the directory.
+    pub(crate) fn is_current(&self) -> bool {
+        self.facts().next().is_some()
+    }
+
+    pub(crate) fn has_unreadable_lines(&self) -> bool {
+        self.lines.contains(&None)
+    }
+
+    /// Returns the highest index that is known to have been on the disk, or 0.
+    pub(crate) fn end(&self) -> u64 {
+        let end = |fact| match fact {
+            Fact::End(index) => index,
+            Fact::Log(run) => run.last,
+            Fact::Vote(_) => 0,
+        };
+        self.facts().map(end).max().unwrap_or(0)
+    }
+
+    pub(crate) fn votes(&self) -> impl Iterator<Item = Vote> {
+        self.facts().filter_map(|fact| match fact {
+            Fact::Vote(vote) => Some(vote),
+            _ => None,
+        })
+    }
+
+    fn runs(&self) -> impl Iterator<Item = Run> {
+        self.facts().filter_map(|fact| match fact {
+            Fact::Log(run) => Some(run),
+            _ => None,
+        })
+    }
+
+    /// Returns the names of the segment that held the entry: as a closed segment, and as an open one if that is known.
+    pub(crate) fn segment_of(&self, index: u64) -> Option<(String, Option<String>)> {
+        let run = self.runs().find(|run| (run.first..=run.last).contains(&index))?;
+        let open = (run.open > 0).then(|| format!("open-{}", run.open));
+        Some((format!("{:016}-{:016}", run.first, run.last), open))
+    }
+
+    /// Returns true if the node wrote other entries than these. `segment` ends with its last whole batch. A segment that ends
+    /// before the recorded run cannot be compared; `end` or a gap in the log shows that it is short.
+    pub(crate) fn contradicts(&self, first: u64, segment: &[u8]) -> bool {
+        self.runs().filter(|run| run.first == first).any(|recorded| {
+            let mut found = Run::empty(first).extended(segment.get(8..).unwrap_or_default());
+            found
+                .find(|run| run.last >= recorded.last)
+                .is_some_and(|run| (run.last, run.digest) != (recorded.last, recorded.digest))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_counts_only_if_it_is_whole_and_has_the_token() {
+        let [first, last, digest, open] = [u64::MAX; 4];
+        for fact in [
+            Fact::End(0),
+            Fact::Log(Run {
+                first,
+                last,
+                digest,
+                open,
+            }),
+        ] {
+            let line = fact.line(7).into_bytes();
+            assert_eq!(line.len(), LINE);
+            assert_eq!(Fact::parse(&line, 7), Some(fact));
+            assert_eq!(Fact::parse(&line, 8), None);
+            for bit in 0..8 * LINE {
+                let mut damaged = line.clone();
+                damaged[bit / 8] ^= 1 << (bit % 8);
+                assert_eq!(Fact::parse(&damaged, 7), None);
+            }
+        }
+    }
+}

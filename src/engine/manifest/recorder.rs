@@ -1,0 +1,287 @@
+//! Keeps the manifest of a running node up to date.
+//!
+//! A write of the log only changes facts in memory. The thread `dqlite-manifest` copies them to the file, so a slow disk delays
+//! no caller. It syncs the file for a new segment, a snapshot or a vote, and leaves the rest to the kernel.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use super::{Fact, LINE, MANIFEST, Manifest, Run, TOKEN, VOTE_FILES, Vote, token};
+use crate::memory;
+use crate::net::fork;
+
+/// The time between two updates of the file while the log grows.
+const PAUSE: Duration = Duration::from_millis(25);
+
+const STACK: usize = 256 << 10;
+
+pub(super) struct Recorder {
+    shared: Arc<Shared>,
+    /// What the start has to compare the files with. None once it has read them.
+    loading: Mutex<Option<Loading>>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+struct Loading {
+    manifest: Manifest,
+    runs: Vec<Run>,
+    reach: u64,
+}
+
+struct Shared {
+    dir: PathBuf,
+    /// Never held during I/O, because every write of the log takes it.
+    facts: Mutex<Facts>,
+    wake: Condvar,
+    /// Taken before `facts`.
+    stored: Mutex<Stored>,
+}
+
+/// What the file should say.
+#[derive(Default)]
+struct Facts {
+    end: u64,
+    votes: Vec<Vote>,
+    /// The last one is the segment that is being written.
+    runs: Vec<Run>,
+    has_changed: bool,
+    needs_sync: bool,
+    /// The thread waits without a timeout.
+    is_idle: bool,
+    is_closed: bool,
+}
+
+/// What the file says.
+struct Stored {
+    /// None: the directory has no token yet.
+    token: Option<u32>,
+    /// None: unknown.
+    lines: Vec<Option<Fact>>,
+}
+
+impl Recorder {
+    /// Reads the manifest. The caller holds the directory's lock.
+    pub(super) fn open(dir: &Path) -> Self {
+        let manifest = Manifest::read(dir);
+        let facts = Facts {
+            end: manifest.end(),
+            votes: manifest.votes().collect(),
+            runs: manifest.runs().collect(),
+            ..Facts::default()
+        };
+        let (token, lines) = (token(dir), manifest.lines.clone());
+        let (runs, reach) = (Vec::new(), 0);
+        Self {
+            shared: Arc::new(Shared {
+                dir: dir.to_owned(),
+                facts: Mutex::new(facts),
+                wake: Condvar::new(),
+                stored: Mutex::new(Stored { token, lines }),
+            }),
+            loading: Mutex::new(Some(Loading { manifest, runs, reach })),
+            thread: Mutex::new(None),
+        }
+    }
+
+    pub(super) fn is_current(&self) -> bool {
+        self.loading.lock().as_ref().is_some_and(|it| it.manifest.is_current())
+    }
+
+    /// Notes a segment that a start has read. Returns false if the node wrote other entries.
+    pub(super) fn load_segment(&self, first: u64, segment: &[u8]) -> bool {
+        let mut loading = self.loading.lock();
+        let Some(loading) = loading.as_mut() else { return true };
+        if let Some(run) = Run::empty(first).extended(segment.get(8..).unwrap_or_default()).last() {
+            loading.reach = loading.reach.max(run.last);
+            loading.runs.push(run);
+        }
+        !loading.manifest.contradicts(first, segment)
+    }
+
+    pub(super) fn load_snapshot(&self, index: u64) {
+        if let Some(loading) = self.loading.lock().as_mut() {
+            loading.reach = loading.reach.max(index);
+        }
+    }
+
+    /// Returns the first and the last index of the entries that were on the disk, and that the start has not found.
+    pub(super) fn missing(&self) -> Option<(u64, u64)> {
+        let loading = self.loading.lock();
+        let (reach, end) = loading.as_ref().map(|it| (it.reach, it.manifest.end()))?;
+        (reach < end).then(|| (reach + 1, end))
+    }
+
+    /// Records what the start has read, and starts the thread. `last`: the end of the log that raft continues with.
+    pub(super) fn begin(&self, last: u64, has_entries: bool) {
+        let loaded = self.loading.lock().take().map(|it| it.runs).unwrap_or_default();
+        let read = |name: &&str| Vote::parse(&fs::read(self.shared.dir.join(name)).ok()?);
+        let votes = VOTE_FILES.iter().filter_map(read).collect();
+        let mut facts = self.shared.facts.lock();
+        (facts.end, facts.votes) = (last, votes);
+        // Without entries, raft has dropped the segments that it read, because a snapshot replaces them.
+        if let Some(oldest) = loaded.first().filter(|_| has_entries) {
+            facts.runs.retain(|run| run.last < oldest.first);
+            facts.runs.extend(loaded);
+        }
+        drop(facts);
+        // Without the manifest a node only notices less damage, so a full disk does not keep it from starting.
+        let _ = self.shared.write();
+        let shared = Arc::clone(&self.shared);
+        // The thread inherits the blocked signals of the event loop.
+        let builder = thread::Builder::new().name("dqlite-manifest".to_owned());
+        if memory::check(4 * STACK, "a thread").is_ok() {
+            *self.thread.lock() = builder.stack_size(STACK).spawn(move || shared.run()).ok();
+        }
+    }
+
+    /// Notes batches that are on the disk, and end at `last`. `first` is the first index of their segment, which
+    /// is named `open-{open}`.
+    pub(super) fn log_written(&self, open: u64, first: u64, last: u64, batches: &[u8], begins_segment: bool) {
+        let mut facts = self.shared.facts.lock();
+        if begins_segment {
+            facts.runs.retain(|run| run.last < first);
+            facts.runs.push(Run {
+                open,
+                ..Run::empty(first)
+            });
+        }
+        if let Some(run) = facts.runs.pop_if(|run| run.first == first) {
+            facts
+                .runs
+                .extend(run.extended(batches).last().filter(|run| run.last == last));
+        }
+        facts.end = facts.end.max(last);
+        self.shared.changed(facts, begins_segment);
+    }
+
+    /// Notes a snapshot that is on the disk, and forgets the segments that earlier snapshots have removed.
+    pub(super) fn snapshot_written(&self, index: u64) {
+        let oldest = oldest_segment(&self.shared.dir).unwrap_or(0).min(index);
+        let mut facts = self.shared.facts.lock();
+        facts.runs.retain(|run| run.last >= oldest);
+        facts.end = facts.end.max(index);
+        self.shared.changed(facts, true);
+    }
+
+    /// Writes the file at once, because the caller has just waited for the disk anyway.
+    pub(super) fn vote_written(&self, vote: Vote) {
+        let mut facts = self.shared.facts.lock();
+        facts.votes.retain(|other| other.version + 1 == vote.version);
+        facts.votes.push(vote);
+        self.shared.changed(facts, true);
+        // A start must first close the open segments of other engines, see `Manifest::is_current`.
+        if self.loading.lock().as_ref().is_none_or(|it| it.manifest.is_current()) {
+            let _ = self.shared.write();
+        }
+    }
+
+    /// Durably withdraws all facts about the entries from `index` on. Call it before they are removed.
+    pub(super) fn forget_from(&self, index: u64) -> io::Result<()> {
+        let mut facts = self.shared.facts.lock();
+        facts.runs.retain(|run| run.last < index);
+        facts.end = facts.end.min(index.saturating_sub(1));
+        drop(facts);
+        let dir = &self.shared.dir;
+        self.shared.write().and_then(|file| file.sync_data()).or_else(|_| {
+            // A full disk must not keep the log from being cut. The next write creates the file again.
+            let mut stored = self.shared.stored.lock();
+            stored.lines.clear();
+            match fs::remove_file(dir.join(MANIFEST)) {
+                Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+                _ => File::open(dir)?.sync_all(),
+            }
+        })
+    }
+
+    /// Ends the thread. `wait`: until it has written the last facts.
+    pub(super) fn close(&self, wait: bool) {
+        let mut facts = self.shared.facts.lock();
+        facts.is_closed = true;
+        facts.has_changed &= wait;
+        drop(facts);
+        self.shared.wake.notify_one();
+        if let Some(thread) = self.thread.lock().take().filter(|_| wait) {
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Shared {
+    fn changed(&self, mut facts: MutexGuard<'_, Facts>, needs_sync: bool) {
+        facts.has_changed = true;
+        facts.needs_sync |= needs_sync;
+        let wakes = std::mem::take(&mut facts.is_idle) || needs_sync;
+        drop(facts);
+        if wakes {
+            self.wake.notify_one();
+        }
+    }
+
+    fn run(&self) {
+        let mut facts = self.facts.lock();
+        while facts.has_changed || !facts.is_closed {
+            if !std::mem::take(&mut facts.has_changed) {
+                facts.is_idle = true;
+                self.wake.wait(&mut facts);
+                continue;
+            }
+            let needs_sync = std::mem::take(&mut facts.needs_sync);
+            // After a failure the file keeps older facts, and the next change tries again.
+            let _ = MutexGuard::unlocked(&mut facts, || {
+                self.write()
+                    .and_then(|file| if needs_sync { file.sync_data() } else { Ok(()) })
+            });
+            if !facts.is_closed && !facts.needs_sync {
+                self.wake.wait_for(&mut facts, PAUSE);
+            }
+        }
+    }
+
+    /// Writes the lines that differ, without a sync.
+    fn write(&self) -> io::Result<File> {
+        let mut stored = self.stored.lock();
+        let wanted: Vec<Fact> = {
+            let facts = self.facts.lock();
+            let votes = facts.votes.iter().copied().map(Fact::Vote);
+            let runs = facts.runs.iter().copied().map(Fact::Log);
+            [Fact::End(facts.end)].into_iter().chain(votes).chain(runs).collect()
+        };
+        let mut options = OpenOptions::new();
+        options.write(true).mode(0o600);
+        let is_new = stored.lines.is_empty();
+        let file = options.create(is_new).truncate(is_new).open(self.dir.join(MANIFEST))?;
+        let token = match stored.token {
+            Some(token) => token,
+            None => {
+                let token = fork::random() as u32;
+                let mut file = options.create(true).truncate(true).open(self.dir.join(TOKEN))?;
+                file.write_all(format!("{token:08x}\n").as_bytes())?;
+                *stored.token.insert(token)
+            }
+        };
+        if stored.lines.len() > wanted.len() {
+            file.set_len((wanted.len() * LINE) as u64)?;
+        }
+        stored.lines.resize(wanted.len(), None);
+        for (at, (line, fact)) in stored.lines.iter_mut().zip(wanted).enumerate() {
+            if line.take() != Some(fact) {
+                file.write_all_at(fact.line(token).as_bytes(), (at * LINE) as u64)?;
+            }
+            *line = Some(fact);
+        }
+        Ok(file)
+    }
+}
+
+/// Returns the lowest first index of the closed segments.
+fn oldest_segment(dir: &Path) -> Option<u64> {
+    let first = |entry: fs::DirEntry| entry.file_name().to_str()?.split_once('-')?.0.parse().ok();
+    fs::read_dir(dir).ok()?.flatten().filter_map(first).min()
+}

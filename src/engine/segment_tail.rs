@@ -1,0 +1,257 @@
+//! Decides whether unreadable bytes at the end of the log are an interrupted write or damage.
+//!
+//! A write is acknowledged only when all its sectors are on the disk, and a sector that was never written holds zeros. But
+//! pages of databases hold zeros too. So each batch stores how many of its sectors are not blank, in three bytes of its header
+//! that dqlite skips. If fewer are found, the write did not end. A segment's first batch uses these bytes for its index.
+
+use std::ffi::{CStr, OsStr, c_char};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::ops::Range;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::slice;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::boundary::{caught, or_default};
+use super::checksum::{POLYNOMIAL, checksum};
+use super::doubt_files;
+use super::segment_entries::{Outline, header, outline, word};
+use crate::log;
+
+/// Begins the names of files that keep a last write which a start has dropped.
+pub(crate) const UNREADABLE: &str = "unreadable-";
+
+const SECTOR: usize = 512;
+/// The size with which open segments are created.
+const PREPARED: usize = 8 << 20;
+/// The position of a segment's first batch.
+const FIRST_BATCH: usize = 8;
+/// The bytes of a batch that hold 1 + the number of its data sectors that are not blank.
+const COUNT: Range<usize> = 25..28;
+/// The size of the header of a batch with one entry.
+const SHORTEST_HEADER: usize = 32;
+/// Up to this size a batch is searched for a flipped bit even if sectors may be missing.
+const SMALL: usize = 32 << 10;
+
+/// `enum glue_tail`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(C)]
+pub(crate) enum Tail {
+    /// Sectors of the last write were never written, so it was not acknowledged.
+    Torn,
+    /// The last write may have been interrupted, or damaged after its acknowledgement.
+    Unclear,
+    Damaged,
+}
+
+pub(crate) fn is_blank(bytes: &[u8]) -> bool {
+    bytes.chunks(SECTOR).all(|part| *part == [0; SECTOR][..part.len()])
+}
+
+/// Counts the sectors that hold only data of the batch at `at`, and are not blank. `bytes` begins at a sector.
+fn filled_sectors(bytes: &[u8], at: usize, batch: &Outline) -> usize {
+    let (begin, end) = (
+        (at + batch.data).next_multiple_of(SECTOR),
+        bytes.len().min(at + batch.size),
+    );
+    let data = bytes.get(begin..end).unwrap_or_default();
+    data.chunks(SECTOR).filter(|sector| !is_blank(sector)).count()
+}
+
+/// Stores the count in the batch at `at`, and corrects the checksum of its header.
+fn store_count(bytes: &mut [u8], at: usize) -> Option<()> {
+    let batch = outline(bytes.get(at..)?)?;
+    let count = (1 + filled_sectors(bytes, at, &batch)).to_le_bytes();
+    let header = bytes.get_mut(at..at + batch.data)?;
+    header.get_mut(COUNT)?.copy_from_slice(&count[..COUNT.len()]);
+    let sum = checksum(&header[8..], 0);
+    header[..4].copy_from_slice(&sum.to_le_bytes());
+    Some(())
+}
+
+/// Judges the last open segment with content, which is unreadable from `at` on and not blank there. `has_counts`: this library
+/// wrote it; other engines leave arbitrary bytes in the place of the count.
+pub(crate) fn judge(segment: &[u8], at: usize, has_counts: bool) -> Tail {
+    let rest = segment.get(at..).unwrap_or_default();
+    // A crash interrupts only the last write, which is one batch. It leaves the file's size, and the format valid or zero.
+    // go-dqlite writes several batches at once, so the rest of its interrupted write can look like damage.
+    let mut later = (8..rest.len()).step_by(8);
+    if segment.len() < PREPARED
+        || !matches!(word(segment, 0), Some(0 | 1))
+        || later.any(|from| header(&rest[from..]).is_some())
+    {
+        return Tail::Damaged;
+    }
+    let wrong_byte = match header(rest) {
+        None if lacks_header_sector(segment, at) => return Tail::Torn,
+        None => wrong_byte_of_header(rest),
+        Some(batch) => {
+            let stored = rest[COUNT]
+                .iter()
+                .rev()
+                .fold(0, |count, byte| (count << 8) | usize::from(*byte));
+            let stored = stored.checked_sub(1).filter(|_| has_counts && at > FIRST_BATCH);
+            let found = filled_sectors(segment, at, &batch);
+            // Bytes behind the batch are those of a later write.
+            if stored.is_some_and(|stored| found < stored) && is_blank(rest.get(batch.size..).unwrap_or_default()) {
+                return Tail::Torn;
+            }
+            // A torn batch looks like one with a flipped bit once in 2^32 / its bits.
+            let is_conclusive = stored == Some(found) || batch.size <= SMALL;
+            wrong_byte_of_data(rest, &batch).filter(|_| is_conclusive)
+        }
+    };
+    match wrong_byte {
+        // Otherwise the bit may be the only one that an interrupted write has left out.
+        Some(byte) if !is_blank(rest_of_sector(segment, at + byte)) => Tail::Damaged,
+        _ => Tail::Unclear,
+    }
+}
+
+fn rest_of_sector(segment: &[u8], at: usize) -> &[u8] {
+    let end = segment.len().min((at + 1).next_multiple_of(SECTOR));
+    segment.get(at..end).unwrap_or_default()
+}
+
+/// Returns true if a sector with a part of the header at `at` was never written.
+fn lacks_header_sector(segment: &[u8], at: usize) -> bool {
+    let first = rest_of_sector(segment, at);
+    is_blank(first) || (first.len() < SHORTEST_HEADER && is_blank(rest_of_sector(segment, at + first.len())))
+}
+
+/// Returns the offset of the byte in which one flipped bit explains an invalid header.
+fn wrong_byte_of_header(batch: &[u8]) -> Option<usize> {
+    let mut copy = batch[..batch.len().min(SECTOR)].to_vec();
+    let bit = (0..8 * copy.len()).find(|bit| {
+        copy[bit / 8] ^= 1 << (bit % 8);
+        let is_valid = header(&copy).is_some();
+        copy[bit / 8] ^= 1 << (bit % 8);
+        is_valid
+    });
+    bit.map(|bit| bit / 8)
+}
+
+/// Returns the offset of the byte in which one flipped bit explains why the data does not match its checksum.
+fn wrong_byte_of_data(bytes: &[u8], batch: &Outline) -> Option<usize> {
+    const CHECKSUM: usize = 4;
+    let data = bytes.get(batch.data..batch.size)?;
+    // A CRC is linear: the difference is the CRC of the wrong bits, and that of one bit is a power of x.
+    let difference = checksum(data, 0) ^ (batch.checksums >> 32) as u32;
+    let times_x = |power: &u32| Some((power << 1) ^ ((power >> 31) * POLYNOMIAL));
+    let mut powers = std::iter::successors(Some(1), times_x).take(32 + 8 * data.len());
+    let bit = powers.position(|power| power == difference)?;
+    // The first 32 powers are the bits of the checksum itself, and the others count from the end of the data.
+    Some(bit.checked_sub(32).map_or(CHECKSUM, |bit| batch.size - 1 - bit / 8))
+}
+
+/// Copies the unreadable end of a segment into a file of its own, and returns that file's name.
+fn keep(dir: &Path, segment: &str, at: usize) -> io::Result<String> {
+    let bytes = fs::read(dir.join(segment))?;
+    let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let name = format!("{UNREADABLE}{}-{segment}", now.as_millis());
+    let mut options = OpenOptions::new();
+    let mut file = options.write(true).create_new(true).mode(0o600).open(dir.join(&name))?;
+    file.write_all(bytes.get(at..end).unwrap_or_default())?;
+    file.sync_all()?;
+    File::open(dir)?.sync_all().map(|()| name)
+}
+
+/// Returns false if the write must not be dropped, because the member could not be marked.
+fn prepare_to_drop(dir: &Path, segment: &str, at: usize) -> bool {
+    let reason = format!("{segment} was unreadable from byte {at} on");
+    if let Err(error) = doubt_files::mark(dir, &reason, false) {
+        log::error(format_args!("{error}"));
+        return false;
+    }
+    let kept = match keep(dir, segment, at) {
+        Ok(name) => format!("Its bytes are kept in {name}"),
+        Err(error) => format!("Its bytes could not be kept: {error}"),
+    };
+    log::warn(format_args!(
+        "{}: {reason}. The start drops this last write, which a crash has probably interrupted. {kept}",
+        dir.display()
+    ));
+    true
+}
+
+/// vendor/glue/storage/storage_glue.h declares and documents the three functions.
+///
+/// # Safety
+/// `buffer` points to `size` bytes that nothing else uses during the call.
+// SAFETY: the C code does not define this name.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_store_sector_count(buffer: *mut u8, size: usize, at: usize) {
+    // SAFETY: the caller's promise.
+    let buffer = unsafe { slice::from_raw_parts_mut(buffer, size) };
+    or_default(|| store_count(buffer, at));
+}
+
+/// # Safety
+/// `segment` points to `size` bytes.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_judge_tail(segment: *const u8, size: usize, at: usize, has_counts: bool) -> Tail {
+    // SAFETY: the caller's promise.
+    let segment = unsafe { slice::from_raw_parts(segment, size) };
+    caught(|| judge(segment, at, has_counts)).unwrap_or(Tail::Damaged)
+}
+
+/// # Safety
+/// Both strings are NUL-terminated.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_prepare_to_drop(dir: *const c_char, segment: *const c_char, at: usize) -> bool {
+    // SAFETY: the caller's promise.
+    let [dir, segment] = [dir, segment].map(|text| unsafe { CStr::from_ptr(text) });
+    let dir = Path::new(OsStr::from_bytes(dir.to_bytes()));
+    or_default(|| prepare_to_drop(dir, &segment.to_string_lossy(), at))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DATA: usize = 6 * SECTOR;
+
+    /// Returns a segment with a batch at `at`, whose data has blank sectors like a page of a database.
+    fn segment(at: usize) -> Vec<u8> {
+        let mut data = vec![7; DATA];
+        data[SECTOR..4 * SECTOR].fill(0);
+        let words = [u64::from(checksum(&data, 0)) << 32, 1, 5, 1 | ((DATA as u64) << 32)];
+        let batch = [words.map(u64::to_le_bytes).concat(), data].concat();
+        let mut bytes = vec![0; PREPARED];
+        bytes[0] = 1;
+        bytes[at..at + batch.len()].copy_from_slice(&batch);
+        store_count(&mut bytes, at).unwrap();
+        bytes
+    }
+
+    #[test]
+    fn a_write_without_one_of_its_sectors_is_torn() {
+        for at in [SECTOR, SECTOR + 64, 2 * SECTOR - 16] {
+            let whole = segment(at);
+            for begin in (SECTOR..2 * DATA).step_by(SECTOR) {
+                let mut bytes = whole.clone();
+                bytes[begin..begin + SECTOR].fill(0);
+                assert!(bytes == whole || judge(&bytes, at, true) == Tail::Torn, "{at} {begin}");
+            }
+        }
+    }
+
+    #[test]
+    fn other_changes_are_never_taken_for_a_torn_write() {
+        let (at, mut bytes) = (SECTOR + 64, segment(SECTOR + 64));
+        for place in [0, 5, 9, 17, 26, 29, 40, 1500, DATA + 31] {
+            bytes[at + place] ^= 4;
+            assert_eq!(judge(&bytes, at, true), Tail::Damaged, "{place}");
+            bytes[at + place] ^= 4 ^ 0x30;
+            assert_eq!(judge(&bytes, at, true), Tail::Unclear, "{place}");
+            bytes[at + place] ^= 0x30;
+        }
+        bytes[at + DATA - SECTOR..].fill(0);
+        assert_eq!(judge(&bytes, at, false), Tail::Unclear);
+    }
+}

@@ -1,0 +1,126 @@
+//! Ties a snapshot's `.meta` file to its name and to the databases, with a trailer that other engines do not read.
+//!
+//! The trailer is in the `.meta` file because that file is never sent to another member.
+
+use std::ffi::{CStr, OsStr, c_char};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::slice;
+
+use super::boundary::{or_default, or_fail_node};
+use super::checksum::checksum;
+use super::segment_entries::word;
+
+const MAGIC: u64 = u64::from_le_bytes(*b"snapsum1");
+const SIZE: usize = 40;
+
+/// The size and the checksum of a snapshot's databases, without compression.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Content {
+    size: u64,
+    checksum: u32,
+}
+
+impl Content {
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
+        self.size += bytes.len() as u64;
+        self.checksum = checksum(bytes, self.checksum);
+    }
+}
+
+/// What follows the configuration in a `.meta` file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trailer {
+    /// go-dqlite or 0.2 has written the snapshot.
+    Absent,
+    Whole(Content),
+    /// Also if the trailer is that of another term or index.
+    Damaged,
+}
+
+fn encode(term: u64, index: u64, content: Content) -> [u8; SIZE] {
+    let mut bytes = [0; SIZE];
+    let words = [MAGIC, term, index, content.size, content.checksum.into()];
+    bytes.copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+    let sum = checksum(&bytes[..SIZE - 4], 0);
+    bytes[SIZE - 4..].copy_from_slice(&sum.to_le_bytes());
+    bytes
+}
+
+/// Reads the trailer of a `.meta` file whose name has this term and index.
+pub(crate) fn read(meta: &[u8], term: u64, index: u64) -> Trailer {
+    let parse = || {
+        let rest = meta.get(32..)?.get(usize::try_from(word(meta, 24)?).ok()?..)?;
+        if rest.is_empty() {
+            return Some(Trailer::Absent);
+        }
+        let (size, checksum) = (word(rest, 24)?, word(rest, 32)? as u32);
+        let content = Content { size, checksum };
+        // Later versions may append more.
+        rest.starts_with(&encode(term, index, content))
+            .then_some(Trailer::Whole(content))
+    };
+    parse().unwrap_or(Trailer::Damaged)
+}
+
+/// `struct raft_buffer`.
+#[repr(C)]
+struct Piece {
+    start: *const u8,
+    size: usize,
+}
+
+/// # Safety
+/// `pieces` points to `count` valid buffers.
+unsafe fn content_of(pieces: *const Piece, count: usize) -> Content {
+    let mut content = Content::default();
+    // SAFETY: the caller's promise.
+    for piece in unsafe { slice::from_raw_parts(pieces, count) } {
+        if piece.size > 0 {
+            // SAFETY: the caller's promise.
+            content.add(unsafe { slice::from_raw_parts(piece.start, piece.size) });
+        }
+    }
+    content
+}
+
+/// vendor/glue/storage/storage_glue.h declares and documents both functions.
+///
+/// # Safety
+/// `pieces` points to `count` valid buffers.
+// SAFETY: the C code does not define this name.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_trailer_make(
+    term: u64,
+    index: u64,
+    pieces: *const Piece,
+    count: usize,
+    into: &mut [u8; SIZE],
+) {
+    // SAFETY: the caller's promise.
+    or_fail_node(|| *into = encode(term, index, unsafe { content_of(pieces, count) }));
+}
+
+/// # Safety
+/// `pieces` points to `count` valid buffers, and both strings are NUL-terminated.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_trailer_matches(
+    dir: *const c_char,
+    meta: *const c_char,
+    term: u64,
+    index: u64,
+    pieces: *const Piece,
+    count: usize,
+) -> bool {
+    // SAFETY: the caller's promise.
+    let [dir, meta] = [dir, meta].map(|text| Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(text) }.to_bytes())));
+    or_default(
+        || match std::fs::read(dir.join(meta)).map(|meta| read(&meta, term, index)) {
+            Ok(Trailer::Absent) => true,
+            // SAFETY: the caller's promise.
+            Ok(Trailer::Whole(content)) => content == unsafe { content_of(pieces, count) },
+            _ => false,
+        },
+    )
+}

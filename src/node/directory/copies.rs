@@ -1,0 +1,56 @@
+//! Keeps a checksummed copy beside each small file that a start trusts, such as `info.yaml.copy`.
+//!
+//! The originals have to keep go-dqlite's format. A copy is removed before its original changes and is written afterwards, so
+//! a crash leaves no outdated one. Its checksum includes the manifest's token, so it does not count after another engine has run.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use crate::engine::checksum::checksum;
+use crate::engine::manifest;
+
+fn path(dir: &Path, name: &str) -> PathBuf {
+    dir.join(format!("{name}.copy"))
+}
+
+/// Returns the content followed by a line with its checksum.
+fn encode(name: &str, content: &[u8], token: u32) -> Vec<u8> {
+    let sum = checksum(content, checksum(name.as_bytes(), token));
+    [content, format!("{sum:08x}\n").as_bytes()].concat()
+}
+
+/// Returns what the original should hold, or None without a valid copy.
+pub(super) fn read(dir: &Path, name: &str) -> Option<String> {
+    let copy = fs::read_to_string(path(dir, name)).ok()?;
+    let content = copy.get(..copy.len().checked_sub(9)?)?;
+    (encode(name, content.as_bytes(), manifest::token(dir)?) == copy.as_bytes()).then(|| content.to_owned())
+}
+
+pub(super) fn remove(dir: &Path, name: &str) -> io::Result<()> {
+    match fs::remove_file(path(dir, name)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
+/// Copies the original as it is now. A failure only leaves the original without a check, so it is ignored.
+pub(super) fn write(dir: &Path, name: &str) {
+    let original = || fs::read(dir.join(name)).ok();
+    let (Some(token), Some(content)) = (manifest::token(dir), original()) else {
+        return;
+    };
+    let mut options = OpenOptions::new();
+    let file = options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path(dir, name));
+    let written = file.and_then(|mut file| file.write_all(&encode(name, &content, token)));
+    // Another thread may have replaced the original meanwhile.
+    if written.is_err() || original() != Some(content) {
+        let _ = remove(dir, name);
+    }
+}

@@ -1,0 +1,115 @@
+//! Chooses what a damaged directory can keep: the newest whole snapshot, and the entries that follow it without a gap.
+
+use super::damage::{self, overlapped};
+use super::log::Segment;
+use super::snapshots::{Snapshot, State};
+use crate::engine::manifest::Manifest;
+
+/// The changes after which the engine can load the snapshots and the log.
+#[derive(Debug, Default)]
+pub(crate) struct Salvage {
+    /// The files to set aside. Some may not exist.
+    pub(crate) aside: Vec<String>,
+    pub(crate) prefixes: Vec<Prefix>,
+    /// The last entry that remains.
+    pub(crate) reach: u64,
+    /// Entries that the node has stored do not remain.
+    pub(crate) is_lossy: bool,
+    /// A last write does not remain, which a crash has probably interrupted.
+    pub(crate) drops_unclear_write: bool,
+    /// Segments hold different entries at the same index. None of them remains.
+    pub(crate) has_two_histories: bool,
+}
+
+/// The readable beginning of a segment that is set aside, which becomes a closed segment.
+#[derive(Debug)]
+pub(crate) struct Prefix {
+    pub(crate) from: String,
+    pub(crate) to: String,
+    pub(crate) size: usize,
+}
+
+pub(super) fn plan(snapshots: &[Snapshot], segments: &[Segment], manifest: &Manifest) -> Salvage {
+    let used = segments.iter().filter(|segment| !segment.is_unused);
+    // Closed segments hold the same entries as these open ones.
+    let (copies, segments): (Vec<&Segment>, Vec<&Segment>) = used.partition(|segment| segment.open && segment.is_copy);
+    let mut salvage = Salvage {
+        aside: copies.iter().map(|segment| segment.name.clone()).collect(),
+        ..Salvage::default()
+    };
+    let is_sound = !damage::data(snapshots, &segments, manifest)
+        .iter()
+        .any(|problem| problem.severe);
+    if is_sound {
+        return salvage;
+    }
+    let broken = snapshots.iter().filter(|snapshot| snapshot.state != State::Whole);
+    salvage
+        .aside
+        .extend(broken.flat_map(|snapshot| [snapshot.name.clone(), snapshot.meta()]));
+    let base = snapshots.iter().rposition(|snapshot| snapshot.state == State::Whole);
+    salvage.reach = base.map_or(0, |base| snapshots[base].index);
+    if has_two_histories(salvage.reach, &segments) {
+        salvage
+            .aside
+            .extend(segments.iter().map(|segment| segment.name.clone()));
+        (salvage.is_lossy, salvage.has_two_histories) = (true, true);
+        return salvage;
+    }
+    let end = segments.iter().map(|segment| segment.last_index).max().unwrap_or(0);
+    // An open segment without a stored index is numbered by the segments before it. If the log then ends before a snapshot,
+    // one of them is missing.
+    let newest = snapshots.iter().rfind(|snapshot| snapshot.bytes > 0);
+    salvage.keep_log(&segments, newest.is_none_or(|newest| end >= newest.index));
+    let newer = snapshots[base.map_or(0, |base| base + 1)..].iter();
+    let known = newer
+        .map(|snapshot| snapshot.index)
+        .fold(end.max(manifest.end()), u64::max);
+    salvage.is_lossy |= salvage.reach < known || salvage.reach == 0;
+    salvage
+}
+
+impl Salvage {
+    /// Extends `reach` by the segments that follow it. `is_numbered`: the indexes of open segments can be trusted.
+    fn keep_log(&mut self, segments: &[&Segment], mut is_numbered: bool) {
+        let covered = self.reach;
+        for segment in segments {
+            let first = segment.first_index;
+            let last = (first + segment.entries).saturating_sub(1);
+            let is_intact = !segment.open && segment.damage.is_none();
+            let follows = (1..=self.reach + 1).contains(&first)
+                && last > self.reach
+                && (self.reach > 0 || segment.begins_with_members);
+            let is_kept = match segment.expected_index {
+                Some(_) => follows && first == self.reach + 1,
+                None => follows && (is_numbered || !segment.open),
+            };
+            if is_kept {
+                self.reach = last;
+            }
+            if !is_intact || (!is_kept && last > covered) {
+                self.aside.push(segment.name.clone());
+            }
+            if is_kept && !is_intact {
+                self.prefixes.push(Prefix {
+                    from: segment.name.clone(),
+                    to: format!("{first:016}-{last:016}"),
+                    size: segment.readable,
+                });
+            }
+            is_numbered &= !segment.open || segment.damage.is_none();
+            self.is_lossy |= segment.open && !is_numbered;
+            self.drops_unclear_write |= segment.has_unclear_tail;
+        }
+    }
+}
+
+/// Returns true if a segment repeats indexes of the log before it. `covered` is the last entry of the snapshot.
+fn has_two_histories(covered: u64, segments: &[&Segment]) -> bool {
+    segments.iter().enumerate().any(|(at, segment)| {
+        let expected = segment
+            .expected_index
+            .or_else(|| overlapped(Some(covered), segments, at));
+        expected.is_some_and(|expected| segment.first_index < expected)
+    })
+}

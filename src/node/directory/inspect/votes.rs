@@ -1,0 +1,63 @@
+//! Checks `metadata1` and `metadata2`. raft writes its term and its vote to them in turn, and the higher version counts.
+
+use std::path::Path;
+
+use super::Problem;
+use crate::engine::manifest::{Manifest, VOTE_FILES, Vote};
+
+pub(super) struct Votes {
+    pub(super) newest: Vote,
+    pub(super) problems: Vec<Problem>,
+}
+
+pub(super) fn read(dir: &Path, has_log: bool, manifest: &Manifest) -> Votes {
+    let mut problems = Vec::new();
+    let (mut whole, mut lacking): (Vec<Vote>, _) = (Vec::new(), Vec::new());
+    for name in VOTE_FILES {
+        match std::fs::read(dir.join(name)) {
+            Ok(bytes) if bytes.len() >= Vote::SIZE => {
+                let is_new = |vote: &Vote| whole.iter().all(|other| other.version != vote.version);
+                match Vote::parse(&bytes).filter(|vote| is_new(vote) && agrees(manifest, name, *vote)) {
+                    Some(vote) => whole.push(vote),
+                    None => problems.push(Problem::damage(name, "is damaged; it holds the node's term and vote")),
+                }
+            }
+            read => lacking.push((name, read.is_ok())),
+        }
+    }
+    if let [one, other] = whole[..]
+        && manifest.is_current()
+        && one.version.abs_diff(other.version) != 1
+    {
+        let is_recorded = manifest.votes().any(|recorded| recorded == one);
+        let name = if is_recorded { other.file() } else { one.file() };
+        problems.push(Problem::damage(name, "is damaged; it holds the node's term and vote"));
+    }
+    let newest = whole.into_iter().max().unwrap_or_default();
+    for (name, exists) in lacking {
+        let was_written = manifest.votes().any(|recorded| recorded.file() == name);
+        // A copy without both files is in order, and so is a crash in the first write to one of them.
+        let is_damage = match newest.version {
+            0 => exists && (has_log || was_written),
+            1 => was_written,
+            _ => true,
+        };
+        if is_damage || was_written {
+            let what = "is missing or cut off; it may have held the node's last vote";
+            problems.push(Problem::damage(name, what).needed_if(is_damage));
+        }
+    }
+    Votes { newest, problems }
+}
+
+/// Returns true if the file holds what the manifest says, or something that raft may have written later.
+fn agrees(manifest: &Manifest, name: &str, vote: Vote) -> bool {
+    let follows = |earlier: Vote| {
+        vote.term > earlier.term || (vote.term == earlier.term && [0, vote.voted_for].contains(&earlier.voted_for))
+    };
+    manifest.votes().all(|recorded| match vote.version > recorded.version {
+        _ if vote.file() != name => false,
+        true => follows(recorded),
+        false => recorded.file() != name || recorded == vote,
+    })
+}

@@ -1,0 +1,168 @@
+//! Repairs a damaged data directory so that its node can start, or refuses the start and names the damage.
+//!
+//! The engine checks the log and the snapshot while it loads them, and fails without a change. Only then is the directory
+//! inspected, so a start without damage reads everything once. A repair renames files and deletes none. It drops entries only
+//! if another voter can supply them, and first puts the member in doubt.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use crate::engine::manifest::{MANIFEST, VOTE_FILES};
+use crate::error::{Error, Result};
+use crate::log;
+use crate::node::config::Config;
+use crate::node::directory::doubt;
+use crate::node::directory::files::{self, DirectoryLock};
+use crate::node::directory::inspect::{self, Damage, Prefix};
+
+/// Restores the small files that differ from their copies. Returns the warning for the caller, if there were any.
+pub(crate) fn restore_own_files(dir: &Path) -> Result<Option<String>> {
+    if files::restorable(dir).is_empty() {
+        return Ok(None);
+    }
+    let Some(_lock) = DirectoryLock::take(dir) else {
+        return Ok(None);
+    };
+    let mut aside = Aside::new(dir);
+    let mut names = Vec::new();
+    for (name, content) in files::restorable(dir) {
+        aside.rename(name).map_err(|error| failed(dir, &error))?;
+        files::replace(dir, name, &content)?;
+        names.push(format!("{name} is missing or changed"));
+    }
+    let outcome = "The start has restored them from their copies, and nothing is lost";
+    Ok(Some(aside.warn(&names.join("; "), outcome)))
+}
+
+/// Repairs the damage that the engine would not notice: a wrong term or vote, and a log that is missing altogether.
+pub(crate) fn before_start(config: &Config) -> Result<Option<String>> {
+    match config.dir.is_dir() && inspect::is_suspicious(&config.dir)? {
+        true => heal(config),
+        false => Ok(None),
+    }
+}
+
+/// Returns a warning if it has repaired something, and None if it has found no damage to raft's files.
+pub(crate) fn heal(config: &Config) -> Result<Option<String>> {
+    let dir = &config.dir;
+    let Some(_lock) = DirectoryLock::take(dir) else {
+        return Ok(None);
+    };
+    // A lack of memory or descriptors is no damage, and the engine reports it too.
+    let Ok(Some(damage)) = inspect::damage_of_locked(dir) else {
+        return Ok(None);
+    };
+    if let Some(reason) = refusal(&damage, config.options.auto_recovery) {
+        let (place, what) = (dir.display(), &damage.description);
+        return Err(Error::internal(format!(
+            "files in {place} are damaged: {what}. {reason}. Nothing was changed; `dqlitepy doctor {place}` says what to do"
+        )));
+    }
+    let salvage = &damage.salvage;
+    let may_lack_entries = salvage.is_lossy || salvage.drops_unclear_write;
+    let is_in_doubt = damage.has_other_voters && (may_lack_entries || damage.of_votes);
+    if is_in_doubt {
+        doubt::mark(dir, &damage.description, damage.of_votes)?;
+        // The log that remains may not name the other members.
+        if files::load_cluster(dir).len() < 2 {
+            files::store_cluster(dir, &damage.members)?;
+        }
+    }
+    let mut aside = Aside::new(dir);
+    repair(&damage, &mut aside).map_err(|error| failed(dir, &error))?;
+    let outcome = match is_in_doubt {
+        true => "The node gets what it lacks from the other members, and does not vote until that is safe",
+        false => "Nothing is lost: the rest of the directory holds the same",
+    };
+    Ok(Some(aside.warn(&damage.description, outcome)))
+}
+
+/// Returns why the node must not repair the damage by itself.
+fn refusal(damage: &Damage, auto_recovery: bool) -> Option<&'static str> {
+    match (damage.salvage.is_lossy, damage.has_other_voters) {
+        (true, false) => Some(
+            "No other voter can supply the data. Put the files back, or restore a backup with `dqlitepy restore` \
+             (docs/operating/faults.md)",
+        ),
+        _ if auto_recovery => None,
+        (true, true) => Some("With auto-recovery the node sets them aside and gets the data from the other members"),
+        (false, _) => Some("With auto-recovery the node starts without them, and loses nothing"),
+    }
+}
+
+/// The manifest goes last, so that a start after a crash in between still knows how long the log was.
+fn repair(damage: &Damage, aside: &mut Aside<'_>) -> io::Result<()> {
+    let (dir, salvage) = (aside.dir, &damage.salvage);
+    for prefix in &salvage.prefixes {
+        keep_prefix(prefix, aside)?;
+    }
+    let is_prefix = |name: &&String| salvage.prefixes.iter().any(|prefix| prefix.to == **name);
+    // From the end of the log, so that a crash leaves no gap.
+    for name in salvage.aside.iter().rev().filter(|name| !is_prefix(name)) {
+        aside.rename(name)?;
+    }
+    if damage.of_votes {
+        VOTE_FILES.iter().try_for_each(|name| aside.rename(name))?;
+    }
+    File::open(dir)?.sync_all()?;
+    if salvage.is_lossy {
+        aside.rename(MANIFEST)?;
+    }
+    File::open(dir)?.sync_all()
+}
+
+fn keep_prefix(prefix: &Prefix, aside: &mut Aside<'_>) -> io::Result<()> {
+    let dir = aside.dir;
+    // The engine removes files with this prefix at every start.
+    let draft = dir.join("tmp-salvage");
+    fs::copy(dir.join(&prefix.from), &draft)?;
+    let file = File::options().write(true).open(&draft)?;
+    file.set_len(prefix.size as u64)?;
+    file.sync_all()?;
+    aside.rename(&prefix.to)?;
+    fs::rename(draft, dir.join(&prefix.to))?;
+    File::open(dir)?.sync_all()
+}
+
+fn failed(dir: &Path, error: &io::Error) -> Error {
+    Error::internal(format!("setting damaged files in {} aside: {error}", dir.display()))
+}
+
+/// Renames files to names that begin with `corrupt-`, and remembers those names.
+struct Aside<'a> {
+    dir: &'a Path,
+    prefix: String,
+    names: Vec<String>,
+}
+
+impl<'a> Aside<'a> {
+    fn new(dir: &'a Path) -> Self {
+        let (prefix, names) = (files::aside_prefix(), Vec::new());
+        Self { dir, prefix, names }
+    }
+
+    /// Does nothing if the file does not exist.
+    fn rename(&mut self, name: &str) -> io::Result<()> {
+        let to = format!("{}{name}", self.prefix);
+        if self.dir.join(&to).exists() {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        match fs::rename(self.dir.join(name), self.dir.join(&to)) {
+            Ok(()) => self.names.push(to),
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Logs the warning, and returns it.
+    fn warn(self, what: &str, outcome: &str) -> String {
+        let mut warning = format!("files in {} are damaged: {what}. {outcome}", self.dir.display());
+        if !self.names.is_empty() {
+            warning += &format!(". These files were set aside: {}", self.names.join(", "));
+        }
+        log::warn(format_args!("{warning}"));
+        warning
+    }
+}
