@@ -1,6 +1,7 @@
 //! Wraps the C engine: it starts and stops one node, and passes the engine's callbacks to Rust.
 //!
-//! vendor/glue keeps the engine's call order and catches its assertions; here its functions become values with owners.
+//! vendor/glue enforces the engine's call order and catches its assertions. This module wraps the glue in safe, owning
+//! types.
 
 mod boundary;
 pub(crate) mod checksum;
@@ -57,28 +58,28 @@ use crate::tls::SharedSession;
 /// The id that go-dqlite gives the first node of a cluster: digest("1", 0). [protocol 10]
 pub(crate) const BOOTSTRAP_ID: u64 = 0x2dc1_7185_8c31_55be;
 
-/// How a node is to run.
+/// The settings with which the engine starts a node.
 pub(crate) struct Options<'a> {
     pub(crate) id: u64,
     pub(crate) address: &'a str,
     pub(crate) dir: &'a Path,
     pub(crate) busy_timeout_ms: u32,
-    /// None: the engine's own timers.
+    /// None selects the engine's default timers.
     pub(crate) network_latency_ms: Option<u32>,
     pub(crate) snapshot_compression: bool,
-    /// None: the engine's own.
+    /// None selects the engine's defaults.
     pub(crate) snapshots: Option<Snapshots>,
     pub(crate) block_size: Option<u32>,
-    /// Statements of this process may run on the thread that calls (docs/internals/adr/0009).
+    /// Whether statements of this process may run on the calling thread (docs/internals/adr/0009).
     pub(crate) caller_threads: bool,
     pub(crate) failure_domain: u64,
     pub(crate) weight: u64,
-    /// In bytes. None: the limit of the cgroup.
+    /// The memory limit in bytes. None selects the cgroup's limit.
     pub(crate) memory_limit: Option<u64>,
     pub(crate) strangers: visit::Limits,
 }
 
-/// When a snapshot is due, and how much of the log stays behind it.
+/// After how many entries a snapshot is taken, and how many entries the log keeps afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Snapshots {
     threshold: u32,
@@ -88,9 +89,9 @@ pub(crate) struct Snapshots {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trailing {
-    /// Always the same number of entries.
+    /// The log always keeps `trailing` entries.
     Static,
-    /// Fewer, where they outweigh the snapshot.
+    /// The log keeps fewer entries if they are larger than the snapshot.
     Dynamic,
 }
 
@@ -119,39 +120,39 @@ impl Snapshots {
     }
 }
 
-/// What the node starts from.
+/// How the engine initialises raft's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// From what is on disk; a node without state waits to be added to a cluster.
+    /// Uses the state on disk. A node without any waits to be added to a cluster.
     AsIs,
-    /// As the only member of a new cluster.
+    /// Founds a new cluster with this node as its only member.
     Bootstrap,
-    /// From what is on disk, as the only member of its cluster from now on.
+    /// Uses the data on disk, and makes this node the only member.
     Alone,
 }
 
-/// How raft stands on a node.
+/// A node's raft state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) leads: bool,
-    /// Nothing but the first configuration was ever written, and no session is open.
+    /// The node is empty: its log has only the first configuration, and no session is open.
     pub(crate) blank: bool,
     /// The cluster was founded by this node and never had another member.
     pub(crate) lone: bool,
     /// The leader's id, 0 if none is known.
     pub(crate) leader: u64,
-    /// The other voter that has most of this leader's log, 0 if there is none.
+    /// The id of the other voter that has the most of this leader's log, or 0.
     pub(crate) heir: u64,
-    /// Bytes of the log that it has not acknowledged.
+    /// The bytes of the log that `heir` has not acknowledged.
     pub(crate) heir_lacks: u64,
     pub(crate) term: u64,
     pub(crate) last_index: u64,
-    /// In which that entry was made.
+    /// The term of the last log entry.
     pub(crate) last_term: u64,
     pub(crate) applied_index: u64,
-    /// Another number when the list of members is another one.
+    /// A number that changes whenever the member list changes.
     pub(crate) configuration: u64,
-    /// As the protocol numbers roles; None if the node is no member.
+    /// The node's role by its number in the protocol, or None if it is no member.
     pub(crate) role: Option<u64>,
     pub(crate) databases: u64,
     /// Attempts to take a snapshot that have failed since the start.
@@ -159,36 +160,36 @@ pub(crate) struct Status {
     pub(crate) memory: memory::Figures,
 }
 
-/// How far a member is that catches up.
+/// The progress of a member that catches up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Progress {
     pub(crate) stage: Stage,
-    /// Bytes of a snapshot, or log entries.
+    /// The amount transferred so far: bytes of a snapshot, or log entries.
     pub(crate) done: u64,
     pub(crate) total: u64,
 }
 
-/// Where a member that catches up stands; the number is its id.
+/// The stage of a member that catches up. On the sending node it carries the member's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// A snapshot is being sent to it.
+    /// This node is sending the member a snapshot.
     Sending(u64),
-    /// The link broke meanwhile; it is tried again.
+    /// The connection broke during the transfer, which will be retried.
     Failed(u64),
-    /// This node broke it off to stay within its memory limit; it is tried again.
+    /// This node cancelled the transfer to stay within its memory limit, and will retry it.
     BrokenOff(u64),
-    /// It has the snapshot and installs it.
+    /// The member has received the snapshot and is installing it.
     Installing(u64),
-    /// The log entries after it are being sent.
+    /// This node is sending the log entries that follow the snapshot.
     Following(u64),
     CaughtUp(u64),
     /// This node receives a snapshot.
     Receiving,
-    /// This node has it in its database.
+    /// This node has installed the snapshot.
     Installed,
 }
 
-/// What a member sends on its link; the numbers are raft's.
+/// A part of a raft message to check. The numbers are raft's message and entry types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Piece<'a> {
     /// A message without its preamble and its payload.
@@ -200,65 +201,66 @@ pub(crate) enum Piece<'a> {
 
 /// A connection to a peer.
 pub(crate) struct Dialled {
-    /// In blocking mode.
+    /// The socket, in blocking mode.
     pub(crate) socket: OwnedFd,
-    /// A copy to watch it by, if there is a descriptor for that.
+    /// A duplicate through which the connection is watched, if a descriptor was available.
     pub(crate) copy: Option<OwnedFd>,
-    /// None: it is not encrypted.
+    /// The TLS session, or None for a plain connection.
     pub(crate) session: Option<SharedSession>,
     pub(crate) ended: Option<cipher::Ended>,
 }
 
-/// What came of dialling a peer.
+/// The result of connecting to a peer.
 pub(crate) enum Reach {
     Connected(Dialled),
-    /// Nobody listens at any of its addresses: its process is gone, or what stands before it.
+    /// All of the peer's addresses refused the connection: its process, or a proxy before it, is gone.
     Refused,
-    /// Anything else, which may be this host's fault.
+    /// Any other failure. The cause may be on this host.
     Failed,
 }
 
-/// Whom the engine asks and tells.
+/// The callbacks through which the engine asks and informs the node that owns it.
+///
+/// Except for `prepare`, `connect` and `lost`, they run on the engine's event loop and must not block.
 pub(crate) trait Owner: Send + Sync {
-    /// The lock on the data directory is held and nothing runs yet: the moment to look at the files and to write them.
+    /// Examines and writes the node's files. Called when the data directory is locked and nothing runs yet.
     fn prepare(&self) -> Result<Start>;
-    /// Called on threads of the engine, several at once.
+    /// Connects to a peer. Several threads of the engine may call this at once.
     fn connect(&self, address: &str) -> Reach;
-    /// An assertion struck; called on the thread where it did, so it must only take note.
+    /// Reports a failed assertion. Called on the failing thread, so it must only record it.
     fn lost(&self, reason: &str);
-    /// A member catches up; called on the engine's own thread, so it must only take note.
+    /// Reports the progress of a member that catches up.
     fn progress(&self, progress: &Progress);
-    /// Whether this member's message, or part of it, is whole; false ends its link. Called as above.
+    /// Returns true if this part of a member's message is well-formed. False closes the member's connection.
     fn is_whole(&self, peer: u64, piece: Piece<'_>) -> bool;
-    /// A message of this member was left out: it is true of no cluster that is in order. Called as above.
+    /// Reports that a member's message was dropped, because no correct cluster could produce it.
     fn left_out(&self, peer: u64, what: &str);
-    /// The log is applied up to this entry, which has changed a database or none. Called as above, also during a start.
+    /// Reports that the entry `index` was applied, and which database it changed. Also called during a start.
     fn applied(&self, index: u64, database: Option<&str>);
-    /// A snapshot of this entry has replaced all databases. Called as above.
+    /// Reports that a snapshot at `index` has replaced all databases.
     fn restored(&self, index: u64);
     /// Returns an entry of the log after which no applied entry has changed the database, if that is known. Called as above.
     fn database_version(&self, _database: &str) -> Option<u64> {
         None
     }
-    /// Another node leads, or the members or their roles have changed. Called on the engine's own thread, so it must only take
-    /// note.
+    /// Reports that the leader, the members or their roles have changed.
     fn changed(&self);
-    /// Returns the node's encoded profile (`wire::Profile`), or nothing. Called as above.
+    /// Returns the node's encoded profile (`wire::Profile`), or no bytes.
     fn profile(&self) -> Vec<u8> {
         Vec::new()
     }
-    /// An answer of so many bytes is sent to another process. Called as above.
+    /// Reports the size of an answer that is sent to another process.
     fn answered(&self, _bytes: usize, _failed: bool) {}
 }
 
 /// A node of the engine, from its start to `stop`.
 pub(crate) struct Engine {
-    /// None once it was stopped. Requests hold the lock shared, so that none reaches a node that is being stopped.
+    /// None after `stop`. Requests hold the lock shared, so that none reaches a node that is being stopped.
     node: RwLock<Option<Raw>>,
     callbacks: Mutex<Option<Box<Callbacks>>>,
 }
 
-/// The glue's node. Its functions may be called from any thread; that stop comes last is the lock's business.
+/// A pointer to the glue's node. Any thread may use it; the lock in `Engine` ensures that nothing follows the stop.
 #[derive(Clone, Copy)]
 struct Raw(NonNull<sys::glue_node>);
 
@@ -269,10 +271,10 @@ unsafe impl Sync for Raw {}
 
 struct Callbacks {
     owner: Arc<dyn Owner>,
-    /// Why `prepare` refused, with its kind, which does not fit through C.
+    /// The error of `prepare`, kept here because its kind cannot pass through C.
     refusal: Mutex<Option<Error>>,
     lost: AtomicBool,
-    /// Here because the engine's threads may need it as long as they may call back.
+    /// Kept here because the engine's threads may need it for as long as they can call back.
     _temporary_files: temporary_files::Fallback,
     address: String,
     histories: Mutex<Histories>,
@@ -360,12 +362,13 @@ impl Engine {
         }
     }
 
-    /// How raft stands on this node, as its loop says.
+    /// Asks the event loop for the node's raft state.
     pub(crate) fn inspect(&self, timeout: Duration) -> Result<Status> {
         self.ask(sys::glue_node_inspect, timeout)
     }
 
-    /// The same before its log is removed: what is `blank` stays so, for nobody can write any more.
+    /// Like `inspect`, before the log is discarded. If the node is empty, it refuses all further writes and so stays
+    /// empty.
     pub(crate) fn give_up(&self, timeout: Duration) -> Result<Status> {
         self.ask(sys::glue_node_give_up, timeout)
     }
@@ -409,8 +412,8 @@ impl Engine {
         })
     }
 
-    /// What strangers hear who ask for the members (id, address, role as the protocol numbers them), on a node that the log
-    /// does not reach. None: what raft knows.
+    /// Sets the member list (id, address, role number) that this node reports while it receives no log. An empty list
+    /// restores raft's own.
     pub(crate) fn tell(&self, members: &[(u64, &str, u64)]) -> Result<()> {
         let addresses = members
             .iter()
@@ -437,8 +440,7 @@ impl Engine {
         }
     }
 
-    /// Blocks until the engine has stopped, which takes as long as what it is doing on the disk. A second call finds
-    /// nothing to do.
+    /// Stops the engine, and waits for its pending disk operations. A second call does nothing.
     pub(crate) fn stop(&self) -> Result<()> {
         let (Some(Raw(raw)), Some(callbacks)) = (self.node.write().take(), self.callbacks.lock().take()) else {
             return Ok(());
@@ -456,14 +458,14 @@ impl Engine {
     }
 }
 
-/// A job of a lost node may still run and call back, so what it calls back to is never freed.
+/// Leaks the callbacks of a failed node, because one of its jobs may still run and call them.
 fn forget_if_lost(callbacks: Box<Callbacks>) {
     if callbacks.lost.load(Ordering::Acquire) {
         Box::leak(callbacks);
     }
 }
 
-/// The id for an address whose owner chose none: always the same, never one with a meaning of its own.
+/// Derives a node id from an address. The result is stable, and never one of the reserved ids.
 pub(crate) fn generate_id(address: &str) -> Result<u64> {
     let address = c_string(address.as_bytes(), "address")?;
     // SAFETY: a pure function of a NUL-terminated string.
@@ -474,20 +476,20 @@ pub(crate) fn generate_id(address: &str) -> Result<u64> {
         .unwrap_or(2))
 }
 
-/// The version of this library, as C has it.
+/// This library's version as a C string.
 const LIBRARY: &CStr = match CStr::from_bytes_with_nul(concat!(env!("CARGO_PKG_VERSION"), "\0").as_bytes()) {
     Ok(version) => version,
     Err(_) => c"",
 };
 
-/// The version of the engine inside, as major, minor, release.
+/// The embedded engine's version: major, minor, release.
 pub(crate) const VERSION: (u32, u32, u32) = (
     sys::DQLITE_VERSION_MAJOR,
     sys::DQLITE_VERSION_MINOR,
     sys::DQLITE_VERSION_RELEASE,
 );
 
-/// The versions of what is inside, for people.
+/// Returns the versions of the embedded engine and SQLite as text.
 pub(crate) fn version() -> &'static CStr {
     // Two threads may make it at once; none waits for the other, which a forked child would do for ever.
     static TEXT: OnceBox<CString> = OnceBox::new();
