@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import itertools
 
-TABLES = ["t0", "t1", "t2"]
-
 
 class Statements:
     def __init__(self, chance):
@@ -13,9 +11,10 @@ class Statements:
         # Small databases shrink and grow by single pages, and large ones overflow caches.
         self.most_rows = chance.choice([1, 1, 4, 40])
         self.sizes = chance.sample([3, 200, 1500, 4500, 4500, 9000], 2)
+        self.names = ["t0", "t1", "t2"][: chance.randint(1, 3)]
 
     def table(self):
-        return "{s}." + self.chance.choice(TABLES)
+        return "{s}." + self.chance.choice(self.names)
 
     def value(self):
         return f"printf('%.{self.chance.choice(self.sizes)}c', '{self.chance.choice('abcdefgh')}') || {next(self.serial)}"
@@ -25,7 +24,7 @@ class Statements:
 
     def tables(self):
         """Creates all tables, in a random order."""
-        names = self.chance.sample([*TABLES, "counter"], 4)
+        names = self.chance.sample([*self.names, "counter"], len(self.names) + 1)
         return [self.create(name) for name in names] + ["INSERT INTO {s}.counter VALUES (0, printf('%.900c', '0'))"]
 
     def create(self, name):
@@ -57,7 +56,7 @@ class Statements:
         return f"DELETE FROM {self.table()} WHERE {self.some_rows()}"
 
     def schema_change(self):
-        name, number = self.chance.choice(TABLES), self.chance.randrange(3)
+        name, number = self.chance.choice(self.names), self.chance.randrange(3)
         return self.chance.choice([
             self.create(name),
             self.create(name),

@@ -136,6 +136,9 @@ class Round:
         for pair in self.pairs:
             self.reconnect(pair)
         pair = self.pairs[0]
+        if self.chance.random() < 0.3:
+            self.sql(pair, "PRAGMA {s}.auto_vacuum = FULL")
+            self.sql(pair, "VACUUM {s}")
         for name in self.chance.choices(list(self.weights), list(self.weights.values()), k=STEPS):
             pair = self.chance.choice([pair, self.chance.choice(self.pairs)])
             self.counts[name] += 1
@@ -213,6 +216,11 @@ class Round:
                 outcomes.append(error.sqlite_errorname)
         assert outcomes[0] == outcomes[1], sql
 
+    def move_leadership(self):
+        self.history.append("new leader")
+        self.workers.move_leadership(self.chance)
+        self.term += 1
+
     def replace_file(self, source):
         with closing(source):
             source.backup(self.plain)
@@ -289,6 +297,8 @@ class Round:
 
     def recreate(self, pair):
         self.rest_all()
+        if self.chance.random() < 0.3:
+            self.move_leadership()
         self.history.append("delete the database")
         self.delete_database(closes_sessions=self.chance.random() < 0.7)
         empty = connect(":memory:")
@@ -305,13 +315,12 @@ class Round:
         if self.is_unlocked() or not pair.is_in_transaction or pair.is_exclusive:
             self.rest_all()
             for sql in self.chance.sample([self.statements.insert(), self.statements.private(), self.statements.update()], 2):
-                self.sql(pair, "BEGIN") if not pair.is_in_transaction else None
+                if not pair.is_in_transaction:
+                    self.sql(pair, "BEGIN")
                 self.sql(pair, sql)
         for other in self.pairs:
             self.run(other, "close" if other is pair else "rest")
-        self.history.append("new leader")
-        self.workers.move_leadership(self.chance)
-        self.term += 1
+        self.move_leadership()
         if not pair.is_in_transaction or self.is_unlocked() or self.chance.random() < 0.3:
             return self.sql(pair, "COMMIT")
         write = self.statements.set_version().replace("{s}", "main")
