@@ -102,7 +102,6 @@ class Statements:
             f"PRAGMA {{s}}.journal_size_limit = {self.chance.choice([-1, 0, 5000])}",
             "PRAGMA {s}.max_page_count = 1000000",
             "PRAGMA {s}.page_size",
-            "PRAGMA {s}.auto_vacuum",
             "PRAGMA {s}.user_version",
             "PRAGMA {s}.integrity_check",
         ])  # fmt: skip

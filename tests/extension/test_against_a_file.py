@@ -251,6 +251,9 @@ class Round:
             self.run(pair, "succeeds", self.text(pair, self.statements.layout()))
 
     def auto_vacuum(self, pair):
+        # A connection answers with the mode that it saw in its last transaction.
+        self.read_all(pair)
+        self.sql(pair, "PRAGMA {s}.auto_vacuum")
         if self.run(pair, "succeeds", self.text(pair, self.statements.auto_vacuum())):
             self.sql(pair, self.statements.set_version())
 
