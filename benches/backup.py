@@ -99,7 +99,7 @@ def sampling(measure: Callable[[], float], pause: float) -> Iterator[list[float]
 
 def newest_state(store: Path) -> float:
     """The time of the newest step in the store, from its name; 0 if there is none."""
-    times = [path.name.split("-")[1] for path in store.glob("v1/*/*/*.lz4")]
+    times = [path.name.split("-")[1] for path in store.glob("v*/*/*/*.lz4")]
     return datetime.strptime(max(times), "%Y%m%dT%H%M%S.%f%z").timestamp() if times else 0
 
 

@@ -40,9 +40,9 @@ class Folder:
         root.mkdir()
 
     def files(self) -> list[str]:
-        """The paths of all files of the format, sorted."""
-        found = (Path(folder, name) for folder, _, names in os.walk(self.root / "v1") for name in names)
-        return sorted(str(path.relative_to(self.root)) for path in found)
+        """The paths of the files of all histories, sorted."""
+        found = (Path(folder, name) for folder, _, names in os.walk(self.root / "v2") for name in names)
+        return sorted(str(path.relative_to(self.root)) for path in found if path.parent.name != ".clusters")
 
     def read(self, path: str) -> bytes:
         """A file's content."""
@@ -142,14 +142,14 @@ class Bucket:
         self.prefix = f"a prefix+ü/{uuid4().hex}"
         self.name = f"s3://backups/{self.prefix}"
 
-    def files(self, folder: str = "v1") -> list[str]:
-        """The paths of all files of the format, sorted."""
+    def files(self, folder: str = "v2") -> list[str]:
+        """The paths of the files of all histories, sorted."""
         listing = json.loads(self.server.request("GET", f"{self.prefix}/{folder}/", query="?limit=10000"))
         found = []
         for entry in listing["Entries"] or []:
             path = f"{folder}/{entry['FullPath'].rsplit('/', 1)[1]}"
             found += self.files(path) if entry["Mode"] >> 31 else [path]
-        return sorted(found)
+        return sorted(path for path in found if "/.clusters/" not in path)
 
     def read(self, path: str) -> bytes:
         """A file's content."""

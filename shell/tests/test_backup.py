@@ -110,7 +110,7 @@ def test_wrong_requests_are_refused(node: Cluster, folder: Folder) -> None:
         ["serve", "directory", "--backup-keep", "7d"],
     ]:
         assert run(*arguments).returncode == 2, arguments
-    (folder.root / "v2").mkdir()
+    (folder.root / "v3").mkdir()
     assert "newer release" in fails("restore", node.list, folder.name, "--yes")
 
 
@@ -138,7 +138,7 @@ def test_damage_gives_an_error_and_changes_nothing(
         follower.stop()
     sql(node, "PRAGMA user_version = 99")
     sql(node, "UPDATE t SET a = 99", "a-sound.db")
-    files = [path for path in store.files() if path.startswith("v1/app.db/") and ".lz4" in path]
+    files = [path for path in store.files() if path.startswith("v2/app.db/") and ".lz4" in path]
     assert len(files) >= 3
     for path in files:
         good = store.read(path)
@@ -192,8 +192,10 @@ def test_standard_tools_open_a_full_copy(node: Cluster, folder: Folder, tools: l
     Path("key.txt").write_text(IDENTITY)
     manual = (ROOT / "docs/reference/backup-format.md").read_text()
     command = re.findall(rf"^    ({tools[0]} .*)", manual, re.M)[0]
-    subprocess.run(command, shell=True, check=True, cwd=next(folder.root.glob("v1/*/*")), env={**os.environ, "HOME": os.getcwd()})
-    with closing(sqlite3.connect(next(folder.root.glob("v1/*/*/app.db")))) as connection:
+    subprocess.run(
+        command, shell=True, check=True, cwd=next(folder.root.glob("v2/app.db/*")), env={**os.environ, "HOME": os.getcwd()}
+    )
+    with closing(sqlite3.connect(next(folder.root.glob("v2/*/*/app.db")))) as connection:
         assert connection.execute("SELECT a FROM t").fetchall() == [(1,)]
 
 

@@ -110,6 +110,23 @@ def check_restore(store: Store, moment: float, writes: list[Write], applied: lis
     return bool(plan["gap"])
 
 
+def wait_for_coverage(store: Store, load: Load) -> float:
+    """Waits until the backup keeps up again: a write that begins after this call lies within a period without a gap.
+
+    Returns the time at which that write was acknowledged.
+    """
+    first = len(load.writes)
+
+    def covered() -> float | None:
+        periods = [(seconds(period["from"]), seconds(period["to"])) for period in (listed(store) or {}).get("restorable", [])]
+        writes = [
+            write for write in load.writes[first:] for begin, end in periods if begin < write.began < write.acknowledged < end
+        ]
+        return writes[0].acknowledged if writes else None
+
+    return float(wait_until(covered, 60, "a write without a gap around it"))
+
+
 @pytest.mark.parametrize("store", ["folder", pytest.param("bucket", marks=pytest.mark.long)], indirect=True)
 def test_restores_to_random_times_give_states_that_the_database_had(store: Store, tmp_path: Path) -> None:
     chance = random.Random(SEED)
@@ -121,9 +138,10 @@ def test_restores_to_random_times_give_states_that_the_database_had(store: Store
         load.start()
         faults = ["leader", "backup", "store", "leader"] * ROUNDS
         chance.shuffle(faults)
+        covered = []
         for fault in faults:
+            leader = cluster.settle()
             if fault == "leader":
-                leader = cluster.leader()
                 leader.stop(signal.SIGKILL)
                 leader.serve()
             elif fault == "backup":
@@ -133,7 +151,7 @@ def test_restores_to_random_times_give_states_that_the_database_had(store: Store
             else:
                 with store.outage():
                     time.sleep(chance.uniform(1, 3))
-            wait_for_backup(store, time.time() + chance.uniform(0.5, 2))
+            covered.append(wait_for_coverage(store, load))
         wait_until(lambda: sum(write.acknowledged < time.time() for write in load.writes) > 10, 30)
         load.stopping.set()
         load.join()
@@ -148,8 +166,7 @@ def test_restores_to_random_times_give_states_that_the_database_had(store: Store
         moment = chance.uniform(first, last)
         has_gap = check_restore(store, moment, load.writes, applied)
         assert not (has_gap and any(begin <= moment <= end for begin, end in periods))
-    # Each fault may cause a gap, and so may a machine under load, but a backup that never keeps up is a failure.
-    assert any(end > begin for begin, end in periods)
+    assert not any(check_restore(store, moment, load.writes, applied) for moment in covered)
 
 
 def test_idle_times_cost_no_uploads_and_gaps_are_reported(node: Cluster, folder: Folder) -> None:
@@ -220,6 +237,7 @@ def test_databases_may_appear_be_restored_and_be_deleted(node: Cluster, folder: 
 def test_a_new_leader_continues_the_history_with_the_changed_pages(folder: Folder, tmp_path: Path) -> None:
     with cluster_of(tmp_path / "cluster", 3) as cluster, Follower(cluster, folder):
         write_and_wait(cluster, folder, 1, "CREATE TABLE t AS SELECT randomblob(1000000)")
+        cluster.settle()
         ok("transfer", cluster.list, "--yes")
         write_and_wait(cluster, folder, 2)
         write_and_wait(cluster, folder, 3)
@@ -238,8 +256,9 @@ def test_retention_while_following_keeps_its_period_restorable(node: Cluster, fo
         wait_until(lambda: (found := histories()) and oldest not in found, what="the deletion of a history")
         wait_until(lambda: "deleted expired" in follower.log.read_text(), what="the message about the deletion")
         follower.stop()
+        stopped = time.time()
     assert oldest not in [history["id"] for history in listed(folder)["histories"]]
-    assert query_backup(folder, "PRAGMA user_version", "--time", "2 seconds ago") == [1]
+    assert query_backup(folder, "PRAGMA user_version", "--time", rfc3339(stopped - 2)) == [1]
 
 
 @pytest.mark.long
@@ -284,6 +303,7 @@ def test_members_share_a_store_and_a_new_cluster_is_filled_from_it(store: Store,
     with cluster_of(tmp_path / "old", 3, *options) as cluster:
         wait_until(lambda: len(runs_backup(cluster)) == 1, what="one active member")
         write_and_wait(cluster, store, 1, "CREATE TABLE t(a)", "--identity", "key")
+        cluster.settle()
         runs_backup(cluster)[0].kill()
         write_and_wait(cluster, store, 2, "", "--identity", "key")
         wait_until(lambda: len(runs_backup(cluster)) == 1, what="one active member")

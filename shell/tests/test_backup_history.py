@@ -2,14 +2,36 @@
 
 from __future__ import annotations
 
+import json
+import os
 import re
+import shutil
+import subprocess
 import time
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from stores import Folder, Store, fails, listed, ok, query_backup, rfc3339, sql
+from stores import (
+    IDENTITY,
+    Folder,
+    Follower,
+    Store,
+    fails,
+    listed,
+    ok,
+    query_backup,
+    rfc3339,
+    sql,
+    wait_for_version,
+    write_and_wait,
+)
+from support import PROGRAM, free_address, wait_until
 from support.harness import Cluster
-from wrong_clock import DAY, MINUTE, YEAR, WrongClock
+from support.program import run, servers, status
+from wrong_clock import DAY, HOUR, MINUTE, YEAR, WrongClock
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -19,8 +41,28 @@ def clock(tmp_path: Path) -> WrongClock:
     return WrongClock(tmp_path)
 
 
-def metric(name: str, path: str = "backup.prom") -> float:
-    return float(re.findall(rf"^dqlitepy_backup_{name} (.*)", Path(path).read_text(), re.MULTILINE)[0])
+def metric(name: str, http: str | None = None) -> float:
+    """A metric of a member, or else from the file backup.prom."""
+    if http:
+        with urllib.request.urlopen(f"http://{http}/metrics", timeout=30) as answer:
+            text = answer.read().decode()
+    else:
+        text = Path("backup.prom").read_text()
+    return float(re.findall(rf"^dqlitepy_backup_{name} (.*)", text, re.M)[0])
+
+
+@contextmanager
+def one_node(name: str, *options: str) -> Iterator[Cluster]:
+    """A new cluster in a folder with this name."""
+    Path(name).mkdir()
+    with servers(Path(name).resolve(), 1, *options) as cluster:
+        yield cluster
+
+
+def restorable_names(cluster: Cluster, store: Store) -> list[str]:
+    """The databases that a restore of the whole store brings back."""
+    plan = ok("restore", cluster.list, store.name, "--dry-run", "--json")
+    return [database["name"] for database in json.loads(plan)["databases"]]
 
 
 def set_version(cluster: Cluster, version: int) -> None:
@@ -59,3 +101,200 @@ def test_a_clock_that_is_a_year_ahead_deletes_nothing(node: Cluster, folder: Fol
             ok("backup", node.list, folder.name, "--keep", "7d")
     assert len(listed(folder)["histories"]) == 6
     assert stored_version(folder, "--time", rfc3339(time.time() - 5 * DAY)) == 1
+    assert stored_version(folder) == 6
+
+
+def test_the_newest_state_wins_after_the_clock_was_ahead(node: Cluster, folder: Folder, clock: WrongClock) -> None:
+    with clock.applied():
+        follower = Follower(node, folder)
+    with follower:
+        before = write_and_wait(node, folder, 1, "CREATE TABLE t(a)")
+        clock.shift(DAY)
+        write_and_wait(node, folder, 2)
+        clock.shift(0)
+        write_and_wait(node, folder, 3)
+        follower.stop()
+    assert (stored_version(folder, "--time", rfc3339(before)), stored_version(folder, "--time", rfc3339(time.time()))) == (1, 3)
+    set_version(node, 4)
+    ok("backup", node.list, folder.name)
+    assert stored_version(folder) == 4
+    assert "a clock was wrong" in run("restore", folder.name, "--output", "a.db", "--time", rfc3339(before + HOUR)).stderr
+    assert "a clock was wrong" in ok("backup", "--list", folder.name)
+    with one_node("rebuilt", "--restore-from", folder.name) as rebuilt:
+        assert sql(rebuilt, "PRAGMA user_version") == "4"
+
+
+def test_the_age_grows_after_the_clock_was_ahead(node: Cluster, folder: Folder, clock: WrongClock) -> None:
+    with clock.applied(HOUR):
+        follower = Follower(node, folder, "--metrics-file", "backup.prom")
+    with follower:
+        write_and_wait(node, folder, 1, "CREATE TABLE t(a)")
+        wait_until(lambda: metric("last_success_timestamp_seconds") > time.time(), what="a backup with the wrong time")
+        with folder.outage():
+            clock.shift(0)
+            set_version(node, 2)
+            wait_until(lambda: metric("age_seconds") > 3, what="an old backup")
+            assert metric("last_success_timestamp_seconds") < time.time()
+
+
+def test_a_single_backup_does_not_hide_the_later_steps_of_a_continuous_one(node: Cluster, folder: Folder) -> None:
+    with Follower(node, folder):
+        write_and_wait(node, folder, 1, "CREATE TABLE t(a)")
+        ok("backup", node.list, folder.name)
+        write_and_wait(node, folder, 2)
+    assert len(listed(folder)["histories"]) == 2
+
+
+def test_a_copy_of_the_configuration_does_not_get_the_store(folder: Folder) -> None:
+    options, http = ["--restore-from", folder.name, "--backup", folder.name], free_address()
+    with one_node("production", *options) as production:
+        write_and_wait(production, folder, 1, "CREATE TABLE t(a)")
+        with one_node("staging", *options, "--http", http) as staging:
+            set_version(staging, 99)
+            staging[1].wait_for_log("is not backed up")
+            assert metric("store_conflict", http) == 1
+            assert production[1].stop() == 0
+            # A cluster that has seen the owner is refused at once, however long the owner has been silent.
+            for heartbeat in folder.root.glob("v2/.clusters/*.heartbeat"):
+                heartbeat.unlink()
+            assert "--take-over" in fails("backup", staging.list, folder.name)
+            assert stored_version(folder) == 1
+            ok("backup", staging.list, folder.name, "--take-over")
+            assert stored_version(folder) == 99
+            wait_until(lambda: metric("store_conflict", http) == 0, what="the end of the conflict")
+            write_and_wait(staging, folder, 100)
+
+
+def test_a_restore_has_to_choose_between_two_living_clusters(node: Cluster, folder: Folder, clock: WrongClock) -> None:
+    def back_up(cluster: Cluster, version: int, days_ago: int) -> str:
+        set_version(cluster, version)
+        with clock.applied(-days_ago * DAY):
+            done = run("backup", cluster.list, folder.name, "--keep", "1d")
+        assert done.returncode == 0, done.stderr
+        return done.stderr
+
+    with one_node("staging") as staging:
+        ids = [status(cluster)["cluster_id"] for cluster in (node, staging)]
+        sql(staging, "CREATE TABLE t(a)", "test.db")
+        # Single backups leave no heartbeat, so the second cluster looks like a rebuilt one until the first returns.
+        assert back_up(node, 1, 20) == back_up(staging, 91, 19) == ""
+        assert "both write" in back_up(node, 2, 18)
+        for days_ago in (15, 12, 9, 6):
+            assert "both write" in back_up(staging, 99, days_ago)
+        assert "--from-cluster" in fails("restore", node.list, folder.name, "--yes")
+        assert "--restore-from-cluster" in fails("serve", "failed", "--address", free_address(), "--restore-from", folder.name)
+        assert [stored_version(folder, "--from-cluster", id) for id in ids] == [2, 99]
+        assert stored_version(folder, "--from-cluster", ids[0], "--time", "19 days ago") == 1
+        assert all(id in ok("backup", "--list", folder.name) for id in ids)
+        with one_node("rebuilt", "--restore-from", folder.name, "--restore-from-cluster", ids[0]) as rebuilt:
+            assert sql(rebuilt, "PRAGMA user_version") == "2"
+        ok("backup", node.list, folder.name, "--take-over")
+        assert "is not backed up" in fails("backup", staging.list, folder.name)
+    assert (stored_version(folder), restorable_names(node, folder)) == (2, ["app.db"])
+
+
+@pytest.mark.long
+def test_a_recovered_cluster_continues_in_the_store(node: Cluster, folder: Folder) -> None:
+    with Follower(node, folder):
+        before = write_and_wait(node, folder, 1, "CREATE TABLE t(a)")
+        old_id = status(node)["cluster_id"]
+        assert node[1].stop() == 0
+        ok("recover", node[1].dir, "--yes")
+        node[1].serve()
+        wait_until(lambda: status(node)["cluster_id"] not in (None, old_id), what="the recovered cluster")
+        write_and_wait(node, folder, 2)
+    assert stored_version(folder, "--time", rfc3339(before)) == 1
+
+
+@pytest.mark.parametrize("how", ["single", "continuous"])
+def test_a_database_that_is_deleted_between_backups_stays_deleted(node: Cluster, folder: Folder, how: str) -> None:
+    set_version(node, 1)
+    sql(node, "CREATE TABLE t(a); INSERT INTO t VALUES ('last')", "gone.db")
+    ok("backup", node.list, folder.name)
+    ok("delete", node.list, "gone.db", "--yes")
+    set_version(node, 2)
+    if how == "single":
+        assert "gone.db was deleted" in ok("backup", node.list, folder.name)
+        assert "gone.db" not in ok("backup", node.list, folder.name)
+    else:
+        with Follower(node, folder) as follower:
+            wait_for_version(folder, 2)
+            follower.stop()
+    assert restorable_names(node, folder) == ["app.db"]
+    advice = re.findall(r"--time (\S+)", fails("restore", node.list, folder.name, "--database", "gone.db"))[0]
+    assert query_backup(folder, "SELECT a FROM t", "--database", "gone.db", "--time", advice) == ["last"]
+    ok("backup", "--verify", folder.name)
+
+
+def test_an_empty_new_cluster_records_no_deletions(node: Cluster, folder: Folder) -> None:
+    set_version(node, 1)
+    ok("backup", node.list, folder.name)
+    with one_node("new", "--backup", folder.name) as new:
+        sql(new, "SELECT 1")
+        wait_until(lambda: list(folder.root.glob("v2/.clusters/*.heartbeat")), what="the start of the backup")
+        assert new[1].stop() == 0
+    assert stored_version(folder) == 1
+
+
+def test_a_store_of_0_2_is_restored_and_continued(node: Cluster, folder: Folder, clock: WrongClock) -> None:
+    shutil.copytree(Path(__file__).with_name("store-of-0.2"), folder.root, dirs_exist_ok=True)
+    Path("key").write_text(IDENTITY)
+    ok("backup", "--verify", folder.name, "--identity", "key")
+    times = ["06:33:26.334", "06:33:27.298", "06:33:28.296", "06:33:30.332"]
+    assert [stored_version(folder, "--time", f"2024-12-27T{at}Z") for at in times] == [1, 2, 3, 4]
+    assert "Left out: gone.db was deleted" in ok("restore", node.list, folder.name, "--identity", "key", "--yes")
+    assert (sql(node, "SELECT group_concat(a) FROM t"), sql(node, "SELECT a FROM t", "Secret.db")) == ("2,3,4", "secret")
+    ok("delete", node.list, "Secret.db", "--yes")
+    for version, days_ago in [(5, 9), (6, 6), (7, 3)]:
+        set_version(node, version)
+        with clock.applied(-days_ago * DAY):
+            ok("backup", node.list, folder.name, "--keep", "1d")
+        assert (stored_version(folder), restorable_names(node, folder)) == (version, ["app.db"])
+    assert not list(folder.root.glob("v1/app.db/*/*"))
+    ok("backup", "--verify", folder.name, "--identity", "key")
+
+
+def open_files(pid: int) -> int:
+    return len(os.listdir(f"/proc/{pid}/fd"))
+
+
+def threads(pid: int) -> int:
+    return len(os.listdir(f"/proc/{pid}/task"))
+
+
+@pytest.mark.parametrize(("count", "descriptors"), [(150, 100), pytest.param(10_000, 1024, marks=pytest.mark.long)])
+def test_many_databases_need_few_descriptors_and_threads(node: Cluster, folder: Folder, count: int, descriptors: int) -> None:
+    limited = ["prlimit", f"--nofile={descriptors}"]
+
+    def limited_ok(*arguments: object) -> str:
+        command = [*limited, str(PROGRAM), *map(str, arguments)]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=1200, check=False)
+        assert done.returncode == 0, done.stderr[-2000:]
+        return done.stdout
+
+    def last_version() -> object:
+        return query_backup(folder, "PRAGMA user_version", "--database", f"{count - 1}.db")[0]
+
+    for number in range(count):
+        sql(node, f"CREATE TABLE t AS SELECT {number} AS a", f"{number}.db")
+    assert len(json.loads(limited_ok("backup", node.list, folder.name, "--json"))["databases"]) == count
+    with Follower(node, folder, "--metrics-file", "backup.prom") as follower:
+        pid, peaks = follower.process.pid, [(0, 0)]
+
+        def has_stored(moment: float) -> bool:
+            peaks.append((open_files(pid), threads(pid)))
+            return Path("backup.prom").exists() and metric("last_success_timestamp_seconds") > moment
+
+        wait_until(lambda: has_stored(0), 1200, "a full copy of each database")
+        sql(node, "PRAGMA user_version = 1", f"{count - 1}.db")
+        written = time.time()
+        wait_until(lambda: has_stored(written), what="the backup of a change")
+        assert (last_version(), metric("failures_total")) == (1, 0)
+        assert max(files for files, _ in peaks) < 100 and max(running for _, running in peaks) < 40
+        follower.stop()
+    assert len(json.loads(limited_ok("backup", "--list", "--json", folder.name))["databases"]) == count
+    limited_ok("backup", "--verify", folder.name)
+    with one_node("restored") as restored:
+        limited_ok("restore", restored.list, folder.name, "--yes")
+        assert len(json.loads(limited_ok("databases", restored.list, "--json"))["databases"]) == count
+        assert sql(restored, "SELECT a FROM t", f"{count - 1}.db") == str(count - 1)

@@ -22,6 +22,10 @@ pub(crate) fn say(level: &str, message: &str) {
     } else {
         format!("{} {level}: {message}\n", now())
     };
+    if cfg!(test) {
+        // The test runner captures only this macro.
+        return eprint!("{line}");
+    }
     // Nobody can be told that stderr is closed.
     let _ = std::io::stderr().write_all(line.as_bytes());
 }

@@ -1,11 +1,17 @@
-//! What a store holds, according to the names of its files: databases, histories, states, gaps and damage.
+//! Lists the databases and histories of a store, and finds the state that a restore needs.
+//!
+//! The order of states comes from their positions in the raft log. Times only answer `--time`, and order the states of
+//! version 1, which have no positions.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::clock::Time;
-use super::format::{CONTINUED, HistoryId, Kind, Mark, Step, VERSION, database_folder, database_name};
-use super::store::{Store, in_parallel};
+use super::format::{CONTINUED, ClusterId, Format, HistoryId, database_folder, database_name};
+use super::history::{History, State};
+use super::moment::Moment;
+use super::owners::Succession;
+use super::store::{PARALLEL, Store, in_parallel};
 use crate::failure::{Failure, Result};
 
 /// A restore to a time has every write acknowledged this long before it. Anything longer is a gap.
@@ -17,160 +23,80 @@ pub(super) fn databases(store: &dyn Store) -> Result<Vec<String>> {
         name.strip_prefix('v')
             .is_some_and(|number| number.parse::<u32>().is_ok())
     };
-    let top = store.list("")?.folders;
-    if let Some(other) = top.iter().find(|name| is_version(name) && *name != VERSION) {
-        return Err(Failure::new(format!(
-            "{} holds backups in format {other}, and this program knows {VERSION}. What to do: use a newer release",
-            store.name()
-        )));
-    }
-    let mut names = Vec::new();
-    let mut parents = vec![VERSION.to_owned()];
-    while let Some(parent) = parents.pop() {
-        for name in store.list(&parent)?.folders {
-            let folder = format!("{parent}/{name}");
-            if name.ends_with(CONTINUED) {
-                parents.push(folder);
-            } else {
-                names.extend(database_name(&folder));
+    let mut names = BTreeSet::new();
+    for top in store.list("")?.folders.into_iter().filter(|name| is_version(name)) {
+        let Some(format) = Format::ALL.into_iter().find(|format| format.folder() == top) else {
+            return Err(Failure::new(format!(
+                "{} holds backups in format {top}, and this program knows v1 and v2. What to do: use a newer release",
+                store.name()
+            )));
+        };
+        let mut parents = vec![top];
+        while let Some(parent) = parents.pop() {
+            for name in store.list(&parent)?.folders {
+                let folder = format!("{parent}/{name}");
+                if name.ends_with(CONTINUED) {
+                    parents.push(folder);
+                } else {
+                    names.extend(database_name(format, &folder));
+                }
             }
         }
     }
-    names.sort();
-    Ok(names)
+    Ok(names.into_iter().collect())
 }
 
-/// Returns the ids of a database's histories, oldest first.
-pub(super) fn history_ids(store: &dyn Store, database: &str) -> Result<Vec<HistoryId>> {
-    let folders = store.list(&database_folder(database))?.folders;
-    let mut ids: Vec<HistoryId> = folders.iter().filter_map(|name| HistoryId::parse(name)).collect();
+/// Returns the ids of a database's histories in one version of the format, in the order in which they began.
+pub(super) fn history_ids_in(format: Format, store: &dyn Store, database: &str) -> Result<Vec<HistoryId>> {
+    let folders = store.list(&database_folder(format, database))?.folders;
+    let mut ids: Vec<HistoryId> = (folders.iter())
+        .filter_map(|name| HistoryId::parse(format, name))
+        .collect();
     ids.sort();
     Ok(ids)
 }
 
-/// A state that a history has recorded.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct State {
-    /// None for one or more missing files.
-    pub(super) step: Option<Step>,
-    /// For missing files, the earliest time that they can have.
-    pub(super) time: Time,
-    /// The last time at which the backup saw that the database had this state.
-    pub(super) confirmed: Time,
+/// Returns the ids of a database's histories, in the order in which they began.
+pub(super) fn history_ids(store: &dyn Store, database: &str) -> Result<Vec<HistoryId>> {
+    let mut timed = history_ids_in(Format::V1, store, database)?.into_iter().peekable();
+    let mut ids = Vec::new();
+    // During an upgrade, members write both versions.
+    for numbered in history_ids_in(Format::V2, store, database)? {
+        ids.extend(std::iter::from_fn(|| timed.next_if(|id| id.began <= numbered.began)));
+        ids.push(numbered);
+    }
+    ids.extend(timed);
+    Ok(ids)
 }
 
-impl State {
-    pub(super) fn is_deletion(&self) -> bool {
-        self.step.is_some_and(|step| step.kind == Kind::Deleted)
-    }
+/// One state of one history.
+#[derive(Clone, Copy)]
+pub(super) struct Found<'a> {
+    pub(super) history: &'a History,
+    /// The state's place in `history.states`.
+    pub(super) number: usize,
 }
 
-pub(super) struct History {
-    pub(super) id: HistoryId,
-    pub(super) states: Vec<State>,
-    /// How many of the states can be restored, as far as the listing shows.
-    pub(super) intact: usize,
-    /// Why the others cannot.
-    pub(super) damage: Option<String>,
-}
-
-impl History {
-    pub(super) fn load(store: &dyn Store, database: &str, id: HistoryId) -> Result<Self> {
-        let folder = id.folder(database);
-        let place = format!("{}/{folder}", store.name().trim_end_matches('/'));
-        let first = store.list(&folder)?.files;
-        let history = Self::from_files(id, &place, &first);
-        if history.damage.is_none() {
-            return Ok(history);
-        }
-        // A listing may miss a file that is added meanwhile and still show a later one. A second listing has those.
-        let number = |name: &str| name.split('-').next().and_then(|number| number.parse::<u64>().ok());
-        let last = first.iter().filter_map(|(name, _)| number(name)).max();
-        let mut second = store.list(&folder)?.files;
-        second.retain(|(name, _)| number(name) <= last);
-        Ok(Self::from_files(id, &place, &second))
+impl<'a> Found<'a> {
+    pub(super) fn state(self) -> &'a State {
+        &self.history.states[self.number]
     }
 
-    fn from_files(id: HistoryId, place: &str, files: &[(String, u64)]) -> Self {
-        let mut steps: Vec<(Step, u64)> = files
-            .iter()
-            .filter_map(|(name, size)| Some((Step::parse(name)?, *size)))
-            .collect();
-        // An upload that was reported as failed may have arrived. The later file with its number replaces it.
-        steps.sort_by_key(|(step, _)| step.time);
-        let steps: BTreeMap<u64, (Step, u64)> = steps.into_iter().map(|file| (file.0.number, file)).collect();
-        let mut history = Self {
-            id,
-            states: Vec::new(),
-            intact: 0,
-            damage: None,
-        };
-        let mut expected = 0;
-        for (step, size) in steps.into_values() {
-            if step.number != expected {
-                history.add_missing(place, expected);
-            }
-            if size != step.file_bytes {
-                let damage = format!(
-                    "{place}/{} is damaged: it has {size} bytes instead of {}",
-                    step.name(),
-                    step.file_bytes
-                );
-                history.damage.get_or_insert(damage);
-            }
-            history.confirm(step.previous_confirmed);
-            history.states.push(State {
-                step: Some(step),
-                time: step.time,
-                confirmed: step.confirmed,
-            });
-            history.intact += usize::from(history.damage.is_none());
-            expected = step.number + 1;
-        }
-        let mark = files.iter().filter_map(|(name, _)| Mark::parse(name)).max();
-        if let Some(mark) = mark.filter(|mark| mark.number + 1 >= expected) {
-            if mark.number >= expected {
-                history.add_missing(place, expected);
-            }
-            history.confirm(mark.confirmed);
-        }
-        history
+    pub(super) fn is_intact(self) -> bool {
+        self.number < self.history.intact
     }
 
-    fn add_missing(&mut self, place: &str, number: u64) {
-        self.damage
-            .get_or_insert_with(|| format!("{place} is damaged: file {number:010} is missing"));
-        let time = self.states.last().map_or(self.id.began, |state| state.time.next());
-        self.states.push(State {
-            step: None,
-            time,
-            confirmed: time,
-        });
-    }
-
-    fn confirm(&mut self, time: Time) {
-        if let Some(last) = self.states.last_mut() {
-            last.confirmed = last.confirmed.max(time);
-        }
-    }
-
-    pub(super) fn restorable(&self) -> &[State] {
-        &self.states[..self.intact]
-    }
-
-    /// The files that lead to the state with this index.
-    pub(super) fn steps(&self, index: usize) -> Vec<Step> {
-        self.states
-            .iter()
-            .take(index.saturating_add(1))
-            .filter_map(|state| state.step)
-            .collect()
+    /// Whether the state can be restored and has all that a restore to `time` promises.
+    fn covers(self, time: Time) -> bool {
+        self.is_intact() && time.since(self.state().confirmed) <= PRECISION
     }
 }
 
-/// All histories of one database.
+/// The histories of one database that one cluster and its predecessors have written.
 pub(super) struct Catalog {
     pub(super) database: String,
+    pub(super) cluster: ClusterId,
+    /// In the order in which they began. Each has at least one state.
     pub(super) histories: Vec<History>,
 }
 
@@ -183,48 +109,143 @@ pub(super) struct Period {
 }
 
 impl Catalog {
-    /// Loads the named databases, each of which must have a backup, or all databases if none is named.
-    pub(super) fn load_all(store: &dyn Store, named: &[String]) -> Result<Vec<Self>> {
-        let all = databases(store)?;
-        let mut catalogs = Vec::new();
-        for database in all.iter().filter(|name| named.is_empty() || named.contains(name)) {
-            let mut histories = in_parallel(&history_ids(store, database)?, |id| History::load(store, database, *id))?;
-            histories.retain(|history| !history.states.is_empty());
-            if !histories.is_empty() {
-                let database = database.clone();
-                catalogs.push(Self { database, histories });
-            }
-        }
-        match named
-            .iter()
-            .find(|name| catalogs.iter().all(|catalog| catalog.database != **name))
-        {
-            None => Ok(catalogs),
-            Some(name) if all.is_empty() => Err(Failure::new(format!(
-                "there is no backup of {name} in {}",
-                store.name()
-            ))),
-            Some(name) => Err(Failure::new(format!(
-                "there is no backup of {name} in {}; it has {}",
-                store.name(),
-                all.join(", ")
-            ))),
-        }
+    pub(super) fn load(store: &dyn Store, database: &str, succession: &Succession) -> Result<Self> {
+        Self::load_with(store, database, succession, true)
     }
 
-    /// Finds the last state at or before `time`, as a history and an index of its states. The state may be damaged: an
-    /// older one is never taken in its place, unless it is as good.
-    pub(super) fn find(&self, time: Time) -> Option<(&History, usize)> {
-        let candidates = self.histories.iter().filter_map(|history| {
-            let index = history.states.iter().rposition(|state| state.time <= time)?;
-            Some((history, index))
-        });
-        candidates.max_by_key(|(history, index)| {
-            let state = history.states[*index];
-            let is_intact = *index < history.intact;
-            let is_precise = is_intact && time.since(state.confirmed) <= PRECISION;
-            (is_precise, state.confirmed.min(time), is_intact, state.time)
+    fn load_with(store: &dyn Store, database: &str, succession: &Succession, uses_threads: bool) -> Result<Self> {
+        let mut ids = history_ids(store, database)?;
+        ids.retain(|id| succession.contains(id.cluster));
+        let load = |id: &HistoryId| History::load(store, database, *id);
+        let mut histories = if uses_threads && ids.len() > 1 {
+            in_parallel(&ids, load)?
+        } else {
+            ids.iter().map(load).collect::<Result<_>>()?
+        };
+        histories.retain(|history| !history.states.is_empty());
+        Ok(Self {
+            database: database.to_owned(),
+            cluster: succession.cluster,
+            histories,
         })
+    }
+
+    /// Loads the named databases, each of which must have a backup, or all databases if none is named.
+    pub(super) fn load_all(store: &dyn Store, named: &[String], successions: &[Succession]) -> Result<Vec<Self>> {
+        let all = databases(store)?;
+        let wanted: Vec<&String> = (all.iter())
+            .filter(|name| named.is_empty() || named.contains(name))
+            .collect();
+        let mut catalogs = Vec::new();
+        for succession in successions {
+            // Threads are used for the databases or for their histories, but not for both.
+            if wanted.len() >= PARALLEL {
+                catalogs.extend(in_parallel(&wanted, |name| {
+                    Self::load_with(store, name, succession, false)
+                })?);
+            } else {
+                for name in &wanted {
+                    catalogs.push(Self::load(store, name, succession)?);
+                }
+            }
+        }
+        catalogs.retain(|catalog| !catalog.histories.is_empty());
+        let is_missing = |name: &&String| catalogs.iter().all(|catalog| catalog.database != **name);
+        let Some(missing) = named.iter().find(is_missing) else {
+            return Ok(catalogs);
+        };
+        let mut others: Vec<&str> = all.iter().filter(|name| *name != missing).map(String::as_str).collect();
+        if others.len() > 20 {
+            others.splice(20.., ["and more"]);
+        }
+        let known = if others.is_empty() { "" } else { "; it has " };
+        Err(Failure::new(format!(
+            "there is no backup of {missing} in {}{known}{}",
+            store.name(),
+            others.join(", ")
+        )))
+    }
+
+    /// Finds the newest state. It may be damaged: an older one is never taken in its place.
+    pub(super) fn newest(&self) -> Option<Found<'_>> {
+        let newest_in = |format: Format| {
+            let histories = self.histories.iter().filter(|history| history.id.format() == format);
+            let ends = histories.filter_map(|history| {
+                let number = history.states.len().checked_sub(1)?;
+                Some(Found { history, number })
+            });
+            ends.max_by_key(|found| {
+                let state = found.state();
+                // Two states at the same position are equal, so the intact one is as good. Version 1 has only times.
+                let time = (format == Format::V1).then_some(state.confirmed);
+                (
+                    found.history.last_position(state),
+                    time,
+                    found.is_intact(),
+                    state.confirmed,
+                )
+            })
+        };
+        let (timed, numbered) = (newest_in(Format::V1), newest_in(Format::V2));
+        // A member that still runs 0.2 may have taken over the backup. A time in the future does not prove that.
+        let is_newer = |timed: &Found<'_>| {
+            let state = timed.state();
+            numbered.is_none_or(|numbered| {
+                state.confirmed > numbered.state().confirmed && state.time.since(Moment::now().wall) <= PRECISION
+            })
+        };
+        timed.filter(is_newer).or(numbered)
+    }
+
+    /// Finds the newest state that covers `time`, or else the one that was seen last before it. That one may be damaged.
+    pub(super) fn find(&self, time: Time) -> Option<Found<'_>> {
+        let seen = |found: &Found<'_>| found.state().confirmed.min(time);
+        let candidates = self.histories.iter().filter_map(|history| {
+            let states = (0..history.states.len()).map(|number| Found { history, number });
+            // After the clock was set back, the last of these states may lie far before the time.
+            let states = states.filter(|found| found.state().time <= time);
+            states.max_by_key(|found| (seen(found).min(time.minus(PRECISION)), found.number))
+        });
+        candidates.max_by_key(|found| {
+            let position = found.history.last_position(found.state());
+            let covering = found.covers(time).then_some(position);
+            (covering, seen(found), found.is_intact(), position, found.state().time)
+        })
+    }
+
+    /// Whether a state with a time up to `time` is newer than a state that was seen after `time`. Then the clock of the
+    /// backup was wrong, and a restore to that time is ambiguous.
+    pub(super) fn has_disorder_at(&self, time: Time) -> bool {
+        let is_late = |seen: Time| seen.since(time) > PRECISION;
+        let (mut oldest_late, mut newest_early) = (Vec::new(), None);
+        for history in self
+            .histories
+            .iter()
+            .filter(|history| history.id.format() == Format::V2)
+        {
+            let states = &history.states;
+            let early = states
+                .iter()
+                .rposition(|state| state.step.is_some() && state.time <= time);
+            let late = states.iter().position(|state| is_late(state.confirmed));
+            if early.zip(late).is_some_and(|(early, late)| late < early) {
+                return true;
+            }
+            newest_early = newest_early.max(early.map(|early| history.first_position(&states[early])));
+            // The position at which it was seen late is known only for a step's own reading and for the last state.
+            oldest_late.extend(late.map(|late| match (&states[late], states.get(late + 1)) {
+                (state, _) if state.step.is_some_and(|step| is_late(step.confirmed)) => history.first_position(state),
+                (_, Some(next)) => history.first_position(next),
+                (state, None) => history.last_position(state),
+            }));
+        }
+        oldest_late.into_iter().any(|late| Some(late) < newest_early)
+    }
+
+    /// Whether the time of a state contradicts its place among the others.
+    pub(super) fn is_out_of_order(&self, state: &State) -> bool {
+        let read = state.step.map_or(state.time, |step| step.confirmed);
+        self.has_disorder_at(state.time) || self.has_disorder_at(read.minus(PRECISION + Duration::from_millis(1)))
     }
 
     /// The restorable periods, oldest first. Between them are gaps, or the database did not exist.
@@ -235,7 +256,7 @@ impl Catalog {
         // A restore measures gaps from here. After a slow read it is earlier than the period's end.
         let mut confirmed = Time(0);
         for state in states {
-            let (to, ends_with_deletion) = (state.time.max(state.confirmed), state.is_deletion());
+            let (to, ends_with_deletion) = (state.end(), state.is_deletion());
             match periods.last_mut() {
                 Some(last) if last.ends_with_deletion && ends_with_deletion => {}
                 Some(last) if !last.ends_with_deletion && state.time.since(confirmed) <= PRECISION => {
@@ -256,14 +277,18 @@ impl Catalog {
 
 #[cfg(test)]
 mod tests {
+    use super::super::format::{Kind, Mark, Step};
     use super::*;
 
-    /// Steps as (number, time, when the previous one was last confirmed), and a mark, in seconds.
+    /// A history of version 1. Steps as (number, time, when the previous one was last confirmed), and a mark, in seconds.
     fn history(steps: &[(u64, u64, u64)], mark: (u64, u64)) -> History {
         let at = |seconds: u64| Time(seconds * 1000);
         let name = |&(number, time, previous): &(u64, u64, u64)| {
             let step = Step {
+                format: Format::V1,
                 number,
+                attempt: 0,
+                index: 0,
                 kind: if number == 0 { Kind::Full } else { Kind::Changes },
                 time: at(time),
                 confirmed: at(time),
@@ -278,6 +303,7 @@ mod tests {
         };
         let mark = Mark {
             number: mark.0,
+            index: 0,
             confirmed: at(mark.1),
         };
         let files: Vec<_> = steps
@@ -289,7 +315,7 @@ mod tests {
         History::from_files(
             HistoryId {
                 began: at(steps[0].1),
-                random: 0,
+                ..HistoryId::default()
             },
             "",
             &files,
@@ -299,14 +325,15 @@ mod tests {
     fn catalog(histories: Vec<History>) -> Catalog {
         Catalog {
             database: String::new(),
+            cluster: ClusterId::UNKNOWN,
             histories,
         }
     }
 
     /// The time of the state that is found, and whether it is intact.
     fn found(catalog: &Catalog, seconds: u64) -> Option<(u64, bool)> {
-        let (history, index) = catalog.find(Time(seconds * 1000))?;
-        Some((history.states[index].time.0 / 1000, index < history.intact))
+        let found = catalog.find(Time(seconds * 1000))?;
+        Some((found.state().time.0 / 1000, found.is_intact()))
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `dqlitepy backup`: its options, one backup of all databases, and the process that follows a cluster.
+//! `dqlitepy backup`: its options, and the process that follows a cluster until a signal ends it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,30 +8,25 @@ use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use super::clock::Time;
 use super::codec::{Identities, Recipients};
-use super::format::Step;
-use super::founding::CLAIM_DATABASE;
-use super::job::{FULL_EVERY, Job};
-use super::metrics::Metrics;
-use super::source::Source;
+use super::job::{Job, Target};
+use super::moment::Moment;
+use super::source::Remote;
 use super::task::{RetryLog, Stop, Task, spawn};
 use super::time_arguments::parse_duration;
-use super::writer::{Target, Writer};
-use super::{databases, follow, inspect, retention, store};
-use crate::connect::{self, Connect, Connection};
+use super::{databases, follow, inspect, single, store};
+use crate::connect::{self, Connect};
 use crate::failure::{Failure, Result};
-use crate::output::for_terminal;
 use crate::report;
 use crate::secret::Secret;
-use crate::terminal::{self, Bar, Unit};
+use crate::terminal;
 
 #[derive(Args, Debug)]
 #[command(
     override_usage = "dqlitepy backup [OPTIONS] <CLUSTER> <STORE>\n       dqlitepy backup [OPTIONS] --list|--verify <STORE>",
     group = ArgGroup::new("inspect")
         .args(["list", "verify"])
-        .conflicts_with_all(["store", "follow", "full_every", "keep", "recipients", "metrics_file", "timeout", "cert"])
+        .conflicts_with_all(["store", "follow", "full_every", "keep", "recipients", "metrics_file", "take_over", "timeout", "cert"])
 )]
 pub(crate) struct Backup {
     /// Addresses of members, a node's data directory, or a cluster.yaml. With --list or --verify, the store instead
@@ -58,6 +53,9 @@ pub(crate) struct Backup {
     /// Write the backup's metrics to this file, in Prometheus' text format
     #[arg(long, value_name = "FILE")]
     metrics_file: Option<String>,
+    /// Make this cluster the store's only owner, although another living cluster has written to it
+    #[arg(long, conflicts_with = "follow")]
+    take_over: bool,
     /// Show the times that can be restored, and the gaps
     #[arg(long)]
     list: bool,
@@ -90,80 +88,38 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
         keep: options.keep,
     };
     if options.follow {
-        follow_until_signal(options, connection, target)
+        // A wrong address is reported now. A cluster or a store that does not answer is waited for.
+        databases::client(&connection)?;
+    }
+    let source = Box::new(Remote::new(connection, &options.databases));
+    let job = Job::new(source, target, &options.databases, options.full_every);
+    if options.follow {
+        follow_until_signal(options, job)
     } else {
-        copy_all(options, &connection, &target)
+        back_up_once(options, &job)
     }
 }
 
-/// One database that fails does not keep the others from being stored.
-fn copy_all(options: &Backup, connection: &Connection, target: &Target) -> Result<i32> {
-    let (metrics, began) = (Metrics::new(), Time::now());
-    let mut names = options.databases.clone();
-    if names.is_empty() {
-        names.extend(
-            databases::existing(connection)?
-                .into_iter()
-                .map(|database| database.name),
-        );
-        names.retain(|name| name != CLAIM_DATABASE);
+fn back_up_once(options: &Backup, job: &Job) -> Result<i32> {
+    if options.take_over {
+        single::take_over(job)?;
     }
-    if names.is_empty() {
-        return Err(Failure::new("nothing was stored: the cluster has no databases"));
-    }
-    let (mut entries, mut code) = (Vec::new(), 0);
-    for name in &names {
-        let stored = copy(connection, target, name).and_then(|step| {
-            let (time, bytes) = (step.time.to_string(), step.database_bytes());
-            entries.push(json!({"name": name, "time": time, "bytes": bytes, "stored_bytes": step.file_bytes}));
-            if !options.json {
-                let (size, stored) = (report::size(bytes), report::size(step.file_bytes));
-                // A closed output must not end the backup.
-                let _ = report::line(&format!(
-                    "{name} was stored as of {time} ({size}, {stored} in the store)."
-                ));
-            }
-            retention::apply(target, name)
-        });
-        if let Err(failure) = stored {
-            eprintln!("Error: {}", for_terminal(&format!("{name}: {failure}")));
-            code = failure.exit_code();
-        }
-    }
+    let summary = single::run(job, options.json)?;
     // After a failure the file keeps the time of the last good backup.
-    if let Some(path) = options.metrics_file.as_ref().filter(|_| code == 0) {
-        metrics.confirm(began);
-        metrics.write(path)?;
+    if let Some(path) = options.metrics_file.as_ref().filter(|_| summary.exit_code == 0) {
+        job.metrics.write(path)?;
     }
     if options.json {
-        report::json(&json!({"databases": entries}))?;
+        report::json(&json!({"databases": summary.stored, "deleted": summary.deleted}))?;
     }
-    Ok(code)
+    Ok(summary.exit_code)
 }
 
-fn copy(connection: &Connection, target: &Target, database: &str) -> Result<Step> {
-    let source = Source::open(connection, database)?;
-    let bar = Bar::new(&format!("back up {}", for_terminal(database)), Unit::Bytes);
-    let writer = Writer::begin(&source, target, database, &mut |done, total| bar.update(done, total))?;
-    let mut writer = writer.ok_or_else(|| Failure::new("the cluster has no such database"))?;
-    writer.mark(target)?;
-    Ok(*writer.last())
-}
-
-fn follow_until_signal(options: &Backup, connection: Connection, target: Target) -> Result<i32> {
+fn follow_until_signal(options: &Backup, job: Job) -> Result<i32> {
     let stop = listen()?;
-    // A wrong address is reported now. A cluster or a store that does not answer is waited for.
-    databases::client(&connection)?;
-    let metrics = Arc::new(Metrics::new());
+    let (metrics, job) = (Arc::clone(&job.metrics), Arc::new(job));
     let write_metrics = || options.metrics_file.as_ref().map_or(Ok(()), |path| metrics.write(path));
     write_metrics()?;
-    let job = Arc::new(Job {
-        connection,
-        target,
-        databases: options.databases.clone(),
-        full_every: options.full_every.unwrap_or(FULL_EVERY),
-        metrics: Arc::clone(&metrics),
-    });
     let task = Task::start(move |stop| follow::run(&job, &stop))?;
     let mut log = RetryLog::new("writing the metrics".to_owned());
     while !stop.wait(Duration::from_secs(1)) {
@@ -172,8 +128,8 @@ fn follow_until_signal(options: &Backup, connection: Connection, target: Target)
         }
         log.note(&metrics, write_metrics());
     }
-    let stopped = Time::now();
-    if !task.finish() || metrics.confirmed() < stopped {
+    let stopped = Moment::now();
+    if !task.finish() || metrics.confirmed().is_none_or(|confirmed| confirmed.is_before(stopped)) {
         return Err(Failure::new("the last changes could not be stored"));
     }
     Ok(0)

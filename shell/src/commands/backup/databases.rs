@@ -2,7 +2,7 @@
 
 use clap::Args;
 use dqlitepy::{Client, Connection as Session};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::format::PAGE;
 use crate::connect::{self, Cluster, Confirm, Connection, text_rows};
@@ -20,10 +20,12 @@ pub(crate) struct Delete {
     confirm: Confirm,
 }
 
-/// A database that the leader has open. Opening a name is enough for that.
+/// A database in the leader's list. It may be empty, because opening a name is enough to add it to that list.
 pub(super) struct Listed {
     pub(super) name: String,
     pub(super) bytes: u64,
+    /// No entry of the raft log after this one has changed the database. None from a leader that runs 0.2.
+    pub(super) version: Option<u64>,
 }
 
 impl Listed {
@@ -35,19 +37,22 @@ impl Listed {
 
 /// Returns the leader's databases, sorted; None if it is too old to tell.
 pub(super) fn ask_leader(client: &Client) -> Result<Option<Vec<Listed>>> {
-    let status = client.status(&client.leader()?)?;
-    let Some(databases) = status["databases"].as_array() else {
-        return Ok(None);
-    };
+    Ok(listed_in(&client.status(&client.leader()?)?))
+}
+
+/// Returns the databases in a node's status, sorted; None if it has no list.
+pub(super) fn listed_in(status: &Value) -> Option<Vec<Listed>> {
+    let databases = status["databases"].as_array()?;
     let listed = databases.iter().filter_map(|database| {
         Some(Listed {
             name: database["name"].as_str()?.to_owned(),
             bytes: database["bytes"].as_u64()?,
+            version: database["version"].as_u64(),
         })
     });
     let mut listed: Vec<Listed> = listed.collect();
     listed.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(Some(listed))
+    Some(listed)
 }
 
 pub(super) fn cannot_list() -> Failure {
@@ -81,7 +86,8 @@ fn is_zero(session: &Session, query: &str) -> Result<bool> {
     Ok(text_rows(session, query)?.concat().concat() == "0")
 }
 
-/// The schema's version is no evidence: a deleted database keeps it while a session is open.
+/// Whether the database has a schema, a user_version or an application_id. The schema's version does not tell, because a
+/// deleted database keeps it while a session is open.
 pub(super) fn has_content(session: &Session) -> Result<bool> {
     for query in [
         "SELECT count(*) FROM sqlite_schema",

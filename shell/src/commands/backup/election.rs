@@ -1,28 +1,26 @@
 //! Decides which of the members with `serve --backup` runs the backup.
 //!
-//! The active member renews a file in the store, and the others take over when it stops. This only saves work: each
+//! The active member renews a lease, a small file in the store, and the others take over when it stops. This only saves work: each
 //! process writes histories of its own, so two active members do no harm.
 
-use std::io::Read;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use dqlitepy::Client;
+use dqlitepy::{Client, Member};
 use serde_json::{Value, json};
 
-use super::clock::Time;
+use super::claim::{EXPIRY, LEASE, RENEW_EVERY, Standing, read_json};
 use super::follow;
-use super::format::VERSION;
 use super::job::Job;
+use super::moment::Moment;
+use super::owners;
 use super::task::{RetryLog, Stop, Task};
 use crate::connect;
 use crate::failure::{Failure, Result};
 use crate::terminal::say;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-const RENEW_EVERY: Duration = Duration::from_secs(5);
-const EXPIRY: Duration = Duration::from_secs(15);
-/// After claiming the file, a member waits this long for a rival claim.
+/// After writing the lease, a member waits this long to see whether another member overwrites it.
 const SETTLE: Duration = Duration::from_millis(200);
 const ANSWER_MS: u32 = 2000;
 
@@ -30,11 +28,15 @@ struct Candidate {
     job: Arc<Job>,
     /// This member's address.
     address: String,
+    /// The backup, while this member runs it.
     active: Option<Task>,
-    /// The file as it was last read, and since when it has had that content.
+    /// The lease as it was last read, and since when it has had that content.
     lease: Value,
-    changed: Instant,
-    read: Option<Instant>,
+    changed: Moment,
+    /// When the lease was last read.
+    read: Option<Moment>,
+    /// The cluster waits for the store's previous owner, and looks at the store more often meanwhile.
+    is_waiting: bool,
 }
 
 /// Runs the backup whenever no other member does, until `stop`.
@@ -44,8 +46,9 @@ pub(super) fn run(job: &Arc<Job>, address: String, stop: &Stop) {
         address,
         active: None,
         lease: Value::Null,
-        changed: Instant::now(),
+        changed: Moment::now(),
         read: None,
+        is_waiting: false,
     };
     let mut log = RetryLog::new(format!("the backup to {}", job.target.store.name()));
     loop {
@@ -59,10 +62,6 @@ pub(super) fn run(job: &Arc<Job>, address: String, stop: &Stop) {
     candidate.active.map(Task::finish);
 }
 
-fn path() -> String {
-    format!("{VERSION}/.lease.json")
-}
-
 impl Candidate {
     /// The address of the other member that has claimed the backup.
     fn holder(&self) -> Option<&str> {
@@ -71,7 +70,7 @@ impl Candidate {
 
     /// Returns None if nothing is due. After a failure the member keeps its role.
     fn take_turn(&mut self, stop: &Stop) -> Option<Result<()>> {
-        let is_due = self.read.is_none_or(|read| read.elapsed() >= RENEW_EVERY);
+        let is_due = self.is_waiting || self.read.is_none_or(|read| read.elapsed() >= RENEW_EVERY);
         (is_due || self.is_holder_down()).then(|| self.decide(stop))
     }
 
@@ -79,7 +78,8 @@ impl Candidate {
         connect::client(&self.address, ANSWER_MS)
     }
 
-    /// Only an address from the cluster's own list is contacted, not whatever the store names.
+    /// Whether the member that holds the lease does not answer. Only an address from the cluster's own list is contacted,
+    /// not whatever the store names.
     fn is_holder_down(&self) -> bool {
         let (Some(holder), Ok(client)) = (self.holder(), self.client()) else {
             return false;
@@ -91,33 +91,51 @@ impl Candidate {
     }
 
     fn decide(&mut self, stop: &Stop) -> Result<()> {
-        self.read_lease()?;
-        // A member that cannot reach its cluster lets the lease expire.
+        // A member that cannot reach its cluster fails here, and so lets its lease expire.
         let members = self.client()?.members()?;
+        let verdict = self.job.claim_store(self.job.source.survey()?.cluster)?;
+        self.job.log_standing(&verdict);
+        self.is_waiting = verdict.standing == Standing::Waiting;
+        let path = match verdict.standing {
+            // Two clusters that both write need a lease each.
+            Standing::Shared => format!("{}/{}.lease.json", owners::FOLDER, verdict.succession.cluster),
+            _ => LEASE.to_owned(),
+        };
+        if !verdict.may_write() {
+            (self.active, self.lease, self.read) = (None, Value::Null, Some(Moment::now()));
+            return Ok(());
+        }
+        self.read_lease(&path, &members)?;
         if let Some(holder) = self.holder().map(str::to_owned)
             && self.changed.elapsed() < EXPIRY
-            && !self.is_holder_down()
         {
-            if self.active.take().is_some() {
-                say("info", &format!("the member at {holder} has taken over the backup"));
+            let is_member = members.iter().any(|member| member.address == holder);
+            if is_member && !self.is_holder_down() {
+                if self.active.take().is_some() {
+                    say("info", &format!("the member at {holder} has taken over the backup"));
+                }
+                return Ok(());
             }
-            if members.iter().all(|member| member.address != holder) {
+            // Without an id, the lease is the only sign that the store belongs to another cluster.
+            if !is_member && verdict.cluster.known().is_none() {
+                self.active = None;
                 return Err(Failure::new(format!(
                     "{holder}, which is no member of this cluster, was writing to the store. Each cluster needs its own"
                 )));
             }
-            self.job
-                .metrics
-                .confirm(Time(self.lease["confirmed"].as_u64().unwrap_or_default()));
+        }
+        let now = Moment::now();
+        let confirmed = self
+            .job
+            .metrics
+            .confirmed()
+            .map_or(0, |moment| moment.by_clock_of(now).wall.0);
+        let lease = json!({"member": self.address, "renewed": now.wall.0, "confirmed": confirmed});
+        self.job.target.store.write(&path, lease.to_string().as_bytes())?;
+        if self.active.as_ref().is_some_and(|task| !task.is_finished()) || stop.wait(SETTLE) {
             return Ok(());
         }
-        let lease =
-            json!({"member": self.address, "renewed": Time::now().0, "confirmed": self.job.metrics.confirmed().0});
-        self.job.target.store.write(&path(), lease.to_string().as_bytes())?;
-        if self.active.is_some() || stop.wait(SETTLE) {
-            return Ok(());
-        }
-        self.read_lease()?;
+        self.read_lease(&path, &members)?;
         if self.holder().is_none() {
             say(
                 "info",
@@ -129,16 +147,23 @@ impl Candidate {
         Ok(())
     }
 
-    fn read_lease(&mut self) -> Result<()> {
-        let file = self.job.target.store.read(&path())?;
-        let lease = file
-            .and_then(|file| serde_json::from_reader(file.take(4096)).ok())
-            .unwrap_or(Value::Null);
-        if lease != self.lease {
-            self.changed = Instant::now();
-            self.lease = lease;
+    /// Reads the lease. If another member has renewed it, this member's metrics take over the age of that one's backup.
+    fn read_lease(&mut self, path: &str, members: &[Member]) -> Result<()> {
+        let asked = Moment::now();
+        let lease = read_json(&*self.job.target.store, path)?.unwrap_or_default();
+        let previous_read = self.read.replace(asked).filter(|_| !self.lease.is_null());
+        if lease == self.lease {
+            return Ok(());
         }
-        self.read = Some(Instant::now());
+        (self.lease, self.changed) = (lease, Moment::now());
+        let is_from_member = members.iter().any(|member| self.holder() == Some(&member.address));
+        // The other host's clock may be wrong, so only the difference of its two times is used. The lease was written
+        // after the previous read.
+        let time = |key: &str| self.lease[key].as_u64().filter(|time| *time > 0 && is_from_member);
+        if let (Some(read), Some(renewed), Some(confirmed)) = (previous_read, time("renewed"), time("confirmed")) {
+            let age = Duration::from_millis(renewed.saturating_sub(confirmed));
+            self.job.metrics.confirm(read.minus(age));
+        }
         Ok(())
     }
 }

@@ -1,126 +1,297 @@
-//! Continuous backup of a cluster: finds its databases and runs a `Follower` for each of them.
+//! The continuous backup of a cluster.
+//!
+//! One thread surveys the cluster twice a second, and gives the databases that have changed to a fixed number of other
+//! threads. An unchanged database costs the cluster no request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::thread;
+use std::time::Duration;
 
-use dqlitepy::Client;
-
-use super::clock::Time;
-use super::databases::{self, cannot_list};
-use super::follower::Follower;
-use super::founding::CLAIM_DATABASE;
+use super::catalog;
+use super::claim::{RENEW_EVERY, Standing, Verdict, write_heartbeat};
+use super::databases::cannot_list;
+use super::follower::{Follower, Turn};
 use super::job::Job;
-use super::task::{RetryLog, Stop, Task};
+use super::moment::Moment;
+use super::pool::{Pending, Pool};
+use super::source::Survey;
+use super::task::{RetryLog, Stop};
+use super::upkeep::Allowance;
+use super::writer::Origin;
 use crate::failure::Result;
 use crate::terminal::say;
 
-const LIST_EVERY: Duration = Duration::from_millis(500);
-/// How often a database without tables is looked at.
-const EMPTY_EVERY: Duration = Duration::from_secs(10);
+const SURVEY_EVERY: Duration = Duration::from_millis(500);
+/// After a stop, the last marks are written for at most this long. A missing one only makes a history seem shorter.
+const LAST_MARKS: Duration = Duration::from_secs(3);
 
-struct Followed {
-    task: Task,
-    began: Instant,
-    /// The follower's `Writer::confirmed`; 0 before its full copy.
-    confirmed: Arc<AtomicU64>,
+/// Separate threads for each kind of work, so that long copies do not delay the changes of other databases.
+pub(super) struct Pools {
+    pub(super) changes: Pool,
+    pub(super) first_copies: Pool,
+    pub(super) upkeep: Pool,
 }
 
-struct Supervisor {
+/// A database's follower, which is either here or lent to a thread.
+struct Followed {
+    follower: Option<Box<Follower>>,
+    turn: Pending<Box<Follower>>,
+    /// `Follower::confirmed` as of the last time that the follower was here.
+    confirmed: Option<Moment>,
+}
+
+impl Followed {
+    fn start(&mut self, turn: Turn, origin: &Arc<Origin>, pools: &Pools) {
+        let Some(mut follower) = self.follower.take_if(|_| turn != Turn::default()) else {
+            return;
+        };
+        let pool = if follower.lacks_history() {
+            &pools.first_copies
+        } else {
+            &pools.changes
+        };
+        let origin = Arc::clone(origin);
+        self.turn = pool.start(move || {
+            follower.take_turn(turn, &origin);
+            Ok(follower)
+        });
+    }
+}
+
+pub(super) struct Supervisor {
     job: Arc<Job>,
-    client: Option<Client>,
+    stop: Stop,
+    pub(super) pools: Pools,
     followed: BTreeMap<String, Followed>,
-    /// When the last successful listing began.
-    listed: Time,
+    /// Whether the cluster may write to the store, and when that was last checked.
+    verdict: Option<(Verdict, Moment)>,
+    /// The store was searched for databases that were deleted while no backup ran.
+    has_searched: bool,
+    /// When the last survey began whose databases all have a follower.
+    surveyed: Option<Moment>,
+    survey_log: RetryLog,
+    store_log: RetryLog,
 }
 
 /// Follows the cluster until `stop`, then stores the last changes.
 pub(super) fn run(job: &Arc<Job>, stop: &Stop) {
-    let mut supervisor = Supervisor {
-        job: Arc::clone(job),
-        client: None,
-        followed: BTreeMap::new(),
-        listed: Time::default(),
+    let pools = || -> Result<Pools> {
+        Ok(Pools {
+            changes: Pool::new(8)?,
+            first_copies: Pool::new(4)?,
+            upkeep: Pool::new(2)?,
+        })
     };
-    let mut log = RetryLog::new("listing the databases for the backup".to_owned());
-    loop {
-        let is_last = stop.is_requested();
-        let has_listed = log.note(&job.metrics, supervisor.start_followers()).is_some();
-        supervisor.update_metrics();
-        if is_last {
-            return supervisor.finish(has_listed);
-        }
-        stop.wait(LIST_EVERY);
+    let mut supervisor = match pools() {
+        Ok(pools) => Supervisor::new(job, stop, pools),
+        Err(failure) => return say("error", &failure.message),
+    };
+    while !stop.is_requested() {
+        let began = Moment::now();
+        supervisor.tick();
+        stop.wait(SURVEY_EVERY.saturating_sub(began.elapsed()).max(SURVEY_EVERY / 5));
     }
+    supervisor.finish(&|_| thread::sleep(Duration::from_millis(5)));
 }
 
 impl Supervisor {
-    /// Returns the databases to follow, and whether each is known to have content.
-    fn wanted(&mut self) -> Result<Vec<(String, bool)>> {
-        if !self.job.databases.is_empty() {
-            return Ok(self.job.databases.iter().map(|name| (name.clone(), true)).collect());
+    pub(super) fn new(job: &Arc<Job>, stop: &Stop, pools: Pools) -> Self {
+        Self {
+            job: Arc::clone(job),
+            stop: stop.clone(),
+            pools,
+            followed: BTreeMap::new(),
+            verdict: None,
+            has_searched: false,
+            surveyed: None,
+            survey_log: RetryLog::new("listing the databases for the backup".to_owned()),
+            store_log: RetryLog::new(format!("the check of {}", job.target.store.name())),
         }
-        let client = match &self.client {
-            Some(client) => client,
-            None => self.client.insert(databases::client(&self.job.connection)?),
-        };
-        let listed = databases::ask_leader(client)?.ok_or_else(cannot_list)?;
-        let listed = listed.iter().filter(|database| database.name != CLAIM_DATABASE);
-        Ok(listed
-            .map(|database| (database.name.clone(), database.has_tables()))
-            .collect())
     }
 
-    fn start_followers(&mut self) -> Result<()> {
-        let asked = Time::now();
-        let wanted = self.wanted()?;
-        self.followed
-            .retain(|_, old| !old.task.is_finished() || old.began.elapsed() < EMPTY_EVERY);
-        for (database, has_content) in wanted {
-            if self
-                .followed
-                .get(&database)
-                .is_some_and(|old| !(old.task.is_finished() && has_content))
-            {
-                continue;
+    /// Surveys the cluster, and starts the work that is due.
+    pub(super) fn tick(&mut self) {
+        self.collect();
+        if let Some(origin) = self.survey() {
+            let mut allowance = Allowance::new(self.followed.len());
+            for followed in self.followed.values_mut() {
+                if let Some(follower) = &mut followed.follower {
+                    follower.maintain(&origin, &self.pools.upkeep, &mut allowance, &self.stop);
+                    let turn = follower.next_turn(&origin.survey, &mut allowance);
+                    followed.confirmed = follower.confirmed();
+                    followed.start(turn, &origin, &self.pools);
+                }
             }
-            let confirmed = Arc::new(AtomicU64::new(0));
-            let (job, name, shared) = (Arc::clone(&self.job), database.clone(), Arc::clone(&confirmed));
-            let followed = Followed {
-                task: Task::start(move |stop| Follower::new(job, name, stop).run(&shared))?,
-                began: Instant::now(),
-                confirmed,
-            };
-            self.followed.insert(database, followed);
         }
-        self.listed = asked;
+        // None sorts first, so one database without a backup keeps the metrics from advancing.
+        let moments = self.followed.values().map(|followed| followed.confirmed);
+        let oldest = (moments.chain([self.surveyed])).min_by_key(|moment| moment.map(|moment| moment.steady));
+        if let Some(oldest) = oldest.flatten() {
+            self.job.metrics.confirm(oldest);
+        }
+    }
+
+    /// Takes back the followers whose turn has ended. Returns whether all are back.
+    fn collect(&mut self) -> bool {
+        for (database, followed) in &mut self.followed {
+            if let Some(result) = followed.turn.result() {
+                let new = |_| Box::new(Follower::new(Arc::clone(&self.job), database, false));
+                let follower = followed.follower.insert(result.unwrap_or_else(new));
+                followed.confirmed = follower.confirmed();
+            }
+        }
+        self.followed.values().all(|followed| followed.turn.is_idle())
+    }
+
+    /// Surveys the cluster and gives each database a follower. Returns None if nothing can be backed up at present.
+    fn survey(&mut self) -> Option<Arc<Origin>> {
+        let survey = self.job.source.survey().and_then(|survey| {
+            let can_list = survey.databases.is_some() || !self.job.databases.is_empty();
+            if can_list { Ok(survey) } else { Err(cannot_list()) }
+        });
+        let survey = self.survey_log.note(&self.job.metrics, survey)?;
+        if let Some(checked) = self.check_store(&survey) {
+            self.store_log.note(&self.job.metrics, checked);
+        }
+        let (verdict, _) = self.verdict.as_ref().filter(|(verdict, _)| verdict.may_write())?;
+        let succession = verdict.succession.clone();
+        let job = Arc::clone(&self.job);
+        if job.databases.is_empty() {
+            self.followed
+                .retain(|_, followed| !followed.follower.as_ref().is_some_and(|it| it.is_done(&survey)));
+            (survey.databases.iter().flat_map(BTreeMap::keys)).for_each(|name| self.add(name, false));
+        }
+        self.surveyed = Some(survey.asked).filter(|_| self.has_searched);
+        Some(Arc::new(Origin { survey, succession }))
+    }
+
+    /// Checks who owns the store, and writes the heartbeat. Returns None if that is not due. After a failure the previous
+    /// verdict still holds.
+    fn check_store(&mut self, survey: &Survey) -> Option<Result<()>> {
+        // A leader of go-dqlite reports no id, although its cluster may have one.
+        let known = self.verdict.as_ref().map(|(verdict, _)| verdict.cluster);
+        let cluster = survey.cluster.known().or(known).unwrap_or(survey.cluster);
+        if known.is_some_and(|known| known != cluster) {
+            self.forget_followers();
+            self.verdict = None;
+        }
+        let is_due = self.verdict.as_ref().is_none_or(|(verdict, checked)| {
+            let is_starting = verdict.standing == Standing::Waiting || (verdict.may_write() && !self.has_searched);
+            is_starting || checked.elapsed() >= RENEW_EVERY
+        });
+        is_due.then(|| {
+            let job = Arc::clone(&self.job);
+            let verdict = job.claim_store(cluster)?;
+            job.log_standing(&verdict);
+            let (may_write, writer) = (verdict.may_write(), verdict.succession.cluster);
+            // A cluster without an id writes in the name of the owner, which may have changed.
+            let has_other_name = |(old, _): &(Verdict, Moment)| old.succession.cluster != writer;
+            if !may_write || self.verdict.as_ref().is_some_and(has_other_name) {
+                self.forget_followers();
+            }
+            self.verdict = Some((verdict, Moment::now()));
+            if may_write {
+                write_heartbeat(&*job.target.store, writer, &survey.leader)?;
+                self.search_store(survey)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Adds followers for the named databases, or once for all in the store: those that are gone record their deletion.
+    fn search_store(&mut self, survey: &Survey) -> Result<()> {
+        if !self.has_searched {
+            let mut names = self.job.databases.clone();
+            if names.is_empty() {
+                names = catalog::databases(&*self.job.target.store)?;
+            }
+            let inherits = survey.has_tables();
+            names.iter().for_each(|name| self.add(name, inherits));
+            self.has_searched = true;
+        }
         Ok(())
     }
 
-    /// Lets each follower store its last changes. The metrics reach the time of this call only if all succeed.
-    fn finish(mut self, has_listed: bool) {
-        let stopped = Time::now();
-        self.followed.retain(|_, followed| !followed.task.is_finished());
-        self.followed.values().for_each(|followed| followed.task.request_stop());
-        let mut is_complete = has_listed;
-        for (database, Followed { task, confirmed, .. }) in self.followed {
-            if !task.finish() || confirmed.load(Ordering::Relaxed) < stopped.0 {
-                say(
-                    "warning",
-                    &format!("the last changes of {database} may be missing in the backup"),
-                );
-                is_complete = false;
+    fn add(&mut self, database: &str, inherits: bool) {
+        if !self.followed.contains_key(database) {
+            let followed = Followed {
+                follower: Some(Box::new(Follower::new(Arc::clone(&self.job), database, inherits))),
+                turn: Pending::default(),
+                confirmed: None,
+            };
+            self.followed.insert(database.to_owned(), followed);
+        }
+    }
+
+    /// Ends all histories, because the cluster has changed or may not write any more.
+    fn forget_followers(&mut self) {
+        let Pools {
+            changes,
+            first_copies,
+            upkeep,
+        } = &self.pools;
+        [changes, first_copies, upkeep].into_iter().for_each(Pool::clear);
+        self.followed.clear();
+        (self.has_searched, self.surveyed) = (false, None);
+    }
+
+    /// Stores the last changes. The metrics reach the moment of this call only if that succeeds for all databases. `idle`
+    /// is called while the pools work.
+    pub(super) fn finish(mut self, idle: &dyn Fn(&Pools)) {
+        let stopped = Moment::now();
+        self.pools.upkeep.clear();
+        self.collect();
+        let origin = self.survey();
+        if let Some(origin) = &origin {
+            // A follower that is lent may have read too early, so it gets its last turn when it is back.
+            let mut waiting: Vec<String> = self.followed.keys().cloned().collect();
+            while !(self.collect() && waiting.is_empty()) {
+                waiting.retain(|database| !self.start_last_read(database, origin));
+                idle(&self.pools);
             }
+        }
+        let is_missing = |followed: &Followed| followed.confirmed.is_none_or(|moment| moment.is_before(stopped));
+        let mut is_complete = origin.is_some() && self.has_searched;
+        for (database, _) in self.followed.iter().filter(|(_, followed)| is_missing(followed)) {
+            say(
+                "warning",
+                &format!("the last changes of {database} may be missing in the backup"),
+            );
+            is_complete = false;
         }
         if is_complete {
             self.job.metrics.confirm(stopped);
         }
+        self.write_last_marks(idle);
     }
 
-    fn update_metrics(&self) {
-        let running = self.followed.values().filter(|followed| !followed.task.is_finished());
-        let times = running.map(|followed| Time(followed.confirmed.load(Ordering::Relaxed)));
-        self.job.metrics.confirm(times.fold(self.listed, Time::min));
+    /// Reads the database once more unless the survey confirms it. Returns false if its follower is still lent.
+    fn start_last_read(&mut self, database: &str, origin: &Arc<Origin>) -> bool {
+        let Some(followed) = self.followed.get_mut(database) else {
+            return true;
+        };
+        let Some(follower) = &mut followed.follower else {
+            return false;
+        };
+        let reads = !follower.confirm(&origin.survey);
+        followed.confirmed = follower.confirmed();
+        followed.start(Turn { reads, marks: reads }, origin, &self.pools);
+        true
+    }
+
+    fn write_last_marks(&mut self, idle: &dyn Fn(&Pools)) {
+        let began = Moment::now();
+        for followed in self.followed.values_mut() {
+            if let Some(mut follower) = followed.follower.take() {
+                followed.turn = self.pools.changes.start(move || {
+                    let _ = follower.write_marks();
+                    Ok(follower)
+                });
+            }
+        }
+        while !self.collect() && began.elapsed() < LAST_MARKS {
+            idle(&self.pools);
+        }
     }
 }

@@ -1,252 +1,230 @@
-//! Continuous backup of one database: its changes every second, and full copies, checks and retention beside them.
+//! The continuous backup of one database.
+//!
+//! A follower has no thread and no connection of its own. After each survey the supervisor in `follow` asks it what it
+//! needs, and lends it to a thread for one turn of reading and writing.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::catalog::History;
-use super::clock::Time;
 use super::job::Job;
-use super::retention;
-use super::source::Source;
-use super::task::{RetryLog, Stop, spawn};
-use super::writer::{Outcome, Writer};
+use super::moment::Moment;
+use super::pool::Pool;
+use super::source::Survey;
+use super::task::{RetryLog, Stop};
+use super::upkeep::{Allowance, Upkeep};
+use super::writer::{Begun, Origin, Outcome, Writer};
 use crate::failure::{Failure, Result};
 use crate::report;
 use crate::terminal::say;
 
-const READ_EVERY: Duration = Duration::from_secs(1);
+/// A database is read at every second survey at most. The value is a little below the time for two of them.
+const READ_EVERY: Duration = Duration::from_millis(900);
 const MARK_EVERY: Duration = Duration::from_secs(10);
-/// A history is listed this often to find missing files, and less often with each step, because listing costs more then.
-const CHECK_EVERY: Duration = Duration::from_secs(30);
-const CHECK_DELAY_PER_STEP: Duration = Duration::from_millis(50);
-/// The pause after a failed attempt, as a multiple of its duration: a large copy that fails must not load the leader.
+/// How often a database without tables is read if the leader cannot tell whether it has changed.
+const EMPTY_EVERY: Duration = Duration::from_secs(10);
+/// The pause after reading a dump or a failed full copy, as a multiple of its duration. It limits the leader's load.
 const PAUSE_FACTOR: u32 = 4;
 
-/// Work on a second thread, so that the changes continue to be stored meanwhile.
-struct Background<T>(Option<JoinHandle<Result<T>>>);
+/// What a follower does in one turn.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Turn {
+    /// Read the database and store what has changed.
+    pub(super) reads: bool,
+    /// Record in the store until when the last state was current.
+    pub(super) marks: bool,
+}
 
-impl<T: Send + 'static> Background<T> {
-    fn start(&mut self, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<()> {
-        self.0 = Some(spawn(work)?);
-        Ok(())
-    }
-
-    fn is_idle(&self) -> bool {
-        self.0.is_none()
-    }
-
-    fn result(&mut self) -> Option<Result<T>> {
-        let thread = self.0.take_if(|thread| thread.is_finished())?;
-        Some(
-            thread
-                .join()
-                .unwrap_or_else(|_| Err(Failure::new("a thread of the backup failed"))),
-        )
-    }
+/// The last read of a database that was empty.
+#[derive(Clone, Copy)]
+struct EmptyRead {
+    at: Moment,
+    index: Option<u64>,
 }
 
 pub(super) struct Follower {
     job: Arc<Job>,
     database: String,
-    stop: Stop,
-    source: Option<Source>,
-    writer: Option<Writer>,
-    marked: Option<Instant>,
-    /// The next history. The current one continues until its full copy is stored.
-    renewal: Background<Option<Writer>>,
-    /// When the last full copy or failed attempt ended, and how long to wait after that.
-    renewed: (Instant, Duration),
-    /// Why the current history cannot be restored, if so.
-    check: Background<Option<String>>,
-    checked: Instant,
-    retention: Background<usize>,
+    /// Whether a deletion is also recorded if only an earlier cluster has stored the database.
+    inherits: bool,
+    /// None before the first full copy, and while the database is empty.
+    writer: Option<Box<Writer>>,
+    /// The previous history, until it has got its last mark.
+    retired: Option<Box<Writer>>,
+    empty: Option<EmptyRead>,
+    /// The store has every write to the database that was acknowledged before this moment.
+    confirmed: Option<Moment>,
+    /// When the last read began, and how long after that the next one may begin.
+    pause: Option<(Moment, Duration)>,
+    marked: Option<Moment>,
+    upkeep: Upkeep,
+    log: RetryLog,
 }
 
 impl Follower {
-    pub(super) fn new(job: Arc<Job>, database: String, stop: Stop) -> Self {
+    pub(super) fn new(job: Arc<Job>, database: &str, inherits: bool) -> Self {
         Self {
-            renewed: (Instant::now(), job.full_every),
+            upkeep: Upkeep::new(Arc::clone(&job), database),
             job,
-            database,
-            stop,
-            source: None,
+            database: database.to_owned(),
+            inherits,
             writer: None,
+            retired: None,
+            empty: None,
+            confirmed: None,
+            pause: None,
             marked: None,
-            renewal: Background(None),
-            check: Background(None),
-            checked: Instant::now(),
-            retention: Background(None),
+            log: RetryLog::new(format!("the backup of {database}")),
         }
     }
 
-    /// Runs until it is stopped or, unless the user has named it, the database is empty.
-    pub(super) fn run(mut self, confirmed: &AtomicU64) {
-        let job = Arc::clone(&self.job);
-        let mut log = RetryLog::new(format!("the backup of {}", self.database));
-        loop {
-            let is_last = self.stop.is_requested();
-            let began = Instant::now();
-            let stored = self.store_changes();
-            let is_expensive = self.writer.as_ref().map_or(stored.is_err(), Writer::reads_dumps);
-            let pause = if is_expensive {
-                began.elapsed() * PAUSE_FACTOR
-            } else {
-                Duration::ZERO
-            };
-            match &self.writer {
-                Some(writer) => confirmed.store(writer.confirmed().0, Ordering::Relaxed),
-                // An empty database needs no backup.
-                None if stored.is_ok() => confirmed.store(Time::now().0, Ordering::Relaxed),
-                None => {}
-            }
-            // A mark is worth a try after a failure too: it records until when the last state is known to be current.
-            let marked = self.mark(is_last);
-            let maintained = stored
-                .and(marked)
-                .and_then(|()| if is_last { Ok(()) } else { self.maintain() });
-            let is_empty = log.note(&job.metrics, maintained).is_some() && self.writer.is_none();
-            if is_last || (is_empty && job.databases.is_empty()) {
-                return;
-            }
-            self.stop.wait(READ_EVERY.saturating_sub(began.elapsed()).max(pause));
-        }
+    pub(super) fn confirmed(&self) -> Option<Moment> {
+        self.confirmed
     }
 
-    fn store_changes(&mut self) -> Result<()> {
-        // After a failure the session is dropped, and the next one finds the current leader.
-        let source = match self.source.take() {
-            Some(source) => source,
-            None => Source::open(&self.job.connection, &self.database)?,
+    /// Whether the next read is a full copy.
+    pub(super) fn lacks_history(&self) -> bool {
+        self.writer.is_none()
+    }
+
+    /// Whether the database is gone, and the store needs nothing more.
+    pub(super) fn is_done(&self, survey: &Survey) -> bool {
+        self.empty.is_some() && self.retired.is_none() && survey.lacks(&self.database)
+    }
+
+    /// Takes the survey as proof that the store is current, if it is one. Returns false if the database has to be read.
+    pub(super) fn confirm(&mut self, survey: &Survey) -> bool {
+        let is_current = match (&mut self.writer, self.empty) {
+            (Some(writer), _) => writer.confirm(survey),
+            (None, Some(empty)) => match survey.find(&self.database) {
+                Some(listed) if listed.has_tables() => false,
+                Some(listed) if listed.version.is_none() => empty.at.elapsed() < EMPTY_EVERY,
+                Some(_) => (empty.index).is_some_and(|index| survey.shows_no_change(&self.database, index)),
+                None => survey.lacks(&self.database),
+            },
+            (None, None) => false,
         };
-        let (target, database) = (&self.job.target, &self.database);
+        if is_current && self.confirmed.is_none_or(|confirmed| confirmed.is_before(survey.asked)) {
+            self.confirmed = Some(survey.asked);
+        }
+        is_current
+    }
+
+    /// Returns the turn that is due after a survey. The default turn means that nothing is due.
+    pub(super) fn next_turn(&mut self, survey: &Survey, allowance: &mut Allowance) -> Turn {
+        let is_paused = self.pause.is_some_and(|(began, pause)| began.elapsed() < pause);
+        let is_current = self.confirm(survey);
+        // A turn for a mark alone would delay the read that follows the pause.
+        if is_paused && !is_current {
+            return Turn::default();
+        }
+        let reads = !is_current;
+        let unmarked = self.marked.map_or(Duration::MAX, Moment::elapsed);
+        let marks = self.writer.as_ref().is_some_and(|writer| {
+            unmarked >= MARK_EVERY && (!writer.has_marked_last_step() || allowance.take_idle_mark(unmarked))
+        });
+        Turn {
+            reads,
+            marks: marks || self.retired.is_some() || (reads && self.writer.is_none()),
+        }
+    }
+
+    /// Reads and writes. Failures are logged, and the next turn tries again.
+    pub(super) fn take_turn(&mut self, turn: Turn, origin: &Origin) {
+        let began = Moment::now();
+        let stored = if turn.reads { self.store_changes(origin) } else { Ok(()) };
+        if turn.reads {
+            let is_expensive = self.writer.as_deref().map_or(stored.is_err(), Writer::reads_dumps);
+            let pause = began.elapsed() * if is_expensive { PAUSE_FACTOR + 1 } else { 0 };
+            self.pause = Some((began, pause.max(READ_EVERY)));
+        }
+        // A mark is worth a try after a failure too: it records until when the last state is known to be current.
+        let marked = if turn.marks { self.write_marks() } else { Ok(()) };
+        self.log.note(&self.job.metrics, stored.and(marked));
+    }
+
+    /// Records in the store until when the last state was current.
+    pub(super) fn write_marks(&mut self) -> Result<()> {
+        if let Some(mut retired) = self.retired.take() {
+            // Without its last mark, the old history only seems to end a little earlier.
+            let _ = retired.mark(&self.job.target);
+        }
         let Some(writer) = &mut self.writer else {
-            let writer = Writer::begin(&source, target, database, &mut |_, _| true)?;
-            self.source = Some(source);
-            return match writer {
-                Some(writer) => self.adopt(writer),
-                None if self.job.databases.is_empty() => Ok(()),
-                None => Err(Failure::new("the cluster has no such database")),
-            };
+            return Ok(());
         };
-        match writer.advance(&source, target)? {
+        self.marked = Some(Moment::now());
+        writer.mark(&self.job.target)
+    }
+
+    fn store_changes(&mut self, origin: &Origin) -> Result<()> {
+        let Some(writer) = &mut self.writer else {
+            return self.begin(origin);
+        };
+        let database = &self.database;
+        let outcome = writer.advance(&self.job, &origin.survey)?;
+        self.confirmed = Some(writer.confirmed());
+        match outcome {
             Outcome::Current => {}
-            Outcome::Replaced => self.renewed.1 = Duration::ZERO,
+            Outcome::Replaced => self.upkeep.request_full_copy(),
             Outcome::Deleted => {
                 say("info", &format!("{database} was deleted; its backups stay"));
-                return self.writer.take().map_or(Ok(()), |mut writer| writer.mark(target));
+                self.retired = self.writer.take();
             }
-            Outcome::Lost => {
-                say(
-                    "error",
-                    &format!("the cluster has lost {database} and a part of its log; the backups stay"),
-                );
-                return self.writer.take().map_or(Ok(()), |mut writer| writer.mark(target));
+            Outcome::WentBack => {
+                let message = format!("the cluster has lost a part of its log; the earlier backups of {database} stay");
+                say("error", &message);
+                self.retired = self.writer.take();
+                return self.begin(origin);
             }
         }
-        self.source = Some(source);
         Ok(())
     }
 
-    fn mark(&mut self, now: bool) -> Result<()> {
-        let is_due = now || self.marked.is_none_or(|marked| marked.elapsed() >= MARK_EVERY);
-        if let Some(writer) = self.writer.as_mut().filter(|_| is_due) {
-            writer.mark(&self.job.target)?;
-            self.marked = Some(Instant::now());
+    fn begin(&mut self, origin: &Origin) -> Result<()> {
+        let at = Moment::now();
+        let begun = Writer::begin(&self.job, origin, &self.database, self.inherits, &mut |_, _| true)?;
+        self.inherits = false;
+        match begun {
+            Begun::Copy(writer) => {
+                self.confirmed = Some(writer.confirmed());
+                self.adopt(writer);
+            }
+            Begun::Nothing { was_deleted, index } => {
+                if was_deleted {
+                    say("info", &format!("{} was deleted; its backups stay", self.database));
+                }
+                if !self.job.databases.is_empty() {
+                    return Err(Failure::new("the cluster has no such database"));
+                }
+                self.empty = Some(EmptyRead { at, index });
+                self.confirmed = Some(origin.survey.asked);
+            }
         }
         Ok(())
     }
 
     /// Continues with a new history.
-    fn adopt(&mut self, writer: Writer) -> Result<()> {
+    fn adopt(&mut self, writer: Box<Writer>) {
         let (database, store) = (&self.database, self.job.target.store.name());
         let size = report::size(writer.last().database_bytes());
         say(
             "info",
             &format!("stored a full copy of {database} ({size}) in {store}; its changes follow"),
         );
-        // Without its last mark, the old history only seems to end a little earlier.
-        let _ = self.mark(true);
-        self.writer = Some(writer);
-        self.marked = None;
-        self.renewed = (Instant::now(), self.job.full_every);
-        self.check = Background(None);
-        self.checked = Instant::now();
-        if !self.retention.is_idle() {
-            return Ok(());
+        if let Some(previous) = self.writer.replace(writer) {
+            // A later mark would make a damaged history look newer than its replacement.
+            self.retired = (!self.upkeep.has_found_damage()).then_some(previous);
         }
-        let (job, database) = (Arc::clone(&self.job), self.database.clone());
-        self.retention.start(move || retention::apply(&job.target, &database))
+        (self.empty, self.marked) = (None, None);
+        self.upkeep.restart();
     }
 
-    /// Collects the results of the background work, and starts what is due.
-    fn maintain(&mut self) -> Result<()> {
-        let database = self.database.clone();
-        match self.retention.result() {
-            None | Some(Ok(0)) => {}
-            Some(Ok(count)) => say("info", &format!("deleted expired histories of {database}: {count}")),
-            Some(Err(failure)) => self.warn("deleting expired backups", &failure),
+    /// Switches to a new history if its full copy is ready, and starts the background work that is due.
+    pub(super) fn maintain(&mut self, origin: &Arc<Origin>, pool: &Pool, allowance: &mut Allowance, stop: &Stop) {
+        if let Some(writer) = self.upkeep.collect() {
+            self.adopt(writer);
         }
-        match self.check.result() {
-            None | Some(Ok(None)) => {}
-            Some(Ok(Some(damage))) => {
-                self.warn("the check", &Failure::new(format!("{damage}; a new full copy follows")));
-                self.renewed.1 = Duration::ZERO;
-            }
-            Some(Err(failure)) => self.warn("the check", &failure),
+        if let Some(writer) = &self.writer {
+            self.upkeep.start_due(writer, origin, pool, allowance, stop);
         }
-        match self.renewal.result() {
-            None | Some(Ok(None)) => {}
-            Some(Ok(Some(writer))) => {
-                self.adopt(writer)?;
-                self.store_changes()?;
-            }
-            Some(Err(failure)) => {
-                self.warn("a new full copy", &failure);
-                self.renewed = (Instant::now(), MARK_EVERY.max(self.renewed.0.elapsed() * PAUSE_FACTOR));
-            }
-        }
-        self.start_renewal()?;
-        self.start_check()
-    }
-
-    fn start_renewal(&mut self) -> Result<()> {
-        if self.writer.is_none() || !self.renewal.is_idle() || self.renewed.0.elapsed() < self.renewed.1 {
-            return Ok(());
-        }
-        self.renewed.0 = Instant::now();
-        let (job, database, stop) = (Arc::clone(&self.job), self.database.clone(), self.stop.clone());
-        self.renewal.start(move || {
-            let source = Source::open(&job.connection, &database)?;
-            Writer::begin(&source, &job.target, &database, &mut |_, _| !stop.is_requested())
-        })
-    }
-
-    fn start_check(&mut self) -> Result<()> {
-        let Some((id, last)) = self.writer.as_ref().map(|writer| (writer.id(), writer.last().number)) else {
-            return Ok(());
-        };
-        let interval = CHECK_EVERY + CHECK_DELAY_PER_STEP * u32::try_from(last).unwrap_or(u32::MAX);
-        if !self.check.is_idle() || self.checked.elapsed() < interval {
-            return Ok(());
-        }
-        self.checked = Instant::now();
-        let (job, database) = (Arc::clone(&self.job), self.database.clone());
-        self.check.start(move || {
-            let history = History::load(&*job.target.store, &database, id)?;
-            let is_short = history.intact as u64 <= last;
-            Ok(history
-                .damage
-                .or_else(|| is_short.then(|| format!("files of {} are missing", id.folder(&database)))))
-        })
-    }
-
-    fn warn(&self, action: &str, failure: &Failure) {
-        self.job.metrics.count_failure();
-        say(
-            "warning",
-            &format!("the backup of {}: {action} failed: {failure}", self.database),
-        );
     }
 }

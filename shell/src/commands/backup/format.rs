@@ -1,21 +1,68 @@
 //! The names and checksums of the store's format, which docs/reference/backup-format.md specifies.
 
+use std::fmt;
 use std::time::Duration;
 
 use twox_hash::XxHash3_64;
 
 use super::clock::Time;
 
-/// The folder that holds everything of this version of the format.
-pub(super) const VERSION: &str = "v1";
 pub(super) const PAGE: usize = 4096;
 /// File systems limit a name to 255 bytes, so a longer one continues in a folder whose parent has this ending.
 pub(super) const CONTINUED: &str = "~~";
 const LONGEST_NAME: usize = 200;
 
+/// An empty file with this name marks a history that retention has begun to delete.
+pub(super) const EXPIRED: &str = "expired";
+
+/// A version of the format. Both are read, and version 2 is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    V1,
+    V2,
+}
+
+impl Format {
+    pub(super) const ALL: [Self; 2] = [Self::V1, Self::V2];
+
+    /// The store's top folder for this version.
+    pub(super) fn folder(self) -> &'static str {
+        match self {
+            Self::V1 => "v1",
+            Self::V2 => "v2",
+        }
+    }
+}
+
+/// The random id that `dqlitepy status` shows for a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ClusterId(pub(super) u128);
+
+impl ClusterId {
+    /// Stands for the cluster of a history of version 1, and for a cluster whose leader reports no id.
+    pub(super) const UNKNOWN: Self = Self(0);
+
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let id = u128::from_str_radix(text, 16).ok().map(Self);
+        id.filter(|id| id.to_string() == text.to_ascii_lowercase())
+            .ok_or_else(|| "a cluster's id has 32 hexadecimal digits".to_owned())
+    }
+
+    /// Returns None for `UNKNOWN`.
+    pub(super) fn known(self) -> Option<Self> {
+        (self != Self::UNKNOWN).then_some(self)
+    }
+}
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
 /// The folder of a database. Capital letters are escaped too, because some file systems ignore case.
-pub(super) fn database_folder(database: &str) -> String {
-    let mut folder = format!("{VERSION}/");
+pub(super) fn database_folder(format: Format, database: &str) -> String {
+    let mut folder = format!("{}/", format.folder());
     let mut length = 0;
     for byte in database.bytes() {
         if length >= LONGEST_NAME {
@@ -35,7 +82,7 @@ pub(super) fn database_folder(database: &str) -> String {
 }
 
 /// The reverse of `database_folder`; None for a folder that it does not produce.
-pub(super) fn database_name(folder: &str) -> Option<String> {
+pub(super) fn database_name(format: Format, folder: &str) -> Option<String> {
     let escaped = folder.split_once('/')?.1.replace(&format!("{CONTINUED}/"), "");
     let mut parts = escaped.split('~');
     let mut name = parts.next()?.as_bytes().to_vec();
@@ -45,32 +92,52 @@ pub(super) fn database_name(folder: &str) -> Option<String> {
     }
     String::from_utf8(name)
         .ok()
-        .filter(|name| database_folder(name) == folder)
+        .filter(|name| database_folder(format, name) == folder)
 }
 
 /// Names a history: one full copy and the changes after it, written by one process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct HistoryId {
+    /// Counts the database's histories from 1, in the order in which they began. 0 in version 1.
+    pub(super) sequence: u32,
+    /// Histories with the same epoch were read from the same raft log, so their log indexes can be compared. Otherwise
+    /// the higher epoch is newer. 0 in version 1.
+    pub(super) epoch: u32,
+    pub(super) cluster: ClusterId,
     pub(super) began: Time,
     pub(super) random: u64,
 }
 
 impl HistoryId {
-    pub(super) fn name(self) -> String {
-        format!("{}-{:016x}", self.began.compact(), self.random)
+    pub(super) fn format(self) -> Format {
+        if self.sequence == 0 { Format::V1 } else { Format::V2 }
     }
 
-    pub(super) fn parse(name: &str) -> Option<Self> {
-        let (began, random) = name.split_once('-')?;
-        let id = Self {
+    pub(super) fn name(self) -> String {
+        let end = format!("{}-{:016x}", self.began.compact(), self.random);
+        match self.format() {
+            Format::V1 => end,
+            Format::V2 => format!("{:010}-{}-{}-{end}", self.sequence, self.epoch, self.cluster),
+        }
+    }
+
+    pub(super) fn parse(format: Format, name: &str) -> Option<Self> {
+        let fields: Vec<&str> = name.split('-').collect();
+        let (start, [began, random]) = fields.split_last_chunk()?;
+        let mut id = Self {
             began: Time::from_compact(began)?,
             random: u64::from_str_radix(random, 16).ok()?,
+            ..Self::default()
         };
-        (id.name() == name).then_some(id)
+        if let [sequence, epoch, cluster] = start {
+            (id.sequence, id.epoch) = (sequence.parse().ok()?, epoch.parse().ok()?);
+            id.cluster = ClusterId::parse(cluster).ok()?;
+        }
+        (id.name() == name && id.format() == format).then_some(id)
     }
 
     pub(super) fn folder(self, database: &str) -> String {
-        format!("{}/{}", database_folder(database), self.name())
+        format!("{}/{}", database_folder(self.format(), database), self.name())
     }
 }
 
@@ -96,17 +163,22 @@ impl Kind {
 /// One stored state of a database. The file's name holds all of this, so a listing suffices to plan a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Step {
-    /// 0 is the full copy.
+    pub(super) format: Format,
+    /// Counts the steps of a history from 0.
     pub(super) number: u64,
+    /// How many uploads of a step with this number were reported as failed before. 0 in version 1.
+    pub(super) attempt: u32,
+    /// The last entry of the raft log that the state includes; 0 if it is not known.
+    pub(super) index: u64,
     pub(super) kind: Kind,
     /// The state has no write that began after this time.
     pub(super) time: Time,
     /// The state has every write that was acknowledged before this time.
     pub(super) confirmed: Time,
-    /// The last such time for the previous state.
+    /// The last time at which the backup saw that the database still had the previous state.
     pub(super) previous_confirmed: Time,
     pub(super) pages: u32,
-    /// Of the whole database.
+    /// The checksum of the whole database after this step.
     pub(super) checksum: u64,
     pub(super) is_encrypted: bool,
     pub(super) file_bytes: u64,
@@ -116,15 +188,18 @@ pub(super) struct Step {
 impl Step {
     /// The part of the name that the file's hash covers.
     pub(super) fn label(&self) -> String {
-        format!(
-            "{:010}-{}-{}-{}-{}-{:016x}",
-            self.number,
-            self.time.compact(),
-            self.time.since(self.confirmed).as_millis(),
-            self.time.since(self.previous_confirmed).as_millis(),
-            self.pages,
-            self.checksum
-        )
+        let (number, time, pages, checksum) = (self.number, self.time.compact(), self.pages, self.checksum);
+        let read_ms = self.time.since(self.confirmed).as_millis();
+        match self.format {
+            Format::V1 => {
+                let previous_ms = self.time.since(self.previous_confirmed).as_millis();
+                format!("{number:010}-{time}-{read_ms}-{previous_ms}-{pages}-{checksum:016x}")
+            }
+            Format::V2 => {
+                let (previous, index, attempt) = (self.previous_confirmed.compact(), self.index, self.attempt);
+                format!("{number:010}-{time}-{read_ms}-{previous}-{pages}-{checksum:016x}-{index}-{attempt}")
+            }
+        }
     }
 
     pub(super) fn name(&self) -> String {
@@ -132,28 +207,56 @@ impl Step {
         format!("{}-{}-{:016x}.{ending}", self.label(), self.file_bytes, self.file_hash)
     }
 
-    pub(super) fn parse(name: &str) -> Option<Self> {
+    pub(super) fn parse(format: Format, name: &str) -> Option<Self> {
         let fields: Vec<&str> = name.split('-').collect();
-        let [number, time, confirmed, previous, pages, checksum, bytes, rest] = fields[..] else {
+        let [
+            number,
+            time,
+            confirmed,
+            previous,
+            pages,
+            checksum,
+            ref added @ ..,
+            bytes,
+            rest,
+        ] = fields[..]
+        else {
             return None;
         };
         let (hash, ending) = rest.split_once('.')?;
         let is_encrypted = ending.ends_with(".age");
         let kinds = [Kind::Full, Kind::Changes, Kind::Deleted];
         let time = Time::from_compact(time)?;
+        let before = |milliseconds: &str| Some(time.minus(Duration::from_millis(milliseconds.parse().ok()?)));
+        let (previous_confirmed, index, attempt) = match added {
+            [index, attempt] => (
+                Time::from_compact(previous)?,
+                index.parse().ok()?,
+                attempt.parse().ok()?,
+            ),
+            _ => (before(previous)?, 0, 0),
+        };
         let step = Self {
+            format,
             number: number.parse::<u32>().ok()?.into(),
+            attempt,
+            index,
             kind: kinds.into_iter().find(|kind| kind.ending(is_encrypted) == ending)?,
             time,
-            confirmed: time.minus(Duration::from_millis(confirmed.parse().ok()?)),
-            previous_confirmed: time.minus(Duration::from_millis(previous.parse().ok()?)),
+            confirmed: before(confirmed)?,
+            previous_confirmed,
             pages: pages.parse().ok()?,
             checksum: u64::from_str_radix(checksum, 16).ok()?,
             is_encrypted,
             file_bytes: bytes.parse().ok()?,
             file_hash: u64::from_str_radix(hash, 16).ok()?,
         };
-        (step.name() == name && (step.number == 0) == (step.kind == Kind::Full)).then_some(step)
+        let fits_number = match step.kind {
+            Kind::Full => step.number == 0,
+            Kind::Changes => step.number > 0,
+            Kind::Deleted => step.number > 0 || format == Format::V2,
+        };
+        (step.name() == name && fits_number).then_some(step)
     }
 
     pub(super) fn database_bytes(&self) -> u64 {
@@ -161,22 +264,28 @@ impl Step {
     }
 }
 
-/// An empty file that states that a step exists and was still current at a time.
+/// An empty file whose name states that a step exists, and when the database was last seen in that step's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Mark {
     pub(super) number: u64,
+    /// The last entry of the raft log at that time; 0 if it is not known.
+    pub(super) index: u64,
     pub(super) confirmed: Time,
 }
 
 impl Mark {
+    /// The name in version 2.
     pub(super) fn name(self) -> String {
-        format!("{:010}-{}.mark", self.number, self.confirmed.compact())
+        format!("{:010}-{}-{}.mark", self.number, self.confirmed.compact(), self.index)
     }
 
+    /// Reads a name of either version.
     pub(super) fn parse(name: &str) -> Option<Self> {
-        let (number, time) = name.strip_suffix(".mark")?.split_once('-')?;
+        let (number, rest) = name.strip_suffix(".mark")?.split_once('-')?;
+        let (time, index) = rest.split_once('-').unwrap_or((rest, "0"));
         Some(Self {
             number: number.parse::<u32>().ok()?.into(),
+            index: index.parse().ok()?,
             confirmed: Time::from_compact(time)?,
         })
     }
@@ -266,31 +375,39 @@ mod tests {
             "~~/",
             &"ü.".repeat(150),
         ] {
-            let folder = database_folder(name);
+            let folder = database_folder(Format::V2, name);
             assert!(
                 folder
                     .split('/')
                     .all(|part| !part.starts_with('.') && (1..=255).contains(&part.len()))
             );
-            assert_eq!(database_name(&folder).as_deref(), Some(name));
+            assert_eq!(database_name(Format::V2, &folder).as_deref(), Some(name));
         }
-        assert_eq!(database_folder("My app.db"), "v1/~4dy~20app.db");
-        assert_eq!(database_name("v1/App"), None);
+        assert_eq!(database_folder(Format::V1, "My app.db"), "v1/~4dy~20app.db");
+        assert_eq!(database_name(Format::V1, "v1/App"), None);
     }
 
     #[test]
     fn names_keep_their_form() {
         let name = "0000000012-20260131T120000.250Z-3-1004-25-00000000000000ab-310-00000000000000cd.pages.lz4.age";
-        let step = Step::parse(name).map(|step| (step.number, step.confirmed, step.pages, step.file_bytes));
+        let step = Step::parse(Format::V1, name).map(|step| (step.number, step.confirmed, step.pages, step.file_bytes));
         assert_eq!(step, Some((12, Time(1_769_860_800_247), 25, 310)));
-        assert_eq!(Step::parse(&name.replace("pages", "db")), None);
+        assert_eq!(Step::parse(Format::V1, &name.replace("pages", "db")), None);
+        assert_eq!(Step::parse(Format::V2, name), None);
+        let name = "0000000012-20260131T120000.250Z-3-20260131T115959.246Z-25-00000000000000ab-907-1-310-00000000000000cd.pages.lz4";
+        let step = Step::parse(Format::V2, name).map(|step| (step.previous_confirmed, step.index, step.attempt));
+        assert_eq!(step, Some((Time(1_769_860_799_246), 907, 1)));
+        let name = format!("0000000007-3-{:032x}-20260131T120000.250Z-00000000000000ab", 9);
+        let id = HistoryId::parse(Format::V2, &name).map(|id| (id.sequence, id.epoch, id.cluster));
+        assert_eq!(id, Some((7, 3, ClusterId(9))));
+        assert_eq!(HistoryId::parse(Format::V1, &name), None);
     }
 
     #[test]
     fn the_predicted_checksum_is_the_one_after_the_change() {
         let mut hashes = PageHashes::new(HistoryId {
-            began: Time(0),
             random: u64::MAX,
+            ..HistoryId::default()
         });
         for (pages, changes) in [
             (3, &[(1, 7), (3, 8)][..]),

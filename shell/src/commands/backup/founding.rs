@@ -18,6 +18,7 @@ use dqlitepy::{Connection as Session, Node, RestoreMode, Role};
 
 use super::clock::Time;
 use super::codec::Identities;
+use super::format::ClusterId;
 use super::plan::{Choice, Plan};
 use super::store::{self, Store};
 use super::temporary::{self, TemporaryFile};
@@ -48,6 +49,8 @@ struct Origin {
     identities: Identities,
     /// None for the newest state.
     time: Option<Time>,
+    /// Chooses between several clusters that have written to the store.
+    cluster: Option<ClusterId>,
 }
 
 /// The running node.
@@ -72,6 +75,7 @@ impl FirstStart {
         store: Option<&str>,
         identity: Option<&Secret>,
         time: Option<Time>,
+        cluster: Option<ClusterId>,
     ) -> Result<Option<Self>> {
         let file = Path::new(directory).join(PENDING_FILE);
         let is_resumed = file.exists();
@@ -84,6 +88,7 @@ impl FirstStart {
                 store: store::open(store, false)?,
                 identities: Identities::read(identity)?,
                 time,
+                cluster,
             })
         });
         let origin = origin.transpose()?;
@@ -235,7 +240,7 @@ fn explain(failure: Failure) -> Failure {
 /// Restores the databases that an earlier start has not restored yet. `claim` records each one before it is filled.
 fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> {
     let (store, identities) = (&*origin.store, &origin.identities);
-    let plan = Plan::new(store, &[], origin.time)?;
+    let plan = Plan::new(store, &[], origin.time, origin.cluster)?;
     if let (Some(time), true) = (origin.time, plan.choices.is_empty()) {
         let reasons: String = plan.omitted.iter().map(|reason| format!("; {reason}")).collect();
         return Err(Failure::new(format!(

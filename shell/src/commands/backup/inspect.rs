@@ -2,9 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::catalog::{Catalog, History, PRECISION, Period};
+use super::catalog::{Catalog, PRECISION, Period};
 use super::clock::{Time, describe};
 use super::codec::Identities;
+use super::history::{History, State};
+use super::owners::Owners;
 use super::rebuild::Chain;
 use super::store::Store;
 use crate::failure::{Failure, Result};
@@ -13,20 +15,33 @@ use crate::report;
 use crate::terminal::{Bar, Unit};
 
 pub(super) fn list(store: &dyn Store, named: &[String], as_json: bool) -> Result<i32> {
-    let catalogs = Catalog::load_all(store, named)?;
+    let owners = Owners::load(store)?;
+    let successions = owners.successions();
+    let catalogs = Catalog::load_all(store, named, &successions)?;
     if as_json {
-        report::json(&json!({"databases": catalogs.iter().map(catalog_json).collect::<Vec<_>>()}))?;
+        report::json(&json!({
+            "databases": catalogs.iter().map(catalog_json).collect::<Vec<_>>(),
+            "owner": owners.current().known().map(|owner| owner.to_string()),
+            "shared": owners.is_shared(),
+        }))?;
     } else if catalogs.is_empty() {
         report::line(&format!("There is no backup in {}.", store.name()))?;
     } else {
-        let rows: Vec<Vec<String>> = catalogs.iter().flat_map(rows).collect();
-        report::table(&["database", "from", "to", "state"], &rows)?;
+        let columns = if successions.len() > 1 { 5 } else { 4 };
+        let mut rows: Vec<Vec<String>> = catalogs.iter().flat_map(rows).collect();
+        rows.iter_mut().for_each(|row| row.truncate(columns));
+        report::table(&["database", "from", "to", "state", "cluster"][..columns], &rows)?;
+    }
+    if owners.is_shared() {
+        eprintln!(
+            "Warning: more than one living cluster has written to this store, so a restore needs --from-cluster."
+        );
     }
     let histories = catalogs.iter().flat_map(|catalog| &catalog.histories);
     Ok(report_damage(histories.filter_map(|history| history.damage.as_deref())))
 }
 
-/// Returns the exit code.
+/// Writes the messages to stderr, and returns the exit code.
 fn report_damage<'a>(messages: impl Iterator<Item = &'a str>) -> i32 {
     let count = messages
         .inspect(|message| eprintln!("Error: {}", for_terminal(message)))
@@ -34,7 +49,7 @@ fn report_damage<'a>(messages: impl Iterator<Item = &'a str>) -> i32 {
     i32::from(count > 0)
 }
 
-/// The gaps between periods. The time after a deletion is none.
+/// Returns the gaps between periods. The time after a deletion does not count as a gap.
 fn gaps(periods: &[Period]) -> impl Iterator<Item = (Time, Time)> {
     let pairs = periods.iter().zip(periods.iter().skip(1));
     pairs
@@ -44,14 +59,18 @@ fn gaps(periods: &[Period]) -> impl Iterator<Item = (Time, Time)> {
 
 fn rows(catalog: &Catalog) -> Vec<Vec<String>> {
     let periods = catalog.periods();
-    let mut rows = Vec::new();
-    for (index, period) in periods.iter().enumerate() {
+    let (mut rows, now) = (Vec::new(), Time::now());
+    // After a wrong clock, the newest state need not be in the last period.
+    let newest = catalog.newest().map(|found| found.state().time);
+    for period in &periods {
         let state = if period.ends_with_deletion {
             "restorable, then deleted".to_owned()
-        } else if index + 1 == periods.len() {
+        } else if period.to.since(now) > PRECISION {
+            "restorable, but in the future: a clock was wrong".to_owned()
+        } else if newest.is_some_and(|newest| (period.from..=period.to).contains(&newest)) {
             format!(
                 "restorable, ends {} ago",
-                describe(Time::now().since(period.to).max(PRECISION / 2))
+                describe(now.since(period.to).max(PRECISION / 2))
             )
         } else {
             "restorable".to_owned()
@@ -61,12 +80,18 @@ fn rows(catalog: &Catalog) -> Vec<Vec<String>> {
     rows.extend(gaps(&periods).map(|(from, to)| (from, to, format!("gap of {}", describe(to.since(from))))));
     for history in &catalog.histories {
         if let (Some(first), Some(last)) = (history.states.get(history.intact), history.states.last()) {
-            rows.push((first.time, last.time.max(last.confirmed), "damaged".to_owned()));
+            rows.push((first.time, last.end(), "damaged".to_owned()));
         }
     }
     rows.sort();
     let row = |(from, to, state): (Time, Time, String)| {
-        vec![catalog.database.clone(), from.to_string(), to.to_string(), state]
+        vec![
+            catalog.database.clone(),
+            from.to_string(),
+            to.to_string(),
+            state,
+            catalog.cluster.to_string(),
+        ]
     };
     rows.into_iter().map(row).collect()
 }
@@ -74,10 +99,16 @@ fn rows(catalog: &Catalog) -> Vec<Vec<String>> {
 fn catalog_json(catalog: &Catalog) -> Value {
     let periods = catalog.periods();
     let span = |(from, to): (Time, Time)| json!({"from": from.to_string(), "to": to.to_string()});
+    let newest = catalog
+        .newest()
+        .filter(|found| found.is_intact())
+        .map(|found| found.state());
+    let end = newest.map(State::end).or(periods.last().map(|last| last.to));
     json!({
         "name": catalog.database,
-        "age_seconds": periods.last().map(|last| Time::now().since(last.to).as_secs_f64()),
-        "deleted": periods.last().is_some_and(|last| last.ends_with_deletion),
+        "cluster_id": catalog.cluster.known().map(|cluster| cluster.to_string()),
+        "age_seconds": end.map(|end| Time::now().since(end).as_secs_f64()),
+        "deleted": newest.is_some_and(State::is_deletion),
         "restorable": periods.iter().map(|period| span((period.from, period.to))).collect::<Vec<_>>(),
         "gaps": gaps(&periods).map(span).collect::<Vec<_>>(),
         "histories": catalog.histories.iter().map(history_json).collect::<Vec<_>>(),
@@ -96,12 +127,15 @@ fn history_json(history: &History) -> Value {
 }
 
 pub(super) fn verify(store: &dyn Store, named: &[String], identities: &Identities, as_json: bool) -> Result<i32> {
-    let catalogs = Catalog::load_all(store, named)?;
+    let catalogs = Catalog::load_all(store, named, &Owners::load(store)?.successions())?;
     if catalogs.is_empty() {
         return Err(Failure::new(format!("there is no backup in {}", store.name())));
     }
     let (mut entries, mut rows, mut damages) = (Vec::new(), Vec::new(), Vec::new());
-    for Catalog { database, histories } in &catalogs {
+    for Catalog {
+        database, histories, ..
+    } in &catalogs
+    {
         for history in histories {
             let steps = history.steps(usize::MAX);
             let chain = Chain {
@@ -120,6 +154,10 @@ pub(super) fn verify(store: &dyn Store, named: &[String], identities: &Identitie
                 .damage
                 .clone()
                 .or_else(|| verify().map(|failure| failure.message));
+            // Retention may have deleted the history since it was listed.
+            if damage.is_some() && History::load(store, database, history.id).is_ok_and(|now| now.states.is_empty()) {
+                continue;
+            }
             let is_decoded = !(chain.is_encrypted() && identities.is_empty());
             let result = match (&damage, is_decoded) {
                 (Some(_), _) => "failed",

@@ -1,21 +1,86 @@
-//! The settings of a continuous backup.
+//! The settings and the shared state of a backup.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use super::claim::{Claimant, Standing, Verdict};
+use super::codec::{Encoder, Recipients};
+use super::format::ClusterId;
 use super::metrics::Metrics;
-use super::writer::Target;
-use crate::connect::Connection;
+use super::moment::Moment;
+use super::source::Source;
+use super::store::Store;
+use crate::failure::Result;
+use crate::terminal::say;
 
 /// The default time between full copies.
 pub(super) const FULL_EVERY: Duration = Duration::from_secs(6 * 3600);
+/// How often a conflict with another cluster is logged again.
+const REMIND_EVERY: Duration = Duration::from_secs(60);
 
-/// What a continuous backup does, shared by its threads.
+/// Where and how backups are stored.
+pub(super) struct Target {
+    pub(super) store: Box<dyn Store>,
+    pub(super) recipients: Recipients,
+    /// How long past states stay restorable; None for ever.
+    pub(super) keep: Option<Duration>,
+}
+
+impl Target {
+    pub(super) fn encoder(&self) -> Result<Encoder<'_>> {
+        Encoder::new(&*self.store, &self.recipients)
+    }
+}
+
+/// What a backup reads and where it writes, shared by its threads.
 pub(super) struct Job {
-    pub(super) connection: Connection,
+    pub(super) source: Box<dyn Source>,
     pub(super) target: Target,
-    /// Empty for all.
+    /// The databases that the user has named; empty for all.
     pub(super) databases: Vec<String>,
     pub(super) full_every: Duration,
     pub(super) metrics: Arc<Metrics>,
+    claimant: Mutex<Claimant>,
+    /// The standing that was last logged, and when.
+    logged: Mutex<Option<(Standing, Moment)>>,
+}
+
+impl Job {
+    pub(super) fn new(
+        source: Box<dyn Source>,
+        target: Target,
+        databases: &[String],
+        full_every: Option<Duration>,
+    ) -> Self {
+        Self {
+            source,
+            target,
+            databases: databases.to_vec(),
+            full_every: full_every.unwrap_or(FULL_EVERY),
+            metrics: Arc::new(Metrics::new()),
+            claimant: Mutex::default(),
+            logged: Mutex::default(),
+        }
+    }
+
+    /// Finds out whether the cluster may write to the store, and claims the store if that is allowed.
+    pub(super) fn claim_store(&self, cluster: ClusterId) -> Result<Verdict> {
+        let mut claimant = self.claimant.lock().unwrap_or_else(PoisonError::into_inner);
+        let verdict = claimant.look(&*self.target.store, &*self.source, cluster)?;
+        self.metrics.set_conflict(verdict.is_conflict());
+        Ok(verdict)
+    }
+
+    /// Logs a new standing, and repeats a conflict from time to time.
+    pub(super) fn log_standing(&self, verdict: &Verdict) {
+        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_known = |(standing, at): (Standing, Moment)| standing == verdict.standing && at.elapsed() < REMIND_EVERY;
+        if logged.is_some_and(is_known) {
+            return;
+        }
+        *logged = Some((verdict.standing, Moment::now()));
+        if let Some(message) = verdict.message(&*self.target.store) {
+            say(if verdict.is_conflict() { "error" } else { "info" }, &message);
+        }
+    }
 }

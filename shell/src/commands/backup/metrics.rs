@@ -3,34 +3,52 @@
 use std::fs::Permissions;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
-use super::clock::Time;
+use super::moment::Moment;
 use super::temporary::TemporaryFile;
 use crate::failure::{Failure, Result};
 
 pub(super) struct Metrics {
-    began: Time,
-    /// The store has every write to every database that was acknowledged before this time; 0 if none is known.
-    confirmed: AtomicU64,
+    began: Moment,
+    /// The store has every write to every database that was acknowledged before this moment.
+    confirmed: Mutex<Option<Moment>>,
     failures: AtomicU64,
+    has_conflict: AtomicBool,
 }
 
 impl Metrics {
     pub(super) fn new() -> Self {
         Self {
-            began: Time::now(),
-            confirmed: AtomicU64::new(0),
+            began: Moment::now(),
+            confirmed: Mutex::new(None),
             failures: AtomicU64::new(0),
+            has_conflict: AtomicBool::new(false),
         }
     }
 
-    pub(super) fn confirm(&self, time: Time) {
-        self.confirmed.fetch_max(time.0, Ordering::Relaxed);
+    /// Records that the store has every write that was acknowledged before this moment.
+    pub(super) fn confirm(&self, moment: Moment) {
+        let mut confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
+        if confirmed.is_none_or(|confirmed| confirmed.is_before(moment)) {
+            *confirmed = Some(moment);
+        }
     }
 
-    pub(super) fn confirmed(&self) -> Time {
-        Time(self.confirmed.load(Ordering::Relaxed))
+    pub(super) fn confirmed(&self) -> Option<Moment> {
+        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The age of the last good backup; before the first one, the time since the start.
+    pub(super) fn age(&self) -> Duration {
+        self.confirmed().unwrap_or(self.began).elapsed()
+    }
+
+    /// Records whether another cluster owns or shares the store.
+    pub(super) fn set_conflict(&self, has_conflict: bool) {
+        self.has_conflict.store(has_conflict, Ordering::Relaxed);
     }
 
     pub(super) fn count_failure(&self) {
@@ -38,26 +56,31 @@ impl Metrics {
     }
 
     pub(super) fn text(&self) -> String {
-        let confirmed = self.confirmed();
-        let age = Time::now().since(if confirmed.0 == 0 { self.began } else { confirmed });
+        let confirmed = self.confirmed().map(|moment| moment.by_clock_of(Moment::now()).wall);
         let metrics = [
             (
                 "age_seconds",
                 "gauge",
                 "Age of the last good backup of all databases; before the first one, the time since the start.",
-                age.as_secs_f64(),
+                self.age().as_secs_f64(),
             ),
             (
                 "last_success_timestamp_seconds",
                 "gauge",
                 "The store has every write that was acknowledged before this time; 0 before the first backup.",
-                confirmed.0 as f64 / 1000.0,
+                confirmed.unwrap_or_default().0 as f64 / 1000.0,
             ),
             (
                 "failures_total",
                 "counter",
                 "Failed attempts to read from the cluster or to use the store.",
                 self.failures.load(Ordering::Relaxed) as f64,
+            ),
+            (
+                "store_conflict",
+                "gauge",
+                "1 if another cluster owns the store or writes to it too, otherwise 0.",
+                f64::from(u8::from(self.has_conflict.load(Ordering::Relaxed))),
             ),
         ];
         let lines = metrics.map(|(name, kind, help, value)| {

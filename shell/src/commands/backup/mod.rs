@@ -3,12 +3,15 @@
 //! | direction | modules |
 //! | --- | --- |
 //! | commands | `command` (backup), `inspect`, `restore`, `databases`, `node` (serve) |
-//! | cluster to store | `election`, `follow`, `follower`, `source`, `writer`, `retention` |
-//! | store to cluster | `catalog`, `plan`, `rebuild`, `founding`, `missing_rows` |
-//! | both | `format`, `codec`, `store` |
+//! | cluster to store, once | `single` |
+//! | cluster to store, continuously | `election`, `follow`, `follower`, `upkeep`, `pool` |
+//! | cluster to store, in both ways | `job`, `claim`, `source`, `writer`, `retention`, `ages`, `metrics` |
+//! | store to cluster | `catalog`, `history`, `plan`, `rebuild`, `founding`, `missing_rows` |
+//! | both | `format`, `owners`, `codec`, `store`, `clock`, `moment` |
 
 mod ages;
 mod catalog;
+mod claim;
 mod clock;
 mod codec;
 mod command;
@@ -18,20 +21,28 @@ mod follow;
 mod follower;
 mod format;
 mod founding;
+mod history;
 mod inspect;
 mod job;
 mod metrics;
 mod missing_rows;
+mod moment;
 mod node;
+mod owners;
 mod plan;
+mod pool;
 mod rebuild;
 mod restore;
 mod retention;
+mod single;
 mod source;
 mod store;
 mod task;
 mod temporary;
+#[cfg(test)]
+mod tests;
 mod time_arguments;
+mod upkeep;
 mod writer;
 
 use clap::Subcommand;

@@ -10,12 +10,12 @@ use sd_notify::NotifyState;
 
 use super::clock::Time;
 use super::codec::Recipients;
+use super::format::ClusterId;
 use super::founding::{FirstStart, Member};
-use super::job::{FULL_EVERY, Job};
-use super::metrics::Metrics;
+use super::job::{Job, Target};
+use super::source::Remote;
 use super::task::Task;
 use super::time_arguments::{parse_date, parse_duration};
-use super::writer::Target;
 use super::{election, store, temporary};
 use crate::connect::{self, Connect, Connection};
 use crate::failure::Result;
@@ -63,6 +63,15 @@ pub(crate) struct NodeOptions {
     )]
     #[arg(requires = "restore_from")]
     restore_identity: Option<Secret>,
+    /// With --restore-from, the id of the cluster whose backups are restored, if several have written to the store
+    #[arg(
+        long,
+        value_name = "ID",
+        env = "DQLITEPY_RESTORE_FROM_CLUSTER",
+        help_heading = "Backup"
+    )]
+    #[arg(value_parser = ClusterId::parse, requires = "restore_from")]
+    restore_from_cluster: Option<ClusterId>,
 }
 
 /// The backup work of one node.
@@ -79,18 +88,14 @@ impl NodeBackup {
     pub(crate) fn prepare(options: &NodeOptions, directory: &str, address: &str) -> Result<Self> {
         temporary::use_data_directory(directory);
         let job = options.backup.as_ref().map(|store| -> Result<_> {
-            Ok(Arc::new(Job {
-                connection: connection(address, BACKUP_TIMEOUT_MS),
-                target: Target {
-                    recipients: Recipients::parse(&options.backup_recipient)?,
-                    // A missing folder to restore from is an error, and creating it would hide that.
-                    store: store::open(store, options.backup != options.restore_from)?,
-                    keep: options.backup_keep,
-                },
-                databases: Vec::new(),
-                full_every: options.backup_full_every.unwrap_or(FULL_EVERY),
-                metrics: Arc::new(Metrics::new()),
-            }))
+            let target = Target {
+                recipients: Recipients::parse(&options.backup_recipient)?,
+                // A missing folder to restore from is an error, and creating it would hide that.
+                store: store::open(store, options.backup != options.restore_from)?,
+                keep: options.backup_keep,
+            };
+            let source = Box::new(Remote::new(connection(address, BACKUP_TIMEOUT_MS), &[]));
+            Ok(Arc::new(Job::new(source, target, &[], options.backup_full_every)))
         });
         Ok(Self {
             directory: directory.to_owned(),
@@ -101,6 +106,7 @@ impl NodeBackup {
                 options.restore_from.as_deref(),
                 options.restore_identity.as_ref(),
                 options.restore_time,
+                options.restore_from_cluster,
             )?,
             task: None,
         })

@@ -2,10 +2,13 @@
 
 use serde_json::{Value, json};
 
-use super::catalog::{Catalog, History, PRECISION, State};
+use super::catalog::{Catalog, Found, PRECISION};
 use super::clock::{Time, describe};
 use super::codec::Identities;
-use super::format::{HistoryId, Step};
+use super::format::{ClusterId, HistoryId, Step};
+use super::history::{History, State};
+use super::moment::Moment;
+use super::owners::Owners;
 use super::rebuild::Chain;
 use super::store::Store;
 use super::temporary::TemporaryFile;
@@ -19,8 +22,10 @@ pub(super) struct Choice {
     history: HistoryId,
     steps: Vec<Step>,
     state: State,
-    /// If the backup did not see the database at the wanted time: when it saw it next, if ever.
+    /// Some if the backup did not see the database at the wanted time. The inner value is when it saw it next, if ever.
     gap: Option<Option<Time>>,
+    /// The backup's times contradict the order of its states, so they do not tell what this state contains.
+    has_wrong_clock: bool,
 }
 
 pub(super) struct Plan {
@@ -30,27 +35,34 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Plans to restore the named databases, or all, to `time` or to their newest state. A store without backups gives
-    /// an empty plan.
-    pub(super) fn new(store: &dyn Store, named: &[String], time: Option<Time>) -> Result<Self> {
+    /// Plans to restore the named databases, or all, to `time` or to their newest state. `cluster` chooses between
+    /// clusters that have written to the same store. A store without backups gives an empty plan.
+    pub(super) fn new(
+        store: &dyn Store,
+        named: &[String],
+        time: Option<Time>,
+        cluster: Option<ClusterId>,
+    ) -> Result<Self> {
         let mut plan = Self {
             choices: Vec::new(),
             omitted: Vec::new(),
         };
-        for catalog in Catalog::load_all(store, named)? {
+        let succession = Owners::load(store)?.choose(store, cluster)?;
+        for catalog in Catalog::load_all(store, named, &[succession])? {
             let database = &catalog.database;
-            let reason = match catalog.find(time.unwrap_or(Time(u64::MAX))) {
-                Some((history, index)) if index >= history.intact => return Err(damaged(&catalog, history, index)),
-                Some((history, index)) if history.states[index].is_deletion() => {
-                    let before = history.states[index.saturating_sub(1)];
+            let reason = match time.map_or_else(|| catalog.newest(), |time| catalog.find(time)) {
+                Some(found) if !found.is_intact() => return Err(damaged(&catalog, found)),
+                Some(found) if found.state().is_deletion() => {
+                    let advice =
+                        time_before(&catalog, found).map(|time| format!("; --time {time} restores its last state"));
                     format!(
-                        "{database} was deleted by {}; --time {} restores its last state",
-                        history.states[index].time, before.time
+                        "{database} was deleted by {}{}",
+                        found.state().time,
+                        advice.unwrap_or_default()
                     )
                 }
-                Some((history, index)) => {
-                    plan.choices
-                        .push(Choice::new(&catalog, history, index, time.unwrap_or_else(Time::now)));
+                Some(found) => {
+                    plan.choices.push(Choice::new(&catalog, found, time));
                     continue;
                 }
                 None => match catalog.periods().first() {
@@ -67,41 +79,41 @@ impl Plan {
     }
 }
 
-fn damaged(catalog: &Catalog, history: &History, index: usize) -> Failure {
-    let intact = catalog
-        .histories
-        .iter()
-        .flat_map(History::restorable)
-        .filter(|state| !state.is_deletion());
-    let earlier = intact
-        .map(|state| state.time)
-        .filter(|time| *time < history.states[index].time)
-        .max();
+/// Returns the time of the last state with content that can be restored and precedes `found`.
+fn time_before(catalog: &Catalog, found: Found<'_>) -> Option<Time> {
+    let states = catalog.histories.iter().flat_map(History::restorable);
+    let times = states.filter(|state| !state.is_deletion()).map(|state| state.time);
+    times.filter(|time| *time < found.state().time).max()
+}
+
+fn damaged(catalog: &Catalog, found: Found<'_>) -> Failure {
+    let earlier = time_before(catalog, found);
     let advice = earlier.map(|time| format!(". What to do: --time {time} restores the last state before the damage"));
     Failure::new(format!(
         "{} cannot be restored: {}{}",
         catalog.database,
-        history.damage.as_deref().unwrap_or_default(),
+        found.history.damage.as_deref().unwrap_or_default(),
         advice.unwrap_or_default()
     ))
 }
 
 impl Choice {
-    fn new(catalog: &Catalog, history: &History, index: usize, wanted: Time) -> Self {
-        let state = history.states[index];
+    /// `time` is None for the newest state.
+    fn new(catalog: &Catalog, found: Found<'_>, time: Option<Time>) -> Self {
+        let (state, now) = (*found.state(), Moment::now().wall);
         let next = || {
-            catalog
-                .periods()
-                .iter()
-                .map(|period| period.from)
-                .find(|from| *from > wanted)
+            let periods = catalog.periods();
+            (periods.iter().map(|period| period.from)).find(|from| time.is_some_and(|time| *from > time))
         };
         Self {
             database: catalog.database.clone(),
-            history: history.id,
-            steps: history.steps(index),
+            history: found.history.id,
+            steps: found.history.steps(found.number),
             state,
-            gap: (wanted.since(state.confirmed) > PRECISION).then(next),
+            gap: (time.unwrap_or(now).since(state.confirmed) > PRECISION).then(next),
+            has_wrong_clock: state.time.since(now) > PRECISION
+                || catalog.is_out_of_order(&state)
+                || time.is_some_and(|time| catalog.has_disorder_at(time)),
         }
     }
 
@@ -143,14 +155,25 @@ impl Choice {
         )
     }
 
+    /// Tells the user if the state may not be the one of the wanted time.
     pub(super) fn warning(&self) -> Option<String> {
         let (database, confirmed) = (&self.database, self.state.confirmed);
-        Some(match self.gap? {
+        let gap = self.gap.map(|next| match next {
             Some(next) => format!(
                 "the backup of {database} has a gap from {confirmed} to {next}; writes in the gap are not restored"
             ),
             None => format!("the backup of {database} ends at {confirmed}; later writes, if any, are not restored"),
-        })
+        });
+        let clock = self.has_wrong_clock.then(|| {
+            format!(
+                "a clock was wrong during the backup of {database}, so its times are unreliable; without a time, a \
+                 restore still brings the newest state"
+            )
+        });
+        [gap, clock]
+            .into_iter()
+            .flatten()
+            .reduce(|gap, clock| format!("{gap}; {clock}"))
     }
 
     pub(super) fn json(&self) -> Value {
@@ -165,6 +188,8 @@ impl Choice {
             "history": self.history.name(),
             "files": self.steps.len(),
             "gap": gap,
+            "wrong_clock": self.has_wrong_clock,
+            "cluster_id": self.history.cluster.known().map(|cluster| cluster.to_string()),
         })
     }
 }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::clock::Time;
 use super::codec::Identities;
 use super::databases;
+use super::format::ClusterId;
 use super::missing_rows::{PastState, RowCopy};
 use super::plan::{Choice, Plan};
 use super::store::{self, Store};
@@ -37,6 +38,9 @@ pub(crate) struct Restore {
     /// Restore the last state at or before this time: RFC 3339, the output of `date -u` or `date -R`, or "10 minutes ago" [default: the newest state]
     #[arg(long, value_parser = parse_time)]
     time: Option<Time>,
+    /// Restore the backups of the cluster with this id, if several clusters have written to the store
+    #[arg(long, value_name = "ID", value_parser = ClusterId::parse)]
+    from_cluster: Option<ClusterId>,
     /// Restore one database under this name
     #[arg(long = "as", value_name = "NAME")]
     new_name: Option<String>,
@@ -74,7 +78,7 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
     let run = Run {
         options,
         identities: Identities::read(options.identity.as_ref())?,
-        plan: Plan::new(&*store, &options.databases, options.time)?,
+        plan: Plan::new(&*store, &options.databases, options.time, options.from_cluster)?,
         store,
     };
     run.check_plan()?;

@@ -1,46 +1,57 @@
 //! Deletes histories that are no longer needed to restore any time within `--keep`.
 
+use std::time::Duration;
+
 use super::ages::minimum_ages;
-use super::catalog::{History, history_ids};
+use super::catalog::{PRECISION, history_ids};
 use super::clock::Time;
 use super::codec::Identities;
-use super::format::{HistoryId, Mark, Step};
+use super::format::{ClusterId, EXPIRED, Format, HistoryId, Mark, Step};
+use super::history::History;
+use super::job::Target;
+use super::moment::Moment;
+use super::owners::Owners;
 use super::rebuild::Chain;
 use super::store::{PARALLEL, Store, in_parallel};
-use super::writer::Target;
 use crate::failure::{Failure, Result};
 
-/// Deletes the histories of a database that ended before the retention period, provided that a newer one, which has been
-/// read back without error, reaches to its beginning. Returns how many it deleted.
-pub(super) fn apply(target: &Target, database: &str) -> Result<usize> {
+/// Deletes the histories of a database that a newer one replaces for the whole retention period, after reading that one
+/// back. Only histories of `cluster` and its predecessors are deleted. Returns how many it deleted.
+pub(super) fn apply(target: &Target, cluster: ClusterId, database: &str) -> Result<usize> {
     let Some(keep) = target.keep else {
         return Ok(0);
     };
     let store = &*target.store;
     let mut ids = history_ids(store, database)?;
-    let times: Vec<Time> = ids.iter().map(|id| id.began).collect();
-    let mut ages = times.iter().zip(minimum_ages(&times, Time::now()));
-    let Some((began, age)) = ages.rfind(|(_, age)| *age >= keep) else {
-        return Ok(0);
-    };
-    let limit = Time(began.0 + (age - keep).as_millis() as u64);
-    ids.retain(|id| id.began <= limit);
     if ids.len() < 2 {
         return Ok(0);
     }
-    let histories = in_parallel(&ids, |id| History::load(store, database, *id))?;
-    let end = |history: &History| history.states.last().map(|state| state.time.max(state.confirmed));
-    let mut candidates: Vec<&History> = histories.iter().filter(|history| history.damage.is_none()).collect();
-    candidates.retain(|history| history.states.first().is_some_and(|state| state.time <= limit));
-    let Some(kept) = candidates
-        .into_iter()
-        .max_by_key(|history| end(history).min(Some(limit)))
-    else {
+    // The owners are read after the histories, so that they include the writer of each.
+    let succession = Owners::load(store)?.succession(cluster);
+    ids.retain(|id| succession.contains(id.cluster));
+    let mut times: Vec<Time> = ids.iter().map(|id| id.began).collect();
+    let now = Moment::now().wall;
+    // How long before the retention period each history began, for those that did.
+    let ages = minimum_ages(&times, now).into_iter();
+    let margins: Vec<Duration> = ages.map_while(|age| age.checked_sub(keep)).collect();
+    if margins.len() < 2 {
+        return Ok(0);
+    }
+    times.push(now);
+    let histories = in_parallel(&ids[..margins.len()], |id| History::load(store, database, *id))?;
+    let can_be_kept = |at: &usize| {
+        let History { id, states, damage, .. } = &histories[*at];
+        // A history whose times lie in the future cannot answer `--time` for the period.
+        let is_ahead = times[*at..].iter().any(|later| id.began.since(*later) > PRECISION);
+        let first = states.first().filter(|state| !state.is_deletion());
+        damage.is_none() && !is_ahead && first.is_some_and(|state| state.time.since(id.began) <= margins[*at])
+    };
+    let Some(at) = (0..histories.len()).rfind(can_be_kept) else {
         return Ok(0);
     };
-    let is_obsolete =
-        |history: &&History| history.id < kept.id && end(history) < Some(limit) && end(history) <= end(kept);
-    let obsolete: Vec<&History> = histories.iter().filter(is_obsolete).collect();
+    let kept = &histories[at];
+    let older = histories[..at].iter();
+    let obsolete: Vec<&History> = older.filter(|old| is_replaced(old, kept, margins[at])).collect();
     if obsolete.is_empty() {
         return Ok(0);
     }
@@ -55,18 +66,39 @@ pub(super) fn apply(target: &Target, database: &str) -> Result<usize> {
     for history in &obsolete {
         delete(store, database, history.id)?;
     }
-    Ok(obsolete.len())
+    Ok(obsolete.iter().filter(|history| !history.states.is_empty()).count())
 }
 
-/// Deletes from the end, so that an interruption leaves a shorter history. Files of other programs stay.
+/// Whether `old` is needless beside `kept`, which began after it and `margin` before the retention period.
+fn is_replaced(old: &History, kept: &History, margin: Duration) -> bool {
+    let (Some(end), Some(kept_start), Some(kept_end)) = (old.states.last(), kept.states.first(), kept.states.last())
+    else {
+        return true;
+    };
+    let ends_before_period = end.end().since(kept.id.began) <= margin;
+    if old.id.format() == Format::V1 || kept.id.format() == Format::V1 {
+        return ends_before_period && end.end() <= kept_end.end();
+    }
+    // Histories overlap while a new full copy is made, and when two backups write to the store.
+    let position = old.last_position(end);
+    position < kept.first_position(kept_start) || (ends_before_period && position <= kept.last_position(kept_end))
+}
+
+/// Deletes a history so that readers see either all of its states or none. Files of other programs stay.
 fn delete(store: &dyn Store, database: &str, id: HistoryId) -> Result<()> {
     let folder = id.folder(database);
     let mut names: Vec<String> = store.list(&folder)?.files.into_iter().map(|(name, _)| name).collect();
+    // 0.2 does not know the flag. Deleting from the end leaves it a shorter history.
     names.sort_by(|a, b| b.cmp(a));
-    let marks: Vec<&String> = names.iter().filter(|name| Mark::parse(name).is_some()).collect();
-    let steps: Vec<&String> = names.iter().filter(|name| Step::parse(name).is_some()).collect();
-    for batch in marks.chunks(PARALLEL).chain(steps.chunks(PARALLEL)) {
-        in_parallel(batch, |name| store.delete(&format!("{folder}/{name}")))?;
-    }
-    Ok(())
+    let delete_all = |is_wanted: &dyn Fn(&str) -> bool| {
+        let names: Vec<&String> = names.iter().filter(|name| is_wanted(name)).collect();
+        let delete = |name: &&String| store.delete(&format!("{folder}/{name}"));
+        (names.chunks(PARALLEL)).try_for_each(|batch| in_parallel(batch, delete).map(drop))
+    };
+    // The marks go first: a store that forbids deletions fails here, before the flag hides the history.
+    delete_all(&|name| Mark::parse(name).is_some())?;
+    let flag = format!("{folder}/{EXPIRED}");
+    store.write(&flag, &[])?;
+    delete_all(&|name| Step::parse(id.format(), name).is_some())?;
+    store.delete(&flag)
 }

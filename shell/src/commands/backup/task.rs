@@ -8,7 +8,7 @@ use super::metrics::Metrics;
 use crate::failure::{Failure, Result};
 use crate::terminal::say;
 
-/// A request to stop that wakes those who wait.
+/// A flag that asks threads to stop, and wakes them if they sleep in `wait`.
 #[derive(Clone, Default)]
 pub(super) struct Stop(Arc<(Mutex<bool>, Condvar)>);
 
@@ -52,10 +52,6 @@ impl Task {
         Ok(Self { stop, thread })
     }
 
-    pub(super) fn request_stop(&self) {
-        self.stop.request();
-    }
-
     pub(super) fn is_finished(&self) -> bool {
         self.thread.is_finished()
     }
@@ -88,6 +84,7 @@ impl RetryLog {
         Self { subject, logged: None }
     }
 
+    /// Counts and logs the result if it is a failure, and otherwise returns its value.
     pub(super) fn note<T>(&mut self, metrics: &Metrics, result: Result<T>) -> Option<T> {
         match &result {
             Ok(_) if self.logged.take().is_some() => say("info", &format!("{} works again", self.subject)),

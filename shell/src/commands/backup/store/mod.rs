@@ -8,6 +8,8 @@ mod signature;
 use std::thread;
 
 use crate::failure::{Failure, Result};
+#[cfg(test)]
+pub(super) use interface::Listing;
 pub(super) use interface::{PARALLEL, Store, Upload};
 
 /// Opens a store without contacting it. `create` makes a missing folder.

@@ -1,0 +1,206 @@
+//! Decides whether a cluster may write to a store that another cluster may own.
+//!
+//! A cluster that was rebuilt or recovered has a new id, and so has a copy for tests. Only the old owner tells them apart:
+//! it is dead in the first case. A continuous backup therefore rewrites a heartbeat file, and a new cluster watches that
+//! file before it claims the store. Once it has seen a heartbeat, it records that and never claims the store by itself.
+
+use std::io::Read;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::format::ClusterId;
+use super::moment::Moment;
+use super::owners::{Event, FOLDER, Owners, Succession};
+use super::source::Source;
+use super::store::Store;
+use crate::failure::{Failure, Result};
+
+/// How often a heartbeat or a lease is rewritten.
+pub(super) const RENEW_EVERY: Duration = Duration::from_secs(5);
+/// The writer of a heartbeat or a lease that has not changed for this long counts as dead.
+pub(super) const EXPIRY: Duration = Duration::from_secs(15);
+/// The file in which members with `serve --backup` agree on one of them. Members that run 0.2 use it too.
+pub(super) const LEASE: &str = "v1/.lease.json";
+
+/// What a cluster may do in a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// It writes, and no other cluster does.
+    Owner,
+    /// It writes, and so does another living cluster: one of them claimed the store while the other was silent.
+    Shared,
+    /// It watches the owner's heartbeat, and claims the store if that has stopped.
+    Waiting,
+    /// It does not write, because the store belongs to another cluster.
+    Refused,
+}
+
+/// The result of `Claimant::look`.
+#[derive(Clone)]
+pub(super) struct Verdict {
+    pub(super) standing: Standing,
+    /// The cluster that asked, and the store's newest owner.
+    pub(super) cluster: ClusterId,
+    owner: ClusterId,
+    /// The histories that the cluster continues if it writes.
+    pub(super) succession: Succession,
+}
+
+impl Verdict {
+    pub(super) fn may_write(&self) -> bool {
+        matches!(self.standing, Standing::Owner | Standing::Shared)
+    }
+
+    /// Whether the operator has to decide which cluster gets the store.
+    pub(super) fn is_conflict(&self) -> bool {
+        matches!(self.standing, Standing::Shared | Standing::Refused)
+    }
+
+    /// Explains the standing to the operator; None for the sole owner.
+    pub(super) fn message(&self, store: &dyn Store) -> Option<String> {
+        let (store, cluster) = (store.name(), self.cluster);
+        let owner = self
+            .owner
+            .known()
+            .map(|owner| format!(" ({owner})"))
+            .unwrap_or_default();
+        let advice = format!(
+            "What to do: give each cluster its own store. To give this store to one of them, run `dqlitepy backup CLUSTER \
+             {store} --take-over` for it"
+        );
+        Some(match self.standing {
+            Standing::Owner => return None,
+            Standing::Waiting => format!(
+                "another cluster{owner} has written to {store}; this one continues there if that one is silent for {} s",
+                EXPIRY.as_secs()
+            ),
+            Standing::Shared => format!(
+                "this cluster ({cluster}) and another living cluster both write to {store}, so a restore has to choose \
+                 between them. {advice}"
+            ),
+            Standing::Refused => {
+                format!(
+                    "this cluster ({cluster}) is not backed up: {store} belongs to another cluster{owner}. {advice}"
+                )
+            }
+        })
+    }
+}
+
+/// Remembers the heartbeats between two looks at the store.
+#[derive(Default)]
+pub(super) struct Claimant {
+    watch: Option<Watch>,
+}
+
+struct Watch {
+    /// The cluster that waits, and the owner that it watches.
+    clusters: (ClusterId, ClusterId),
+    heartbeats: Vec<Value>,
+    since: Moment,
+}
+
+impl Claimant {
+    /// Finds out what `cluster` may do, and claims the store for it if that is allowed. A cluster without an id cannot be
+    /// told from the owner, and writes in the owner's name.
+    pub(super) fn look(&mut self, store: &dyn Store, source: &dyn Source, cluster: ClusterId) -> Result<Verdict> {
+        let mut owners = Owners::load(store)?;
+        let writer = cluster.known().unwrap_or(owners.current());
+        if owners.has_displaced(writer) && !owners.is_rival(writer) {
+            owners.record(store, writer, Event::Rival)?;
+        }
+        let standing = if cluster == ClusterId::UNKNOWN || owners.writers().contains(&writer) {
+            if owners.is_shared() {
+                Standing::Shared
+            } else {
+                Standing::Owner
+            }
+        } else if owners.is_rival(writer) {
+            Standing::Refused
+        } else {
+            self.try_to_claim(store, source, &mut owners, cluster)?
+        };
+        Ok(Verdict {
+            standing,
+            cluster,
+            owner: owners.current(),
+            succession: owners.succession(writer),
+        })
+    }
+
+    fn try_to_claim(
+        &mut self,
+        store: &dyn Store,
+        source: &dyn Source,
+        owners: &mut Owners,
+        cluster: ClusterId,
+    ) -> Result<Standing> {
+        let (asked, clusters) = (Moment::now(), (cluster, owners.current()));
+        let heartbeats = read_heartbeats(store, source, owners)?;
+        if !heartbeats.is_empty() {
+            self.watch.take_if(|watch| watch.clusters != clusters);
+            let watch = self.watch.get_or_insert_with(|| Watch {
+                clusters,
+                heartbeats: heartbeats.clone(),
+                since: Moment::now(),
+            });
+            if watch.heartbeats != heartbeats {
+                owners.record(store, cluster, Event::Rival)?;
+                return Ok(Standing::Refused);
+            }
+            if asked.since(watch.since) < EXPIRY {
+                return Ok(Standing::Waiting);
+            }
+        }
+        owners.record(store, cluster, Event::Claimed)?;
+        Ok(if owners.is_shared() {
+            Standing::Shared
+        } else {
+            Standing::Owner
+        })
+    }
+}
+
+fn heartbeat_path(cluster: ClusterId) -> String {
+    format!("{FOLDER}/{cluster}.heartbeat")
+}
+
+/// Tells other clusters that this one is alive. `leader` is its leader's address.
+pub(super) fn write_heartbeat(store: &dyn Store, cluster: ClusterId, leader: &str) -> Result<()> {
+    let now = Moment::now();
+    let content = json!({"member": leader, "renewed": now.wall.0, "uptime": now.steady});
+    store.write(&heartbeat_path(cluster), content.to_string().as_bytes())
+}
+
+/// Returns the content of a heartbeat or a lease; None if the file is missing or holds no JSON.
+pub(super) fn read_json(store: &dyn Store, path: &str) -> Result<Option<Value>> {
+    let Some(file) = store.read(path)? else {
+        return Ok(None);
+    };
+    let mut content = Vec::new();
+    // A read that breaks off must not look like a change or a missing file.
+    let read = file.take(4096).read_to_end(&mut content);
+    read.map_err(|error| Failure::new(format!("cannot read {path} in {}: {error}", store.name())))?;
+    Ok(serde_json::from_slice(&content).ok())
+}
+
+/// Returns the heartbeats of all other clusters that may write.
+fn read_heartbeats(store: &dyn Store, source: &dyn Source, owners: &Owners) -> Result<Vec<Value>> {
+    let mut paths: Vec<String> = owners.writers().into_iter().map(heartbeat_path).collect();
+    let has_owner = !paths.is_empty();
+    if !has_owner {
+        // A cluster without an id and a backup of 0.2 record no owner.
+        paths = vec![heartbeat_path(ClusterId::UNKNOWN), LEASE.to_owned()];
+    }
+    let mut heartbeats = Vec::new();
+    for path in paths {
+        heartbeats.extend(read_json(store, &path)?);
+    }
+    if !has_owner && !heartbeats.is_empty() {
+        // They may come from this very cluster, before its upgrade.
+        let members = source.members()?;
+        heartbeats.retain(|heartbeat| members.iter().all(|member| heartbeat["member"] != **member));
+    }
+    Ok(heartbeats)
+}

@@ -1,0 +1,197 @@
+//! The store's record of the clusters that have written to it: which one owns it, and whose backups belong together.
+//!
+//! The record is a folder of empty files that are only ever added, so it needs no locks. Each change of the owner begins a
+//! new generation. `claim` decides when a cluster adds a file.
+
+use super::format::ClusterId;
+use super::store::Store;
+use crate::failure::{Failure, Result};
+
+/// No database has this folder, because a leading dot in a database's name is escaped.
+pub(super) const FOLDER: &str = "v2/.clusters";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Event {
+    /// The cluster became the owner, because the store had none or the owner showed no sign of life.
+    Claimed,
+    /// The cluster became the owner by `--take-over`. Earlier owners may not write any more.
+    Forced,
+    /// The cluster was alive while another one owned the store.
+    Rival,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Record {
+    generation: u32,
+    cluster: ClusterId,
+    event: Event,
+}
+
+impl Record {
+    fn name(self) -> String {
+        let event = match self.event {
+            Event::Claimed => "claimed",
+            Event::Forced => "forced",
+            Event::Rival => "rival",
+        };
+        format!("{:010}-{}.{event}", self.generation, self.cluster)
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        let (generation, rest) = name.split_once('-')?;
+        let (generation, cluster) = (generation.parse().ok()?, ClusterId::parse(rest.get(..32)?).ok()?);
+        let records = [Event::Claimed, Event::Forced, Event::Rival].map(|event| Self {
+            generation,
+            cluster,
+            event,
+        });
+        records.into_iter().find(|record| record.name() == name)
+    }
+}
+
+/// A cluster and the dead clusters whose backups it has continued after a rebuild or a recovery.
+#[derive(Clone, Debug)]
+pub(super) struct Succession {
+    /// The newest cluster, in whose name new histories are written.
+    pub(super) cluster: ClusterId,
+    /// That cluster and its predecessors.
+    members: Vec<ClusterId>,
+    /// All clusters that have ever owned the store.
+    owners: Vec<ClusterId>,
+    /// The oldest member is the store's first owner, which has also inherited the histories without a known owner.
+    has_first_owner: bool,
+}
+
+impl Succession {
+    /// Whether the histories of this cluster belong to the succession.
+    pub(super) fn contains(&self, cluster: ClusterId) -> bool {
+        self.members.contains(&cluster) || (self.has_first_owner && !self.owners.contains(&cluster))
+    }
+}
+
+/// The records of a store, oldest first.
+pub(super) struct Owners(Vec<Record>);
+
+impl Owners {
+    pub(super) fn load(store: &dyn Store) -> Result<Self> {
+        let files = store.list(FOLDER)?.files;
+        let mut records: Vec<Record> = files.iter().filter_map(|(name, _)| Record::parse(name)).collect();
+        records.sort();
+        Ok(Self(records))
+    }
+
+    /// Adds a record to the store.
+    pub(super) fn record(&mut self, store: &dyn Store, cluster: ClusterId, event: Event) -> Result<()> {
+        let record = Record {
+            generation: self.generation().saturating_add(u32::from(event != Event::Rival)),
+            cluster,
+            event,
+        };
+        store.write(&format!("{FOLDER}/{}", record.name()), &[])?;
+        self.0.push(record);
+        Ok(())
+    }
+
+    /// The records that made a cluster the owner.
+    fn claims(&self) -> impl DoubleEndedIterator<Item = &Record> {
+        self.0.iter().filter(|record| record.event != Event::Rival)
+    }
+
+    fn generation(&self) -> u32 {
+        self.claims().next_back().map_or(0, |claim| claim.generation)
+    }
+
+    /// The generation in which a cluster last became the owner.
+    fn last_claim(&self, cluster: ClusterId) -> Option<u32> {
+        Some(self.claims().rfind(|claim| claim.cluster == cluster)?.generation)
+    }
+
+    /// The newest owner; `UNKNOWN` if the store has none.
+    pub(super) fn current(&self) -> ClusterId {
+        self.claims()
+            .next_back()
+            .map_or(ClusterId::UNKNOWN, |claim| claim.cluster)
+    }
+
+    /// The clusters that may write: the owners from the last `--take-over` on. Usually all but the newest are dead.
+    pub(super) fn writers(&self) -> Vec<ClusterId> {
+        let forced = self.0.iter().rfind(|record| record.event == Event::Forced);
+        let first = forced.map_or(0, |record| record.generation);
+        let claims = self.claims().filter(|claim| claim.generation >= first);
+        let mut writers: Vec<ClusterId> = claims.map(|claim| claim.cluster).collect();
+        writers.dedup();
+        writers
+    }
+
+    /// Whether the cluster has owned the store, and another one has become the owner since.
+    pub(super) fn has_displaced(&self, cluster: ClusterId) -> bool {
+        self.last_claim(cluster).is_some_and(|last| last < self.generation())
+    }
+
+    /// Whether the cluster was alive beside another owner, after it last owned the store itself, if it ever did.
+    pub(super) fn is_rival(&self, cluster: ClusterId) -> bool {
+        let claimed = self.last_claim(cluster);
+        let mut records = self.0.iter().filter(|record| record.event == Event::Rival);
+        records.any(|record| record.cluster == cluster && Some(record.generation) > claimed)
+    }
+
+    /// Whether two living clusters may write, so that nothing tells which of them has the right data.
+    pub(super) fn is_shared(&self) -> bool {
+        let writers = self.writers();
+        let is_twin = |one: ClusterId, other: ClusterId| one != other && self.last_claim(one) == self.last_claim(other);
+        (writers.iter()).any(|one| self.is_rival(*one) || writers.iter().any(|other| is_twin(*one, *other)))
+    }
+
+    /// Returns a cluster with its predecessors. An earlier owner that has turned out to be alive is no predecessor.
+    pub(super) fn succession(&self, cluster: ClusterId) -> Succession {
+        let first_claim = |cluster| Some(self.claims().find(|claim| claim.cluster == cluster)?.generation);
+        let mut members = vec![cluster];
+        let mut generation = first_claim(cluster).unwrap_or(1);
+        while generation > 1 {
+            let mut before = self.claims().filter(|claim| claim.generation == generation - 1);
+            let (Some(Record { cluster: previous, .. }), None) = (before.next(), before.next()) else {
+                break;
+            };
+            if (self.0.iter()).any(|record| record.cluster == *previous && record.generation >= generation) {
+                break;
+            }
+            members.push(*previous);
+            generation = first_claim(*previous).unwrap_or(1);
+        }
+        Succession {
+            cluster,
+            members,
+            owners: self.claims().map(|claim| claim.cluster).collect(),
+            has_first_owner: generation <= 1,
+        }
+    }
+
+    /// Returns the successions that together hold all histories of the store, the current owner's first.
+    pub(super) fn successions(&self) -> Vec<Succession> {
+        let mut successions = vec![self.succession(self.current())];
+        for claim in self.claims().rev() {
+            if !successions.iter().any(|known| known.members.contains(&claim.cluster)) {
+                successions.push(self.succession(claim.cluster));
+            }
+        }
+        successions
+    }
+
+    /// Returns the succession that a restore reads: that of the cluster that the user has chosen, or else the owner's.
+    pub(super) fn choose(&self, store: &dyn Store, chosen: Option<ClusterId>) -> Result<Succession> {
+        let list = |clusters: Vec<ClusterId>| clusters.iter().map(ClusterId::to_string).collect::<Vec<_>>().join(", ");
+        let name = store.name();
+        match chosen {
+            Some(cluster) if self.last_claim(cluster).is_some() => Ok(self.succession(cluster)),
+            Some(cluster) => Err(Failure::new(format!(
+                "{name} has no backups of the cluster {cluster}. What to do: see `dqlitepy backup --list`"
+            ))),
+            None if self.is_shared() => Err(Failure::new(format!(
+                "more than one living cluster has written to {name}: {}. What to do: compare them with `dqlitepy backup \
+                 --list`, and choose one with --from-cluster ID (for serve: --restore-from-cluster ID)",
+                list(self.writers())
+            ))),
+            None => Ok(self.succession(self.current())),
+        }
+    }
+}

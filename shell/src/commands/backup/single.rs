@@ -1,0 +1,171 @@
+//! A single backup: one full copy of each database, and a record of each database that was deleted since the last one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::claim::Standing;
+use super::databases::cannot_list;
+use super::format::Step;
+use super::job::Job;
+use super::owners::{Event, Owners};
+use super::store::{PARALLEL, in_parallel};
+use super::writer::{Begun, Origin, Writer};
+use super::{catalog, retention};
+use crate::failure::{Failure, Result};
+use crate::output::for_terminal;
+use crate::report;
+use crate::terminal::{Bar, Progress, Unit};
+
+/// Databases up to this size are copied several at a time, because waiting for the store takes most of their time.
+const SMALL_BYTES: u64 = 16 << 20;
+
+/// What the backup has done for one database.
+#[derive(Default)]
+pub(super) struct Copied {
+    /// None if the database is empty, or the copy has failed.
+    pub(super) step: Option<Step>,
+    pub(super) was_deleted: bool,
+    /// A failure of retention comes together with a step.
+    pub(super) failure: Option<Failure>,
+}
+
+/// What a backup has stored, for its output and exit code.
+#[derive(Default)]
+pub(super) struct Summary {
+    pub(super) stored: Vec<Value>,
+    pub(super) deleted: Vec<String>,
+    pub(super) exit_code: i32,
+}
+
+/// Makes the cluster the store's only owner, whoever owns it now.
+pub(super) fn take_over(job: &Job) -> Result<()> {
+    let cluster = job.source.survey()?.cluster.known().ok_or_else(|| {
+        Failure::new(
+            "--take-over needs a cluster with an id, and the leader reports none. What to do: upgrade all members",
+        )
+    })?;
+    let store = &*job.target.store;
+    Owners::load(store)?.record(store, cluster, Event::Forced)
+}
+
+/// Surveys the cluster, and claims the store. That takes 15 s if another cluster has followed into the store before.
+fn claim(job: &Job) -> Result<Origin> {
+    let (store, mut has_waited) = (&*job.target.store, false);
+    loop {
+        let survey = job.source.survey()?;
+        if survey.databases.is_none() && job.databases.is_empty() {
+            return Err(cannot_list());
+        }
+        // A new cluster that was named by mistake must not get the store.
+        if survey.databases.as_ref().is_some_and(BTreeMap::is_empty) && Owners::load(store)?.current() != survey.cluster
+        {
+            return Err(no_databases());
+        }
+        let verdict = job.claim_store(survey.cluster)?;
+        let message = for_terminal(&verdict.message(store).unwrap_or_default()).to_string();
+        match verdict.standing {
+            Standing::Refused => return Err(Failure::new(message)),
+            Standing::Shared => eprintln!("Warning: {message}."),
+            Standing::Waiting if !std::mem::replace(&mut has_waited, true) => eprintln!("Waiting: {message}."),
+            Standing::Waiting | Standing::Owner => {}
+        }
+        if verdict.may_write() {
+            let succession = verdict.succession;
+            return Ok(Origin { survey, succession });
+        }
+        thread::sleep(Duration::from_secs(1));
+    }
+}
+
+fn no_databases() -> Failure {
+    Failure::new("nothing was stored: the cluster has no databases")
+}
+
+/// Returns the named databases, or else those of the cluster and those of the store, which may have been deleted.
+pub(super) fn names(job: &Job, origin: &Origin) -> Result<Vec<String>> {
+    if !job.databases.is_empty() {
+        return Ok(job.databases.clone());
+    }
+    let mut names: BTreeSet<String> = catalog::databases(&*job.target.store)?.into_iter().collect();
+    names.extend(origin.survey.databases.iter().flat_map(BTreeMap::keys).cloned());
+    Ok(names.into_iter().collect())
+}
+
+/// Stores a full copy of one database or its deletion, and applies retention.
+pub(super) fn copy(job: &Job, origin: &Origin, database: &str, progress: Progress<'_>) -> Copied {
+    let mut copied = Copied::default();
+    let begun = Writer::begin(job, origin, database, origin.survey.has_tables(), progress);
+    let done = begun.and_then(|begun| match begun {
+        Begun::Copy(mut writer) => {
+            writer.mark(&job.target)?;
+            copied.step = Some(*writer.last());
+            retention::apply(&job.target, origin.succession.cluster, database).map(drop)
+        }
+        Begun::Nothing { was_deleted, .. } => {
+            copied.was_deleted = was_deleted;
+            match job.databases.is_empty() {
+                true => Ok(()),
+                false => Err(Failure::new("the cluster has no such database")),
+            }
+        }
+    });
+    copied.failure = done.err();
+    copied
+}
+
+/// Backs up all databases, and writes a line for each unless `is_quiet`. One failure does not stop the others.
+pub(super) fn run(job: &Job, is_quiet: bool) -> Result<Summary> {
+    let origin = claim(job)?;
+    let names = names(job, &origin)?;
+    let survey = &origin.survey;
+    let is_small = |name: &String| survey.lacks(name) || survey.find(name).is_some_and(|it| it.bytes <= SMALL_BYTES);
+    let mut summary = Summary::default();
+    let runs = names.chunk_by(|one, next| is_small(one) && is_small(next));
+    for batch in runs.flat_map(|run| run.chunks(8 * PARALLEL)) {
+        let results = if let [name] = batch {
+            let bar = Bar::new(&format!("back up {}", for_terminal(name)), Unit::Bytes);
+            vec![copy(job, &origin, name, &mut |done, total| bar.update(done, total))]
+        } else {
+            in_parallel(batch, |name| Ok(copy(job, &origin, name, &mut |_, _| true)))?
+        };
+        for (name, copied) in batch.iter().zip(results) {
+            summary.add(name, copied, is_quiet);
+        }
+    }
+    if summary.stored.is_empty() && summary.deleted.is_empty() && summary.exit_code == 0 {
+        return Err(no_databases());
+    }
+    if summary.exit_code == 0 {
+        job.metrics.confirm(survey.asked);
+    }
+    Ok(summary)
+}
+
+impl Summary {
+    fn add(&mut self, name: &str, copied: Copied, is_quiet: bool) {
+        let mut line = None;
+        if let Some(step) = copied.step {
+            let (time, bytes) = (step.time.to_string(), step.database_bytes());
+            (self.stored).push(json!({"name": name, "time": time, "bytes": bytes, "stored_bytes": step.file_bytes}));
+            let (size, stored) = (report::size(bytes), report::size(step.file_bytes));
+            line = Some(format!(
+                "{name} was stored as of {time} ({size}, {stored} in the store)."
+            ));
+        }
+        if copied.was_deleted {
+            self.deleted.push(name.to_owned());
+            line = Some(format!("{name} was deleted; its backups stay."));
+        }
+        if let Some(line) = line.filter(|_| !is_quiet) {
+            // A closed output must not end the backup.
+            let _ = report::line(&line);
+        }
+        if let Some(failure) = copied.failure {
+            eprintln!("Error: {}", for_terminal(&format!("{name}: {failure}")));
+            self.exit_code = failure.exit_code();
+        }
+    }
+}
