@@ -134,6 +134,11 @@ def increment(path, threads, times):
     faults = []
 
     def add_one(db, begin):
+        if not begin:
+            # With a temporary table the extension cannot know in advance that the statement writes to the shared database.
+            db.execute("CREATE TEMP TABLE IF NOT EXISTS scratch(a)")
+            db.execute("UPDATE counter SET value = value + 1, text = replace(printf('%.900c', 'x'), 'x', value + 1)")
+            return
         db.execute(begin)
         ((value, text),) = db.execute("SELECT value, text FROM counter").fetchall()
         if text != str(value) * 900:
@@ -156,7 +161,7 @@ def increment(path, threads, times):
                     return
             faults.append("a writer starves")
 
-    running = [threading.Thread(target=work, args=[("BEGIN IMMEDIATE", "BEGIN")[at % 2]]) for at in range(threads)]
+    running = [threading.Thread(target=work, args=[("BEGIN IMMEDIATE", "BEGIN", None)[at % 3]]) for at in range(threads)]
     for thread in running:
         thread.start()
     for thread in running:
