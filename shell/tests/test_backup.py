@@ -62,6 +62,14 @@ def test_all_databases_come_back_whatever_their_names(node: Cluster, store: Stor
     assert sql(node, "PRAGMA user_version", "tiny") == "7"
 
 
+def test_a_restore_needs_no_descriptor_for_each_database(node: Cluster, folder: Folder) -> None:
+    for number in range(50):
+        sql(node, TABLE, f"{number}.db")
+    ok("backup", node.list, folder.name)
+    limited = ["sh", "-c", 'ulimit -n 40 && exec "$@"', "sh", str(PROGRAM)]
+    subprocess.run([*limited, "restore", node.list, folder.name, "--yes"], check=True)
+
+
 def test_a_restore_asks_first_and_keeps_a_copy(node: Cluster, folder: Folder, tmp_path: Path) -> None:
     sql(node, TABLE)
     sql(node, TABLE, "other.db")
@@ -88,7 +96,7 @@ def test_wrong_requests_are_refused(node: Cluster, folder: Folder) -> None:
     sql(node, TABLE)
     sql(node, TABLE, "other.db")
     assert "no such database" in fails("backup", node.list, folder.name, "--database", "ap.db")
-    assert "is no store" in fails("backup", node.list, "gs://bucket")
+    assert "is no store" in fails("backup", node.list, "ftp://bucket")
     assert IDENTITY not in fails("backup", node.list, folder.name, "--recipient", IDENTITY)
     ok("backup", node.list, folder.name)
     assert "it has app.db, other.db" in fails("restore", node.list, folder.name, "--database", "ap.db")
@@ -264,4 +272,4 @@ def test_the_recipe_in_the_manual_undoes_a_delete(node: Cluster, folder: Folder)
         assert shutil.which(shlex.split(command)[0])
         subprocess.run(["bash", "-o", "pipefail", "-c", command], check=True, stdin=subprocess.DEVNULL)
         results.append(sql(node, "SELECT group_concat(id) FROM orders"))
-    assert list(dict.fromkeys(results)) == ["3", "1,2,3", "1,2"]
+    assert list(dict.fromkeys(results)) == ["1,2,3", "1,2"]

@@ -230,7 +230,9 @@ impl Run<'_> {
             self.options.confirm.yes,
         )?;
         // Every backup is read and checked before the first database changes.
-        let files = choices.iter().map(|choice| self.fetch(choice, TemporaryFile::new()?));
+        let files = choices
+            .iter()
+            .map(|choice| Ok(self.fetch(choice, TemporaryFile::new()?)?.close()));
         let files = files.collect::<Result<Vec<_>>>()?;
         let mut copies = Vec::new();
         for (index, (name, file)) in names.iter().zip(files).enumerate() {

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempPath};
 
 use crate::failure::{Failure, Result};
 use crate::terminal;
@@ -43,6 +43,18 @@ pub(super) fn folder() -> PathBuf {
 pub(super) struct TemporaryFile {
     file: NamedTempFile,
     path: Registered,
+}
+
+/// A temporary file that uses no descriptor.
+pub(super) struct ClosedFile {
+    _file: TempPath,
+    path: Registered,
+}
+
+impl ClosedFile {
+    pub(super) fn path(&self) -> &str {
+        &self.path.0
+    }
 }
 
 /// A path that `terminal::exit` removes, for as long as this value lives.
@@ -86,6 +98,14 @@ impl TemporaryFile {
 
     pub(super) fn file(&self) -> &File {
         self.file.as_file()
+    }
+
+    /// Closes the file, and keeps it until the result is dropped.
+    pub(super) fn close(self) -> ClosedFile {
+        ClosedFile {
+            _file: self.file.into_temp_path(),
+            path: self.path,
+        }
     }
 
     /// Makes the file durable under another name in its folder. An existing file is replaced only with `replace`.
