@@ -47,7 +47,8 @@ def test_an_early_application_waits_for_the_restore(downloads: threading.Event, 
     with Cluster(tmp_path / "new", count, node=Server) as cluster:
         for member in cluster.nodes:
             member.serve(None, "--restore-from", STORE)
-        wait_until(lambda: "dqlitepy-restore-from" in run("databases", cluster.list).stdout, 30, "the start of the restore")
+        claim = [cluster.list, "dqlitepy-restore-from", "SELECT address FROM owner"]
+        wait_until(lambda: run(*claim).returncode == 0, 30, "the start of the restore")
         if count > 1:
             # Another leader holds the clients too, and gives way to the member that restores.
             wait_until(lambda: all_vote(cluster), 30, "three voters")

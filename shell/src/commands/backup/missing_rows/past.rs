@@ -16,7 +16,7 @@ use crate::terminal;
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-pub(in crate::commands::backup) struct PastState {
+pub(crate) struct PastState {
     // The fields are dropped in this order.
     session: Session,
     _node: Node,
@@ -25,7 +25,7 @@ pub(in crate::commands::backup) struct PastState {
 
 impl PastState {
     /// Loads a SQLite file, and removes it.
-    pub(in crate::commands::backup) fn load(file: TemporaryFile) -> Result<Self> {
+    pub(crate) fn load(file: TemporaryFile) -> Result<Self> {
         let parent = temporary::folder();
         let folder = tempfile::Builder::new()
             .prefix(temporary::PREFIX)
@@ -47,7 +47,7 @@ impl PastState {
         })
     }
 
-    pub(in crate::commands::backup) fn session(&self) -> &Session {
+    pub(crate) fn session(&self) -> &Session {
         &self.session
     }
 }
