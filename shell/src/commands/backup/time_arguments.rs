@@ -13,31 +13,15 @@ const MONTHS: [&str; 12] = [
 ];
 const FORMS: &str = "write a time with its zone, such as 2026-01-31T12:00:00Z, or as `date -u` or `date -R` print it";
 
-/// Reads "90s", "10 minutes" or "1h 30m".
+/// Reads a duration such as "90s", "10 minutes" or "1h 30m".
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
-    match seconds(text.trim()) {
-        Some(seconds) if seconds > 0 => Ok(Duration::from_secs(seconds)),
-        _ => Err("write a whole number above 0 and a unit, such as 30s, 10m, 6h or 7d".to_owned()),
-    }
-}
-
-fn seconds(mut text: &str) -> Option<u64> {
-    let mut total: u64 = 0;
-    while !text.is_empty() {
-        let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
-        let (unit, rest) = rest.split_at(rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len()));
-        let unit = match unit.trim() {
-            "s" | "sec" | "second" | "seconds" => 1,
-            "m" | "min" | "minute" | "minutes" => 60,
-            "h" | "hour" | "hours" => 3600,
-            "d" | "day" | "days" => 86_400,
-            "w" | "week" | "weeks" => 604_800,
-            _ => return None,
-        };
-        total = total.checked_add(number.parse::<u64>().ok()?.checked_mul(unit)?)?;
-        text = rest;
-    }
-    Some(total)
+    // The crate reads "5M" as five months, which is more likely a mistyped "5m".
+    let duration = humantime::parse_duration(text.trim())
+        .ok()
+        .filter(|_| !text.contains('M'));
+    duration
+        .filter(|duration| duration.as_secs() > 0)
+        .ok_or_else(|| "write at least one second, as a number and a unit, such as 30s, 10m, 6h or 7d".to_owned())
 }
 
 /// Reads a date with its time and zone, or a duration followed by "ago".

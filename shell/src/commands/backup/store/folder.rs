@@ -36,7 +36,7 @@ impl Folder {
         Failure::new(format!("cannot {action} {}: {error}", self.path(path).display()))
     }
 
-    /// A store that is missing, such as on a disk that is not mounted, must not look empty.
+    /// Fails if the store is missing, for example because its disk is not mounted. It must not look empty then.
     fn check_exists(&self) -> Result<()> {
         let found = fs::metadata(&self.name).map(drop);
         found.map_err(|error| Failure::new(format!("the store {} is not available: {error}", self.name)))

@@ -7,7 +7,7 @@ use crate::failure::{Failure, Result};
 /// How many requests `in_parallel` makes at a time.
 pub(crate) const PARALLEL: usize = 8;
 
-/// What a folder holds directly.
+/// The entries of one folder, without those of its subfolders.
 #[derive(Default)]
 pub(crate) struct Listing {
     pub(crate) folders: Vec<String>,
@@ -15,25 +15,27 @@ pub(crate) struct Listing {
     pub(crate) files: Vec<(String, u64)>,
 }
 
-/// Paths are relative to the store and use "/".
+/// A place that keeps backup files. Paths are relative to the store and use "/".
 pub(crate) trait Store: Send + Sync {
-    /// The store as the user named it.
+    /// Returns the name that the user gave, for messages.
     fn name(&self) -> &str;
 
-    /// A folder that does not exist is empty, but a store that does not exist is an error.
+    /// Lists a folder. A missing folder is empty, but a missing store is an error.
     fn list(&self, folder: &str) -> Result<Listing>;
 
-    /// None if the file does not exist.
+    /// Opens a file for reading. Returns None if it does not exist.
     fn read(&self, path: &str) -> Result<Option<Box<dyn Read>>>;
 
+    /// Begins a new file. It gets its path when it is finished.
     fn create(&self) -> Result<Box<dyn Upload + '_>>;
 
-    /// Deleting a file that does not exist succeeds.
+    /// Deletes a file. A missing file is not an error.
     fn delete(&self, path: &str) -> Result<()>;
 
-    /// Removes what a killed process has left of its uploads.
+    /// Removes the partial uploads of killed processes.
     fn remove_unfinished(&self) {}
 
+    /// Creates or replaces a file.
     fn write(&self, path: &str, content: &[u8]) -> Result<()> {
         let mut upload = self.create()?;
         let written = upload.write_all(content);
@@ -42,7 +44,8 @@ pub(crate) trait Store: Send + Sync {
     }
 }
 
-/// A file that becomes visible, complete and durable, when it is finished.
+/// A file that is being written. Readers do not see it before `finish`, and dropping it discards it.
 pub(crate) trait Upload: Write {
+    /// Stores the content durably at `path`, in place of any file there.
     fn finish(self: Box<Self>, path: &str) -> Result<()>;
 }

@@ -1,9 +1,9 @@
-//! Places that keep backups: a folder, or a bucket of an S3-compatible service.
+//! Reads and writes the files of a store, which is a folder or a bucket at S3, Google Cloud Storage or Azure.
 
 mod folder;
 mod interface;
-mod s3;
-mod signature;
+mod name;
+mod remote;
 
 use std::thread;
 
@@ -11,16 +11,14 @@ use crate::failure::{Failure, Result};
 #[cfg(test)]
 pub(super) use interface::Listing;
 pub(super) use interface::{PARALLEL, Store, Upload};
+use name::Location;
 
 /// Opens a store without contacting it. `create` makes a missing folder.
 pub(super) fn open(name: &str, create: bool) -> Result<Box<dyn Store>> {
-    match name.split_once("://") {
-        Some(("s3", place)) => Ok(Box::new(s3::Bucket::new(name, place)?)),
-        None if !name.is_empty() => Ok(Box::new(folder::Folder::new(name, create)?)),
-        _ => Err(Failure::new(format!(
-            "\"{name}\" is no store. What to do: name a folder, or s3://BUCKET/PREFIX"
-        ))),
-    }
+    Ok(match Location::parse(name)? {
+        Location::Folder(path) => Box::new(folder::Folder::new(&path, create)?),
+        Location::Bucket(location) => Box::new(remote::Bucket::new(name, &location)?),
+    })
 }
 
 /// Makes one request for each item, several at a time, because a remote store's latency dominates small requests.
