@@ -22,6 +22,9 @@ pub(crate) struct Question {
     pub(crate) number: u64,
     /// The log that the pre-vote claims. go-dqlite and 0.2 grant it if they have no leader and no newer log.
     pub(crate) bound: LogEnd,
+    /// A leader of a later term than the lost acknowledgements; 0: none. Its pre-vote has the flag of a transfer, so that it compares
+    /// the logs although it leads. Older versions of go-dqlite write no entry when they are elected, which would end the doubt too.
+    pub(crate) leader: u64,
 }
 
 /// A question's number lies at least so far beyond the current term, and ends with `SUFFIX`.
@@ -104,15 +107,17 @@ impl Doubt {
         }
     }
 
-    /// Returns the question to send to each peer that `lacks_answer`, and to the leader.
-    pub(crate) fn question(&mut self, term: u64, own: LogEnd, random: u64) -> Question {
+    /// Returns the question to send to each peer that `lacks_answer`, and to `leader`, which is 0 if there is none.
+    pub(crate) fn question(&mut self, term: u64, leader: u64, own: LogEnd, random: u64) -> Question {
         self.highest_term = self.highest_term.max(term);
         let bound = self.peers.iter().map(|(_, peer)| peer.end).fold(own, LogEnd::max);
         let is_too_low = self.was_refused && bound > self.question.bound;
-        if is_too_low || !is_question(self.question.number, self.highest_term) || self.all_have_answered() {
+        let leader = if term > self.last_term { leader } else { 0 };
+        let is_outdated = is_too_low || (leader != 0 && leader != self.question.leader);
+        if is_outdated || !is_question(self.question.number, self.highest_term) || self.all_have_answered() {
             let base = (self.highest_term.saturating_add(2 * DISTANCE) >> SUFFIX_BITS) + random % (1 << RANDOM_BITS);
             let number = base << SUFFIX_BITS | SUFFIX;
-            self.question = Question { number, bound };
+            self.question = Question { number, bound, leader };
             self.was_refused = false;
             self.peers.iter_mut().for_each(|(_, peer)| peer.answer = None);
         }
@@ -137,7 +142,13 @@ impl Doubt {
             self.highest_term = self.highest_term.max(term);
         }
         self.was_refused |= !granted && term == self.question.number;
-        granted && term == self.question.number && self.take_answer(from, self.question.bound)
+        if !granted || term != self.question.number {
+            return false;
+        }
+        if from == self.question.leader {
+            self.take_leader_report(self.last_term, term, self.question.bound);
+        }
+        self.take_answer(from, self.question.bound)
     }
 
     /// Takes the answer of a member of 0.3 or later that does not lead. The result is as for `take_vote`.

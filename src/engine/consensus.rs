@@ -230,8 +230,8 @@ with_rules! {
         let (in_log, stored) = unsafe { (list(view.members, view.count), list(stored, count)) };
         rules.doubt.set_members(view.standing.id, in_log.iter().chain(stored).map(id_and_role));
     }
-    fn glue_rules_doubt_question(rules, term: u64, own: &LogEnd, random: u64, question: &mut Question) {
-        *question = rules.doubt.question(term, *own, random);
+    fn glue_rules_doubt_question(rules, term: u64, leader: u64, own: &LogEnd, random: u64, question: &mut Question) {
+        *question = rules.doubt.question(term, leader, *own, random);
     }
     fn glue_rules_doubt_lacks_answer(rules, of: u64) -> bool {
         rules.doubt.lacks_answer(of)

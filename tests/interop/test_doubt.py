@@ -1,5 +1,7 @@
 """A member with a damaged log beside members of go-dqlite."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 from support import wait_until
 
@@ -15,8 +17,10 @@ def flip_bit(directory, text):
     segment.write_bytes(content)
 
 
-def doubt_of(place, node):
-    return place.client("status", address=node.address).ok()["doubt"]
+def is_sure(place, node):
+    """A node closes its connections when it is elected."""
+    reply = place.client("status", address=node.address)
+    return reply.code == 0 and reply.value["doubt"] is None
 
 
 def test_it_heals_under_a_leader_of_theirs(place):
@@ -28,10 +32,24 @@ def test_it_heals_under_a_leader_of_theirs(place):
     ours.kill()
     flip_bit(directory, b"acknowledged")
     ours = place.start("ours", ours.address, join=[leader.address])
-    wait_until(lambda: doubt_of(place, ours) is None, 60, "the end of the doubt")
+    wait_until(lambda: is_sure(place, ours), 60, "the end of the doubt")
     assert "no longer in doubt" in ours.worker.log.read_text()
     place.lead(ours.address)
     assert ours.get("key") == "acknowledged"
+
+
+def test_two_members_in_doubt_hear_a_voter_of_theirs(place):
+    """Nobody can be elected without the vote of a member in doubt."""
+    theirs, *ours = start(place, "theirs ours ours")
+    place.lead(ours[0].address)
+    assert theirs.put("key", "value")
+    for node in reversed(ours):
+        node.kill()
+        (place.path / node.address / "in-doubt").write_text("may have lost: entries\na torn write\n")
+    with ThreadPoolExecutor() as threads:
+        ours = list(threads.map(lambda node: place.start("ours", node.address, join=[theirs.address]), ours))
+    wait_until(lambda: all(is_sure(place, node) for node in ours), 60, "the end of the doubts")
+    assert ours[0].get("key") == "value"
 
 
 def test_theirs_ignores_the_files(place):

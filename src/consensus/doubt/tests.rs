@@ -15,7 +15,7 @@ fn one_of_three() -> Doubt {
 }
 
 fn ask(doubt: &mut Doubt, random: u64, answers: &[(u64, LogEnd)]) {
-    let number = doubt.question(2, OWN, random).number;
+    let number = doubt.question(2, 0, OWN, random).number;
     assert!(is_question(number, 2));
     for &(from, end) in answers {
         doubt.take_report(from, number, end);
@@ -39,9 +39,9 @@ fn it_votes_for_the_best_log_after_all_have_answered_twice() {
 #[test]
 fn answers_to_other_questions_do_not_count() {
     let mut doubt = one_of_three();
-    let old = doubt.question(2, OWN, 1).number;
+    let old = doubt.question(2, 0, OWN, 1).number;
     ask(&mut doubt, 1, &[(2, OWN), (3, OWN)]);
-    doubt.question(2, OWN, 2);
+    doubt.question(2, 0, OWN, 2);
     doubt.take_report(2, old, OWN);
     doubt.take_vote(3, old, true);
     doubt.take_leader_report(2, old, OWN);
@@ -53,7 +53,7 @@ fn a_granted_pre_vote_stands_for_the_claimed_log() {
     let mut doubt = one_of_three();
     doubt.hear_candidate(2, 3, end(2, 60));
     for random in 0..2 {
-        let question = doubt.question(2, OWN, random);
+        let question = doubt.question(2, 0, OWN, random);
         assert_eq!(question.bound, end(2, 60));
         doubt.take_vote(2, question.number, true);
         doubt.take_vote(3, question.number, true);
@@ -64,7 +64,7 @@ fn a_granted_pre_vote_stands_for_the_claimed_log() {
 #[test]
 fn it_catches_up_with_a_leader_that_is_not_outdated() {
     let mut doubt = one_of_three();
-    let number = doubt.question(2, OWN, 0).number;
+    let number = doubt.question(2, 0, OWN, 0).number;
     doubt.take_leader_report(1, number, end(1, 5));
     assert!(!doubt.is_over(OWN) && doubt.needs_new_term(2) && doubt.is_over(end(3, 11)));
     doubt.take_leader_report(2, number, end(2, 60));
@@ -80,4 +80,15 @@ fn the_only_voter_asks_the_stand_bys_and_a_lone_node_nobody() {
     };
     assert!(over(&[(1, Role::Voter)]) && over(&[(1, Role::Voter), (2, Role::Spare)]));
     assert!(!over(&[(1, Role::Voter), (2, Role::StandBy)]) && !over(&[]));
+}
+
+#[test]
+fn a_later_leader_that_grants_the_pre_vote_has_no_newer_log() {
+    let mut doubt = one_of_three();
+    let before = doubt.question(2, 3, OWN, 0);
+    doubt.take_vote(3, before.number, true);
+    assert!(before.leader == 0 && !doubt.is_over(OWN));
+    let question = doubt.question(3, 3, OWN, 1);
+    doubt.take_vote(3, question.number, true);
+    assert!(question.leader == 3 && doubt.is_over(OWN));
 }
