@@ -10,7 +10,7 @@ use crate::secret;
 /// An error of the library, or one that this program has found.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
-    /// None: nobody reads the output any more.
+    /// The kind of error, or None if the reader of the output has gone.
     pub(crate) kind: Option<ErrorKind>,
     pub(crate) message: String,
 }
@@ -62,12 +62,13 @@ impl Failure {
         self.kind == Some(ErrorKind::Interrupted)
     }
 
-    /// A start that goes on in the background: it waits for other members, or has a long log to read.
+    /// Returns true for the error of a start that continues in the background: it waits for other members or reads a
+    /// long log.
     pub(crate) fn is_temporary(&self) -> bool {
         matches!(self.kind, Some(ErrorKind::NoLeader | ErrorKind::Timeout))
     }
 
-    /// A start that waits for other nodes or for a name, and not for its own disk.
+    /// Returns true for the error of a start that waits for other nodes or a name, not for its own disk.
     pub(crate) fn lacks_other_nodes(&self) -> bool {
         self.kind == Some(ErrorKind::NoLeader)
     }
@@ -90,7 +91,8 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// The reader of the output may have gone, which is no error: the user has left the pager, or `head` has enough.
+/// Converts an error of writing the output. A closed pipe is no error: the user has left the pager, or `head` has read
+/// enough.
 pub(crate) fn output_failed(error: &io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::BrokenPipe => Failure::closed(),

@@ -6,7 +6,7 @@
 pub(crate) struct Standing {
     pub(crate) id: u64,
     pub(crate) term: u64,
-    /// 0: none.
+    /// The leader's id, or 0.
     pub(crate) leader: u64,
     /// The term of the last committed entry.
     pub(crate) committed_term: u64,

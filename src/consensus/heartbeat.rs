@@ -13,29 +13,30 @@ const LONGEST_DIAL_PAUSE_MS: u64 = 5000;
 pub(crate) struct Beat {
     /// 0 in an answer: the member does not follow this leader.
     pub(crate) term: u64,
-    /// By the leader's clock. The answer repeats it.
+    /// The leader's clock when it sent the beat. The answer repeats it.
     pub(crate) sent_at: u64,
     /// After so long a silence the member may replace the leader; 0: raft's timers decide.
     pub(crate) patience: u64,
 }
 
-/// 857 ms by default.
+/// Returns how long a follower waits for a beat before it may replace the leader: 857 ms by default.
 pub(super) const fn patience(election_timeout: u64) -> u64 {
     election_timeout * 2 / 7
 }
 
-/// 1035 ms by default: the interval at rest, and 660 ms for an outage and TCP's retransmission after it.
+/// Returns that wait for an idle cluster: 1035 ms by default, which is the idle interval plus 660 ms for an outage and
+/// TCP's retransmission.
 pub(super) const fn patience_at_rest(election_timeout: u64) -> u64 {
     election_timeout * 69 / 200
 }
 
 #[derive(Default)]
 struct Voter {
-    /// When the last beat was sent that it answered as a follower of this leader; 0: none.
+    /// When the last beat was sent that the voter answered as this leader's follower, or 0.
     followed_at: u64,
     answered_at: u64,
     dialled_at: u64,
-    /// Includes those that are being dialled.
+    /// The number of heartbeat connections to the voter, including those being dialled.
     connections: u32,
     dial_pause: u64,
 }

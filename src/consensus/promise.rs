@@ -14,7 +14,7 @@ const LONGEST_EARLIER_LEASE_MS: u64 = 1500;
 #[derive(Default)]
 pub(crate) struct Promise {
     until: u64,
-    /// The same for a leader that may be of an earlier release.
+    /// The end of the promise to a leader that may run an earlier release.
     earlier_until: u64,
     /// The last term whose leader has sent a lease request, and so is of this release.
     requested_in: u64,

@@ -5,20 +5,20 @@ use std::ops::RangeInclusive;
 use super::cluster::Cluster;
 use super::heartbeat::{Beat, LEAST_TIMEOUT_MS, patience, patience_at_rest};
 
-/// What a leader may ask for.
+/// The range of waits that a leader may ask for.
 const PATIENCE_MS: RangeInclusive<u64> = patience(LEAST_TIMEOUT_MS)..=60_000;
 
-/// Election timeouts for which beats replace raft's own messages.
+/// For how many election timeouts beats may substitute for raft's own messages.
 const MOST_MISSED_TIMEOUTS: u64 = 10;
 
 #[derive(Default)]
 pub(crate) struct Silence {
-    /// Of a beat or a raft message.
+    /// When the last beat or raft message arrived.
     heard_at: u64,
     heard_raft_at: u64,
-    /// Of the last beat, by the leader's clock.
+    /// When the last beat was sent, by the leader's clock.
     beat_sent_at: u64,
-    /// Of the last beat.
+    /// The wait that the last beat asked for.
     patience: u64,
     /// How long the silence was when the heartbeat thread last found nothing to read. The clock alone would also count the time
     /// for which this process was paused.
@@ -116,7 +116,7 @@ impl Silence {
         self.has_beats(cluster).then_some(self.heard_at + next)
     }
 
-    /// Notes that nothing of the leader is there to be read.
+    /// Records that the heartbeat thread found nothing to read from the leader.
     pub(crate) fn notice(&mut self, now: u64) {
         self.noticed = self.length(now);
     }

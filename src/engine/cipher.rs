@@ -9,7 +9,7 @@ use std::slice;
 use super::sys;
 use crate::tls::{Fault, SharedSession};
 
-/// Told why a connection ended, unless its peer ended it in order. Called on the engine's own thread.
+/// A callback for a connection that ended with a TLS error. It runs on the engine's event loop.
 pub(crate) type Ended = Box<dyn Fn(&Fault) + Send>;
 
 /// The glue's reference to an encrypted session.
@@ -27,7 +27,7 @@ static FUNCTIONS: sys::glue_session_functions = sys::glue_session_functions {
     release: Some(release),
 };
 
-/// For the glue, which gives it back through `release`; None: the connection is not encrypted.
+/// Wraps a session for the glue, which frees it through `release`. None stands for an unencrypted connection.
 pub(super) fn cipher(session: Option<SharedSession>, ended: Option<Ended>) -> sys::glue_cipher {
     let session = session.map_or(ptr::null_mut(), |session| {
         Box::into_raw(Box::new(Cipher { session, ended })).cast()
@@ -38,7 +38,7 @@ pub(super) fn cipher(session: Option<SharedSession>, ended: Option<Ended>) -> sy
     }
 }
 
-/// Takes back what the glue did not take.
+/// Frees a cipher that the glue did not accept.
 pub(super) fn take_back(cipher: &sys::glue_cipher) {
     if !cipher.session.is_null() {
         // SAFETY: made by `cipher`, and nobody else has it.

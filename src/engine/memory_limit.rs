@@ -13,10 +13,10 @@ use crate::memory::{Budget, Refusal, StatementMemory};
 
 type Node<'a> = Option<&'a Callbacks>;
 
-/// The place for the reason of a refusal.
+/// The buffer for the reason of a refusal.
 type Reason = [c_char; sys::GLUE_ERRMSG_SIZE as usize];
 
-/// Returns None after a panic, too.
+/// Calls `body` with the node's budget. Returns None without a node or after a panic.
 fn with<T>(node: Node, body: impl FnOnce(&Budget) -> T) -> Option<T> {
     let budget = &node?.budget;
     caught(|| body(budget))

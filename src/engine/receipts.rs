@@ -116,7 +116,7 @@ unsafe extern "C" fn glue_receipts_outcome(
     found: &mut RawReceipt,
 ) -> c_int {
     or_fail_node(|| {
-        /// A command of no kind, which stands for entries that are none.
+        /// An empty command that stands for a log entry of another type.
         const NO_COMMAND: &[u8] = &[0; 8];
         // SAFETY: the glue passes a function for this log, whose entries stay while the caller has the loop lock.
         let command =

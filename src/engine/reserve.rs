@@ -8,20 +8,22 @@ use std::time::Duration;
 use crate::engine::sys;
 use crate::error::{Error, Kind};
 
-/// Up to here an allocation may have all of the reserve. Larger ones have the first half, and from 1 MiB on none of it.
+/// Allocations up to this size may use the whole reserve. Larger ones may use the first half, and those from 1 MiB on
+/// none of it.
 const SMALL: usize = 64 << 10;
 
-/// The strictest alignment that its blocks have.
+/// The strictest alignment of the reserve's blocks.
 pub(crate) const ALIGNMENT: usize = 128;
 
-/// What a guard asks for to learn whether memory has come back, and what a new thread needs besides its stack.
+/// The size of the test allocation that shows whether memory is available again. A new thread needs about as much
+/// besides its stack.
 const PROBE: usize = 256 << 10;
 
-/// How long a small allocation waits for others to give back, when even the reserve is used up, before the process ends.
+/// How long a small allocation waits for memory to be freed when the reserve is used up, before the process aborts.
 const PAUSE: Duration = Duration::from_millis(1);
 const PAUSES: u32 = 2_000;
 
-/// Whether a call that comes now has to be refused.
+/// Returns true if memory is short, so that new calls must be refused.
 #[inline(always)]
 pub(crate) fn is_short() -> bool {
     // SAFETY: a number that C changes by atomic operations only.
@@ -53,21 +55,22 @@ pub(super) fn explain_failed_start(reason: String, before: u32) -> Error {
     )
 }
 
-/// Whether malloc has something to spare.
+/// Returns true if malloc can provide `PROBE` bytes again.
 #[cold]
 pub(crate) fn has_come_back() -> bool {
     // SAFETY: any size is allowed.
     unsafe { sys::glue_memory_has(PROBE) }
 }
 
-/// Whether this thread may use variables of its own.
+/// Returns true if this thread's thread-local storage is usable.
 #[inline(always)]
 pub(crate) fn thread_is_ready() -> bool {
     // SAFETY: it may be called at any time.
     unsafe { sys::glue_thread_is_ready() }
 }
 
-/// A block where malloc had none, to be given back by free; NULL if it is large, or nobody gives anything back.
+/// Allocates from the reserve after malloc has failed. Returns NULL if the block is too large or no memory is freed in
+/// time.
 #[cold]
 pub(crate) fn take(size: usize) -> *mut u8 {
     if size > SMALL {
@@ -88,7 +91,7 @@ pub(crate) fn take(size: usize) -> *mut u8 {
     ptr::null_mut()
 }
 
-/// Whether the block came from the reserve, so that nobody but this library can give it back.
+/// Returns true if the block is from the reserve, so that only this library can free it.
 pub(crate) fn holds(block: *const u8) -> bool {
     // SAFETY: only the address counts.
     unsafe { sys::glue_reserve_is_ours(block.cast()) }

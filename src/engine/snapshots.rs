@@ -1,6 +1,6 @@
-//! Reports what the engine would keep to itself about snapshots: failures, and databases that do not pass its check.
+//! Reports failed snapshots and databases that fail the engine's check, which the engine does not log itself.
 //!
-//! The modules below decide when snapshots are taken, and make their content.
+//! The submodules decide when snapshots are taken, and build their content.
 
 mod held_pages;
 mod image;

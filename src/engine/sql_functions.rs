@@ -74,7 +74,7 @@ static FUNCTIONS: [Function; 6] = [
 ];
 
 enum Answer<'a> {
-    /// If a conversion found no memory, SQLite fails the statement by itself.
+    /// NULL. If a conversion ran out of memory, SQLite fails the statement itself.
     Null,
     Number(usize),
     Text(&'a [u8]),

@@ -244,7 +244,7 @@ impl Drop for SqliteFile {
 }
 
 impl Cursor<'_> {
-    /// Goes to the next row; false behind the last one.
+    /// Moves to the next row. Returns false after the last one.
     pub(crate) fn step(&mut self) -> Result<bool> {
         // SAFETY: the statement is not finalized before this value is dropped.
         match unsafe { ffi::sqlite3_step(self.raw.as_ptr()) } {
@@ -305,7 +305,7 @@ impl Drop for Cursor<'_> {
     }
 }
 
-/// None if SQLite had no memory for them.
+/// Borrows bytes from SQLite. Returns None if SQLite ran out of memory for them.
 ///
 /// # Safety
 /// `start` is NULL or points to `size` bytes that outlive the result.

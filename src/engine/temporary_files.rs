@@ -29,8 +29,8 @@ static DIRECTORIES: PerProcess<Mutex<Directories>> = PerProcess::new();
 
 #[derive(Default)]
 struct Directories {
-    /// Those of the running nodes. SQLite does not say for which database it opens a temporary file, so the first one that
-    /// works serves all nodes of the process.
+    /// The data directories of the running nodes. SQLite does not say for which database it opens a temporary file, so
+    /// the first one that works serves all nodes of the process.
     usable: Vec<PathBuf>,
     /// The file name for each directory that was ever needed. SQLite removes a temporary file as soon as it has opened it,
     /// so one name serves all of them. It keeps the pointer to the name, so entries are never removed.

@@ -14,36 +14,35 @@ use super::{Engine, Raw, cipher, sys};
 use crate::error::{Error, Kind, Result};
 use crate::tls::SharedSession;
 
-/// What strangers may do behind their first request.
+/// The limits for outside clients after their first request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Bytes of requests that are arriving, on all connections together.
+    /// The most bytes of incomplete requests, over all connections.
     pub(crate) arriving: u64,
     /// The longest pause inside a request.
     pub(crate) pause: Duration,
     /// How long a client may leave its answer unread.
     pub(crate) unread: Duration,
-    /// How long what was sent may stay unacknowledged otherwise.
+    /// How long sent data may stay unacknowledged in other cases.
     pub(crate) unacknowledged: Duration,
 }
 
-/// What the engine comes upon in a stranger's connection.
+/// An event on an outside client's connection.
 #[derive(Debug)]
 pub(crate) enum Event<'a> {
-    /// A request begins; its body is not there yet.
+    /// A request's header has arrived, but not its body.
     Header(&'a [u8; 8]),
     /// The body that belongs to the last header.
     Body(&'a [u8]),
-    /// It stopped in the middle of a request.
+    /// The client has paused too long inside a request.
     Paused,
-    /// Too much is arriving on all connections together.
+    /// The incomplete requests of all connections exceed `Limits::arriving`.
     Flooded,
 }
 
-/// What the engine asks about a stranger's connection. It is dropped when the engine has nothing to do with the connection any
-/// more.
+/// The checks for an outside client's connection. The engine drops them when it has finished with the connection.
 pub(crate) struct Check {
-    /// Asked on the engine's own thread, so it must be quick; false ends the connection.
+    /// Checks an event on the engine's event loop, so it must be quick. False closes the connection.
     pub(crate) ask: Box<dyn FnMut(Event<'_>) -> bool + Send>,
     /// None: the client may write.
     pub(crate) read_only: Option<ReadOnly>,
@@ -80,8 +79,8 @@ unsafe extern "C" fn allows<F: PragmaFilter>(pragma: *const c_char, argument: *c
 }
 
 impl Engine {
-    /// Has the engine serve a connection of a stranger. `first` is what was read of it: up to a whole first request,
-    /// which is in order.
+    /// Hands an outside client's connection to the engine. `first` holds the bytes already read, up to one validated
+    /// request.
     pub(crate) fn take(
         &self,
         socket: OwnedFd,
@@ -98,7 +97,7 @@ impl Engine {
             })
     }
 
-    /// A connection of this process, in blocking mode, and the path that leads past its socket.
+    /// Opens an in-process connection in blocking mode, with the path that bypasses its socket.
     pub(crate) fn dial(self: &Arc<Self>) -> Result<(UnixStream, Path)> {
         let failed = |error: io::Error| Error::internal(format!("connecting to the node's own engine: {error}"));
         let (ours, theirs) = UnixStream::pair().map_err(failed)?;
@@ -149,8 +148,7 @@ impl Engine {
     }
 }
 
-/// Leads to one of the engine's connections for as long as that lasts. Requests that go this way begin on the caller's
-/// own thread.
+/// A direct path to one of the engine's connections, while that exists. Requests on it begin on the caller's thread.
 pub(crate) struct Path {
     engine: Arc<Engine>,
     raw: NonNull<sys::glue_path>,
@@ -171,8 +169,9 @@ impl Path {
         })
     }
 
-    /// Has the engine begin with one whole request, while nothing else is under way on the connection. None: it did not,
-    /// and the socket is the way. Otherwise so many bytes of the answer are there; what they lack comes by the socket.
+    /// Passes one whole request to the engine, while the connection is idle. Returns None if the engine did not take
+    /// it, and the request must use the socket. Otherwise returns the number of bytes in `answer`; the rest arrives on
+    /// the socket.
     ///
     /// `sent` is the number of bytes that were written to `socket`, the caller's end, before.
     pub(crate) fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize> {
@@ -212,7 +211,7 @@ impl Drop for Path {
     }
 }
 
-/// For C, whose numbers are shorter.
+/// Converts a duration to C's milliseconds, saturating.
 pub(super) fn millis(duration: Duration) -> c_uint {
     c_uint::try_from(duration.as_millis()).unwrap_or(c_uint::MAX)
 }
@@ -246,7 +245,7 @@ pub(super) unsafe extern "C" fn check(
 }
 
 /// # Safety
-/// `data` came from `take`, and this is the last that is heard of it.
+/// `data` came from `take`, and is not used again.
 pub(super) unsafe extern "C" fn left(data: *mut c_void) {
     // SAFETY: as above.
     let check = unsafe { Box::from_raw(data.cast::<Check>()) };

@@ -10,7 +10,7 @@ unsafe extern "C" {
     fn glue_wrong(kind: c_int);
 }
 
-/// As in vendor/glue/node/sanitizer_check.c, which has them in C, 10 above these.
+/// The kinds of mistake. vendor/glue/node/sanitizer_check.c makes the same ones in C, with numbers that are 10 higher.
 const HEAP: c_int = 0;
 const RACE: c_int = 1;
 const C: c_int = 10;

@@ -5,7 +5,7 @@ use crate::limits::tunable;
 use crate::pages::{Field, PAGE_SIZE, Page, Position, new_page};
 use crate::wire::Update;
 
-/// 64 MiB.
+/// The cache's capacity: 64 MiB.
 const MOST_PAGES: usize = (64 << 20) / PAGE_SIZE;
 
 /// A state of the database, as the cache knows it.

@@ -24,20 +24,20 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 static KEEPERS: PerProcess<Mutex<Vec<Arc<Keeper>>>> = PerProcess::new();
 
-/// The way of this process to one cluster. It lasts as long as the process.
+/// This process's route to one cluster: its own node or a client. It lasts as long as the process.
 pub(super) struct Keeper {
     cluster: Cluster,
-    /// None: the node is starting for the first time.
+    /// The connector to use, or None while the node starts for the first time.
     route: Mutex<Option<Result<Arc<Connector>>>>,
     decided: Condvar,
     /// Counts the changes of `route`, after which sessions are made anew.
     changes: AtomicU64,
-    /// That number after this process's node has ended last.
+    /// The value of `changes` when this process's node last ended.
     ended: AtomicU64,
 }
 
 impl Keeper {
-    /// Does not wait for the node's start.
+    /// Returns the cluster's keeper, creating it if necessary. Does not wait for the node's start.
     pub(super) fn of(cluster: &Cluster) -> Result<Arc<Self>> {
         let mut all = KEEPERS.get().lock();
         if let Some(known) = all.iter().find(|known| known.cluster == *cluster) {

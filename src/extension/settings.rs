@@ -50,7 +50,7 @@ pub(crate) struct Settings {
     pub(super) database: String,
     pub(super) cluster: Cluster,
     pub(super) read_mode: ReadMode,
-    /// 0: the process's limit for calls.
+    /// The timeout of calls. 0 selects the process-wide value.
     pub(super) timeout_ms: u32,
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct Budget {
     address: String,
     set: Option<u64>,
     group: Option<Group>,
-    /// The group's limit, and when it was read.
+    /// The cgroup's limit, and when it was read.
     cgroup: Mutex<(Option<u64>, Instant)>,
     data: AtomicU64,
     all_data: &'static AtomicU64,

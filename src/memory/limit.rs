@@ -50,7 +50,7 @@ pub(crate) struct Refusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Excess {
     Growth,
-    /// The bytes of the databases that it has to fit beside.
+    /// A transaction does not fit beside this many bytes of databases.
     Transaction(u64),
     /// The bytes that the node would have to hold.
     Received(u64),

@@ -4,7 +4,7 @@ use super::undo::{Current, Record};
 use super::{Field, PAGE_SIZE, Position};
 use crate::limits::tunable;
 
-/// Pages in the answer to one FETCH.
+/// The most pages in the answer to one FETCH.
 pub(crate) const MOST_FETCHED: u32 = 64;
 /// A client with more changes than this to learn of drops its cache instead.
 const MOST_LISTED: usize = 4096;

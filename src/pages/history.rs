@@ -16,7 +16,8 @@ pub(crate) struct Version {
 
 struct History {
     lineage: u64,
-    /// By page number - 1. Pages beyond the end have not changed since the record began.
+    /// The index of each page's last change, by page number - 1. Pages beyond the end have not changed since the record
+    /// began.
     changed_at: Vec<u64>,
 }
 

@@ -76,7 +76,7 @@ impl Record {
 /// The undo records of all databases of one node.
 #[derive(Default)]
 pub(crate) struct Undo {
-    /// By the names of the databases.
+    /// Each database's record, by its name.
     records: HashMap<Arc<[u8]>, Record>,
     /// The database of each kept page, in the order of the log. The oldest pages go first, so that idle databases do not shorten the
     /// record of a busy one.

@@ -1,13 +1,12 @@
-//! Refuses statements that do more than SQLite says, while SQLite compiles them.
+//! Refuses unsafe statements while SQLite compiles them.
 //!
-//! PRAGMA optimize runs ANALYZE if that seems useful, but SQLite calls it read-only. The engine runs it beside another
-//! connection's transaction, and lets another connection apply its changes, which waits for the write lock of the first one for
-//! ever. So it is treated as a write. The table pragma_optimize and FTS3's function of that name do the same inside a SELECT,
-//! where they are refused; FTS3 has a statement for it as well.
+//! PRAGMA optimize may run ANALYZE, but SQLite calls it read-only. The engine would run it beside another connection's
+//! transaction and deadlock on the write lock, so it is treated as a write. The table pragma_optimize and FTS3's
+//! function optimize do the same inside a SELECT, and are refused; FTS3 also offers a statement for that.
 //!
-//! Also refused are PRAGMAs that change SQLite for the whole process: with a limit for the heap one client could take the memory
-//! from all nodes. And so is ATTACH with an expression as file name. The engine checks only names in quotes, so an expression
-//! could open any file of the host, or a database of the node without its log.
+//! PRAGMAs that change SQLite for the whole process are refused, because with a heap limit one client could starve all
+//! nodes. So is ATTACH with an expression as file name: the engine checks only quoted names, so an expression could
+//! open any file of the host, or a node's database without its log.
 
 use super::text;
 
@@ -29,10 +28,11 @@ pub(crate) enum Action<'a> {
 pub(crate) enum Verdict {
     Allowed,
     Refused,
-    /// A client waits for the end of its statement. So while one runs, only SQLite itself compiles another.
+    /// Refused if SQLite itself compiles it during another statement. A client cannot, because it waits for its running
+    /// statement.
     RefusedWithinStatement,
-    /// While a handle's connection is busy, its reads run on a spare connection. The client keeps statements away from it that
-    /// depend on the connection, but cannot see those inside a view.
+    /// Refused on a spare connection, which runs a handle's reads while its main one is busy. The client keeps
+    /// statements that depend on the connection away from it, but cannot see into views.
     RefusedOnSpare,
     /// The client marks its spare connection.
     MarksSpare,

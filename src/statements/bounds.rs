@@ -1,10 +1,11 @@
-//! Remembers for one connection which statements end soon whatever the database contains.
+//! Remembers for one connection which statements are bounded: they end quickly whatever the database contains.
 //!
-//! Such a statement may run on the event loop without being interrupted, also inside a transaction, which SQLite would roll back
-//! if a write was interrupted (vendor/glue/leader/immediate_statements.c).
+//! Such a statement may run on the event loop without interruption, even inside a transaction, which SQLite would roll
+//! back if a write was interrupted (vendor/glue/leader/immediate_statements.c).
 //!
-//! A result holds for a text and a version of the schema. Nobody else changes the schema while a statement runs here. Everything
-//! else that changes programs (settings, temporary objects) comes as a statement on the same connection and is noticed.
+//! A result holds for one text and one version of the schema. No other connection changes the schema while a statement
+//! runs here. Anything else that changes compiled programs (settings, temporary objects) is a statement on the same
+//! connection, and is noticed.
 
 use std::ffi::CStr;
 
@@ -14,7 +15,7 @@ use super::{hash, text};
 /// Longer texts are not examined.
 const LONGEST: usize = 4096;
 const SHAPES: usize = 256;
-/// Committing takes about as long as the writes of the transaction took.
+/// A COMMIT is bounded if the transaction's writes took at most this long, because it takes about as long as they did.
 const LONGEST_COMMIT_NS: u64 = 1_000_000;
 
 #[derive(Clone, Copy, Default)]

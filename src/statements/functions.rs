@@ -95,7 +95,7 @@ impl<'a> TrimSet<'a> {
     }
 }
 
-/// None also for an empty needle.
+/// Returns the offset of `needle` in `text`, or None if it is absent or empty.
 fn find(text: &[u8], needle: &[u8]) -> Option<usize> {
     if needle.len() > SHORT_NEEDLE {
         return memmem::find(text, needle);

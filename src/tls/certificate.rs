@@ -1,7 +1,7 @@
-//! Facts of an X.509 certificate that rustls does not tell: when it is valid, for which names, and with which algorithms.
+//! Reads the fields of an X.509 certificate that rustls does not expose: validity, names and algorithms.
 //!
-//! The crate der decodes the fields. Its types for times and the certificates of x509-cert refuse years before 1970, which a
-//! certificate may have that is listed in a pool.
+//! The crate der decodes the fields. Its time types and x509-cert refuse years before 1970, which a certificate in a
+//! pool may have.
 
 use std::fmt;
 use std::net::IpAddr;

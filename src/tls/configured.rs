@@ -26,7 +26,7 @@ const LOOK: Duration = Duration::from_secs(1);
 const SOON: i64 = 30 * 24 * 3600;
 const WARN_AGAIN: i64 = 24 * 3600;
 
-/// One side's certificate, its key, and whom it trusts.
+/// One side's certificate, key and trusted pools.
 pub(crate) struct Tls {
     sources: Sources,
     current: RwLock<Arc<Loaded>>,
@@ -71,7 +71,7 @@ struct Look {
 }
 
 impl Tls {
-    /// Reads what the settings name. Fails if anything of it is not usable now.
+    /// Loads the certificates and the key that the settings name. Fails if any of them is unusable.
     pub(crate) fn new(settings: &Settings) -> Result<Arc<Self>> {
         let clients = settings.clients.iter().map(|pem| (Rights::Client, Pem::new(pem)));
         let sources = Sources {
@@ -182,7 +182,7 @@ impl Tls {
         }
     }
 
-    /// Returns false, and logs why, if the certificates in use stay.
+    /// Switches to the `loaded` certificates. Returns false, and logs why, if the current ones stay.
     fn replace(&self, loaded: Result<Arc<Loaded>>) -> bool {
         let checked = loaded.and_then(|loaded| match loaded.pools.promotes(&self.current().pools) {
             Some(rights) => Err(Error::invalid(format!(
@@ -260,8 +260,8 @@ impl Tls {
         Ok(Session::new(connection.into(), Arc::clone(&current.identity), None))
     }
 
-    /// Whether connections without TLS are served, too, and tried where a node does not speak TLS: while a cluster moves to
-    /// TLS.
+    /// Returns true while a cluster moves to TLS: connections without it are accepted, and are made to nodes that do
+    /// not speak it.
     pub(crate) fn accepts_plain(&self) -> bool {
         self.accepts_plain.load(Ordering::Relaxed)
     }

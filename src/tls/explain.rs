@@ -6,7 +6,8 @@ use super::certificate::Moment;
 use super::fault::{Fault, Reason};
 use super::{NOT_ACCEPTED, algorithm};
 
-/// `is_first`: no data came before. `is_client`: the peer is a client, otherwise a node.
+/// Converts an error of rustls to a `Fault`. `is_first` says that no data came before, and `is_client` that the peer is
+/// a client and not a node.
 pub(super) fn explain(error: &Error, is_first: bool, is_client: bool) -> Fault {
     let peer = if is_client { "client" } else { "node" };
     let (reason, message) = match error {
@@ -98,7 +99,7 @@ fn refused(alert: AlertDescription, peer: &str) -> String {
     format!("the {peer} {NOT_ACCEPTED}: {why}")
 }
 
-/// A certificate may have thousands of names.
+/// The most names that a message lists. A certificate may have thousands.
 const MOST_NAMES: usize = 8;
 
 /// Joins names as in "a, b and c".

@@ -19,7 +19,7 @@ static SIDE: LazyLock<Option<Arc<Tls>>> = LazyLock::new(|| {
     Tls::new(&settings).ok()
 });
 
-/// The first byte says how long the pieces are, and on which side they arrive.
+/// Fuzzes a handshake. The first byte selects the side that receives the input and the size of its pieces.
 pub(crate) fn handshake(data: &[u8]) {
     let (Some(tls), Some((first, bytes))) = (&*SIDE, data.split_first()) else {
         return;

@@ -61,7 +61,7 @@ pub(crate) struct Settings {
     /// Certificate, followed by those that lead to its authority.
     pub(crate) certificate: String,
     pub(crate) key: Secret,
-    /// Whose certificates are trusted. None: those in `certificate`, as go-dqlite's shell has it.
+    /// The trusted certificates. None selects those in `certificate`, as in go-dqlite's shell.
     pub(crate) pool: Option<String>,
     /// Clients that may not change the membership have certificates of this pool.
     pub(crate) clients: Option<String>,

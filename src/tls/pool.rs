@@ -62,8 +62,8 @@ impl Pool {
         self.lists(certificate) || issuer.is_some_and(|signed| listed.any(|own| own.subject == signed.issuer))
     }
 
-    /// Whether the certificate itself is in the pool. go-dqlite's instructions make one that is its own authority, which
-    /// rustls takes for an authority only; as its issuer is itself, there is nothing to check but its dates.
+    /// Returns true if the certificate itself is in the pool and is currently valid. go-dqlite's instructions create
+    /// self-signed authority certificates, which rustls does not accept from a peer.
     fn holds(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Result<bool, Error> {
         if !self.lists(certificate) {
             return Ok(false);
@@ -79,7 +79,7 @@ impl Pool {
         Ok(true)
     }
 
-    /// Accepts a certificate that is in the pool, or that `rest` leads from to one in the pool.
+    /// Accepts a certificate that is in the pool, or that the chain `rest` links to one in the pool.
     pub(super) fn check(
         &self,
         own: &CertificateDer<'_>,
@@ -93,7 +93,7 @@ impl Pool {
         self.check_path(own, rest, now, usage)
     }
 
-    /// Accepts only a certificate that `rest` leads from to one in the pool.
+    /// Accepts only a certificate that the chain `rest` links to one in the pool.
     pub(super) fn check_path(
         &self,
         own: &CertificateDer<'_>,
@@ -118,7 +118,7 @@ pub(super) fn unix(moment: Moment) -> UnixTime {
     UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds))
 }
 
-/// Authorities of two clusters may have the same name.
+/// Reports a bad signature as an unknown issuer, because the authorities of two clusters may have the same name.
 fn as_unknown(error: Error) -> Error {
     match error {
         Error::InvalidCertificate(CertificateError::BadSignature) => CertificateError::UnknownIssuer.into(),

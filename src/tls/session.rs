@@ -110,7 +110,7 @@ impl Session {
         let _ = self.connection.writer().write_all(bytes);
     }
 
-    /// The same for several buffers, which make as few records as they can.
+    /// Like `write`, for several buffers, in as few records as possible.
     pub(crate) fn write_vectored(&mut self, bytes: &[IoSlice<'_>]) {
         // As above.
         let _ = self.connection.writer().write_vectored(bytes);

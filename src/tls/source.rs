@@ -53,7 +53,7 @@ impl Pem {
         Error::invalid(format!("{what} {self}: {why}"))
     }
 
-    /// Changes when the file does. None: there is no file, or it cannot be looked at.
+    /// Returns a value that changes when the file does, or None for text and for a file that cannot be examined.
     pub(super) fn stamp(&self) -> Option<Stamp> {
         let Self::File(path) = self else { return None };
         let found = fs::metadata(path).ok()?;

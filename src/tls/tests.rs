@@ -9,7 +9,7 @@ use rcgen::ExtendedKeyUsagePurpose;
 use super::testing::{Authority, Pair, USUAL};
 use super::*;
 
-/// Lets two sides talk until neither has anything to say; the first fault of each.
+/// Exchanges bytes between two sessions until both are silent, and returns the first fault of each.
 fn talk(client: &mut Session, node: &mut Session) -> (Option<Fault>, Option<Fault>) {
     let (mut at_client, mut at_node) = (None, None);
     for _ in 0..10 {

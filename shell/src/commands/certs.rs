@@ -43,7 +43,7 @@ pub(crate) struct Certs {
 }
 
 const AUTHORITY_DAYS: i64 = 3650;
-/// Clocks of different hosts may differ.
+/// Certificates are valid from this long ago, because the hosts' clocks may differ.
 const LEEWAY: Duration = Duration::hours(1);
 
 /// A kind of certificate. Each has an authority of its own, so a node that does not know a kind refuses it.
@@ -162,7 +162,7 @@ pub(crate) fn certs(options: &Certs) -> Result<i32> {
     Ok(0)
 }
 
-/// The members come first, so that their authority exists when the others need it.
+/// Lists the certificates to create. The members come first, so that their authority exists when the others need it.
 fn orders(options: &Certs) -> Result<Vec<Order<'_>>> {
     let mut orders = Vec::new();
     for (kind, arguments) in [
@@ -247,7 +247,7 @@ fn first_certificate(pem: &str) -> Vec<u8> {
         .collect()
 }
 
-/// The host of "db1:9001", or several names of one host with commas between.
+/// Parses a member's names: the host of "db1:9001", or several names separated by commas.
 fn names(member: &str) -> Result<Vec<String>> {
     let names: Vec<String> = member.split(',').map(|part| host(part.trim()).to_owned()).collect();
     let is_name = |name: &String| {
@@ -274,7 +274,7 @@ fn host(address: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// On P-256, for which the library's cryptography has code in assembly: a handshake takes a tenth of the time of one with
+/// Generates a P-256 key, for which the library has assembly code. A handshake takes a tenth of the time of one with
 /// P-384, rcgen's default.
 fn new_key() -> Result<KeyPair> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)
@@ -285,7 +285,7 @@ struct Authority {
 }
 
 impl Authority {
-    /// The one in the folder, or a new one.
+    /// Loads the authority from the folder, or creates it.
     fn open(dir: &Path, kind: &Kind) -> Result<Self> {
         let (certificate, key) = (kind.file(dir, "crt"), kind.file(dir, "key"));
         if !key.exists() {
@@ -307,7 +307,7 @@ impl Authority {
         Ok(Self { issuer })
     }
 
-    /// Writes a certificate for these names, with `trusted` behind it, and its key.
+    /// Writes a certificate for these names, followed by `trusted`, and its key.
     fn sign(&self, order: &Order<'_>, names: &[String], days: u32, trusted: &str) -> Result<()> {
         let place = &order.place;
         let pair = new_key()?;

@@ -428,7 +428,7 @@ fn restore_certificates(from: &Path, to: &Path) -> io::Result<()> {
     fs::File::open(to)?.sync_all()
 }
 
-/// Root may recover the directories of a service's user. Other users cannot give files away, and need not.
+/// Gives `to` the owner of `from` if this user may, because root may recover the directories of a service's user.
 fn copy_owner(from: &Path, to: &Path) -> io::Result<()> {
     let original = fs::symlink_metadata(from)?;
     match lchown(to, Some(original.uid()), Some(original.gid())) {

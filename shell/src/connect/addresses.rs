@@ -8,8 +8,8 @@ use super::marker::Marker;
 use super::session::Connection;
 use crate::failure::{Failure, Result};
 
-/// Prepares connections to a cluster. The result are the addresses that the argument stands for: itself, or what a data
-/// directory, a cluster.yaml or a marker names.
+/// Resolves the CLUSTER argument to comma-separated addresses, and selects the certificate. The argument is a list of
+/// addresses, a data directory, a cluster.yaml or a marker.
 pub(crate) fn prepare(cluster: &str, options: &Connect) -> Result<String> {
     if let Some(marker) = Marker::read(cluster) {
         return marker?.prepare(options);

@@ -22,7 +22,7 @@ pub(crate) struct Connect {
 }
 
 impl Connect {
-    /// In milliseconds.
+    /// Returns the timeout in milliseconds.
     pub(crate) fn timeout_ms(&self, default_seconds: u32) -> u32 {
         self.timeout.unwrap_or(default_seconds).max(1).saturating_mul(1000)
     }

@@ -18,7 +18,7 @@ use crate::failure::{Failure, Result, file_failed};
 use format::{LONGEST, PREFIX, VERSION};
 
 pub(crate) struct Marker {
-    /// Its folder contains no symbolic links, as in the path that SQLite gives the extension.
+    /// The marker's path. Its folder contains no symbolic links, as in the path that SQLite gives the extension.
     pub(crate) path: PathBuf,
     pub(crate) settings: Vec<(String, String)>,
 }

@@ -30,7 +30,7 @@ pub(crate) fn replace(connection: &Connection, database: &str, path: &str) -> Re
     Ok(Path::new(&copy).exists().then_some(copy))
 }
 
-/// A name in the working directory that no file has: an earlier safety copy may be the only copy of its data.
+/// Returns an unused name for a safety copy in the working directory. An earlier copy may be the only one of its data.
 pub(crate) fn copy_name(database: &str) -> String {
     let first = format!("{database}.before-restore");
     let numbered = (2..100_000).map(|number| format!("{first}.{number}"));

@@ -73,7 +73,7 @@ fn names(session: &Session) -> Result<Vec<String>> {
         .collect())
 }
 
-/// Opening a name is enough for the engine to have a database of it. One that was ever written to has one of these numbers.
+/// Returns true if the database was ever written to. Merely opening a name creates an empty database in the engine.
 fn exists(session: &Session) -> Result<bool> {
     for pragma in ["schema_version", "user_version", "application_id"] {
         if text_rows(session, &format!("PRAGMA {pragma}"))?.concat().concat() != "0" {

@@ -64,7 +64,7 @@ pub(super) struct Columns {
     waiting: Vec<Row>,
     bytes: usize,
     began: Option<Instant>,
-    /// None as long as rows are waiting.
+    /// The columns' widths, or None while the first rows are being collected.
     layout: Option<Layout>,
 }
 

@@ -60,20 +60,20 @@ pub(crate) struct Format {
     /// None: what suits the mode.
     pub(crate) headers: Option<bool>,
     pub(crate) null: String,
-    /// Between columns and behind rows.
+    /// The separators between columns and after rows.
     pub(crate) separators: (String, String),
-    /// Of columns, negative ones to be aligned to the right; 0 or missing: as wide as the content.
+    /// The columns' widths. A negative one aligns to the right; 0 or a missing one fits the content.
     pub(crate) widths: Vec<i64>,
     /// The table that INSERT statements name.
     pub(crate) table: String,
     /// The widest column of columnar modes; 0: any width.
     pub(crate) wrap: usize,
-    /// The output is a terminal: rows do not wait long for each other.
+    /// Whether the output is a terminal, where the first rows are not held back for long.
     pub(crate) terminal: bool,
 }
 
 impl Format {
-    /// As sqlite3 begins in a pipe.
+    /// Returns sqlite3's defaults for a pipe.
     pub(crate) fn new() -> Self {
         Self {
             mode: Mode::List,

@@ -1,6 +1,6 @@
 //! Real numbers as sqlite3 writes them.
 
-/// For reading: 15 significant digits, as SQLite makes a text of a number.
+/// Formats a number for people, with 15 significant digits as SQLite does.
 pub(super) fn display(number: f64) -> String {
     match special(number, "Inf") {
         Some(text) => text,
@@ -8,7 +8,7 @@ pub(super) fn display(number: f64) -> String {
     }
 }
 
-/// For machines: the shortest text that reads back as the same number.
+/// Formats a number as the shortest text that parses back to it.
 pub(super) fn exact(number: f64) -> String {
     match special(number, "9.0e+999") {
         Some(text) => text,

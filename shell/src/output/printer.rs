@@ -155,7 +155,7 @@ fn lossy(value: &ValueRef<'_>, null: &str) -> String {
     String::from_utf8_lossy(&plain(value, null)).into_owned()
 }
 
-/// The same, in quotes where a reader of CSV needs them.
+/// Like `plain`, in quotes where CSV needs them.
 fn csv(value: &ValueRef<'_>, null: &str, separator: &str) -> Vec<u8> {
     let (ValueRef::Text(bytes) | ValueRef::Blob(bytes)) = value else {
         return plain(value, null);

@@ -1,10 +1,10 @@
-//! Texts of strangers: on a terminal they stay text, and in SQL they stay one literal.
+//! Escapes untrusted text, so that it stays text on a terminal and one literal in SQL.
 
 use std::borrow::Cow;
 
 use unicode_width::UnicodeWidthChar;
 
-/// Characters that a terminal, or the eye, takes for something else than text: control characters and those that turn the
+/// Returns true for characters that could mislead a terminal or a reader: control characters and those that change the
 /// direction of writing.
 fn is_unsafe(c: char) -> bool {
     c.is_control()
@@ -23,7 +23,7 @@ fn push_visible(c: char, into: &mut String) {
     }
 }
 
-/// The text as a terminal may have it; line ends and tabs stay.
+/// Makes unsafe characters visible. Line ends and tabs stay.
 pub(crate) fn for_terminal(text: &str) -> Cow<'_, str> {
     let keep = |c: char| !is_unsafe(c) || c == '\n' || c == '\t';
     if text.chars().all(keep) {
@@ -78,12 +78,12 @@ pub(super) fn lines(text: &str, most: usize) -> Vec<String> {
     lines
 }
 
-/// SQL that gives exactly this text.
+/// Returns an SQL expression for exactly this text.
 pub(super) fn literal(text: &[u8]) -> Vec<u8> {
     literal_without(text, &[NUL])
 }
 
-/// The same on one line, as sqlite3 writes it in INSERT statements.
+/// Like `literal`, on one line, as sqlite3 writes it in INSERT statements.
 pub(super) fn one_line_literal(text: &[u8]) -> Vec<u8> {
     literal_without(text, &[('\n', ["\\n", "\\012"]), ('\r', ["\\r", "\\015"]), NUL])
 }

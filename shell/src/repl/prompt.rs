@@ -150,7 +150,7 @@ fn show(failure: &Failure) {
     eprintln!("Error: {}", for_terminal(&failure.message));
 }
 
-/// In the user's state directory, as the XDG rules have it.
+/// Returns the history's path in the user's XDG state directory.
 fn history_file() -> Option<PathBuf> {
     let state = env::var_os("XDG_STATE_HOME")
         .map(PathBuf::from)

@@ -156,7 +156,8 @@ impl<'a> Script<'a> {
         self.run_alone(&text, line, statement.is_dot_command)
     }
 
-    /// Outside a transaction each statement commits by itself, and some settings write something for each statement.
+    /// Returns true if a change may be batched. That needs an open transaction, and no setting that writes output for
+    /// each statement.
     fn may_batch(&self) -> bool {
         let shell = &self.shell;
         let is_reported = shell.echo || shell.changes || shell.timer || shell.once.is_some();

@@ -25,7 +25,7 @@ pub(crate) struct Shell {
     pub(crate) echo: bool,
     /// Whether a script ends at its first error.
     pub(crate) bail: bool,
-    /// Scripts that are being read by scripts.
+    /// The nesting depth of running scripts.
     pub(crate) depth: usize,
     /// Something failed without ending the script.
     pub(crate) failed: bool,
@@ -113,7 +113,7 @@ impl Shell {
         self.write_text(&format!("{}\n", text.join("")))
     }
 
-    /// Hands out where output goes now. A file gets its name only if all went well.
+    /// Calls `write` with the current destination of output. A file gets its final name only if that succeeds.
     pub(crate) fn write<T>(&mut self, write: impl FnOnce(&Session, &Format, &mut Sink) -> Result<T>) -> Result<T> {
         let stays = self.once.is_none() && self.output.is_some();
         let sink = self.once.take().or_else(|| self.output.take());
@@ -142,7 +142,8 @@ impl Shell {
     }
 }
 
-/// Whether a statement may have rows. Those that cannot cost a third of the round trips, which counts in long scripts.
+/// Returns true if a statement may return rows. The others need a third of the round trips, which matters in long
+/// scripts.
 fn may_have_rows(sql: &str) -> bool {
     !only_changes_rows(sql) && !begins_with(sql, &["BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT", "RELEASE"])
 }

@@ -3,7 +3,7 @@
 
 use super::tokens::is_word;
 
-/// Concatenated files have it in the middle.
+/// The UTF-8 byte order mark. Concatenated files have it in the middle.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// A line with only `GO` or `/` ends a statement if one of these follows. Otherwise it is a name or a division.

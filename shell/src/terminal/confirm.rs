@@ -1,4 +1,4 @@
-//! Questions before something that cannot be taken back.
+//! Asks for confirmation before an irreversible change.
 
 use std::io::{self, IsTerminal, Write};
 

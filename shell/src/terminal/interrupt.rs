@@ -1,4 +1,5 @@
-//! Ctrl-C ends the operation that runs. Without one, or at the second time, it ends the program, unless there is a prompt.
+//! Handles Ctrl-C: it interrupts the running operation. Without one, or when pressed again, it ends the program unless
+//! there is a prompt.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,9 +18,10 @@ static SESSION: Mutex<Option<InterruptHandle>> = Mutex::new(None);
 static CLIENT: Mutex<Option<InterruptHandle>> = Mutex::new(None);
 /// The session of the SQL statement that runs.
 static STATEMENT: Mutex<Option<InterruptHandle>> = Mutex::new(None);
-/// Some operation runs that looks at `PRESSED`.
+/// Whether an operation is running that checks `PRESSED`.
 static RUNNING: AtomicBool = AtomicBool::new(false);
-/// The signal handler sets it. The thread of the signals may be so late that it would hit the next input.
+/// Whether Ctrl-C was pressed. The signal handler sets it directly, because the signal thread may run so late that it
+/// would hit the next input.
 static PRESSED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 /// The thread of the signals has acted on `PRESSED`.
 static HANDLED: AtomicBool = AtomicBool::new(false);
@@ -124,7 +126,7 @@ impl Running {
         Self::begin()
     }
 
-    /// An operation may be part of another one, which keeps the user's wish.
+    /// Begins an operation. A nested one keeps a Ctrl-C that was pressed during the outer one.
     fn begin() -> Self {
         let outermost = !RUNNING.load(Ordering::SeqCst);
         if outermost && !PROMPT.load(Ordering::SeqCst) {

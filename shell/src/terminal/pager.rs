@@ -20,7 +20,7 @@ pub(crate) struct Screen {
 }
 
 impl Screen {
-    /// `paged` is false where nobody is there to leave a pager.
+    /// Creates the screen. `paged` is false if no user is there to leave a pager.
     pub(super) fn new(paged: bool) -> Self {
         let (Width(width), Height(height)) = terminal_size().unwrap_or((Width(80), Height(24)));
         Self {

@@ -24,7 +24,7 @@ impl Sink {
         Self::Stdout(BufWriter::new(io::stdout()))
     }
 
-    /// What .once and .output take: a file's name, or a command behind a bar.
+    /// Opens the target of .once or .output: a file name, or `|` and a command.
     pub(crate) fn open(target: &str) -> io::Result<Self> {
         let Some(command) = target.strip_prefix('|') else {
             return Ok(Self::File(NewFile::create(Path::new(target))?));

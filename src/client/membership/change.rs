@@ -12,7 +12,8 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::wire::{Request, Response, Role};
 
-/// FAILURE codes of requests that need the leader; the last two of a pair are those of servers before 2020. [protocol 8]
+/// FAILURE codes of requests that need the leader. The second code of each pair comes from servers before 2020.
+/// [protocol 8]
 const NOT_LEADER: [u64; 2] = [10250, 8202];
 const LEADERSHIP_LOST: [u64; 2] = [10506, 8458];
 const BUSY: u64 = 5;

@@ -64,7 +64,7 @@ impl Client {
         self.timeout.set(ms);
     }
 
-    /// Ends the calls that are under way.
+    /// Interrupts the running calls.
     pub(crate) fn interrupt(&self) {
         self.calls.interrupt_children();
     }
@@ -273,7 +273,7 @@ impl Client {
         )
     }
 
-    /// Gives the node a role. If it led and loses its vote, another voter leads first.
+    /// Assigns a role. A leader that loses its vote transfers leadership first.
     pub(crate) fn assign(&self, id: u64, role: Role) -> Result<()> {
         let deadline = self.deadline();
         let doing = format!("cannot make node {id} a {}", change::name(role));

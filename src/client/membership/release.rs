@@ -10,8 +10,7 @@ use crate::wire::{Request, Response};
 /// How long a member may take to answer.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// How those builds begin their refusal of a STATUS request, which it does not know. dqlite itself does not know it either, but
-/// says so without these words.
+/// The start of those builds' refusal of STATUS. Upstream dqlite refuses it with other words.
 const REFUSAL: &[u8] = b"unknown request";
 
 /// Returns true if a member runs such a build. Fails if a member does not answer, because its release is unknown then.

@@ -194,7 +194,7 @@ fn give_role(connector: &Connector, peers: &mut [Peer], me: u64, deadline: Insta
     Ok(true)
 }
 
-/// Makes the change for the first candidate that it can be made for.
+/// Tries the change on each candidate in turn, and returns the id of the first for which it succeeds.
 fn first_that_accepts(connector: &Connector, change: &Change, deadline: Instant) -> Result<u64> {
     let mut failures = Vec::new();
     for id in &change.candidates {

@@ -47,7 +47,7 @@ pub(crate) struct Peer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Change {
     pub(crate) role: Role,
-    /// In order of preference, never empty.
+    /// The candidates' ids in order of preference. Never empty.
     pub(crate) candidates: Vec<u64>,
 }
 

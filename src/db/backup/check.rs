@@ -36,7 +36,7 @@ fn quick_check(file: &SqliteFile) -> Result<String> {
     }
 }
 
-/// Every page has to belong to exactly one b-tree, or to be free. dbstat walks the trees without looking at their rows.
+/// Checks that every page belongs to exactly one b-tree or is free. dbstat walks the trees without reading their rows.
 fn check_pages(file: &SqliteFile) -> Result<()> {
     // This fails for a file that is cut off; with writable_schema SQLite would overlook that.
     file.number("PRAGMA schema_version")?;

@@ -12,7 +12,8 @@ use crate::engine::sqlite::{Access, SqliteFile};
 use crate::error::{Error, Result};
 use crate::pages::{PAGE_SIZE, Version, for_file};
 
-/// One sync of the whole file would delay the log of a node on the same disk by a second for each GB.
+/// The file is synced after this many bytes. A single sync at the end would stall a node's log on the same disk by a
+/// second per GB.
 const SYNC_STEP: u64 = 8 << 20;
 
 /// Replaces `target` by a copy that has passed the check of a restore.
@@ -71,7 +72,7 @@ fn receive(task: &mut Task<'_>, path: &Path, mut file: File) -> Result<()> {
     Ok(())
 }
 
-/// SQLite would take a WAL or journal that lies beside the new file for the new file's own.
+/// Fails if a WAL or journal lies beside `target`, because SQLite would apply it to the new file.
 fn check_beside(target: &Path) -> Result<()> {
     for ending in ["-wal", "-journal"] {
         let path = with_ending(target, ending);

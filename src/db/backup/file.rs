@@ -65,7 +65,7 @@ pub(super) fn replace(
     replaced.map_err(|error| load.explain(error))
 }
 
-/// Nothing that exists may be changed.
+/// Fails if the database already has an object with a name from the file.
 fn refuse_what_is_there(task: &mut Task<'_>, plan: &Plan) -> Result<()> {
     let there = task.texts("SELECT name FROM sqlite_schema")?;
     let twice: Vec<&str> = plan
@@ -91,7 +91,7 @@ fn refuse_what_is_there(task: &mut Task<'_>, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// How far it is.
+/// The progress of a load.
 #[derive(Clone, Default)]
 struct Position {
     rows: u64,
@@ -103,17 +103,17 @@ struct Load<'t, 'a> {
     task: &'t mut Task<'a>,
     file: &'t SqliteFile,
     plan: &'t Plan,
-    /// A transaction is open, and so many bytes are in it.
+    /// Whether a transaction is open, and how many bytes it holds.
     open: bool,
     bytes: usize,
     done: Position,
-    /// The same as of the last commit.
+    /// The progress at the last commit.
     kept: Position,
     /// Everything is one transaction.
     is_atomic: bool,
 }
 
-/// Rows that go out together, and which of their columns are texts that travel as blobs.
+/// Rows that are sent together. `as_blob` marks the text columns that must be sent as blobs.
 #[derive(Default)]
 struct Batch {
     rows: Vec<Vec<Owned>>,
@@ -223,7 +223,7 @@ impl<'t, 'a> Load<'t, 'a> {
         }
     }
 
-    /// The largest number that AUTOINCREMENT has given in each table, which may be above the largest one there.
+    /// Copies the AUTOINCREMENT counters, which may be higher than a table's largest key.
     fn sequences(&mut self) -> Result<()> {
         if !self.plan.sequences {
             return Ok(());
@@ -298,7 +298,7 @@ impl<'t, 'a> Load<'t, 'a> {
         Ok(())
     }
 
-    /// What there is of the file in the database now.
+    /// Adds to the error how much of the file was loaded.
     fn explain(&self, error: Error) -> Error {
         let error = match error.kind() {
             // The transaction was not the caller's, and it is over.
@@ -327,7 +327,7 @@ impl Batch {
     }
 }
 
-/// The row that `found` is at, and which of its values are texts with a NUL: they travel as blobs.
+/// Reads the current row. Also marks the texts that contain a NUL, which must be sent as blobs.
 fn read(found: &mut Cursor<'_>, columns: usize) -> Result<(Vec<Owned>, Vec<bool>)> {
     let mut as_blob = vec![false; columns];
     let mut row = Vec::with_capacity(columns);

@@ -111,7 +111,7 @@ impl SharedSession {
 /// The state of one dump, restore or load.
 struct Task<'a> {
     session: &'a SharedSession,
-    /// The session is inside a transaction of its own.
+    /// Whether the caller's session is inside a transaction.
     inside: bool,
     own: Session,
     watch: Watch<'a>,

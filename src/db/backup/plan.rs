@@ -4,7 +4,7 @@ use crate::db::handles::session::quoted;
 use crate::engine::sqlite::SqliteFile;
 use crate::error::{Error, Result};
 
-/// Names of the hidden key of a row; a column of that name hides it.
+/// The names of a row's hidden key. A column with such a name shadows it.
 const ROWIDS: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// The content of a file, in the order in which it is loaded: tables, their rows, the rest.
@@ -26,7 +26,7 @@ pub(super) struct Object {
 
 pub(super) struct Table {
     pub(super) object: Object,
-    /// What is read and written: the columns that are not computed, and the row's hidden key if it has one.
+    /// The columns to copy: all but generated ones, and the rowid if the table has one.
     pub(super) columns: Vec<String>,
     pub(super) rows: u64,
 }
@@ -81,13 +81,13 @@ impl Table {
         format!("SELECT {} FROM {}", self.columns.join(", "), quoted(&self.object.name))
     }
 
-    /// How many rows one INSERT takes: the cost of a statement is that of some twenty rows, and up to 255 parameters travel in
-    /// the short form.
+    /// Returns how many rows one INSERT takes. A statement costs as much as about twenty rows, and up to 255 parameters
+    /// fit the protocol's short form.
     pub(super) fn rows_of_insert(&self) -> usize {
         (250 / self.columns.len().max(1)).max(1)
     }
 
-    /// The statement for so many rows, in which the columns of `as_blob` are texts that only a blob can carry.
+    /// Returns an INSERT for `rows` rows. The columns marked in `as_blob` are cast from blob to text.
     pub(super) fn insert(&self, as_blob: &[bool], rows: usize) -> String {
         let value = |blob: &bool| if *blob { "CAST(? AS TEXT)" } else { "?" };
         let values: Vec<&str> = as_blob.iter().map(value).collect();

@@ -42,11 +42,11 @@ pub(super) fn load(task: &mut Task<'_>, sql: &str) -> Result<()> {
 struct Script<'t, 'a> {
     task: &'t mut Task<'a>,
     sql: &'t str,
-    /// The transaction that is open is ours.
+    /// Whether the load, not the script, began the open transaction.
     ours: bool,
     /// The script has made settings or temporary tables on the connection.
     has_settings: bool,
-    /// Bytes of SQL in it.
+    /// The bytes of SQL in the open transaction.
     bytes: usize,
     /// Statements that ran, and those of them that are committed.
     done: u64,
@@ -133,7 +133,7 @@ impl Script<'_, '_> {
         statement.text.as_ptr() as usize - self.sql.as_ptr() as usize
     }
 
-    /// Where it failed and what there is of the script now.
+    /// Adds the failing line and the number of kept statements to the error.
     fn explain(&self, error: Error, at: Option<&Statement<'_>>) -> Error {
         let error = match error.kind() {
             // The transaction was not the caller's, and it is over.
@@ -160,7 +160,8 @@ impl Script<'_, '_> {
     }
 }
 
-/// Must not be inside a transaction of ours: it is about transactions, does nothing in one, or is refused in one.
+/// Returns true if the statement must run outside the load's transactions: it controls transactions, or is ignored or
+/// refused inside one.
 fn stands_alone(statement: &Statement<'_>) -> bool {
     let word = statement.text.split_whitespace().next().unwrap_or_default();
     statement.controls_transaction()

@@ -10,7 +10,7 @@ use crate::engine::sqlite::{Access, SqliteFile};
 use crate::error::{Error, Kind, Result};
 use crate::pages::PAGE_SIZE;
 
-/// One state of a file, whoever writes to it meanwhile.
+/// A consistent view of a SQLite file, unaffected by concurrent writers.
 pub(super) struct Source {
     pub(super) file: SqliteFile,
     pub(super) pages: u32,
@@ -85,7 +85,7 @@ impl Source {
     }
 }
 
-/// A place for a copy of the file: its own folder, or the system's one for temporary files.
+/// Creates a temporary file for a copy: beside the original, or else in the system's temporary folder.
 fn scratch_for(path: &Path) -> Result<Scratch> {
     let made = Scratch::beside(path).or_else(|_| Scratch::beside(&std::env::temp_dir().join("copy")));
     made.map(|(scratch, _)| scratch)

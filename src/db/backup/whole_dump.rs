@@ -15,7 +15,7 @@ use crate::wire::{Files, Malformed, Piece, Request, Response};
 /// What our glue answers if the database is larger than the engine can send.
 const TOO_BIG: u64 = 18;
 
-/// A longer answer is no error message.
+/// The longest answer that is read as an error message.
 const MESSAGE: u64 = 1 << 20;
 
 /// Writes the database to `file`, which is open at `path`.
@@ -56,7 +56,7 @@ fn garbled(fault: &Malformed) -> Error {
     Error::internal(format!("the answer to DUMP makes no sense: {fault}"))
 }
 
-/// The answer that is no database.
+/// Reads an answer that is not FILES, and returns its error.
 fn refusal(task: &Task<'_>, incoming: &mut Incoming<'_>, name: &str) -> Error {
     let header = incoming.header();
     let mut body = Vec::new();
@@ -77,7 +77,7 @@ fn refusal(task: &Task<'_>, incoming: &mut Incoming<'_>, name: &str) -> Error {
     }
 }
 
-/// Older engines send a WAL beside the database.
+/// Checkpoints the WAL that older engines send beside the database.
 fn merge_wal(path: &Path) -> Result<()> {
     // Nobody else uses the file, and it is synced as a whole at the end. Its schema need not be readable.
     SqliteFile::open(path, Access::Own)?.run(

@@ -172,7 +172,7 @@ impl Session {
         taken.map_err(|error| Failed::Ended(without_rows(true, error)))
     }
 
-    /// Refuses parameters that are too few or too many.
+    /// Refuses a wrong number of parameters.
     pub(crate) fn check_count(
         &mut self,
         statement: &Statement<'_>,
@@ -300,7 +300,7 @@ fn fetch(
     take_rows(conn, statement, sink, deadline)
 }
 
-/// Hands the parts of the next answer to `sink`, up to the end word, which alone confirms a write. [protocol 5.1]
+/// Passes the parts of the next answer to `sink`, up to the end word. Only that word confirms a write. [protocol 5.1]
 pub(crate) fn take_rows(conn: &mut Conn, statement: &Statement<'_>, sink: Sink<'_>, deadline: Instant) -> Attempt<()> {
     loop {
         match conn.next_part(deadline).map_err(|broken| ended(statement, broken))? {

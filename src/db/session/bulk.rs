@@ -1,7 +1,7 @@
 //! Sends many statements of an open transaction in one request. [protocol 5.4]
 //!
-//! The leader runs the first statement and as many others as fit into some milliseconds. It stops at the first error and says how
-//! far it came, so no statement is sent again that has run.
+//! The leader runs the first statement and as many others as fit into a few milliseconds. It stops at the first error
+//! and reports how many it ran, so none is sent twice.
 
 use std::time::{Duration, Instant};
 
@@ -78,7 +78,7 @@ impl Session {
         }
     }
 
-    /// Runs `first` inside the open transaction, and some of the `others` behind it; all of them have to fit. Returns how many
+    /// Runs `first` and some of the `others` inside the open transaction; all must pass `fits`. Returns how many
     /// statements succeeded, and the error of the next one if it failed.
     pub(crate) fn exec_some(
         &mut self,

@@ -11,10 +11,10 @@ use crate::db::sql::Statement;
 use crate::log;
 use crate::wire::{Params, Request, Rows, Value};
 
-/// The beginning of the statement, for a log message.
+/// The length of the statement's excerpt in the log message.
 const EXCERPT: usize = 60;
 
-/// The rows that the connection has changed so far, before a DROP TABLE.
+/// The connection's total_changes() before a DROP TABLE.
 pub(crate) struct Dropping(i64);
 
 impl Session {

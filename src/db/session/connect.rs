@@ -17,8 +17,8 @@ const OPEN_WRITER: u64 = 2;
 /// The longest pause between two attempts to open a database. A leader that holds its clients may refuse them for minutes.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
-/// Marks a connection as a spare. Our leaders then refuse views that use last_insert_rowid() or changes(), which tell of the
-/// handle's own connection (src/statements/authorizer.rs); others ignore a PRAGMA that they do not know.
+/// Marks a connection as a spare. Our leaders then refuse views that use last_insert_rowid() or changes(), which belong
+/// to the handle's main connection (src/statements/authorizer.rs). Other leaders ignore the PRAGMA.
 const SPARE: &[u8] = b"PRAGMA dqlitepy_spare = 1";
 
 impl Session {

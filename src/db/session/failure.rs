@@ -40,7 +40,7 @@ const NO_COLUMNS: &str = "not an error";
 const NOT_REPLICATED: &str =
     "this PRAGMA, ATTACH or VACUUM INTO does not go with a replicated database: leave it out (docs/using/sql.md)";
 
-/// How an attempt to run a statement ended, if it did not succeed.
+/// The ways in which an attempt to run a statement can fail.
 pub(crate) enum Failed {
     /// The statement did not run, and may be retried outside a transaction.
     NotRun(Error),
@@ -57,7 +57,7 @@ pub(crate) enum Failed {
 }
 
 impl Failed {
-    /// The statement was sent as a query, and has to be sent with EXEC instead.
+    /// Returns true if the statement was sent as a query and must be sent with EXEC instead.
     pub(super) fn wants_exec(&self) -> bool {
         matches!(self, Self::Refused(error) if error.message() == NO_COLUMNS)
     }

@@ -1,4 +1,4 @@
-//! Reads that this node's own copy of a database answers instead of the leader.
+//! Answers reads from this node's own copy of a database instead of the leader.
 
 use std::cell::Cell;
 use std::env;
@@ -17,16 +17,16 @@ use crate::wire::Params;
 
 const VARIABLE: &str = "DQLITEPY_READ_MODE";
 
-/// How often a read is tried here. It may find the index of the WAL locked while a transaction is applied.
+/// How often a local read is tried. It may find the WAL index locked while a transaction is applied.
 const TRIES: usize = 5;
 
 /// The place that answers the reads of a handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadMode {
     Leader,
-    /// The own copy, with every write that was acknowledged before the read.
+    /// The local copy answers, with every write that was acknowledged before the read.
     Linearizable,
-    /// The own copy, if its data is no older than this.
+    /// The local copy answers if its data is no older than this.
     Bounded(Duration),
 }
 
@@ -133,8 +133,8 @@ pub(super) enum Answer<T> {
 }
 
 impl Session {
-    /// Runs a read on this node's own copy, if the handle wants that and the copy is new enough. `taken`:
-    /// rows were handed out, and must not be given a second time.
+    /// Runs a read on the local copy, if the read mode allows it and the copy is new enough. Once `taken` is set, rows
+    /// were returned and the read must not be repeated.
     pub(super) fn read_locally<T>(
         &mut self,
         statement: &Statement<'_>,
@@ -181,8 +181,8 @@ impl Session {
     }
 }
 
-/// Begins a transaction and fixes what it reads, which BEGIN alone leaves to the first read. They are sent one by one, because only
-/// single statements run on the caller's thread.
+/// Begins a transaction and pins its snapshot, which BEGIN alone leaves to the first read. The two statements are sent
+/// separately, because only single statements run on the caller's thread.
 const BEGIN_SNAPSHOT: &str = "BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1";
 
 /// SQLite's code for a write where only reads are allowed.

@@ -1,7 +1,7 @@
 //! Runs statements on one connection to the leader, with one database open.
 //!
-//! What may be sent twice is decided here and nowhere else. Once a byte of a request was written it is not sent again,
-//! unless it changes nothing, or is known not to have been applied: from the answers 10250, 12 and 5, or from `outcome`.
+//! Only this module decides what may be sent twice. Once a byte of a request was written it is not sent again, unless
+//! it changes nothing or is known not to have been applied: from the failure codes 10250, 12 and 5, or from `outcome`.
 
 pub(super) mod attempt;
 pub(super) mod bulk;
@@ -53,7 +53,7 @@ pub(crate) struct Changes {
     pub(crate) rows_affected: i64,
 }
 
-/// Takes the parts of a result as they come.
+/// A callback that receives the parts of a result as they arrive.
 pub(crate) type Sink<'a> = &'a mut dyn FnMut(&mut Rows<'_>) -> Result<()>;
 
 /// The parameter sets of a batch, one after the other.
@@ -97,7 +97,7 @@ pub(crate) struct Session {
     pub(super) read_only: bool,
 }
 
-/// What the connections of a session are for.
+/// The purpose of a session's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     /// All statements, on the leader.
@@ -559,7 +559,7 @@ impl Session {
         }
     }
 
-    /// Runs a read once. After most failures its connection is of no use any more.
+    /// Runs a read once, and disconnects after a failure that leaves the connection unusable.
     pub(super) fn attempt_once<T>(
         &mut self,
         statement: &Statement<'_>,

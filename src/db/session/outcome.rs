@@ -16,9 +16,10 @@ use crate::wire::{Request, Response, Writer};
 
 /// A writer renews its `since` after this time, so that members need not remember far back to answer "not applied".
 const RENEW: Duration = Duration::from_secs(5);
-/// The pause between two questions.
+/// The pause between two OUTCOME requests.
 const PAUSE: Duration = Duration::from_millis(5);
-/// After so many questions in vain the leader is looked for again. A deposed one that is cut off answers "not yet" for ever.
+/// After this many undecided answers the leader is searched again. A deposed leader that is cut off would answer "not
+/// yet" forever.
 const QUESTIONS: u32 = 20;
 
 /// The id under which the leader writes receipts for this connection.
@@ -213,7 +214,8 @@ impl Session {
         best
     }
 
-    /// Members can tell only after an entry of the new leader's term, and an idle leader of go-dqlite appends none.
+    /// Commits an empty change. Members can decide an outcome only after an entry of the new leader's term, and an idle
+    /// leader of go-dqlite appends none.
     fn commit_nothing(&mut self, deadline: Instant) {
         let run =
             |session: &mut Self, sql: &str| statements(sql).try_for_each(|it| session.exec(&it, deadline).map(drop));
@@ -228,7 +230,7 @@ impl Session {
     }
 }
 
-/// Returns None if the connection has failed.
+/// Sends one OUTCOME request. Returns None if the connection has failed.
 fn ask(conn: &mut Conn, question: &mut Question, deadline: Instant) -> Option<Answer> {
     let Question {
         term,

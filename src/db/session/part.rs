@@ -82,7 +82,7 @@ impl Part {
         self.last
     }
 
-    /// All its rows were read.
+    /// Returns true if all rows of this part were read.
     pub(crate) fn is_finished(&self) -> bool {
         self.finished
     }
@@ -91,7 +91,7 @@ impl Part {
         &self.names
     }
 
-    /// The values of the row that was read last.
+    /// Returns a value of the current row.
     pub(crate) fn value(&self, column: usize) -> Option<Value<'_>> {
         self.row.get(column).map(|cell| cell.value(self.body.as_slice()))
     }
@@ -101,7 +101,7 @@ impl Part {
         self.body.as_slice().len()
     }
 
-    /// Goes to the next row of this part; false behind the last one.
+    /// Moves to the next row of this part. Returns false after the last one.
     pub(crate) fn next_row(&mut self) -> Result<bool, Malformed> {
         self.row.clear();
         if self.finished {

@@ -20,7 +20,7 @@ use crate::wire::{Malformed, Params, Request, Response, Rows, Value, When};
 /// Asks whether any foreign key is checked only at the commit.
 const DEFERS: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE sql LIKE '%DEFERRED%')";
 
-/// Statements that ran in a transaction of their own, which is open still.
+/// The results of statements that ran in a new transaction, which is still open.
 #[derive(Default)]
 pub(crate) struct Begun {
     /// The result of each statement; None if it did not run.

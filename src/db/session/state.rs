@@ -8,7 +8,7 @@ use crate::db::sql::{Kind as Sql, Lifetime, Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::wire::{Params, Request, Response};
 
-/// SQLite ignores a PRAGMA that it does not know.
+/// A statement without columns: SQLite ignores an unknown PRAGMA.
 const WITHOUT_COLUMNS: &str = "PRAGMA dqlitepy_no_columns";
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub(in crate::db) struct ConnectionState {
     /// changes() or total_changes() would count from 0, because the connection is a new one.
     lost_changes: bool,
     lost_total: bool,
-    /// The present connection has not got the PRAGMAs and the rowid yet.
+    /// The current connection has not received the PRAGMAs and the rowid yet.
     is_new: bool,
 }
 
@@ -74,7 +74,7 @@ impl ConnectionState {
         }
     }
 
-    /// The same for a statement of a group.
+    /// Like `note`, for a statement of a group commit.
     pub(in crate::db) fn note_grouped(&mut self, statement: &Statement<'_>, changes: Changes) {
         self.reported_rowid = Some(changes.last_insert_id).filter(|rowid| *rowid != 0);
         self.note(statement, true);
@@ -142,8 +142,8 @@ impl Session {
         }
     }
 
-    /// Old versions of dqlite acknowledge a write that is sent as a query, and never replicate it unless a COMMIT follows. They
-    /// are recognized by their refusal of a query without columns.
+    /// Refuses a write with RETURNING outside a transaction on old versions of dqlite, which would acknowledge it
+    /// without replicating it. They are recognised by their refusal of a query without columns.
     fn check_returning(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
         let commits_in_query =
             statement.rows && matches!(statement.kind, Sql::Insert | Sql::Change) && !self.is_inside();

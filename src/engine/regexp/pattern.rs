@@ -7,13 +7,14 @@ use regex_automata::nfa::thompson::{self, NFA, State, WhichCaptures};
 use regex_automata::util::primitives::StateID;
 use regex_automata::util::{start, syntax};
 
-/// Bytes of a pattern.
+/// The longest pattern, in bytes.
 const LONGEST: usize = 10_000;
-/// Bytes of a compiled pattern. `\w{1,255}` needs half of it.
+/// The largest compiled pattern, in bytes. `\w{1,255}` needs half of it.
 pub(super) const LARGEST: usize = 10 << 20;
-/// Groups within groups; compiling them is recursive.
+/// The deepest nesting of groups, because compiling them is recursive.
 const DEEPEST: u32 = 50;
-/// Bytes of text times states of the pattern between two questions whether to stop: some milliseconds at most.
+/// The work between two checks for an interrupt, as bytes of text times states of the pattern. It takes a few
+/// milliseconds at most.
 const WORK_BETWEEN_LOOKS: usize = 1 << 20;
 
 pub(super) struct Pattern {

@@ -54,7 +54,7 @@ struct Image {
     headers: Vec<Vec<u8>>,
     /// Addresses of the pages that the image holds.
     pages: Vec<usize>,
-    /// The first one is `head`.
+    /// The pieces in order, beginning with `head`.
     pieces: Vec<Piece>,
 }
 

@@ -6,16 +6,16 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::net::fork::PerProcess;
 
-/// The directories in which a start or a stop is under way. Of two starts in the same one the second attaches to what the first
-/// made; a node whose disk does not answer keeps no other from starting.
+/// The directories in which a start or a stop is in progress. A second start in the same directory waits and then
+/// attaches; a hanging disk blocks no start elsewhere.
 static BUSY: PerProcess<Mutex<Vec<PathBuf>>> = PerProcess::new();
 static ENDED: PerProcess<Condvar> = PerProcess::new();
 
-/// As long as it is there, a start in the same directory waits.
+/// Makes starts in the same directory wait until it is dropped.
 pub(crate) struct DirectoryGuard(PathBuf);
 
 impl DirectoryGuard {
-    /// None if it is not wanted any more.
+    /// Waits until the directory is free, and takes it. Returns None if `unwanted` becomes true first.
     pub(crate) fn wait(dir: &Path, unwanted: impl Fn() -> bool) -> Option<Self> {
         let dir = real(dir);
         let mut busy = BUSY.get().lock();
@@ -29,13 +29,13 @@ impl DirectoryGuard {
         None
     }
 
-    /// For a stop, which waits for nobody, and asks no disk for the real name: `dir` is that.
+    /// Takes the directory for a stop, without waiting and without using the disk. `dir` must be canonical.
     pub(crate) fn take(dir: &Path) -> Self {
         BUSY.get().lock().push(dir.to_owned());
         Self(dir.to_owned())
     }
 
-    /// Who waits looks whether it still does.
+    /// Wakes the waiting starts, so that they check whether they were cancelled.
     pub(crate) fn wake_all() {
         drop(BUSY.get().lock());
         ENDED.get().notify_all();
@@ -52,7 +52,7 @@ impl Drop for DirectoryGuard {
     }
 }
 
-/// By whatever name it was given; the last part of it may not exist yet.
+/// Returns the canonical path of a directory whose last component may not exist yet.
 fn real(dir: &Path) -> PathBuf {
     let through_parent = || Some(dir.parent()?.canonicalize().ok()?.join(dir.file_name()?));
     let real = dir.canonicalize().ok().or_else(through_parent);

@@ -17,7 +17,7 @@ struct State {
     ended: Condvar,
 }
 
-/// Also if the look panics.
+/// Frees the probe when dropped, even if the disk access panics.
 struct ProbeGuard(DiskProbe);
 
 impl Drop for ProbeGuard {
@@ -28,7 +28,7 @@ impl Drop for ProbeGuard {
 }
 
 impl DiskProbe {
-    /// What `look` finds; None if that takes longer than `timeout`, or the look before has not ended until then.
+    /// Runs `look` on another thread. Returns None if it, or the previous one, does not finish within `timeout`.
     pub(crate) fn within<T: Send + 'static>(
         &self,
         timeout: Duration,

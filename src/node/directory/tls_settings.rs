@@ -17,7 +17,7 @@ use crate::node::config::Config;
 use crate::node::directory::files::{self, Entry};
 use crate::tls::{self, PoolSource, Rights, Settings, Tls};
 
-/// How often the log says that members cannot be reached.
+/// The shortest interval between two log lines about unreachable members.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
 
 pub(super) const CERTIFICATE: &str = "cluster.crt";
@@ -191,7 +191,8 @@ fn remember(mark: &Mark, other: &Mark, dir: &Path) {
     }
 }
 
-/// The node serves: remembers how, and warns of what is open to everybody. `config` is the result of `decide`.
+/// Records in the directory whether the serving node requires TLS, and warns if anybody may connect. `config` is the
+/// result of `decide`.
 pub(crate) fn note(config: &Config, me: &Entry) {
     match config.tls.as_ref().map(|tls| tls.accepts_plain()) {
         Some(false) => remember(&TLS_ONLY, &TLS_OPTIONAL, &config.dir),
@@ -210,7 +211,7 @@ pub(crate) fn note(config: &Config, me: &Entry) {
     }
 }
 
-/// Why members cannot be reached although they are there. The log gets one line in a while.
+/// Rate-limits the log lines about running members that cannot be reached.
 #[derive(Default)]
 pub(crate) struct Unreached(Mutex<Option<Instant>>);
 

@@ -20,9 +20,9 @@ use crate::node::membership::split_cluster::{self, SplitDetector};
 
 /// The pause between two checks of the members while a change is expected.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The same while this node is the only member. Another one ends the pause when it connects.
+/// The pause while this node is the only member. Another node's connection ends it early.
 const PAUSE_ALONE: Duration = Duration::from_secs(5);
-/// The same in a cluster at rest. The engine ends the pause when the leader or the members change.
+/// The pause in a stable cluster. A change of the leader or the members ends it early.
 const PAUSE_AT_REST: Duration = Duration::from_secs(10);
 const JOIN_PAUSE: Duration = Duration::from_millis(100);
 /// How often the leader checks the roles while the members stay the same.

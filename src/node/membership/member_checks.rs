@@ -101,7 +101,8 @@ impl MemberChecks {
         Ok(())
     }
 
-    /// A follower leaves the survey to its leader, so that an idle cluster stays quiet.
+    /// Returns true if the next survey is due. A follower normally leaves surveys to its leader, so that an idle
+    /// cluster stays quiet.
     fn is_due(&self, node: &Instance, status: &Status) -> bool {
         let Some(surveyed) = self.surveyed else { return true };
         let callbacks = node.callbacks();
@@ -196,7 +197,8 @@ fn compare(node: &Instance, id: ClusterId, others: &[String], reports: &[Report]
     callbacks.set_foreign_members(foreign);
 }
 
-/// An empty node opens no raft connections, and may be about to join.
+/// Returns true if the node belongs to another cluster. Empty nodes do not count: they open no raft connections, and
+/// may be about to join.
 fn is_foreign(id: ClusterId, report: &Report) -> bool {
     !report.node.is_empty() && report.node.cluster_id().is_some_and(|other| other != id)
 }
@@ -281,7 +283,7 @@ fn learn_identity(node: &Instance, status: &Status, reports: &[Report], moves: u
     Ok(())
 }
 
-/// Raft does not tell a member that it was removed, so the leader's list decides.
+/// Records whether this node was removed, by the leader's member list. Raft does not tell a removed member.
 fn note_removal(node: &Instance, status: &Status, reports: &[Report]) {
     let (me, callbacks) = (node.me(), node.callbacks());
     let is_ours = |it: &&Report| match (callbacks.identity().id(), it.node.cluster_id()) {

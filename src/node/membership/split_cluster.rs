@@ -122,7 +122,8 @@ impl SplitDetector {
         None
     }
 
-    /// A recovered cluster never stops for another one: the old members have to. Those of earlier versions do not know that.
+    /// Warns if members of the cluster before a recovery still run. A recovered cluster never stops for them; they
+    /// should stop, but those of older versions do not know that.
     fn warn_of_old_members(&mut self, node: &Arc<Instance>, status: &Status, own: &[Member], slot: &Arc<WakeSlot>) {
         let ours = own.iter().find(|member| member.id == status.leader);
         let (false, Some(ours), Some(asked)) = (self.seen.is_some(), ours, self.next_stranger(node, own)) else {
@@ -141,8 +142,8 @@ impl SplitDetector {
         }
     }
 
-    /// Asks the listed nodes that are no members in turn, as long as they answer quickly. With one for each look, a member could
-    /// miss the other cluster until its own leader has stopped.
+    /// Asks the listed non-members in turn, for as long as they answer quickly. Asking only one per check could miss
+    /// the other cluster until this one's leader has stopped.
     fn ask_strangers(&mut self, comparison: &Comparison<'_>) -> Option<Seen> {
         let (until, mut asked) = (soon(), Vec::new());
         while Instant::now() < until {

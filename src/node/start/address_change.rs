@@ -1,10 +1,11 @@
 //! Handles a start at another address than the data directory names, as after a new DHCP lease or in a new container.
 //!
-//! A node that is the only member of its cluster writes the new address into its log. The address of any other member
-//! stands in the logs of all of them, so a leader has to replace it, and only when the operator asks for that: the directory
-//! may be a copy, whose original still runs. The leader removes the member and adds it again without a vote, and gives it one
-//! when it has the whole log. So a copy that lacks entries which the original acknowledged, or votes that it gave, does no
-//! harm. go-dqlite's leaders do all of this too.
+//! The only member of a cluster writes the new address into its own log. Any other member's address is in the logs of
+//! all members, so the leader must replace it. That happens only at the operator's request, because the directory may
+//! be a copy whose original still runs.
+//!
+//! The leader removes the member, adds it again without a vote, and promotes it once it has the whole log. So a copy
+//! that lacks the original's acknowledged entries or votes does no harm. go-dqlite's leaders support all these steps.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::node::start::Plan;
 /// How long a node may take to say who the members of its cluster are.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// The entry under which the directory's node was started last, if its address was another one. `known` is info.yaml's.
+/// Returns the node's previous entry if its address has changed. `known` is the content of info.yaml.
 pub(crate) fn former(config: &Config, me: &Entry, known: Option<&Entry>) -> Option<Entry> {
     let moved = |entry: &&Entry| entry.id == me.id && entry.address != me.address;
     if let Some(known) = known.filter(moved) {
@@ -34,7 +35,7 @@ pub(crate) fn former(config: &Config, me: &Entry, known: Option<&Entry>) -> Opti
     }
 }
 
-/// The action of the start; None if no other node knows the former address, so that nobody needs to be told.
+/// Returns the plan for a start at a new address, or None if no other node knows the former one.
 pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option<Plan>> {
     let dir = &config.dir;
     files::check_unlocked(dir)?;
@@ -70,8 +71,8 @@ pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option
     )))
 }
 
-/// Whether a listed node counts this one as a member of its cluster. One that belongs to a cluster without this node is an
-/// error: this one would go on beside it.
+/// Returns true if a listed node counts this one as a member. Fails if a listed node belongs to a cluster without it,
+/// because this node would run beside that cluster.
 fn is_listed_elsewhere(config: &Config, me: &Entry) -> Result<bool> {
     let others = config.cluster.iter().filter(|listed| listed.to_string() != me.address);
     for other in others {
@@ -91,7 +92,7 @@ fn is_listed_elsewhere(config: &Config, me: &Entry) -> Result<bool> {
     Ok(false)
 }
 
-/// Has the leader list this member at its new address, and without a role until it has the log.
+/// Makes the leader list this member at its new address, as a spare until it has the log.
 fn replace_in_cluster(config: &Config, me: &Entry) -> Result<Plan> {
     let (dir, doing) = (
         &config.dir,

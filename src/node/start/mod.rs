@@ -11,14 +11,14 @@ pub(super) mod reachability;
 /// The way in which a node starts. `Plan::make` chooses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Plan {
-    /// Go on with what is on disk.
+    /// Continue with the data on disk.
     Restart,
     /// Found a cluster, with this node as its only member.
     Bootstrap,
-    /// Go on with what is on disk, as the only member from now on.
+    /// Continue with the data on disk, as the only member.
     Recover,
     /// Wait to be added to a cluster; never found one.
     Join,
-    /// The same, after giving up a blank history; the start before this one crashed while it did.
+    /// Discard an empty log, then proceed as `Join`. The previous start crashed while it did this.
     Reset,
 }

@@ -1,4 +1,4 @@
-//! Binds the port and tracks the new files of a start, so that a failed start can release both. A failed start gives both back.
+//! Binds the port and tracks the new files of a start, so that a failed start can release both.
 
 use std::fs;
 use std::net::IpAddr;
@@ -13,7 +13,8 @@ use crate::node::directory::files::{self, Created, Entry};
 pub(crate) struct NewFiles {
     dir: PathBuf,
     created: Created,
-    /// None if a node lived here before: then nothing is taken back.
+    /// The names of the files before the start. None if the directory already belonged to a node; nothing is removed
+    /// then.
     before: Option<Vec<String>>,
 }
 
@@ -28,7 +29,8 @@ impl NewFiles {
         })
     }
 
-    /// `prepared`: the directory was locked by us, so what is new in it is ours.
+    /// Removes what the start has created. New files are removed only if `prepared` says that this node held the
+    /// directory's lock.
     pub(crate) fn undo(self, prepared: bool) {
         if let (Some(before), true) = (self.before, prepared) {
             for name in files::list(&self.dir).unwrap_or_default() {
@@ -41,7 +43,7 @@ impl NewFiles {
     }
 }
 
-/// Takes the node's port before anything is written. With port 0 the one that the node had last time, or a new one.
+/// Binds the node's port before anything is written. Port 0 selects the port of the last run, or else a new one.
 pub(crate) fn listen(config: &Config, known: Option<&Entry>) -> Result<(ListenSocket, Address, String)> {
     let mut address = config.address.clone();
     if let (0, Some(known)) = (address.port(), known) {
@@ -62,8 +64,8 @@ pub(crate) fn listen(config: &Config, known: Option<&Entry>) -> Result<(ListenSo
     Ok((listener, bind.with_port(bound.port()), address.to_string()))
 }
 
-/// A new container's name may not resolve yet, or still resolve to the address of its predecessor. So a node with a cluster
-/// list tries again, which `Kind::NoLeader` asks for.
+/// Converts a failure to bind a host name into `Kind::NoLeader`, so that a node with a cluster list retries. A new
+/// container's name may not resolve yet, or may still resolve to its predecessor.
 fn await_name(config: &Config, bind: &Address, error: Error) -> Error {
     let is_name = bind.host().parse::<IpAddr>().is_err();
     let may_wait = config.goal == Goal::Serve && !config.cluster.is_empty();

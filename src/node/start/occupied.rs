@@ -30,7 +30,7 @@ pub(crate) fn check(config: &Config, known: Option<&Entry>) -> Result<()> {
     Ok(())
 }
 
-/// A node that has written since its start keeps segments of its log open.
+/// Returns true if another process has a log segment open for writing, as a node has once it has written anything.
 fn has_open_log(dir: &Path) -> Result<bool> {
     let names = files::list(dir)?;
     let mut segments = names.iter().filter(|name| files::is_open_segment(name));
@@ -39,7 +39,8 @@ fn has_open_log(dir: &Path) -> Result<bool> {
     }))
 }
 
-/// A failed node of this process never closes its log, and its directory may be used again.
+/// Returns true if this process has the segment open. A failed node never closes its log, but its directory may be used
+/// again.
 fn is_open_here(segment: &File) -> bool {
     let file_of = |found: Metadata| (found.dev(), found.ino());
     let (Ok(wanted), Ok(own)) = (segment.metadata().map(file_of), fs::read_dir("/proc/self/fd")) else {
@@ -50,8 +51,9 @@ fn is_open_here(segment: &File) -> bool {
     files.map(file_of).filter(|file| *file == wanted).count() > 1
 }
 
-/// A follower that has nothing to write does not. It can be asked only as long as no newer engine was here: later the address may
-/// have become another member's. With TLS, go-dqlite's engine listens on a Unix socket named after the node.
+/// Returns true if the node of info.yaml answers, which detects an idle follower without open segments. Ask only if no
+/// newer engine has used the directory: afterwards the address may be another member's. With TLS, go-dqlite's engine
+/// listens on a Unix socket named after the node.
 fn answers(known: &Entry, config: &Config) -> bool {
     let is_known = |member: &Member| (member.id, &member.address) == (known.id, &known.address);
     let lists_it = |stream: Stream| {

@@ -24,8 +24,8 @@ impl Plan {
         matches!(self, Self::Join | Self::Reset)
     }
 
-    /// Looks at the directory, and, if it is new, at the other members. Changes nothing, unless the node's address has changed
-    /// from that in `known`, its info.yaml.
+    /// Chooses the plan from the directory and, if that is new, from the other members' answers. It changes nothing,
+    /// unless the node's address differs from that in `known`, its info.yaml.
     pub(crate) fn make(config: &Config, me: &Entry, known: Option<&Entry>) -> Result<Self> {
         let address = me.address.as_str();
         if config.goal == Goal::Recover {

@@ -131,7 +131,7 @@ fn statements_go_on_and_a_transaction_does_not() {
     }
 }
 
-/// Whatever a batch or a COMMIT in flight is told, it is so.
+/// A batch or COMMIT in flight during a failover must report its true outcome.
 #[test]
 fn what_is_in_flight_is_told_the_truth() {
     let mut cluster = Cluster::new("flight");
@@ -196,7 +196,7 @@ fn what_is_in_flight_is_told_the_truth() {
     });
 }
 
-/// Its log holds nothing. What it heard when it joined would name neither those who came later nor who leads then.
+/// A spare has no log, so the member list from the time it joined would lack later members and the current leader.
 #[test]
 fn who_knows_only_a_spare_finds_the_leader_and_hears_of_all_members() {
     let no_standbys = |config: &mut Config| config.options.targets.standbys = 0;
@@ -223,7 +223,7 @@ fn who_knows_only_a_spare_finds_the_leader_and_hears_of_all_members() {
     assert_eq!(members_in_log(&cluster.nodes[3].1), []);
 }
 
-/// The duties ask for the members only when the engine's number for them is another one.
+/// The background thread reads the members only when the engine's configuration number changes.
 #[test]
 fn a_change_of_the_members_is_noticed_by_its_number() {
     let mut cluster = Cluster::new("configuration");

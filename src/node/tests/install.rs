@@ -15,18 +15,18 @@ use crate::node::tests::{Dir, ENDLESS, connect, instance, node, query_sql, soon,
 use crate::testing::free_address;
 use crate::wire::{Request, Response};
 
-/// Less than the half minute after which a leader sends a snapshot again that it has heard nothing of.
+/// A time shorter than the 30 s after which a leader resends an unanswered snapshot.
 const SOON: Duration = Duration::from_secs(20);
 
 fn often(config: &mut Config) {
     config.options.snapshots = Some(Snapshots::new(4, 4, Trailing::Static).unwrap());
 }
 
-/// A member without a node: the link on which another one sends to it.
+/// A fake member's end of the raft connection on which a real node sends.
 pub(super) struct Ear(pub(crate) TcpStream);
 
 impl Ear {
-    /// Heartbeats and other members come here, too.
+    /// Accepts the raft connection of node `from`, skipping heartbeats and other members.
     pub(crate) fn accept(listener: &TcpListener, from: u64) -> io::Result<Self> {
         const CONNECT: u64 = 11;
         SockRef::from(listener).set_read_timeout(Some(SOON))?;
@@ -68,7 +68,7 @@ impl Ear {
         }
     }
 
-    /// Says that it has nothing, until it has been sent a snapshot.
+    /// Rejects all entries until the leader has sent a snapshot.
     fn take_snapshot(&mut self, back: &Stream) -> io::Result<()> {
         let until = Instant::now() + SOON;
         while Instant::now() < until {
@@ -106,7 +106,7 @@ fn snapshot(term: u64, index: u64, members: &[(u64, &str)]) -> Vec<u8> {
     bytes
 }
 
-/// The engine drops it, and tells nobody.
+/// The unpatched engine silently drops a snapshot that arrives while it writes its own.
 #[test]
 fn a_snapshot_that_comes_amid_an_own_one_is_installed_behind_that() {
     let dir = Dir::new("amid");
@@ -148,7 +148,7 @@ fn a_snapshot_that_comes_amid_an_own_one_is_installed_behind_that() {
     }
 }
 
-/// The member is started again before it has installed what it was sent: its leader would wait for its answer.
+/// The member restarts before it has installed the snapshot, so the leader would wait for an answer that never comes.
 #[test]
 fn a_snapshot_whose_link_ended_is_sent_again() {
     let mut cluster = Cluster::with("again", |config| {

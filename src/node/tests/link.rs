@@ -14,7 +14,7 @@ use crate::wire::link::tests::{self as link, *};
 /// A candidate's request that deposes the leader.
 const DISRUPT: u64 = 1;
 
-/// Each is sent on a link of its own. `term` and `last` are the receiver's.
+/// Returns forged messages, each for its own connection. `term` and `last` are the receiver's.
 fn forged(peer: u64, term: u64, last: u64, leads: bool) -> Vec<(&'static str, Vec<u8>)> {
     let next = term + 1;
     let mut all = link::torn(term, last);
@@ -72,7 +72,7 @@ fn forged(peer: u64, term: u64, last: u64, leads: bool) -> Vec<(&'static str, Ve
     all
 }
 
-/// As a client that knows the members' ids and addresses opens it.
+/// Sends `bytes` on a raft connection that claims a member's id and address.
 fn send(node: &Node, id: u64, address: &str, bytes: &[u8]) {
     let mut stream = TcpStream::connect(&instance(node).me().address).unwrap();
     stream.set_read_timeout(Some(Duration::from_millis(20))).unwrap();

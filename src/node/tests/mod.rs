@@ -102,8 +102,8 @@ fn occupy(node: &Node) -> Conn {
     conn
 }
 
-/// DESCRIBE with a format that the engine answers twice, which it then asserts against. The listener does not let it pass,
-/// so it goes to the engine itself.
+/// Fails the node: sends DESCRIBE with a format that trips an assertion, directly to the engine, because the listener
+/// would refuse it.
 fn strike(node: &Node) {
     let _ = connect(node).call(&Request::Describe { format: 9 }, soon());
 }
@@ -122,7 +122,7 @@ fn a_start_clears_away_the_drafts_that_a_crash_left() {
     );
 }
 
-/// Else it would be the second of its name.
+/// It would otherwise found a second cluster.
 #[test]
 fn a_spare_that_has_lost_its_list_founds_no_cluster() {
     let (dir, address) = (Dir::new("listless"), free_address());
@@ -463,10 +463,10 @@ fn stop_does_not_wait_for_a_client_that_does_not_read() {
     assert!(began.elapsed() < Duration::from_secs(10));
 }
 
-/// No member's address.
+/// An address that belongs to no member.
 const OTHER: &str = "10.0.0.9:9000";
 
-/// What becomes of a stranger who wants a raft link, or one for heartbeats: true if it was let in.
+/// Returns true if the node admits a raft or heartbeat connection from this id and address.
 fn is_admitted(node: &Node, id: u64, address: &str) -> bool {
     let address = address.as_bytes();
     lets_in(node, &Request::Connect { id, address }) || lets_in(node, &Request::Pulse { id, address })

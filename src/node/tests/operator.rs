@@ -37,7 +37,7 @@ fn votes(node: &Node, id: u64) -> bool {
         .any(|member| member.id == id && member.role == Role::Voter)
 }
 
-/// As go-dqlite's clients do it, and ours where the lead has just come to that node.
+/// go-dqlite's clients demote a leader directly, and so do ours if that node has just become the leader.
 #[test]
 fn a_leader_that_loses_its_vote_is_replaced_at_once() {
     quickly(Duration::from_millis(500), || {
@@ -66,7 +66,7 @@ fn a_leader_that_loses_its_vote_is_replaced_at_once() {
     });
 }
 
-/// Each gives the lead to one that gives it away as well, if the second begins while the first looks what became of its own.
+/// Concurrent handovers can pass leadership to a node that is itself handing over.
 #[test]
 fn handovers_at_once_end() {
     let cluster = Cluster::new("all-hand-over");
@@ -89,7 +89,7 @@ fn handovers_at_once_end() {
     }
 }
 
-/// The member that took it in died before it could say so.
+/// The leader that added the node died before the node learned of it.
 #[test]
 fn a_member_that_has_not_heard_of_it_can_be_recovered() {
     let (dirs, [first, second]) = pair("unheard");
@@ -103,7 +103,7 @@ fn a_member_that_has_not_heard_of_it_can_be_recovered() {
     second.start().unwrap();
 }
 
-/// Others were there when it began to lead, and it says who is there now.
+/// A former spare that becomes the leader must report the current members.
 #[test]
 fn a_spare_that_leads_knows_the_members() {
     let no_standbys = |config: &mut Config| config.options.targets.standbys = 0;
@@ -144,7 +144,7 @@ fn one_of_two_votes_again_after_its_handover() {
     wait_until("it votes again", || votes(&first, 2));
 }
 
-/// The next start waits for what the last one did not see.
+/// A second start must wait for what the first one timed out on.
 #[test]
 fn a_start_that_had_no_result_is_repeated() {
     let dirs = [1, 2].map(|id| Dir::new(&format!("repeated-{id}")));

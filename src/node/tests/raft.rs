@@ -19,7 +19,7 @@ pub(super) const APPEND_ENTRIES_RESULT: u64 = 2;
 const REQUEST_VOTE: u64 = 3;
 pub(super) const INSTALL_SNAPSHOT: u64 = 5;
 
-/// A link as another member opens it, past the listener, where nobody asks who it is.
+/// Opens a raft connection directly to the engine, without the listener's check of the sender.
 pub(crate) fn link(node: &Node, id: u64, address: &str) -> Stream {
     let stream = instance(node).dial_stream().unwrap();
     let mut bytes = 1_u64.to_le_bytes().to_vec();
@@ -71,8 +71,8 @@ fn two_voters(name: &str, prepare: impl Fn(&mut Config)) -> ([Dir; 2], [Node; 2]
     (dirs, nodes, addresses)
 }
 
-/// The writer that waits is run when the one before it fails, while raft still calls itself leader, under the term of whoever
-/// deposed it.
+/// When a deposed leader's writer fails, the next waiting writer runs while raft still calls itself leader, but in the
+/// new term.
 #[test]
 fn a_leader_that_steps_down_appends_nothing_under_the_next_term() {
     let (_dirs, [leader, follower], addresses) =
@@ -125,7 +125,7 @@ fn rows_that_nobody_reads_end_with_the_lead() {
     ends_with_the_lead("half-read", &ENDLESS.replace("count(*)", "hex(zeroblob(2000)), i"));
 }
 
-/// The same while the next ones are found, which takes long: when the lead is lost nothing waits to be sent.
+/// Like the previous test, while the next rows are being computed and none wait to be sent.
 #[test]
 fn rows_that_are_under_way_end_with_the_lead() {
     let slow = "(WITH RECURSIVE m(j) AS (SELECT i UNION ALL SELECT j + 1 FROM m LIMIT 50000) SELECT max(j) FROM m)";
@@ -168,8 +168,8 @@ fn ends_with_the_lead(name: &str, many: &str) {
     assert_eq!(ended.kind(), std::io::ErrorKind::BrokenPipe, "{ended}");
 }
 
-/// A follower's connection that is kept has seen a part of the index of a large WAL during a checkpoint, which maps it for
-/// itself alone. When the node leads others write there, and a snapshot begins with a checkpoint.
+/// A follower's cached connection maps part of a large WAL's index privately during a checkpoint. Once the node leads,
+/// other connections write to that index, so a snapshot's checkpoint must not use the old mapping.
 #[test]
 fn a_checkpoint_does_not_use_an_index_of_before() {
     const SIZE: usize = 20_000_000;
@@ -224,8 +224,8 @@ fn a_snapshot_of_any_size_is_taken() {
     instance(&waiting).callbacks().check().unwrap();
 }
 
-/// The bytes of the entries in the first message that holds several, as a member receives it that was away. Before that it
-/// is asked whether it has what stands before them; `back` is its own link, on which it says that it has.
+/// Returns the size of the entries in the first message with several that a returning member receives. It confirms the
+/// preceding entries on its own connection `back`.
 fn first_load(mut link: TcpStream, back: &Stream) -> u64 {
     let mut read = |bytes: u64| {
         let mut buffer = vec![0; usize::try_from(bytes).unwrap()];
@@ -256,7 +256,7 @@ fn first_load(mut link: TcpStream, back: &Stream) -> u64 {
     }
 }
 
-/// All in one message it may be more than the member takes, and until it answers the same is sent with each heartbeat.
+/// One message with all missing entries could exceed the member's limit, and would be resent with each heartbeat.
 #[test]
 fn what_a_member_lacks_is_sent_in_parts() {
     // The leader stays although the disk may take its time.
@@ -299,8 +299,8 @@ fn a_busy_database_is_called_busy() {
     }
 }
 
-/// A candidate that was sure of its votes and did not get them has a term of its own, and takes nothing of the leader's. That
-/// one steps down as it learns of it; it has its majority still, and the others would wait for it to speak until their timers.
+/// A failed candidate has a higher term and rejects the leader's messages, which makes the leader step down. It still
+/// has a majority, so it must be re-elected without waiting for the others' timers.
 #[test]
 fn a_leader_that_hears_of_a_later_term_leads_in_one_after_that() {
     let cluster = Cluster::with("later", |config| config.options.network_latency_ms = Some(1000));
@@ -327,8 +327,8 @@ fn a_leader_that_hears_of_a_later_term_leads_in_one_after_that() {
     session.exec("CREATE TABLE t(a)").unwrap();
 }
 
-/// A node that is lost because two segments have one number where it is to cut its log; its directories, of which the first has
-/// gone to this place; and where its log ended. None if something came between, as another term on a busy machine.
+/// Fails a node by giving two segments one number where it must truncate its log. Returns the node, its directories,
+/// the first one's new path, and its last index; or None if another election interfered.
 fn lost_by_its_disk(name: &str) -> Option<(Node, [Dir; 2], String, u64)> {
     let (dirs, [first, second], addresses) = two_voters(name, |_| ());
     let mut conn = connect(&first);
@@ -380,8 +380,8 @@ fn lost_by_its_disk(name: &str) -> Option<(Node, [Dir; 2], String, u64)> {
     Some((first, dirs, away, last))
 }
 
-/// The disk's work is done by threads of libuv's, which all nodes share. When one of them looks for the segment that it is to
-/// cut, and there are two with one number, the engine asserts.
+/// libuv's disk threads are shared by all nodes. One of them hits an assertion when it finds two segments with one
+/// number.
 #[test]
 fn an_assertion_on_a_thread_of_the_disk_loses_one_node_and_nothing_else() {
     let attempt = |number: u32| lost_by_its_disk(&format!("disk-{number}"));
@@ -405,7 +405,8 @@ fn an_assertion_on_a_thread_of_the_disk_loses_one_node_and_nothing_else() {
     assert!(status_of(&first).last_index >= last);
 }
 
-/// What was refused of a text says that the statements before it were done; "nothing was applied" would be wrong.
+/// An error in a text means that its earlier statements were applied, so a node's failure must not turn it into
+/// "nothing was applied".
 #[test]
 fn the_loss_of_a_node_leaves_answers_as_they_were() {
     let dir = Dir::new("answers");

@@ -30,7 +30,7 @@ fn settings(authority: &Authority) -> Settings {
     authority.settings(&["cluster"])
 }
 
-/// The node's answer over TCP to a client with these settings.
+/// A client over TCP, with or without TLS.
 struct Client {
     socket: TcpStream,
     session: Option<Session>,
@@ -213,7 +213,8 @@ fn certificates_in_the_directory_secure_the_node() {
     node.stop().unwrap();
 }
 
-/// First every node takes both, then clients change, then nothing else is taken: all the while the cluster serves.
+/// First every node accepts both kinds of connection, then the clients switch, then the nodes require TLS. The cluster
+/// serves throughout.
 #[test]
 fn a_cluster_moves_to_tls_while_it_serves() {
     let authority = Authority::new();

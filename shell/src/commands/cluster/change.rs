@@ -1,4 +1,4 @@
-//! Changes of the members: explained first, made when the user agrees.
+//! The commands that change the members. Each explains the change and asks for confirmation first.
 
 use dqlitepy::{Client, Member, Role, generate_node_id};
 use serde_json::json;
@@ -13,7 +13,7 @@ struct Now {
     client: Client,
     members: Vec<Member>,
     leader: String,
-    /// For the change: a member that is to vote catches up first.
+    /// The timeout of the change, which for a new voter includes catching up.
     timeout_ms: u32,
 }
 

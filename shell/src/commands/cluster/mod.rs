@@ -1,4 +1,4 @@
-//! The members of a cluster: how they are, and changes of them.
+//! The commands that show and change the members of a cluster.
 
 mod change;
 mod status;

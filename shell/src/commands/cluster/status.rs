@@ -15,7 +15,7 @@ use crate::output::for_terminal;
 use crate::report;
 use crate::terminal::{Running, is_interrupted};
 
-/// A member that does not answer for so long counts as unreachable.
+/// A member that does not answer within this time counts as unreachable.
 const PATIENCE_MS: u32 = 3000;
 
 #[derive(Args, Debug)]

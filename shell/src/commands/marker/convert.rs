@@ -91,7 +91,7 @@ fn check_files(path: &Path, original: &Path) -> Result<()> {
     }
 }
 
-/// Changes with every write. Reading a database in WAL mode creates an empty WAL, which does not count.
+/// Returns a value that changes with every write. An empty WAL, which a mere read creates, is ignored.
 fn state(path: &Path) -> [Option<(u64, u64, SystemTime)>; 3] {
     PARTS.map(|suffix| {
         let part = fs::metadata(with_suffix(path, suffix)).ok()?;
@@ -123,7 +123,8 @@ fn start_node(marker: &Marker, wait_ms: u32) -> Result<Option<(Node, File)>> {
     Ok(Some((node, lock)))
 }
 
-/// The node stops after the copy. Without it, members that have not joined yet would have neither the data nor a majority.
+/// Waits until the listed members have joined. The node stops after the copy, and members that had not joined would
+/// then have neither the data nor a majority.
 fn await_members(marker: &Marker, wait_ms: u32) -> Result<()> {
     const USUAL_VOTERS: usize = 3;
     let listed = marker.get("cluster").unwrap_or_default().split(',');
@@ -186,7 +187,7 @@ fn keep_original(marker: &Marker, original: &Path) -> Result<()> {
     marker.sync_folder()
 }
 
-/// For file systems without hard links.
+/// Copies a file durably, for file systems without hard links.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let (mut from, mut to) = (File::open(from)?, File::create_new(to)?);
     let _ = to.set_permissions(from.metadata()?.permissions());
@@ -194,7 +195,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     to.sync_all()
 }
 
-/// Replaces the file by the marker, which those can read who could read the file.
+/// Replaces the file with the marker, which gets the file's owner and permissions if possible.
 fn place(draft: NamedTempFile, path: &Path) -> io::Result<()> {
     let file = fs::metadata(path)?;
     if fchown(draft.as_file(), Some(file.uid()), Some(file.gid())).is_ok() {

@@ -10,8 +10,8 @@ use rustix::io::Errno;
 
 use crate::failure::{Failure, Result, file_failed};
 
-/// Sees the descriptors of processes that this user may inspect, and everybody's locks. SQLite holds a lock during a transaction, and
-/// in WAL mode as long as it is connected.
+/// Fails if another process has the file open or locked. It sees the descriptors of processes that this user may
+/// inspect, and all locks. SQLite holds a lock during a transaction, and in WAL mode as long as it is connected.
 pub(super) fn refuse_others(path: &Path) -> Result<()> {
     let user = match holder(path)? {
         Some(pid) => format!("process {pid}"),

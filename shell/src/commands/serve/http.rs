@@ -36,12 +36,12 @@ struct Request {
 
 struct Server {
     service: Arc<Service>,
-    /// The oldest first.
+    /// The connections that wait for their request, oldest first.
     waiting: Mutex<VecDeque<Arc<TcpStream>>>,
     answering: AtomicUsize,
 }
 
-/// Serves the pages in the background, and returns where. `place` is a port, which means loopback only, or an address.
+/// Serves the pages in the background, and returns the bound address. `place` is an address, or a port on loopback.
 pub(super) fn open(place: &str, service: Arc<Service>) -> Result<SocketAddr> {
     let place = match place.parse::<u16>() {
         Ok(port) => format!("127.0.0.1:{port}"),

@@ -1,4 +1,4 @@
-//! `dqlitepy serve`: a node without any code around it.
+//! `dqlitepy serve`: runs a node as a service.
 
 mod events;
 mod http;
@@ -19,9 +19,9 @@ use crate::terminal::say;
 pub(crate) use options::Serve;
 use service::{Service, failure_of, is_in};
 
-/// After so long a start reports what it waits for.
+/// The time after which a start logs what it waits for.
 const START: Duration = Duration::from_secs(2);
-/// How often the log repeats that.
+/// The interval at which that message is repeated.
 const REPEAT: Duration = Duration::from_secs(30);
 /// How much more time systemd is asked for while a log is loaded.
 const EXTEND_US: u32 = 60_000_000;

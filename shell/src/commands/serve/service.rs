@@ -10,7 +10,7 @@ use crate::failure::{Failure, Result};
 type Metrics = Box<dyn Fn() -> String + Send + Sync>;
 
 pub(crate) struct Service {
-    /// The HTTP threads never end, and must not keep the node.
+    /// A weak reference, because the HTTP threads never end and must not keep the node alive.
     node: Weak<Node>,
     stopping: AtomicBool,
     /// Why the service is not ready, whatever the node's state is.
@@ -61,7 +61,8 @@ impl Service {
         failure_of(&*self.node.upgrade()?)
     }
 
-    /// Passes before the start and during the stop, too: a supervisor must not kill a process that does either.
+    /// The liveness probe. It also passes before the start and during the stop, so that a supervisor does not kill the
+    /// process then.
     pub(super) fn live(&self) -> Result<()> {
         match self.node.upgrade() {
             Some(node) if !is_in(&node, NodeState::Stopped) && !self.stopping.load(Ordering::Acquire) => {
@@ -71,12 +72,12 @@ impl Service {
         }
     }
 
-    /// Returns the leader's address.
+    /// The membership probe. Returns the leader's address.
     pub(super) fn member(&self) -> Result<String> {
         Ok(self.node.upgrade().ok_or_else(stopping)?.probe(Probe::Member)?)
     }
 
-    /// Returns the leader's address.
+    /// The readiness probe. Returns the leader's address.
     pub(super) fn ready(&self) -> Result<String> {
         let node = self.node.upgrade().filter(|_| !self.stopping.load(Ordering::Acquire));
         let leader = node.ok_or_else(stopping)?.probe(Probe::Ready)?;
@@ -116,7 +117,7 @@ fn stopping() -> Failure {
     Failure::new("the node is stopping")
 }
 
-/// The lists stay valid if a thread panics while it holds their lock.
+/// Locks a mutex even if it is poisoned: the lists stay valid after a panic.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -50,14 +50,14 @@ impl Arguments {
         Self { words: words.to_vec() }
     }
 
-    /// Takes an option without a value out: whether it was there. One dash is as good as two.
+    /// Removes an option without a value, and returns whether it was there. It may have one dash or two.
     pub(super) fn flag(&mut self, name: &str) -> bool {
         let before = self.words.len();
         self.words.retain(|word| !is_option(word, name));
         self.words.len() < before
     }
 
-    /// Takes an option with its value out.
+    /// Removes an option with a value, and returns the value.
     pub(super) fn value(&mut self, name: &str) -> Result<Option<String>> {
         let Some(at) = self.words.iter().position(|word| is_option(word, name)) else {
             return Ok(None);
@@ -86,7 +86,7 @@ fn is_option(word: &str, name: &str) -> bool {
     word.strip_prefix("--").or_else(|| word.strip_prefix('-')) == Some(name)
 }
 
-/// on, off, yes, no, 1, 0 and the like.
+/// Parses a boolean: on, off, yes, no, true, false, 1 or 0.
 pub(super) fn switch(word: &str) -> Result<bool> {
     match word.to_ascii_lowercase().as_str() {
         "on" | "yes" | "true" | "1" => Ok(true),

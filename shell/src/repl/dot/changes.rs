@@ -11,7 +11,7 @@ use crate::repl::shell::Shell;
 use crate::terminal::{Running, is_interrupted};
 
 const USAGE: &str = ".await ?SECONDS?";
-/// After each such time the library checks that there is a leader. An election takes less.
+/// The interval at which the wait checks that there is a leader. An election takes less.
 const STEP: Duration = Duration::from_secs(10);
 
 pub(super) fn await_change(shell: &mut Shell, words: &[String]) -> Result<()> {

@@ -1,4 +1,4 @@
-//! The cluster, for users of go-dqlite's and rqlite's shells.
+//! The dot commands about the cluster, as go-dqlite's and rqlite's shells have them.
 
 use dqlitepy::ValueRef;
 

@@ -13,7 +13,7 @@ use crate::output::for_terminal;
 use crate::repl::shell::Shell;
 use crate::terminal::{Bar, Running, Unit, confirm, is_interactive};
 
-/// The file's name behind an optional "main".
+/// Returns the file name, which may follow the word "main".
 fn file(words: &[String]) -> Result<&String> {
     match words {
         [file] => Ok(file),

@@ -6,7 +6,7 @@ use crate::failure::{Failure, Result};
 use crate::repl::shell::Shell;
 use crate::sql::Splitter;
 
-/// A literal of SQL.
+/// Quotes a text as an SQL literal.
 pub(super) fn text(value: &str) -> String {
     format!("'{}'", value.replace('\'', "''"))
 }
@@ -41,7 +41,7 @@ pub(super) fn indexes(shell: &mut Shell, words: &[String]) -> Result<()> {
     shell.write_text(&in_columns(&names))
 }
 
-/// Names below each other in as many columns as 80 characters hold.
+/// Lays out names in as many columns as fit into 80 characters.
 fn in_columns(names: &[String]) -> String {
     let width = names.iter().map(|name| name.chars().count()).max().unwrap_or(0);
     let columns = (80 / (width + 2)).max(1);
@@ -108,7 +108,8 @@ pub(super) fn schema(shell: &mut Shell, words: &[String]) -> Result<()> {
     shell.write_text(&text)
 }
 
-/// sqlite3 writes tables with a quoted name so, because some of them exist as soon as another one does.
+/// Adds IF NOT EXISTS for a table with a quoted name, as sqlite3 does: such shadow tables are created with their
+/// virtual table.
 pub(super) fn repeatable(sql: &str) -> String {
     match sql.strip_prefix("CREATE TABLE ") {
         Some(rest) if rest.starts_with(['\'', '"']) => format!("CREATE TABLE IF NOT EXISTS {rest}"),

@@ -8,7 +8,7 @@ use super::tests::{targets, wanted};
 use super::*;
 use Role::{Spare, StandBy, Voter};
 
-/// A membership that can be: the leader is one of the voters, and a majority of them is there.
+/// Generates valid memberships: the leader is a voter, and a majority of the voters is online.
 fn memberships() -> impl Strategy<Value = (Vec<Peer>, u64)> {
     let peer = (0..3u64, any::<bool>(), 0..4u64, 0..3u64);
     (prop::collection::vec(peer, 1..10), any::<prop::sample::Index>()).prop_map(|(raw, index)| {
@@ -70,7 +70,7 @@ fn settle(targets: Targets, peers: &mut [Peer], leader: u64, pick: impl Fn(usize
     }
 }
 
-/// What a cluster looks like when there is nothing left to do.
+/// Asserts the properties of a cluster that needs no further change.
 fn check_settled(targets: Targets, peers: &[Peer]) {
     let count = |role, online| with_role(peers, role).filter(|peer| peer.online == online).count();
     if too_small(targets, peers) {
@@ -182,7 +182,7 @@ proptest! {
     }
 }
 
-/// app-behaviour 4.2 once more, rule by rule, with lists instead of sets and counts instead of names.
+/// An independent model of go-dqlite's rules, written with lists and counts.
 mod go {
     use super::*;
 

@@ -9,8 +9,8 @@ pub(crate) fn targets(voters: usize, standbys: usize) -> Targets {
     Targets { voters, standbys }
 }
 
-/// Members 1, 2, ... from words such as `V`, `v`, `s@2`, `P+5`: voter, stand-by or spare (`p`), offline if small,
-/// in a failure domain, with a weight.
+/// Parses members 1, 2, ... from words such as `V`, `s@2` and `P+5`. V, S and P are voter, stand-by and spare; lower
+/// case means offline; `@` gives the failure domain and `+` the weight.
 fn members(text: &str) -> Vec<Peer> {
     let peer = |(index, word): (usize, &str)| {
         let number = |mark: char| {

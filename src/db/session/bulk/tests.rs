@@ -7,7 +7,7 @@ use crate::db::handles::session::SharedSession;
 use crate::db::handles::session::tests::{Fixture, one, prepare};
 
 const ROWS: i64 = 20_000;
-/// Takes longer than the leader spends on one request.
+/// A subquery that takes longer than the leader spends on one bulk request.
 const SLOW: &str =
     "(WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200000) SELECT count(*) FROM n)";
 
@@ -33,7 +33,7 @@ fn load(session: &SharedSession, script: &str) -> Result<()> {
     session.load_script(script, &mut |_, _| true)
 }
 
-/// Each row was inserted once, in order, with its own values.
+/// Asserts that each row was inserted once, in order, with its own values.
 fn check_rows(session: &Arc<SharedSession>, count: i64) {
     assert_eq!(one(session, "SELECT count(*) FROM t"), count);
     assert_eq!(
@@ -42,7 +42,7 @@ fn check_rows(session: &Arc<SharedSession>, count: i64) {
     );
 }
 
-/// An answer for each row would have 24 bytes.
+/// Asserts that `fill` uses bulk requests: it receives far less than the 24 bytes per row of single answers.
 fn check_few_answers(name: &str, fill: impl Fn(&Arc<SharedSession>)) {
     let fixture = Fixture::new(name);
     for session in [fixture.session(), fixture.remote()] {

@@ -15,7 +15,7 @@ pub(super) struct Repair<'a> {
     /// The directory's node, if it is known.
     me: Option<&'a Entry>,
     members: &'a [Entry],
-    /// Begins the names of files that are set aside, like those of a start.
+    /// The prefix of files that are set aside, as a start would name them.
     prefix: String,
     steps: Vec<String>,
 }

@@ -84,7 +84,7 @@ impl Sample {
         self.width > 1 && (titles == 0 || most_agree)
     }
 
-    /// Smaller is better.
+    /// Returns how badly this dialect fits. Smaller is better.
     fn rank(&self) -> (usize, bool, bool) {
         let undivided = self.widths().filter(|width| *width == 1).count();
         let is_ragged = self

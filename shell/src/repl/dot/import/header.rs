@@ -5,7 +5,7 @@ use super::records::Record;
 use super::request::Request;
 use crate::failure::{Failure, Result};
 
-/// SQLite's limit.
+/// SQLite's limit on the number of columns.
 const MOST_COLUMNS: usize = 2000;
 
 pub(super) struct Layout {
@@ -244,7 +244,8 @@ fn names_numbers(table: &[Record]) -> bool {
             && header.fields.iter().enumerate().any(is_named_number))
 }
 
-/// With a decimal point or comma. Rust also parses "inf" and "nan", which are ordinary names.
+/// Returns true for a number with a decimal point or comma. Rust also parses "inf" and "nan", which are ordinary names
+/// here.
 fn is_number(field: &str) -> bool {
     field.contains(|c: char| c.is_ascii_digit()) && field.trim().replacen(',', ".", 1).parse::<f64>().is_ok()
 }

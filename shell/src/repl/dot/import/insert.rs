@@ -10,7 +10,7 @@ use crate::terminal::{Bar, Unit, warn};
 
 /// Bytes of rows that go in one transaction: all of them or none.
 const BATCH: usize = 1 << 20;
-/// Of one statement: a row with a statement of its own takes several times as long.
+/// The most parameters of one INSERT. One statement per row would take several times as long.
 const PARAMETERS: usize = 1000;
 
 pub(super) struct Inserter<'a> {
@@ -100,8 +100,8 @@ impl<'a> Inserter<'a> {
         self.insert(rest, 1, end)
     }
 
-    /// Inserts all rows or none, `several` with each statement. If the table refuses one of them, they go one by one, to find
-    /// out which.
+    /// Inserts the rows, `several` with each statement. If the table refuses one, they are retried one by one to find
+    /// it.
     fn insert(&mut self, rows: &[Row], several: usize, end: u64) -> Result<()> {
         if rows.is_empty() {
             return Ok(());
@@ -143,7 +143,7 @@ impl<'a> Inserter<'a> {
     }
 }
 
-/// The table does not take this row: a constraint (19) or a value of the wrong type (20).
+/// Returns true if the table refused a row, by a constraint (19) or a wrong type (20).
 fn is_refusal(error: &dqlitepy::Error) -> bool {
     matches!(error.kind(), ErrorKind::Sqlite(19 | 20))
 }

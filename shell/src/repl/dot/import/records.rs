@@ -15,7 +15,7 @@ pub(super) struct Dialect {
 #[derive(Clone, Debug)]
 pub(super) struct Record {
     pub(super) fields: Vec<String>,
-    /// Its first and last line.
+    /// The record's first and last line.
     pub(super) line: u64,
     pub(super) end: u64,
 }

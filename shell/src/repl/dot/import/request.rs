@@ -8,12 +8,12 @@ use crate::repl::dot::arguments::Arguments;
 const USAGE: &str =
     ".import ?--csv? ?--separator X? ?--quote none? ?--encoding NAME? ?--skip N? ?--header? ?--columns A,B? FILE TABLE";
 
-/// The arguments of the command. What is None is detected.
+/// The arguments of the command. Settings that are None are detected from the file.
 pub(super) struct Request {
     pub(super) path: String,
     pub(super) table: String,
     pub(super) separator: Option<char>,
-    /// That of `--csv` or of the output mode. It applies unless another one fits the file better.
+    /// The separator of `--csv` or of the output mode. It applies unless another one fits the file better.
     pub(super) usual_separator: char,
     pub(super) quotes: Option<bool>,
     pub(super) encoding: Option<&'static Encoding>,
