@@ -31,7 +31,8 @@ pub(crate) struct Question {
 const DISTANCE: u64 = 1 << 20;
 const SUFFIX_BITS: u32 = 10;
 const SUFFIX: u64 = 0x2d7;
-/// So many random bits keep the number well below the leap of 2^32 terms that members refuse.
+/// The number of random bits in a question's number. It keeps the number well below the leap of 2^32 terms that members
+/// refuse.
 const RANDOM_BITS: u32 = 20;
 
 /// Returns true if a pre-vote for `term` is the question of a member in doubt.
@@ -48,7 +49,7 @@ pub(crate) enum Role {
 
 #[derive(Default)]
 struct Peer {
-    /// The end of its log when it last named it.
+    /// The end of the peer's log, as it last reported it.
     end: LogEnd,
     /// Its log ended here or earlier when it answered the current question.
     answer: Option<LogEnd>,
@@ -70,7 +71,7 @@ pub(crate) struct Doubt {
     leaders_have_ended: bool,
     /// A log that reaches this far has every entry that was committed with a lost acknowledgement.
     end_by_peers: Option<LogEnd>,
-    /// The same, as a leader has reported it.
+    /// Like `end_by_peers`, as a leader has reported it.
     end_by_leader: Option<LogEnd>,
 }
 

@@ -31,7 +31,7 @@ pub(crate) struct Rules {
     pub(crate) promise: Promise,
     pub(crate) heartbeat: Heartbeat,
     pub(crate) silence: Silence,
-    /// Has a meaning only while the glue holds the member in doubt.
+    /// The state of a member that may have lost entries. It is used only while the glue holds the member in doubt.
     pub(crate) doubt: Doubt,
     pub(crate) starts: Starts,
 }

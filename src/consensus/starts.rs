@@ -29,7 +29,7 @@ pub(crate) struct Greeting {
 struct Peer {
     id: u64,
     token: u64,
-    /// Not stored.
+    /// The token from the peer's last greeting that was checked. It is not stored on disk.
     checked: u64,
 }
 
@@ -37,7 +37,7 @@ struct Peer {
 pub(crate) struct Starts {
     /// The directory began empty, so a member that it meets for the first time may remember a former directory.
     began_empty: bool,
-    /// The newest first, as in `peers`.
+    /// This member's tokens, newest first, as in `peers`.
     own: [u64; KEPT],
     peers: [Peer; KEPT],
     current: u64,

@@ -30,7 +30,7 @@ pub(crate) fn or_fail_node<T: Default>(body: impl FnOnce() -> T) -> T {
 #[cold]
 fn fail_node() {
     unsafe extern "C" {
-        /// vendor/glue/node/assertions.c
+        /// Defined in vendor/glue/node/assertions.c.
         fn glue_fail_node_if_any(what: *const c_char);
     }
     // SAFETY: the argument is a string. The call leaves by longjmp, and the panic has already dropped all values of the body.

@@ -17,7 +17,7 @@ pub(super) struct Locking {
     reads_may_be_stale: bool,
     /// The fingerprint of the statement that began the present transaction, if that may write.
     opener: Option<u32>,
-    /// The same for the last such transaction, if another writer came between its snapshot and its write lock.
+    /// Like `opener`, for the last transaction in which another writer came between the snapshot and the write lock.
     outrun: Option<u32>,
 }
 

@@ -1,6 +1,6 @@
 //! Reads the settings of a marker file as pairs of texts.
 //!
-//! The program `dqlitepy` compiles this file too (shell/src/marker), so it uses only the standard library.
+//! The program `dqlitepy` compiles this file too (shell/src/connect), so it uses only the standard library.
 
 use std::fs;
 use std::path::Path;

@@ -2,7 +2,7 @@
 
 use super::host::Place;
 
-/// In the order in which SQLite tries them. It accepts any prefix of a mode.
+/// The journal modes, in the order in which SQLite tries them. It accepts any prefix of a mode.
 const JOURNAL_MODES: [&str; 6] = ["delete", "persist", "off", "truncate", "memory", "wal"];
 
 #[derive(Debug, PartialEq, Eq)]

@@ -7,11 +7,11 @@ const MIB: u64 = 1 << 20;
 
 /// What a statement may take although the allowance is used up. It is enough for a few page caches and a sort.
 const ALWAYS: u64 = 8 * MIB;
-/// The same if the allowance is exceeded by more than `EXCESS`. It is enough for one page cache.
+/// Like `ALWAYS`, if the allowance is exceeded by more than `EXCESS`. It is enough for one page cache.
 const AT_LEAST: u64 = 3 * MIB;
 const EXCESS: u64 = 16 * MIB;
 
-/// The allowance is checked after each so many bytes, because the total of the process is slow to compute.
+/// The allowance is checked each time this many bytes were allocated, because the process's total is slow to compute.
 const STEP: u64 = 64 << 10;
 
 /// The memory of one running statement, in bytes.

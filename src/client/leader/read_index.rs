@@ -77,7 +77,7 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Connects to the leader. `Connector` implements this, and itself leads to the local node's `ReadIndex`.
+/// Connects to the leader. `ReadIndex` uses `Connector` through this trait, because `Connector` already depends on it.
 pub(crate) trait FindLeader: Send + Sync {
     fn find_leader(&self, deadline: Instant) -> Result<Conn>;
 }

@@ -49,7 +49,7 @@ struct Shared {
 struct Facts {
     end: u64,
     votes: Vec<Vote>,
-    /// The last one is the segment that is being written.
+    /// The recorded runs. The last one belongs to the segment that is being written.
     runs: Vec<Run>,
     has_changed: bool,
     needs_sync: bool,
@@ -62,7 +62,7 @@ struct Facts {
 struct Stored {
     /// None: the directory has no token yet.
     token: Option<u32>,
-    /// None: unknown.
+    /// The lines of the file. None marks one whose content is unknown.
     lines: Vec<Option<Fact>>,
 }
 
