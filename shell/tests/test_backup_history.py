@@ -275,8 +275,8 @@ def test_many_databases_need_few_descriptors_and_threads(node: Cluster, folder: 
     def last_version() -> object:
         return query_backup(folder, "PRAGMA user_version", "--database", f"{count - 1}.db")[0]
 
-    for number in range(count):
-        sql(node, f"CREATE TABLE t AS SELECT {number} AS a", f"{number}.db")
+    script = "".join(f".open --create {number}.db\nCREATE TABLE t AS SELECT {number} AS a;\n" for number in range(count))
+    assert run("--create", node.list, "0.db", stdin=script, timeout=1200).returncode == 0
     assert len(json.loads(limited_ok("backup", node.list, folder.name, "--json"))["databases"]) == count
     with Follower(node, folder, "--metrics-file", "backup.prom") as follower:
         pid, peaks = follower.process.pid, [(0, 0)]

@@ -21,6 +21,7 @@ pub(crate) struct Delete {
 }
 
 /// A database in the leader's list. It may be empty, because opening a name is enough to add it to that list.
+#[derive(Clone)]
 pub(super) struct Listed {
     pub(super) name: String,
     pub(super) bytes: u64,

@@ -42,7 +42,7 @@ struct Followed {
 }
 
 impl Followed {
-    fn start(&mut self, turn: Turn, origin: &Arc<Origin>, pools: &Pools) {
+    fn start(&mut self, turn: Turn, origin: &Origin, pools: &Pools) {
         let Some(mut follower) = self.follower.take_if(|_| turn != Turn::default()) else {
             return;
         };
@@ -51,7 +51,7 @@ impl Followed {
         } else {
             &pools.changes
         };
-        let origin = Arc::clone(origin);
+        let origin = origin.for_database(follower.database());
         self.turn = pool.start(move || {
             follower.take_turn(turn, &origin);
             Ok(follower)
@@ -145,12 +145,17 @@ impl Supervisor {
     }
 
     /// Surveys the cluster and gives each database a follower. Returns None if nothing can be backed up at present.
-    fn survey(&mut self) -> Option<Arc<Origin>> {
-        let survey = self.job.source.survey().and_then(|survey| {
-            let can_list = survey.databases.is_some() || !self.job.databases.is_empty();
-            if can_list { Ok(survey) } else { Err(cannot_list()) }
-        });
-        let survey = self.survey_log.note(&self.job.metrics, survey)?;
+    fn survey(&mut self) -> Option<Origin> {
+        let survey = self.job.source.survey();
+        let can_list = |survey: &Survey| survey.databases.is_some() || !self.job.databases.is_empty();
+        let listed = match &survey {
+            Ok(survey) if can_list(survey) => Ok(()),
+            Ok(_) => Err(cannot_list()),
+            Err(failure) => Err(failure.clone()),
+        };
+        let has_listed = self.survey_log.note(&self.job.metrics, listed).is_some();
+        // In a mixed cluster the known databases are still followed while go-dqlite leads.
+        let survey = survey.ok().filter(|_| has_listed || !self.followed.is_empty())?;
         if let Some(checked) = self.check_store(&survey) {
             self.store_log.note(&self.job.metrics, checked);
         }
@@ -162,8 +167,10 @@ impl Supervisor {
                 .retain(|_, followed| !followed.follower.as_ref().is_some_and(|it| it.is_done(&survey)));
             (survey.databases.iter().flat_map(BTreeMap::keys)).for_each(|name| self.add(name, false));
         }
-        self.surveyed = Some(survey.asked).filter(|_| self.has_searched);
-        Some(Arc::new(Origin { survey, succession }))
+        if has_listed && self.has_searched {
+            self.surveyed = Some(survey.asked);
+        }
+        Some(Origin { survey, succession })
     }
 
     /// Checks who owns the store, and writes the heartbeat. Returns None if that is not due. After a failure the previous
@@ -252,7 +259,7 @@ impl Supervisor {
             }
         }
         let is_missing = |followed: &Followed| followed.confirmed.is_none_or(|moment| moment.is_before(stopped));
-        let mut is_complete = origin.is_some() && self.has_searched;
+        let mut is_complete = self.surveyed.is_some_and(|surveyed| !surveyed.is_before(stopped));
         for (database, _) in self.followed.iter().filter(|(_, followed)| is_missing(followed)) {
             say(
                 "warning",
@@ -267,7 +274,7 @@ impl Supervisor {
     }
 
     /// Reads the database once more unless the survey confirms it. Returns false if its follower is still lent.
-    fn start_last_read(&mut self, database: &str, origin: &Arc<Origin>) -> bool {
+    fn start_last_read(&mut self, database: &str, origin: &Origin) -> bool {
         let Some(followed) = self.followed.get_mut(database) else {
             return true;
         };

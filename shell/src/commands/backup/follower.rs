@@ -77,6 +77,10 @@ impl Follower {
         }
     }
 
+    pub(super) fn database(&self) -> &str {
+        &self.database
+    }
+
     pub(super) fn confirmed(&self) -> Option<Moment> {
         self.confirmed
     }
@@ -99,7 +103,7 @@ impl Follower {
                 Some(listed) if listed.has_tables() => false,
                 Some(listed) if listed.version.is_none() => empty.at.elapsed() < EMPTY_EVERY,
                 Some(_) => (empty.index).is_some_and(|index| survey.shows_no_change(&self.database, index)),
-                None => survey.lacks(&self.database),
+                None => survey.lacks(&self.database) || empty.at.elapsed() < EMPTY_EVERY,
             },
             (None, None) => false,
         };
@@ -219,7 +223,7 @@ impl Follower {
     }
 
     /// Switches to a new history if its full copy is ready, and starts the background work that is due.
-    pub(super) fn maintain(&mut self, origin: &Arc<Origin>, pool: &Pool, allowance: &mut Allowance, stop: &Stop) {
+    pub(super) fn maintain(&mut self, origin: &Origin, pool: &Pool, allowance: &mut Allowance, stop: &Stop) {
         if let Some(writer) = self.upkeep.collect() {
             self.adopt(writer);
         }

@@ -148,7 +148,7 @@ impl Upkeep {
     pub(super) fn start_due(
         &mut self,
         writer: &Writer,
-        origin: &Arc<Origin>,
+        origin: &Origin,
         pool: &Pool,
         allowance: &mut Allowance,
         stop: &Stop,
@@ -162,7 +162,7 @@ impl Upkeep {
         if self.renewal.is_idle() && self.renew_after.0.elapsed() >= self.renew_after.1 {
             self.renew_after.0 = Moment::now();
             let (job, database) = (Arc::clone(&self.job), self.database.clone());
-            let (origin, stop) = (Arc::clone(origin), stop.clone());
+            let (origin, stop) = (origin.for_database(&database), stop.clone());
             let copy = move || Writer::begin(&job, &origin, &database, false, &mut |_, _| !stop.is_requested());
             self.renewal = pool.start(copy);
         }

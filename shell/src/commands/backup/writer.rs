@@ -20,6 +20,24 @@ pub(super) struct Origin {
     pub(super) succession: Succession,
 }
 
+impl Origin {
+    /// Returns a copy whose survey lists only this database. Waiting work then does not keep a long list in memory.
+    pub(super) fn for_database(&self, database: &str) -> Self {
+        let survey = &self.survey;
+        let entry = survey
+            .find(database)
+            .map(|listed| (database.to_owned(), listed.clone()));
+        Self {
+            survey: Survey {
+                leader: survey.leader.clone(),
+                databases: survey.databases.as_ref().map(|_| entry.into_iter().collect()),
+                ..*survey
+            },
+            succession: self.succession.clone(),
+        }
+    }
+}
+
 /// What `Writer::begin` has stored.
 pub(super) enum Begun {
     Copy(Box<Writer>),
