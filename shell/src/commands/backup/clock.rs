@@ -11,7 +11,7 @@ use time::format_description::well_known::Rfc3339;
 pub(super) struct Time(pub(super) u64);
 
 impl Time {
-    /// Rounded down.
+    /// Reads the wall clock, rounded down to a millisecond.
     pub(super) fn now() -> Self {
         Self(milliseconds(
             SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
@@ -27,7 +27,7 @@ impl Time {
         Self(self.0.saturating_sub(milliseconds(duration)))
     }
 
-    /// Zero if `earlier` is later.
+    /// The duration from `earlier` to this time; zero if `earlier` is later.
     pub(super) fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
@@ -62,7 +62,7 @@ fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A duration for people: "3 minutes".
+/// Writes a duration in words, rounded: "3 minutes".
 pub(super) fn describe(duration: Duration) -> String {
     indicatif::HumanDuration(duration).to_string()
 }

@@ -78,12 +78,12 @@ impl Identities {
     }
 }
 
-/// Counts and hashes the bytes that pass.
+/// A reader or writer that counts and hashes all bytes that pass through it.
 struct Hashed<T> {
     inner: T,
     hasher: XxHash3_64,
     bytes: u64,
-    /// The first error of `inner`, which the layers above would report as damaged content.
+    /// The first read error. It is kept because the decoders would report a failing store as a damaged file.
     error: Option<String>,
 }
 
@@ -102,7 +102,7 @@ impl<T> Hashed<T> {
         self.bytes += bytes.len() as u64;
     }
 
-    /// The hash also covers the file's place and times, so that a renamed file is noticed.
+    /// Returns the file's hash. It also covers the names of the history and the step, so a renamed file is noticed.
     fn file_hash(&mut self, history: HistoryId, step: &Step) -> u64 {
         self.hasher
             .write(format!("{}/{}", history.name(), step.label()).as_bytes());
@@ -188,7 +188,7 @@ impl<'a> Encoder<'a> {
             .map_err(|error| write_failed(self.store, &error))
     }
 
-    /// Stores the file. Returns `step` with the fields that describe the file.
+    /// Stores the file. Returns `step` with the file's size and hash, and whether it is encrypted.
     pub(super) fn finish(self, database: &str, history: HistoryId, mut step: Step) -> Result<Step> {
         let failed = |error: io::Error| write_failed(self.store, &error);
         let encryption = self.frame.finish().map_err(|error| failed(error.into()))?;

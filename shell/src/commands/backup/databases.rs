@@ -30,13 +30,13 @@ pub(super) struct Listed {
 }
 
 impl Listed {
-    /// A table needs a second page. A smaller database is usually empty, but may have a view or a user_version.
+    /// Judges by the size, because a table needs a second page. A smaller database is usually empty, but may have a view or a user_version.
     pub(super) fn has_tables(&self) -> bool {
         self.bytes > PAGE as u64
     }
 }
 
-/// Returns the leader's databases, sorted; None if it is too old to tell.
+/// Returns the leader's databases, sorted; None if the leader cannot list them, like go-dqlite.
 pub(super) fn ask_leader(client: &Client) -> Result<Option<Vec<Listed>>> {
     Ok(listed_in(&client.status(&client.leader()?)?))
 }

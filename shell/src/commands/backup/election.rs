@@ -1,7 +1,7 @@
 //! Decides which of the members with `serve --backup` runs the backup.
 //!
-//! The active member renews a lease, a small file in the store, and the others take over when it stops. This only saves work: each
-//! process writes histories of its own, so two active members do no harm.
+//! The active member renews a lease, a small file in the store, and the others take over when it stops. This only saves
+//! work: each process writes histories of its own, so two active members do no harm.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +24,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const SETTLE: Duration = Duration::from_millis(200);
 const ANSWER_MS: u32 = 2000;
 
+/// This member, which runs the backup or is ready to.
 struct Candidate {
     job: Arc<Job>,
     /// This member's address.
@@ -63,12 +64,12 @@ pub(super) fn run(job: &Arc<Job>, address: String, stop: &Stop) {
 }
 
 impl Candidate {
-    /// The address of the other member that has claimed the backup.
+    /// The address in the lease, unless it is this member's own.
     fn holder(&self) -> Option<&str> {
         self.lease["member"].as_str().filter(|member| *member != self.address)
     }
 
-    /// Returns None if nothing is due. After a failure the member keeps its role.
+    /// Decides anew who runs the backup, or returns None if that is not due. After a failure the member keeps its role.
     fn take_turn(&mut self, stop: &Stop) -> Option<Result<()>> {
         let is_due = self.is_waiting || self.read.is_none_or(|read| read.elapsed() >= RENEW_EVERY);
         (is_due || self.is_holder_down()).then(|| self.decide(stop))
@@ -90,6 +91,7 @@ impl Candidate {
         is_member && client.status(holder).is_err()
     }
 
+    /// Checks that the cluster may use the store, and then leaves the backup to the holder of the lease or takes the lease.
     fn decide(&mut self, stop: &Stop) -> Result<()> {
         // A member that cannot reach its cluster fails here, and so lets its lease expire.
         let members = self.client()?.members()?;

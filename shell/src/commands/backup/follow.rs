@@ -59,6 +59,7 @@ impl Followed {
     }
 }
 
+/// Keeps a follower for each database, and decides after each survey which of them have work.
 pub(super) struct Supervisor {
     job: Arc<Job>,
     stop: Stop,

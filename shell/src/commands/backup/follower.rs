@@ -41,6 +41,7 @@ struct EmptyRead {
     index: Option<u64>,
 }
 
+/// What the continuous backup knows about one database.
 pub(super) struct Follower {
     job: Arc<Job>,
     database: String,

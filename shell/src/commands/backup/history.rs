@@ -34,6 +34,7 @@ impl State {
     }
 }
 
+/// One full copy of a database and the changes after it, as the store lists them.
 pub(super) struct History {
     pub(super) id: HistoryId,
     /// Oldest first. Empty if the history is deleted or being deleted.

@@ -1,4 +1,4 @@
-//! How current the backup is, in Prometheus' text format.
+//! Records how current the backup is, and writes that in Prometheus' text format.
 
 use std::fs::Permissions;
 use std::io::Write;

@@ -1,5 +1,9 @@
 //! Backups in a store, restores from it, and the commands that list and delete databases.
 //!
+//! A *history* is one full copy of a database and the changes after it. Each of its files is a *step*, which stores one
+//! *state* of the database. A state is *confirmed* whenever the backup sees that the database still has it, and a *mark*
+//! records that in the store. docs/reference/backup-format.md specifies these files.
+//!
 //! | direction | modules |
 //! | --- | --- |
 //! | commands | `command` (backup), `inspect`, `restore`, `databases`, `node` (serve) |

@@ -28,6 +28,7 @@ pub(super) struct Choice {
     has_wrong_clock: bool,
 }
 
+/// What a restore will bring back.
 pub(super) struct Plan {
     pub(super) choices: Vec<Choice>,
     /// Why other databases of the store are left out.

@@ -13,13 +13,13 @@ use super::store::{PARALLEL, Store, in_parallel};
 use crate::failure::{Failure, Result};
 use crate::terminal::Progress;
 
-/// Files up to this size are fetched ahead, `AHEAD` at a time.
+/// Files up to this size are fetched in parallel before they are needed, in batches of `AHEAD` files.
 const SMALL: u64 = 256 << 10;
 const AHEAD: usize = 8 * PARALLEL;
-/// Pages of a full copy in one write.
+/// How many pages of a full copy are written to the output at a time.
 const RUN: u32 = 64;
 
-/// A full copy and the changes after it.
+/// The files that lead to one state: a history's full copy, and its changes up to that state.
 pub(super) struct Chain<'a> {
     pub(super) store: &'a dyn Store,
     pub(super) database: &'a str,
@@ -54,7 +54,7 @@ impl Chain<'_> {
         })
     }
 
-    /// Checks as much as the keys allow: without any, only the sizes and hashes of encrypted files.
+    /// Reads all files and checks them. Without a key, only the sizes and hashes of encrypted files can be checked.
     pub(super) fn verify(&self, identities: &Identities, progress: Progress<'_>) -> Result<()> {
         if self.is_encrypted() && identities.is_empty() {
             return self.for_each_file(progress, |file| file.check());
@@ -114,6 +114,7 @@ impl Chain<'_> {
     }
 }
 
+/// Counts the bytes that have been read of all files, for the progress callback.
 struct Counter<'a> {
     progress: Progress<'a>,
     done: u64,
@@ -137,7 +138,7 @@ impl Read for Counted<'_, '_> {
     }
 }
 
-/// The database as far as it is rebuilt.
+/// The database that is being rebuilt: the hashes of its pages, and its file unless the backup is only checked.
 struct Database<'a> {
     hashes: PageHashes,
     output: Option<&'a File>,

@@ -22,7 +22,7 @@ impl Stop {
         self.wait(Duration::ZERO)
     }
 
-    /// Sleeps, unless a stop is requested. Returns whether it is.
+    /// Sleeps, unless a stop is requested. Returns whether a stop is requested.
     pub(super) fn wait(&self, duration: Duration) -> bool {
         let requested = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self
@@ -56,7 +56,8 @@ impl Task {
         self.thread.is_finished()
     }
 
-    /// Stops the thread and waits for it, but not longer than a service manager would. Returns whether it has ended.
+    /// Stops the thread and waits for it. Gives up after 8 s, before a service manager would kill the process. Returns
+    /// whether the thread has ended.
     pub(super) fn finish(self) -> bool {
         self.stop.request();
         let deadline = Instant::now() + Duration::from_secs(8);

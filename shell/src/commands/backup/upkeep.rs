@@ -66,6 +66,7 @@ enum Finding {
     Overtaken,
 }
 
+/// The background work that is running or due for one database.
 pub(super) struct Upkeep {
     job: Arc<Job>,
     database: String,

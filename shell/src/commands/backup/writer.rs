@@ -63,6 +63,7 @@ pub(super) enum Outcome {
     WentBack,
 }
 
+/// The end of a history that this process is writing.
 pub(super) struct Writer {
     database: String,
     id: HistoryId,

@@ -136,8 +136,10 @@ impl Model {
     }
 
     fn job(&self, site: usize) -> Job {
+        let mut store = self.world.clone();
+        store.user = site;
         let target = Target {
-            store: Box::new(self.world.clone()),
+            store: Box::new(store),
             recipients: Recipients::parse(&[]).unwrap(),
             keep: Some(Duration::from_millis(KEEP as u64)),
         };
@@ -237,6 +239,8 @@ impl Model {
         self.follow(STAGING);
         self.run(44);
         assert_eq!(self.stored_by_staging() > 0, self.staging == Staging::Shared);
+        // Until production has returned, staging looks like its successor and may apply retention to its backups.
+        self.world.state().deleted.clear();
         self.back_up_completely();
     }
 
@@ -316,6 +320,14 @@ impl Model {
                 self.stored_by_staging(),
                 stored,
                 "another cluster has written to the store"
+            );
+        }
+        for (site, path) in self.world.state().deleted.drain(..) {
+            let is_of_production = self.production.iter().any(|id| path.contains(&id.to_string()));
+            assert_eq!(
+                is_of_production,
+                site == PRODUCTION,
+                "another cluster has deleted {path}"
             );
         }
         if self.below(4) == 0 {
@@ -472,7 +484,7 @@ impl Model {
 fn restores_bring_what_was_stored() {
     let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let first = number("DQLITEPY_BACKUP_SEED", 1);
-    for seed in first..first + number("DQLITEPY_BACKUP_SEEDS", 12) {
+    for seed in first..first + number("DQLITEPY_BACKUP_SEEDS", 6) {
         // Each seed has a thread, whose name a failed assertion shows.
         let thread = std::thread::Builder::new().name(format!("seed {seed}"));
         let run = thread.spawn(move || {

@@ -60,6 +60,8 @@ pub(super) struct State {
     /// Of 100 requests to the store, so many fail.
     pub(super) fault_percent: u64,
     pub(super) stored: Vec<Stored>,
+    /// The deleted files, each with the site that has deleted it.
+    pub(super) deleted: Vec<(usize, String)>,
     /// Is called once, when the next file of the store is about to be read.
     pub(super) before_next_read: Option<Box<dyn FnOnce() + Send>>,
     last_read: Option<Stored>,
@@ -97,17 +99,24 @@ impl State {
 
 /// The whole simulation. It is also the store.
 #[derive(Clone)]
-pub(super) struct World(Arc<Mutex<State>>);
+pub(super) struct World {
+    state: Arc<Mutex<State>>,
+    /// The number of the site that uses the store through this value.
+    pub(super) user: usize,
+}
 
 impl World {
     pub(super) fn new() -> Self {
-        let world = Self(Arc::default());
+        let world = Self {
+            state: Arc::default(),
+            user: 0,
+        };
         world.state().pass(START);
         world
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap()
+        self.state.lock().unwrap()
     }
 }
 
@@ -166,6 +175,7 @@ impl Store for World {
         let mut state = self.state();
         state.attempt("delete", path)?;
         state.files.remove(path);
+        state.deleted.push((self.user, path.to_owned()));
         Ok(())
     }
 }
