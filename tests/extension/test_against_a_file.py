@@ -1,7 +1,7 @@
 """Runs the same seeded random operations on a replicated database and on a plain file in WAL mode, and compares every result.
 
-Three worker processes run a node each, and a fourth has none. Each round draws connections, a mix of operations and sizes from its
-seed. DIFFERENTIAL_SEED is the first seed, and DIFFERENTIAL_SECONDS the time after which no further round begins.
+Three worker processes run a node each, and a fourth has none. Each round draws connections, a mix of operations and sizes from
+its seed. DIFFERENTIAL_SEED is the first seed, and DIFFERENTIAL_SECONDS the time after which no further round begins.
 
 The comparison allows these differences, which docs/using/extension.md explains:
 
