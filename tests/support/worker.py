@@ -530,10 +530,15 @@ class Flag(Writer):
 
 
 class Vacuum(Writer):
-    """Rewrites the whole database under the other writers."""
+    """Rewrites the whole database under the other writers. It rests for long after a success, and only briefly after a failure."""
 
     def operate(self):
-        self.do("vacuum", lambda: self.exec("VACUUM"))
+        while not self.stopping.is_set():
+            try:
+                return self.do("vacuum", lambda: self.exec("VACUUM"))
+            except Failed:
+                self.number += 1
+                self.stopping.wait(1)
 
 
 class Shrink(Writer):
