@@ -76,7 +76,8 @@ pub(super) fn tell_missing(me: Entry, members: Vec<Entry>, tls: Option<Arc<Tls>>
                 names.join(", ")
             )
         } else {
-            "enough voters answer this node, so an election should end soon; if not, they may not reach each other"
+            "enough voters answer this node, so an election should end soon; if not, they may not reach each other, or \
+             one of them is in doubt and waits for a missing voter (dqlitepy status)"
                 .to_owned()
         };
         log::warn(format_args!(
