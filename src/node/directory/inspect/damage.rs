@@ -62,11 +62,7 @@ fn of_snapshots(snapshots: &[Snapshot], listed: &[&Snapshot], segments: &[&Segme
     }
     let problem = |snapshot: &Snapshot| {
         let is_newest = listed.last().is_some_and(|newest| newest.name == snapshot.name);
-        // The node keeps two snapshots, and removes the .meta file of an older one first.
-        let is_kept = listed
-            .iter()
-            .nth_back(1)
-            .is_none_or(|second| snapshot.index > second.index);
+        let is_newer = listed.last().is_none_or(|newest| snapshot.index > newest.index);
         let (severe, file, what) = match snapshot.state {
             State::Whole => return None,
             // The .meta file is written first.
@@ -75,7 +71,7 @@ fn of_snapshots(snapshots: &[Snapshot], listed: &[&Snapshot], segments: &[&Segme
                 snapshot.name.clone(),
                 "is missing or empty",
             ),
-            State::NoMeta | State::EmptyMeta => (is_kept, snapshot.meta(), "is missing or empty"),
+            State::NoMeta | State::EmptyMeta => (is_newest || is_newer, snapshot.meta(), "is missing or empty"),
             State::DamagedMeta => (is_newest, snapshot.meta(), "is damaged; it lists the members"),
             State::DamagedContent => (is_newest, snapshot.name.clone(), "is damaged; it holds the databases"),
         };
