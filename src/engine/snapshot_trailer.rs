@@ -3,6 +3,7 @@
 //! The trailer is in the `.meta` file because that file is never sent to another member.
 
 use std::ffi::{CStr, OsStr, c_char};
+use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::slice;
@@ -115,12 +116,15 @@ unsafe extern "C" fn glue_trailer_matches(
 ) -> bool {
     // SAFETY: the caller's promise.
     let [dir, meta] = [dir, meta].map(|text| Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(text) }.to_bytes())));
-    or_default(
-        || match std::fs::read(dir.join(meta)).map(|meta| read(&meta, term, index)) {
-            Ok(Trailer::Absent) => true,
-            // SAFETY: the caller's promise.
-            Ok(Trailer::Whole(content)) => content == unsafe { content_of(pieces, count) },
-            _ => false,
-        },
-    )
+    let matches = |meta: Vec<u8>| match read(&meta, term, index) {
+        Trailer::Absent => true,
+        // SAFETY: the caller's promise.
+        Trailer::Whole(content) => content == unsafe { content_of(pieces, count) },
+        Trailer::Damaged => false,
+    };
+    or_default(|| {
+        let path = dir.join(meta);
+        // The engine has read the file already, and only a regular file can be read twice.
+        fs::metadata(&path).is_ok_and(|found| !found.is_file()) || fs::read(path).is_ok_and(matches)
+    })
 }

@@ -8,6 +8,7 @@ import os
 import random
 import shutil
 import struct
+import subprocess
 import time
 from pathlib import Path
 
@@ -466,6 +467,24 @@ def test_go_dqlite_runs_in_between(go, tmp_path, address):
         assert not inspect(directory)["problems"]
         assert rows_of(started(address, directory, recovers=False)) == ROWS
         assert not list(directory.glob("corrupt-*"))
+
+
+@pytest.mark.long
+@pytest.mark.skipif("DQLITEPY_OLD_PROGRAM" not in os.environ, reason="DQLITEPY_OLD_PROGRAM names no earlier release")
+def test_an_earlier_release_runs_in_between(tmp_path, address):
+    """It moves the node to another address, which changes info.yaml and cluster.yaml too."""
+    old, directory, moved = os.environ["DQLITEPY_OLD_PROGRAM"], tmp_path / "n", support.free_address()
+    node_with_every_file(directory, address, compression=False).close()
+    assert subprocess.run([old, "doctor", directory], check=False, timeout=60).returncode == 0
+    with subprocess.Popen([old, "serve", directory, "--address", moved]) as server:
+        try:
+            insert = [old, moved, "test.db", "INSERT INTO t VALUES (1)"]
+            support.wait_until(lambda: subprocess.run(insert, check=False, timeout=60).returncode == 0)
+        finally:
+            server.kill()
+    assert not inspect(directory)["problems"]
+    assert rows_of(started(moved, directory, recovers=False)) == ROWS + 1
+    assert not list(directory.glob("corrupt-*"))
 
 
 def words(path, count):

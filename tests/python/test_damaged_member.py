@@ -13,7 +13,7 @@ import time
 
 import pytest
 from support import damage, wait_until
-from support.harness import OK, voters
+from support.harness import OK, SLOW_TIMERS, voters
 
 SEED = int(os.environ.get("DAMAGE_SEED", "1"))
 SECONDS = float(os.environ.get("DAMAGE_SECONDS", "0"))
@@ -209,3 +209,28 @@ def test_a_torn_write_puts_no_member_in_doubt(tmp_path):
         leader = cluster.settle(roles=False)
         trial.check(leader)
         assert leader.query("SELECT name FROM sqlite_master") == [{"name": "t"}]
+
+
+def test_a_truncated_log_is_no_damage(tmp_path):
+    """A former leader's log becomes shorter than its manifest has recorded."""
+    with voters(tmp_path, auto_recovery=0, **SLOW_TIMERS) as cluster:
+        leader, followers = cluster.settle(), cluster.followers()
+        for number in range(6):  # each database has one write under way
+            leader.open_db(f"{number}.db").exec("CREATE TABLE rows(k TEXT, v TEXT)")
+            cluster.write(leader, db=f"{number}.db", rate=20)
+        for node in followers:
+            node.worker.pause()
+        wait_until(lambda: leader.metric("last_index") > leader.metric("applied_index") + 4, what="uncommitted entries")
+        longest = leader.metric("last_index")
+        wait_until(lambda: damage.inspect(leader.dir)["last_index"] >= longest and damage.is_recorded(leader.dir))
+        for node in (leader, *followers):
+            node.kill()
+            node.options.pop("network_latency_ms")
+        for node in followers:
+            node.start()
+        cluster.settle(roles=False)
+        leader.start()
+        cluster.settle(roles=False)
+        leader.kill()
+        assert damage.inspect(leader.dir)["last_index"] < longest
+        leader.start()

@@ -306,7 +306,12 @@ fn configuration(bytes: &[u8]) -> Option<Vec<Entry>> {
 
 /// Returns a file's content, or None if it has vanished.
 fn content(dir: &Path, name: &str) -> Result<Option<Vec<u8>>> {
-    match std::fs::read(dir.join(name)) {
+    // Opening a pipe or a device could block.
+    let read = |found: std::fs::Metadata| match found.is_file() {
+        true => std::fs::read(dir.join(name)),
+        false => Err(std::io::Error::other("it is no regular file")),
+    };
+    match std::fs::metadata(dir.join(name)).and_then(read) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Error::internal(format!(
