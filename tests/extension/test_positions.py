@@ -33,20 +33,23 @@ class Relay:
                 threading.Thread(target=self.serve, args=[self.listener.accept()[0]], daemon=True).start()
 
     def serve(self, client):
-        with suppress(OSError, wire.Closed, struct.error), client:
-            with wire.Wire(self.target, version=client.recv(8, socket.MSG_WAITALL)) as server:
-                while True:
-                    header = client.recv(8, socket.MSG_WAITALL)
-                    words, kind = struct.unpack_from("<IB", header)
-                    server.send(header + client.recv(words * 8, socket.MSG_WAITALL))
-                    answer, schema, body = server.response()
-                    if kind == LOCK:
-                        self.holder = server
-                    if kind == LOCK and self.delays_grant:
-                        self.delays_grant = False
-                        self.has_grant.set()
-                        self.may_deliver.wait(60)
-                    client.sendall(wire.message(answer, body, schema))
+        with (
+            suppress(OSError, wire.Closed, struct.error),
+            client,
+            wire.Wire(self.target, version=client.recv(8, socket.MSG_WAITALL)) as server,
+        ):
+            while True:
+                header = client.recv(8, socket.MSG_WAITALL)
+                words, kind = struct.unpack_from("<IB", header)
+                server.send(header + client.recv(words * 8, socket.MSG_WAITALL))
+                answer, schema, body = server.response()
+                if kind == LOCK:
+                    self.holder = server
+                if kind == LOCK and self.delays_grant:
+                    self.delays_grant = False
+                    self.has_grant.set()
+                    self.may_deliver.wait(60)
+                client.sendall(wire.message(answer, body, schema))
 
     def take_lock_away(self):
         self.holder.close()
