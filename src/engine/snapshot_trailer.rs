@@ -35,7 +35,7 @@ pub(crate) enum Trailer {
     /// go-dqlite or 0.2 has written the snapshot.
     Absent,
     Whole(Content),
-    /// Also if the trailer is that of another term or index.
+    /// The trailer is invalid, or belongs to another term or index.
     Damaged,
 }
 
