@@ -36,6 +36,7 @@ from stores import (
     write_and_wait,
 )
 from support import PROGRAM, free_address, wait_until
+from support.godqlite import Demo, GoDqlite
 from support.harness import Cluster
 from support.program import Server, run, servers
 
@@ -285,6 +286,31 @@ def test_a_leader_without_the_page_interface_is_followed_by_dumps(folder: Folder
         assert sql(node, "SELECT name FROM sqlite_schema") == "t"
     finally:
         node.close()
+
+
+def test_go_dqlite_is_backed_up_by_dumps(go: GoDqlite, folder: Folder, tmp_path: Path) -> None:
+    demo = Demo(go, tmp_path, free_address())
+    backup = ["backup", demo.address, folder.name, "--database", "demo"]
+
+    def stored() -> list[str]:
+        return query_backup(folder, "SELECT value FROM model WHERE key = 'key'")
+
+    try:
+        assert demo.put("key", "one")
+        ok(*backup)
+        assert stored() == ["one"]
+        with subprocess.Popen([PROGRAM, *backup, "--follow"]) as follower:
+            try:
+                for value in ("two", "three"):
+                    assert demo.put("key", value)
+                    wait_until(lambda value=value: stored() == [value], 60, f"the backup of {value}")
+                ok(*backup)
+                assert demo.put("key", "after a single backup")
+            finally:
+                follower.terminate()
+        assert (follower.returncode, stored()) == (0, ["after a single backup"])
+    finally:
+        demo.end()
 
 
 def runs_backup(cluster: Cluster) -> list[Server]:

@@ -69,6 +69,12 @@ pub(super) fn history_ids(store: &dyn Store, database: &str) -> Result<Vec<Histo
     Ok(ids)
 }
 
+/// Whether another backup of the same cluster has begun a higher epoch, so that a restore ignores later steps of `id`.
+pub(super) fn is_overtaken(store: &dyn Store, database: &str, id: HistoryId) -> Result<bool> {
+    let others = history_ids_in(Format::V2, store, database)?;
+    Ok((others.iter()).any(|other| other.cluster == id.cluster && other.epoch > id.epoch))
+}
+
 /// One state of one history.
 #[derive(Clone, Copy)]
 pub(super) struct Found<'a> {

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::catalog::is_overtaken;
 use super::job::Job;
 use super::moment::Moment;
 use super::pool::Pool;
@@ -24,6 +25,8 @@ const MARK_EVERY: Duration = Duration::from_secs(10);
 const EMPTY_EVERY: Duration = Duration::from_secs(10);
 /// The pause after reading a dump or a failed full copy, as a multiple of its duration. It limits the leader's load.
 const PAUSE_FACTOR: u32 = 4;
+/// Two continuous backups of go-dqlite overtake each other. Each then waits this long before it begins anew at once again.
+const CATCH_UP_EVERY: Duration = Duration::from_secs(30);
 
 /// What a follower does in one turn.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -57,6 +60,8 @@ pub(super) struct Follower {
     /// When the last read began, and how long after that the next one may begin.
     pause: Option<(Moment, Duration)>,
     marked: Option<Moment>,
+    /// When a history last began because another backup had overtaken the previous one.
+    caught_up: Option<Moment>,
     upkeep: Upkeep,
     log: RetryLog,
 }
@@ -74,6 +79,7 @@ impl Follower {
             confirmed: None,
             pause: None,
             marked: None,
+            caught_up: None,
             log: RetryLog::new(format!("the backup of {database}")),
         }
     }
@@ -165,6 +171,13 @@ impl Follower {
             return self.begin(origin);
         };
         let database = &self.database;
+        // Dumps have no log index, so every other backup begins a higher epoch.
+        let may_catch_up = writer.reads_dumps() && self.caught_up.is_none_or(|at| at.elapsed() >= CATCH_UP_EVERY);
+        if may_catch_up && is_overtaken(&*self.job.target.store, database, writer.id())? {
+            self.caught_up = Some(Moment::now());
+            self.retired = self.writer.take();
+            return self.begin(origin);
+        }
         let outcome = writer.advance(&self.job, &origin.survey)?;
         self.confirmed = Some(writer.confirmed());
         match outcome {

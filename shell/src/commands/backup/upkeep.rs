@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::catalog::history_ids_in;
-use super::format::{Format, HistoryId};
+use super::catalog::is_overtaken;
+use super::format::HistoryId;
 use super::history::History;
 use super::job::Job;
 use super::moment::Moment;
@@ -198,11 +198,8 @@ fn check(job: &Job, database: &str, id: HistoryId, last: u64) -> Result<Finding>
             id.folder(database)
         )));
     }
-    let others = history_ids_in(Format::V2, store, database)?;
-    let is_overtaken = (others.iter()).any(|other| other.cluster == id.cluster && other.epoch > id.epoch);
-    Ok(if is_overtaken {
-        Finding::Overtaken
-    } else {
-        Finding::Sound
+    Ok(match is_overtaken(store, database, id)? {
+        true => Finding::Overtaken,
+        false => Finding::Sound,
     })
 }
