@@ -288,11 +288,10 @@ int glue_before_truncation(struct uv *uv, raft_index index)
 	return 0;
 }
 
-int glue_make_meta(struct uv *uv, const char *name, const struct raft_buffer meta[2], const struct raft_snapshot *snapshot, char *errmsg)
+int glue_add_trailer(struct raft_buffer *configuration, const struct raft_snapshot *snapshot)
 {
-	struct raft_buffer parts[] = { meta[0], meta[1] };
-	(void)snapshot;
-	return UvFsMakeFile(uv->dir, name, parts, 2, errmsg);
+	(void)configuration, (void)snapshot;
+	return 0;
 }
 
 void glue_snapshot_stored(struct uv *uv, raft_index index)

@@ -1,31 +1,37 @@
 """Damages the files of a data directory, and reads what the library says about them."""
 
+from __future__ import annotations
+
 import ctypes
 import json
 import re
+from collections.abc import Callable
+from pathlib import Path
+from random import Random
+from typing import Any
 
 from .paths import LIBRARY
 
 
-def position(data, rng):
+def position(data: bytes, rng: Random) -> int:
     """A byte in use: the space that a segment has prepared for later is zeros. Half of them are in the last write."""
     used = max(1, len(data.rstrip(b"\0")))
     return rng.randrange(rng.choice((0, max(0, used - 4096))), used)
 
 
-def overwritten(data, rng, filling):
+def overwritten(data: bytes, rng: Random, filling: Callable[[int], bytes]) -> bytes:
     at = position(data, rng)
     size = min(len(data) - at, rng.choice((1, 8, 512, 4096)))
     return data[:at] + filling(size) + data[at + size :]
 
 
-def flipped(data, rng):
+def flipped(data: bytes, rng: Random) -> bytes:
     at = position(data, rng)
     return data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1 :] if data else b"?"
 
 
 # Each returns the new content of a file, or None to delete it.
-KINDS = {
+KINDS: dict[str, Callable[[bytes, Random], bytes | None]] = {
     "cut": lambda data, rng: data[: position(data, rng)],
     "empty": lambda data, rng: b"",
     "zeroed": lambda data, rng: overwritten(data, rng, bytes),
@@ -35,19 +41,19 @@ KINDS = {
 }
 
 
-def put(path, data):
+def put(path: Path, data: bytes | None) -> None:
     if data is None:
         path.unlink()
     else:
         path.write_bytes(data)
 
 
-def in_order(directory, pattern):
+def in_order(directory: Path, pattern: str) -> list[Path]:
     """The matching files, from the oldest to the newest."""
     return sorted(directory.glob(pattern), key=lambda path: [int(number) for number in re.findall(r"\d+", path.name)])
 
 
-def inspect(directory):
+def inspect(directory: Path) -> Any:
     """The result of dqlitepy_directory_inspect, which `doctor` prints."""
     library, text = ctypes.CDLL(str(LIBRARY)), ctypes.c_void_p()
     assert library.dqlitepy_directory_inspect(bytes(directory), ctypes.byref(text)) == 0
@@ -57,13 +63,13 @@ def inspect(directory):
         library.dqlitepy_free(text)
 
 
-def is_recorded(directory):
+def is_recorded(directory: Path) -> bool:
     """Whether the manifest has caught up with the log, which takes a moment after a write."""
     last = inspect(directory)["last_index"]
     return f"end {last} " in (directory / "manifest").read_text()
 
 
-def unrecord_last_write(directory):
+def unrecord_last_write(directory: Path) -> None:
     """Makes the manifest as it is when a node ends right after a write: without the facts about that write."""
     manifest, last = directory / "manifest", inspect(directory)["last_index"]
     lines = manifest.read_text().splitlines(keepends=True)

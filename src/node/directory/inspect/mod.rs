@@ -140,9 +140,9 @@ pub(crate) fn damage_of_locked(dir: &Path) -> Result<Option<Damage>> {
 /// Returns true if the term or the vote is damaged, or the whole log is missing. Reads only small files.
 pub(crate) fn is_suspicious(dir: &Path) -> Result<bool> {
     let (manifest, has_log) = (Manifest::read(dir), files::has_raft_log(dir)?);
-    // A log of blank segments is no log, but only the inspection can tell.
     let votes = votes::read(dir, has_log, &manifest);
-    Ok(votes.problems.iter().any(|problem| problem.severe) || (manifest.end() > 0 && !has_log))
+    // The first entry only lists the founder, so a founding may be repeated.
+    Ok(votes.problems.iter().any(|problem| problem.severe) || (manifest.end() > 1 && !has_log))
 }
 
 /// Returns the members' addresses from a data directory, or from a file in the format of cluster.yaml.

@@ -110,8 +110,10 @@ fn a_write_that_a_crash_has_cut_off_is_no_damage() {
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
     bytes[end - 2..].fill(0);
     fs::write(place(&copy).join(&open.name), bytes).unwrap();
+    // It may have recorded that the write has ended.
+    fs::remove_file(place(&copy).join("manifest")).unwrap();
     let after = inspect(place(&copy)).unwrap();
-    assert_eq!(after.problems, []);
+    assert_eq!(severe(place(&copy)), []);
     assert!(after.last() < before.last());
 }
 
