@@ -102,6 +102,7 @@ def test_a_snapshot_of_before_1_17(tmp_path, address, missing, monkeypatch):
     connection.close()
     node.close()
     for meta in folder.glob("snapshot-*.meta"):
+        meta.write_bytes(meta.read_bytes().partition(b"snapsum1")[0])  # those engines write no trailer
         data = meta.with_suffix("")
         plain = data.read_bytes()
         count = struct.unpack("<Q", plain[plain.index(b"\0", 16) // 8 * 8 + 8:][:8])[0] // PAGE
