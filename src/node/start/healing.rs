@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::log;
 use crate::node::config::Config;
 use crate::node::directory::doubt;
-use crate::node::directory::files::{self, DirectoryLock};
+use crate::node::directory::files::{self, DirectoryLock, Join};
 use crate::node::directory::inspect::{self, Damage, Prefix};
 
 /// Restores the small files that differ from their copies. Returns the warning for the caller, if there were any.
@@ -37,7 +37,9 @@ pub(crate) fn restore_own_files(dir: &Path) -> Result<Option<String>> {
 
 /// Repairs the damage that the engine would not notice: a wrong term or vote, and a log that is missing altogether.
 pub(crate) fn before_start(config: &Config) -> Result<Option<String>> {
-    match config.dir.is_dir() && inspect::is_suspicious(&config.dir)? {
+    // An interrupted reset leaves some of raft's files, and this start removes the rest.
+    let resets = matches!(files::load_join(&config.dir), Ok(Some(Join::Reset)));
+    match config.dir.is_dir() && !resets && inspect::is_suspicious(&config.dir)? {
         true => heal(config),
         false => Ok(None),
     }
