@@ -40,6 +40,27 @@ pub(crate) fn is_question(term: u64, current_term: u64) -> bool {
     term % (1 << SUFFIX_BITS) == SUFFIX && term > current_term.saturating_add(DISTANCE)
 }
 
+/// A leap passes at least so many terms, which is more than the elections that a cluster holds without storing an entry. Leaps
+/// are small, because a new member refuses terms beyond 2^32, and a real pre-vote must not look like a question.
+const SHORTEST_LEAP: u64 = 1 << 16;
+const LEAP_SPREAD: u64 = 1 << 19;
+/// So many terms behind a leap count as its consequences.
+const AFTER_LEAP: u64 = 256;
+/// More than the elections that others hold before a replaced leader or a candidate notices.
+const STEP: u64 = 64;
+
+/// Returns the term in which a member continues that has lost its term and vote. `known` is the highest term in its files. The
+/// leap is random, so that it differs from one that these files do not know, as when the same copy is restored twice.
+pub(crate) fn leap(known: u64, random: u64) -> u64 {
+    known.saturating_add(SHORTEST_LEAP + random % LEAP_SPREAD)
+}
+
+/// Returns the next term for a member that has leapt to `leapt_to`, if `heard` shows that the cluster had leapt further. The member
+/// may have voted or acknowledged in that term.
+pub(crate) fn term_beyond(leapt_to: u64, heard: u64) -> Option<u64> {
+    (heard.saturating_sub(leapt_to) > AFTER_LEAP).then(|| heard.saturating_add(STEP))
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     Voter,

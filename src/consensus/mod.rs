@@ -16,7 +16,7 @@ mod starts;
 mod tests;
 
 pub(crate) use cluster::{Cluster, Standing};
-pub(crate) use doubt::{Doubt, LogEnd, Question, Role, is_question};
+pub(crate) use doubt::{Doubt, LogEnd, Question, Role, is_question, leap, term_beyond};
 pub(crate) use heartbeat::{Beat, Heartbeat};
 pub(crate) use lease::{Lease, is_lease_request};
 pub(crate) use promise::Promise;

@@ -11,7 +11,7 @@ use std::slice;
 use std::sync::{Mutex, MutexGuard};
 
 use crate::consensus::{Beat, Doubt, Greeting, LogEnd, Question, Role, Rules, STORED_SIZE, Standing, Starts};
-use crate::consensus::{is_lease_request, is_question};
+use crate::consensus::{is_lease_request, is_question, leap, term_beyond};
 use crate::engine::boundary::{or_default, or_fail_node};
 
 /// The event loop and the heartbeat thread share the rules.
@@ -98,6 +98,18 @@ extern "C" fn glue_rules_is_lease_request(previous_index: u64) -> bool {
 #[unsafe(no_mangle)]
 extern "C" fn glue_rules_is_question(term: u64, current_term: u64) -> bool {
     or_fail_node(|| is_question(term, current_term))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_rules_leap(known: u64, random: u64) -> u64 {
+    or_fail_node(|| leap(known, random))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_rules_term_beyond(leapt_to: u64, heard: u64) -> u64 {
+    or_fail_node(|| term_beyond(leapt_to, heard).unwrap_or(0))
 }
 
 /// Defines C functions whose first argument is the shared state, which is locked while the body runs.

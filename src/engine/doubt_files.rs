@@ -11,9 +11,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::panic::catch_unwind;
 use std::path::Path;
 use std::slice;
-use std::time::UNIX_EPOCH;
 
-use crate::engine::boundary::or_fail_node;
 use crate::error::{Error, Result};
 use crate::log;
 use crate::net::fork;
@@ -178,12 +176,6 @@ unsafe extern "C" fn glue_starts_write(dir: *const c_char, bytes: *const u8, siz
     // SAFETY: the caller's promise.
     let (dir, bytes) = unsafe { (path_of(dir), slice::from_raw_parts(bytes, size)) };
     matches!(catch_unwind(|| replace(dir, STARTS, bytes)), Ok(Ok(())))
-}
-
-// SAFETY: as above.
-#[unsafe(no_mangle)]
-extern "C" fn glue_doubt_clock() -> u64 {
-    or_fail_node(|| UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs()))
 }
 
 // SAFETY: as above.

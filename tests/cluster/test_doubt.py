@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import signal
+import struct
 from pathlib import Path
 
 import pytest
@@ -128,6 +129,40 @@ def test_a_founder_that_has_lost_its_list_of_members_does_not_lead_alone(three):
     assert (a.dir / "cluster.yaml").read_text().count("Role: 0") == 3
     b.serve()
     assert_healed(three)
+
+
+def test_a_member_without_its_term_passes_a_leap_that_its_files_do_not_know(three):
+    """It may have voted in the leader's term, and in later ones that this leader has not heard of."""
+    a, b, c = three.nodes
+    kill(a, b, c)
+    far = 2**24
+    for node in (a, c):
+        (node.dir / "manifest").unlink()
+        for version in (1, 2):
+            (node.dir / f"metadata{version}").write_bytes(struct.pack("<4Q", 1, version, far, 0))
+        node.serve()
+    insert([a, c], range(10, ROWS))
+    before = three.status(a)["term"]
+    (b.dir / "metadata1").write_bytes(b"cut")
+    b.serve()
+    wait_until(lambda: state(three, a).get("term", 0) >= before + 64, WAIT, b.log)
+    assert_healed(three)
+    assert three.status(a)["term"] < far + 2**16
+
+
+def test_an_interrupted_reset_is_no_damage(three):
+    """A node that gives up its own cluster removes raft's files one by one."""
+    b = three.nodes[1]
+    kill(b)
+    (b.dir / "join.copy").unlink(missing_ok=True)
+    (b.dir / "join").write_text("reset\n")
+    (b.dir / "metadata2").write_bytes(struct.pack("<4Q", 1, 2, 2, 0))
+    for name in ("manifest", "metadata1"):
+        (b.dir / name).unlink()
+    b.serve()
+    wait_until(lambda: not (b.dir / "join").exists(), WAIT, b.log)
+    assert "damaged" not in b.log()
+    assert_healed(three, 10)
 
 
 def test_all_members_in_doubt_start_by_themselves(three):

@@ -487,6 +487,10 @@ def test_an_earlier_release_runs_in_between(tmp_path, address):
     assert not list(directory.glob("corrupt-*"))
 
 
+# The terms that a node without its vote skips. No clock takes part.
+LEAP = range(2**16, 2**20)
+
+
 def words(path, count):
     return struct.unpack(f"<{count}Q", path.read_bytes()[: 8 * count])
 
@@ -500,11 +504,11 @@ def test_votes_that_are_cut_off(copy, address):
     votes = [copy / "metadata1", copy / "metadata2"]
     content = votes[0].read_bytes()
     votes[1].write_bytes(content[:8] + (2).to_bytes(8, "little") + content[16:])  # as with the second vote
-    whole, began = [path.read_bytes() for path in votes], int(time.time())
+    whole = [path.read_bytes() for path in votes]
     votes[0].write_bytes(whole[0][:8])
     check_refused(address, copy, False, "metadata1")
     assert check_recovered(address, copy, "metadata1") == ROWS
-    assert last_term(copy) >= began  # in which it cannot have voted
+    assert last_term(copy) in LEAP  # in which it cannot have voted
     for path in votes:
         path.write_bytes(whole[0][:8])
     check_refused(address, copy, False, "metadata1", "metadata2")
@@ -516,25 +520,26 @@ def test_a_copy_without_votes(copy, address, recovers):
     """As go-dqlite's guide for restoring a cluster makes it. The node may have voted in a term that its log does not know."""
     for number in (1, 2):
         (copy / f"metadata{number}").unlink(missing_ok=True)
-    for _ in range(2):  # the same copy may be restored twice
-        began, former = int(time.time()), support.last_error()
-        restored = Path(shutil.copytree(copy, copy.with_name(f"restored{time.time()}")))
+    for attempt in range(2):  # the same copy may be restored twice
+        former = support.last_error()
+        restored = Path(shutil.copytree(copy, copy.with_name(f"restored{attempt}")))
         node = started(address, restored, recovers)
         assert support.last_error() == former
         assert rows_of(node) == ROWS
-        assert last_term(restored) >= began
+        assert last_term(restored) in LEAP
 
 
 def test_a_recovery_without_votes(copy, address):
-    """Its entry is newer than all before it, also if these are from a clock that was ahead."""
+    """Its entry is newer than all before it, also if these are from an earlier leap."""
     for number in (1, 2):
         (copy / f"metadata{number}").unlink(missing_ok=True)
+    term = 0
     for _ in range(2):
         log = set(copy.glob("0*-*"))
-        began = int(time.time())
         started(address, copy, call="recover").close()
         (entry,) = [path for path in copy.glob("0*-*") if path not in log and len(set(path.name.split("-"))) == 1]
-        assert words(entry, 4)[3] >= began
+        assert words(entry, 4)[3] - term in LEAP
+        term = words(entry, 4)[3]
         for number in (1, 2):
             (copy / f"metadata{number}").unlink(missing_ok=True)
 

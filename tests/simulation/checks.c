@@ -24,7 +24,12 @@ static struct history {
 } history[MOST_ENTRIES];
 
 static raft_index committed;
-static raft_id leaders[MOST_TERMS];
+/* A hash table, because a member that has lost its term skips many. */
+static struct {
+	raft_term term;
+	raft_id id; /* 0: the place is free */
+} leaders[MOST_TERMS];
+static unsigned led_terms;
 
 uint64_t digest_of(uint64_t digest, const struct raft_buffer *bytes)
 {
@@ -73,13 +78,18 @@ void check_first_entry(const struct raft_configuration *members)
 static void check_leader_of_term(const struct node *node)
 {
 	raft_term term = raft_of(node)->current_term;
-	if (term >= MOST_TERMS) {
+	size_t place = term % MOST_TERMS;
+	while (leaders[place].id != 0 && leaders[place].term != term) {
+		place = (place + 1) % MOST_TERMS;
+	}
+	if (leaders[place].id == 0 && ++led_terms == MOST_TERMS) {
 		violation("the terms have outgrown the simulator");
 	}
-	if (leaders[term] != 0 && leaders[term] != node->id) {
-		violation("two leaders: nodes %" PRIu64 " and %" PRIu64 " in term %" PRIu64, leaders[term], node->id, term);
+	if (leaders[place].id != 0 && leaders[place].id != node->id) {
+		violation("two leaders: nodes %" PRIu64 " and %" PRIu64 " in term %" PRIu64, leaders[place].id, node->id, term);
 	}
-	leaders[term] = node->id;
+	leaders[place].term = term;
+	leaders[place].id = node->id;
 }
 
 /* Entries with the same index and term have the same content and the same predecessor. By induction the logs match. */

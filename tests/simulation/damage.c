@@ -36,7 +36,6 @@ static struct node *victim;
 static enum { WRITES_WELL, LOSES_WRITE, MISPLACES_WRITE } next_write;
 static bool hides_set_back; /* the victim has not found out yet */
 static bool had_single_voter;
-static raft_term highest_term;
 
 static uint64_t checksum_of(const struct disk *disk, raft_index index)
 {
@@ -72,11 +71,6 @@ void note_entry_written(struct node *node, raft_index index)
 		directory->checksums[any_index(&node->disk)] = checksum_of(&node->disk, index);
 	}
 	next_write = WRITES_WELL;
-}
-
-void note_term_written(raft_term term)
-{
-	highest_term = term > highest_term ? term : highest_term;
 }
 
 void note_torn_write(struct node *node)
@@ -315,12 +309,6 @@ bool glue_starts_write(const char *dir, const uint8_t *bytes, size_t size)
 		directories[here->id].starts.bytes[i] = bytes[i];
 	}
 	return directories[here->id].has_starts = true;
-}
-
-/* The real clock is beyond every term. This one is too, and keeps the terms small. */
-uint64_t glue_doubt_clock(void)
-{
-	return highest_term + 2;
 }
 
 uint64_t glue_doubt_random(void)

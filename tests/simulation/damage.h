@@ -6,7 +6,6 @@
 
 /* The disk reports these writes as done. */
 void note_entry_written(struct node *node, raft_index index);
-void note_term_written(raft_term term);
 /* The power failed in the middle of a write that nobody has acknowledged. */
 void note_torn_write(struct node *node);
 

@@ -229,7 +229,6 @@ static int load(struct raft_io *io,
 
 static int set_term(struct raft_io *io, raft_term term)
 {
-	note_term_written(term);
 	here->disk.term = term;
 	here->disk.vote = 0;
 	return 0;

@@ -92,3 +92,14 @@ fn a_later_leader_that_grants_the_pre_vote_has_no_newer_log() {
     doubt.take_vote(3, question.number, true);
     assert!(question.leader == 3 && doubt.is_over(OWN));
 }
+
+#[test]
+fn a_leap_is_no_question_and_passes_a_further_one_once() {
+    let (near, far) = (leap(7, 0), leap(7, u64::MAX));
+    assert!(near > 60_000 && far - 7 < DISTANCE);
+    assert_eq!(term_beyond(near, near + 3), None);
+    let beyond = term_beyond(near, far + 1).unwrap();
+    assert!(beyond > far + 1);
+    // Two members that have lost their terms do not drive each other on.
+    assert_eq!(term_beyond(far, beyond + 1), None);
+}
