@@ -16,12 +16,12 @@ pub(crate) struct Standing {
 #[derive(Default)]
 pub(crate) struct Cluster {
     pub(crate) standing: Standing,
-    /// Empty if memory was short. No majority exists then.
+    /// The voters' ids. Empty if the allocation failed, in which case no majority exists.
     voters: Vec<u64>,
 }
 
 impl Cluster {
-    /// Returns true if the voters have changed.
+    /// Stores raft's current state. Returns true if the voters have changed.
     pub(super) fn update(&mut self, standing: Standing, voters: impl Iterator<Item = u64> + Clone) -> bool {
         self.standing = standing;
         if voters.clone().eq(self.voters.iter().copied()) {
@@ -54,7 +54,7 @@ impl Cluster {
         self.voters == [self.standing.id]
     }
 
-    /// Returns the highest value that a majority of the voters has reached. This node has reached every value.
+    /// Returns the highest value that a majority of the voters has reached. This node's own value counts as `u64::MAX`.
     pub(super) fn reached_by_majority(&self, value_of: impl Fn(u64) -> u64) -> u64 {
         let value = |id: &u64| match *id == self.standing.id {
             true => u64::MAX,

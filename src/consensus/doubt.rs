@@ -13,8 +13,8 @@ pub(crate) struct LogEnd {
     pub(crate) index: u64,
 }
 
-/// A question travels as a pre-vote, which every raft answers without changing its state. `struct glue_doubt_question` has the same
-/// layout.
+/// A query about a peer's log. It is sent as a pre-vote, which every raft implementation answers without changing its state.
+/// `struct glue_doubt_question` has the same layout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) struct Question {
@@ -27,7 +27,7 @@ pub(crate) struct Question {
     pub(crate) leader: u64,
 }
 
-/// A question's number lies at least so far beyond the current term, and ends with `SUFFIX`.
+/// The minimum distance between the current term and a question's number. The number also ends with `SUFFIX`.
 const DISTANCE: u64 = 1 << 20;
 const SUFFIX_BITS: u32 = 10;
 const SUFFIX: u64 = 0x2d7;
@@ -72,23 +72,23 @@ pub(crate) enum Role {
 struct Peer {
     /// The end of the peer's log, as it last reported it.
     end: LogEnd,
-    /// Its log ended here or earlier when it answered the current question.
+    /// An upper bound on the end of the peer's log when the peer answered the current question.
     answer: Option<LogEnd>,
 }
 
 #[derive(Default)]
 pub(crate) struct Doubt {
-    /// Whatever this member has lost, it acknowledged in this term or an earlier one.
+    /// The latest term in which this member may have acknowledged an entry that it has lost.
     last_term: u64,
     highest_term: u64,
     /// The members whose answers are needed.
     peers: Vec<(u64, Peer)>,
-    /// False if this member does not know whom to ask.
+    /// Whether this member knows which peers to ask.
     knows_peers: bool,
     question: Question,
     was_refused: bool,
-    /// Every peer has answered once as a non-leader, so no leader can still commit with a lost acknowledgement. Only the answers
-    /// to later questions cover everything that was committed.
+    /// Whether every peer has answered once as a non-leader. From then on, no leader can commit with a lost acknowledgement. Only
+    /// answers to later questions cover all committed entries.
     leaders_have_ended: bool,
     /// A log that reaches this far has every entry that was committed with a lost acknowledgement.
     end_by_peers: Option<LogEnd>,
@@ -97,7 +97,7 @@ pub(crate) struct Doubt {
 }
 
 impl Doubt {
-    /// `term` must be at least every term in which this member has acknowledged or voted.
+    /// Creates the state. `term` must not be below any term in which this member has acknowledged or voted.
     pub(crate) fn new(term: u64) -> Self {
         Self {
             last_term: term,

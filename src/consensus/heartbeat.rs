@@ -1,8 +1,8 @@
-//! Decides when a leader sends beats, and when it opens connections for them.
+//! Decides when a leader sends heartbeats (*beats*), and when it opens connections for them.
 
 use super::cluster::{Cluster, record, record_mut};
 
-/// With a shorter election timeout raft's own timers are quick, and there are no beats.
+/// The minimum election timeout at which beats are used. Below it, raft's own timers are fast enough.
 pub(super) const LEAST_TIMEOUT_MS: u64 = 3000;
 
 const LONGEST_DIAL_PAUSE_MS: u64 = 5000;
@@ -11,11 +11,11 @@ const LONGEST_DIAL_PAUSE_MS: u64 = 5000;
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
 pub(crate) struct Beat {
-    /// 0 in an answer: the member does not follow this leader.
+    /// The leader's term. In an answer, 0 means that the member does not follow this leader.
     pub(crate) term: u64,
     /// The leader's clock when it sent the beat. The answer repeats it.
     pub(crate) sent_at: u64,
-    /// After so long a silence the member may replace the leader; 0: raft's timers decide.
+    /// The silence timeout after which the member may replace the leader. If 0, raft's timers decide.
     pub(crate) patience: u64,
 }
 
@@ -24,15 +24,15 @@ pub(super) const fn patience(election_timeout: u64) -> u64 {
     election_timeout * 2 / 7
 }
 
-/// Returns that wait for an idle cluster: 1035 ms by default, which is the idle interval plus 660 ms for an outage and
-/// TCP's retransmission.
+/// Like `patience`, for an idle cluster. The default of 1035 ms is the idle interval plus 660 ms for an outage and TCP's
+/// retransmission.
 pub(super) const fn patience_at_rest(election_timeout: u64) -> u64 {
     election_timeout * 69 / 200
 }
 
 #[derive(Default)]
 struct Voter {
-    /// When the last beat was sent that the voter answered as this leader's follower, or 0.
+    /// The send time of the last beat that the voter answered as a follower of this leader, or 0.
     followed_at: u64,
     answered_at: u64,
     dialled_at: u64,
@@ -44,7 +44,7 @@ struct Voter {
 #[derive(Default)]
 pub(crate) struct Heartbeat {
     voters: Vec<(u64, Voter)>,
-    /// Nothing is being written, so there are fewer beats.
+    /// Whether the cluster has no writes. Beats are then sent less often.
     pub(crate) at_rest: bool,
     /// When the event loop was last seen to run.
     pub(crate) loop_ran_at: u64,
@@ -66,7 +66,7 @@ impl Heartbeat {
         cluster.standing.election_timeout / if self.at_rest { 8 } else { 20 }
     }
 
-    /// Returns None if this node does not lead, its event loop hangs, or `to` does not vote.
+    /// Returns the next beat for `to`. Returns None if this node is not the leader, its event loop hangs, or `to` is not a voter.
     pub(crate) fn next_beat(&self, cluster: &Cluster, to: u64, now: u64) -> Option<Beat> {
         let timeout = cluster.standing.election_timeout;
         let hangs = now.saturating_sub(self.loop_ran_at) >= timeout * 3 / 2;
@@ -89,22 +89,22 @@ impl Heartbeat {
         }
     }
 
-    /// Returns true if all voters have answered beats lately, and so would miss this leader soon.
+    /// Returns true if all voters have answered a recent beat. They would then quickly notice a failure of this leader.
     pub(crate) fn reaches_all(&self, cluster: &Cluster, now: u64) -> bool {
         let longest = patience_at_rest(cluster.standing.election_timeout);
         let follows = |voter: &Voter| voter.followed_at != 0 && now.saturating_sub(voter.followed_at) < longest;
         cluster.leads() && !self.voters.is_empty() && self.voters.iter().all(|(_, voter)| follows(voter))
     }
 
-    /// Returns true if no answer of this voter was taken for three beats.
+    /// Returns true if this voter has not answered for three beat intervals.
     pub(crate) fn is_late(&self, cluster: &Cluster, id: u64, now: u64) -> bool {
         record(&self.voters, id).is_some_and(|voter| now.saturating_sub(voter.answered_at) > 3 * self.interval(cluster))
     }
 
     /// Returns true if the caller has to dial this voter. `heard`: the voter has just sent a raft message.
     ///
-    /// The kernel retries the connection to a voter that was out of reach ever more rarely. Once the voter is heard again, a new
-    /// connection gets through at once.
+    /// TCP backs off exponentially while a voter is unreachable. Once the voter is heard again, a new connection gets through at
+    /// once.
     pub(crate) fn begin_dial(&mut self, cluster: &Cluster, id: u64, heard: bool, now: u64) -> bool {
         let uses_beats = cluster.leads() && cluster.standing.election_timeout >= LEAST_TIMEOUT_MS;
         let is_stuck = heard && self.is_late(cluster, id, now);
@@ -121,7 +121,7 @@ impl Heartbeat {
         dials
     }
 
-    /// A connection has ended, or could not be made.
+    /// Records that a connection has ended or could not be made, and updates the retry delay.
     pub(crate) fn end_connection(&mut self, id: u64, was_answered: bool) {
         if let Some(voter) = record_mut(&mut self.voters, id) {
             voter.connections = voter.connections.saturating_sub(1);

@@ -1,34 +1,35 @@
 //! Decides whether a leader may answer a read.
 //!
 //! The leader sends *lease requests* to the voters, in numbered rounds. A request is an empty AppendEntries message whose
-//! previous index lies far behind every log and encodes the round. Every raft rejects it at once, without using its disk, and
-//! repeats the index and its own term. So the answers of a majority confirm that the node led when the round began. Voters of
-//! this release also promise not to vote for a while (`promise`), and a majority of promises is a lease.
+//! previous index lies far beyond the end of any log and encodes the round. Every raft rejects it at once, without using its
+//! disk, and repeats the index and its own term. So the answers of a majority confirm that the node led when the round began.
+//! Voters of this release also promise not to vote for a while (`promise`), and a majority of promises is a lease.
 
 use super::cluster::{Cluster, record, record_mut};
 
-/// The lease, counted from the beginning of a round.
+/// The duration of a lease, counted from the beginning of a round.
 pub(super) const LEASE_MS: u64 = 100;
 
-/// Earlier releases refuse indexes above 10^15, which leaves 48 bits from here on.
+/// The lowest index that denotes a lease request. Earlier releases refuse indexes above 10^15, which leaves 48 bits for the term
+/// and round.
 const FIRST_REQUEST: u64 = 1 << 49;
 const ROUND_BITS: u32 = 34;
 const ROUND_MASK: u64 = (1 << ROUND_BITS) - 1;
 const TERM_MASK: u64 = (1 << 14) - 1;
 
-/// Reads that arrive while so many rounds are unconfirmed share the next one.
+/// The maximum number of unconfirmed lease rounds. Further reads share the next round.
 const MOST_OPEN_ROUNDS: u64 = 4;
-/// An answer to an older round confirms it, but gives no lease.
+/// The number of recent rounds whose start time is kept. An answer to an older round confirms that round but gives no lease.
 const REMEMBERED_ROUNDS: usize = 8;
-/// Limits the requests that pile up for a voter that does not read them.
+/// The maximum number of unanswered requests per voter. It bounds the backlog for a voter that does not read them.
 const MOST_UNANSWERED: u32 = 64;
 
 pub(crate) fn is_lease_request(previous_index: u64) -> bool {
     previous_index >> 48 == FIRST_REQUEST >> 48
 }
 
-/// A voter rejects a request of an earlier term with its current term, in which the same node may lead again. So the index names
-/// the term, too.
+/// Encodes a term and a round as a request's index. The term is needed because a voter rejects an old request with its current
+/// term, in which the same node may be the leader again.
 fn request_index(term: u64, round: u64) -> u64 {
     FIRST_REQUEST | ((term & TERM_MASK) << ROUND_BITS) | (round & ROUND_MASK)
 }
@@ -59,13 +60,14 @@ impl Lease {
         cluster.align(&mut self.voters);
     }
 
-    /// Until a leader has committed an entry of its term, it knows neither what is committed nor which voters count.
+    /// Returns true if this node is the leader and has committed an entry of its term, or is the only voter. Before that, a
+    /// leader knows neither what is committed nor which voters count.
     fn is_established(cluster: &Cluster) -> bool {
         cluster.leads() && (cluster.standing.committed_term == cluster.standing.term || cluster.is_only_voter())
     }
 
-    /// Returns for how long no other leader can be elected. A leader that is giving up its vote has no lease, because it may
-    /// leave a single voter behind, which elects itself when it starts.
+    /// Returns the remaining lease time, during which no other leader can be elected. A leader that is giving up its vote has no
+    /// lease, because a single remaining voter would elect itself when it starts.
     pub(crate) fn time_left(&self, cluster: &Cluster, now: u64) -> u64 {
         if !Self::is_established(cluster) || !cluster.votes() {
             return 0;
@@ -104,7 +106,8 @@ impl Lease {
         self.began_at[slot(self.round)] = now;
     }
 
-    /// Returns the previous index for a request of the current round to this member, or None if it has too many already.
+    /// Returns the previous index to put into this member's request for the current round. Returns None if the member has too
+    /// many unanswered requests.
     pub(crate) fn request_for(&mut self, id: u64) -> Option<u64> {
         if let Some(voter) = record_mut(&mut self.voters, id) {
             if voter.unanswered >= MOST_UNANSWERED {
@@ -115,14 +118,14 @@ impl Lease {
         Some(request_index(self.term, self.round))
     }
 
-    /// The voter reads its messages, or has a new connection.
+    /// Resets the voter's count of unanswered requests. Call it when the voter reads its messages again or has a new connection.
     pub(crate) fn resume_requests(&mut self, id: u64) {
         if let Some(voter) = record_mut(&mut self.voters, id) {
             voter.unanswered = 0;
         }
     }
 
-    /// Takes an answer of the current term. `promised` is false for go-dqlite and earlier releases.
+    /// Records an answer of the current term. `promised` is false for go-dqlite and earlier releases.
     pub(crate) fn take_answer(&mut self, from: u64, rejected_index: u64, promised: bool) {
         let age = self.round.wrapping_sub(rejected_index) & ROUND_MASK;
         let round = self.round.saturating_sub(age);

@@ -64,8 +64,8 @@ impl Rules {
         }
     }
 
-    /// Makes the promise that an AppendEntries message asks for. The message is of the current term or a later one, and raft
-    /// has not answered it yet.
+    /// Makes the promise not to vote that an AppendEntries message asks for. The message must be of the current term or a later
+    /// one, and raft must not have answered it yet.
     pub(crate) fn receive_append(&mut self, from: u64, term: u64, previous_index: u64, has_entries: bool, now: u64) {
         if has_entries {
             let follows = (from, term) == (self.cluster.standing.leader, self.cluster.standing.term);
@@ -86,8 +86,8 @@ impl Rules {
         answer
     }
 
-    /// Returns how long this node must not vote, not even for itself. After a result of 0 it answers no beat until the next
-    /// `observe`, so that the heartbeat thread makes no promise while the vote is cast.
+    /// Returns how long this node must wait before it votes, even for itself. After a result of 0, the node answers no beat until
+    /// the next `observe`. This keeps the heartbeat thread from making a promise while the vote is cast.
     pub(crate) fn wait_before_vote(&mut self, now: u64) -> u64 {
         let wait = self.promise.time_left(now);
         if wait == 0 {

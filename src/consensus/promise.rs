@@ -8,7 +8,8 @@ use super::lease::LEASE_MS;
 
 pub(super) const PROMISE_MS: u64 = LEASE_MS * 5 / 4;
 
-/// Leaders of earlier releases take every committed entry for a lease of half an election timeout, and at most this.
+/// The maximum lease of a leader of an earlier release. That leader treats every committed entry as a lease of half an election
+/// timeout, up to this limit.
 const LONGEST_EARLIER_LEASE_MS: u64 = 1500;
 
 #[derive(Default)]
@@ -16,12 +17,12 @@ pub(crate) struct Promise {
     until: u64,
     /// The end of the promise to a leader that may run an earlier release.
     earlier_until: u64,
-    /// The last term whose leader has sent a lease request, and so is of this release.
+    /// The last term whose leader has sent a lease request. The request shows that the leader does not run an earlier release.
     requested_in: u64,
 }
 
 impl Promise {
-    /// Promises are not stored, so a node that starts keeps every promise that it may have made.
+    /// Renews all promises that the node may have made before its start, because promises are not stored on disk.
     pub(crate) fn after_start(&mut self, election_timeout: u64, now: u64) {
         self.until = now + PROMISE_MS;
         self.earlier_until = now + earlier_promise(election_timeout, 0);
@@ -34,7 +35,8 @@ impl Promise {
         self.earlier_until = 0;
     }
 
-    /// The member is about to acknowledge an entry or a beat. `patience` is that of the leader's last beat; 0: none.
+    /// Extends the promise to a leader that may run an earlier release. Call it before acknowledging an entry or a beat.
+    /// `patience` comes from the leader's last beat, or is 0.
     pub(super) fn note_earlier_release(&mut self, cluster: &Cluster, term: u64, patience: u64, now: u64) {
         if term != self.requested_in {
             let length = earlier_promise(cluster.standing.election_timeout, patience);
@@ -47,7 +49,8 @@ impl Promise {
     }
 }
 
-/// While the beats of an earlier release state a patience, its lease is at most 7/10 of that.
+/// Returns the duration of a promise to a leader of an earlier release. If that leader's beats state a patience, its lease is at
+/// most 7/10 of the patience.
 fn earlier_promise(election_timeout: u64, patience: u64) -> u64 {
     match patience {
         0 => (election_timeout / 2).min(LONGEST_EARLIER_LEASE_MS) * 6 / 5,

@@ -1,14 +1,14 @@
-//! Decides when a follower gives up a leader that it no longer hears. A wrong decision costs an election, never a stale read.
+//! Decides when a follower treats a silent leader as failed. A wrong decision costs an election but never causes a stale read.
 
 use std::ops::RangeInclusive;
 
 use super::cluster::Cluster;
 use super::heartbeat::{Beat, LEAST_TIMEOUT_MS, patience, patience_at_rest};
 
-/// The range of waits that a leader may ask for.
+/// The range of silence timeouts (*patience*) that a leader may request.
 const PATIENCE_MS: RangeInclusive<u64> = patience(LEAST_TIMEOUT_MS)..=60_000;
 
-/// For how many election timeouts beats may substitute for raft's own messages.
+/// The maximum number of election timeouts for which beats may substitute for raft's own messages.
 const MOST_MISSED_TIMEOUTS: u64 = 10;
 
 #[derive(Default)]
@@ -18,25 +18,26 @@ pub(crate) struct Silence {
     heard_raft_at: u64,
     /// When the last beat was sent, by the leader's clock.
     beat_sent_at: u64,
-    /// The wait that the last beat asked for.
+    /// The silence timeout that the last beat requested.
     patience: u64,
-    /// How long the silence was when the heartbeat thread last found nothing to read. The clock alone would also count the time
-    /// for which this process was paused.
+    /// The duration of the silence when the heartbeat thread last found nothing to read. Using the clock alone would also count
+    /// time during which this process was paused.
     noticed: u64,
-    /// The last leader of this release. It may be replaced early even before its first beat.
+    /// The id of the last leader known to run this release. That leader may be replaced early even before its first beat.
     beating_leader: u64,
     refuses_beats: bool,
-    /// The leader has handed over to this node.
+    /// The deadline of a leadership transfer to this node.
     takes_over_until: u64,
 }
 
-/// Members notice a silence at slightly different times, so they vote before they would stand themselves.
+/// Returns the silence after which a member votes for another candidate. It is shorter than `patience`, because members notice a
+/// silence at slightly different times.
 fn before_voting(patience: u64) -> u64 {
     patience * 7 / 8
 }
 
 impl Silence {
-    /// The leader or the term has changed.
+    /// Resets the state after a change of the leader or the term.
     pub(super) fn restart(&mut self, now: u64) {
         *self = Self {
             beating_leader: self.beating_leader,
@@ -64,7 +65,8 @@ impl Silence {
         self.patience
     }
 
-    /// Answers no beats while a transfer to this node lasts. Those of an earlier release would renew the promise for ever.
+    /// Stops answering beats during a leadership transfer to this node. Beats from an earlier release would otherwise renew the
+    /// promise forever.
     pub(crate) fn take_over(&mut self, cluster: &Cluster, now: u64) {
         self.takes_over_until = now + cluster.standing.election_timeout;
     }
@@ -96,7 +98,8 @@ impl Silence {
         cluster.follows() && self.patience != 0
     }
 
-    /// Returns the patience with a leader whose first beat has not come yet. Raft's messages are less than that apart.
+    /// Returns the silence timeout for a leader whose first beat has not arrived yet. It is longer than the interval between
+    /// raft's messages.
     fn patience_before_beats(&self, cluster: &Cluster) -> Option<u64> {
         let standing = cluster.standing;
         let expects = cluster.follows() && self.patience == 0 && standing.leader == self.beating_leader;
@@ -142,8 +145,8 @@ impl Silence {
         }
     }
 
-    /// Raft's election timer has expired. Returns true if the node follows its leader all the same: large entries and busy
-    /// processors delay raft's messages, so a leader whose beats arrive gets more time.
+    /// Returns true if the node keeps following its leader although raft's election timer has expired. Large entries and busy
+    /// processors delay raft's messages, so a leader whose beats still arrive gets more time.
     pub(crate) fn outlasts_timer(&mut self, cluster: &Cluster, now: u64) -> bool {
         let missed = now.saturating_sub(self.heard_raft_at);
         self.refuses_beats = missed >= MOST_MISSED_TIMEOUTS * cluster.standing.election_timeout;

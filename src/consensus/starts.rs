@@ -1,11 +1,11 @@
-//! Detects that a member's directory was set back to an earlier copy (docs/internals/adr/0020).
+//! Detects that a member's directory was rolled back to an earlier copy (docs/internals/adr/0020).
 //!
-//! Every start has a token, which the other members store. A directory that does not know a token of its own member is older than
-//! that start.
+//! Every start of a member has a token, which the other members store. If a peer reports a token that the member's directory
+//! lacks, the directory predates that start.
 
-/// The number of own tokens, and of other members, that a directory remembers.
+/// The maximum number of own tokens that a directory stores. The same limit applies to the number of peers.
 const KEPT: usize = 32;
-/// A token is the number of the start, followed by so many random bits. 0 is no token.
+/// The number of random low bits in a token. The high bits count the starts. 0 means no token.
 const RANDOM_BITS: u32 = 24;
 const LAST_NUMBER: u64 = (1 << 24) - 1;
 
@@ -13,15 +13,15 @@ const WORDS: usize = 3 * KEPT + 2;
 /// The size of the file `starts`: a word of flags, the own tokens, id and token of each other member, and a checksum.
 pub(crate) const STORED_SIZE: usize = 8 * WORDS;
 
-/// What one member tells another about their starts. `struct glue_greeting` has the same layout.
+/// The message in which two members exchange their start tokens. `struct glue_greeting` has the same layout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) struct Greeting {
-    /// The sender's current start.
+    /// The token of the sender's current start.
     pub(crate) mine: u64,
-    /// The receiver's start that the sender remembers.
+    /// The receiver's token, as the sender remembers it.
     pub(crate) yours: u64,
-    /// The last `yours` that the sender has received and checked. Until then the receiver must not forget that token.
+    /// The last `yours` that the sender has received and checked. The receiver must keep a token until it is confirmed here.
     pub(crate) checked: u64,
 }
 
@@ -35,19 +35,19 @@ struct Peer {
 
 #[derive(Default)]
 pub(crate) struct Starts {
-    /// The directory began empty, so a member that it meets for the first time may remember a former directory.
+    /// Whether the directory was empty at first. If so, a peer met for the first time may remember a token of a former directory.
     began_empty: bool,
-    /// This member's tokens, newest first, as in `peers`.
+    /// This member's tokens, newest first. `peers` has the same order.
     own: [u64; KEPT],
     peers: [Peer; KEPT],
     current: u64,
-    /// Nobody learns the current token before it is on the disk.
+    /// Whether the current token is on disk. The token is not sent to any peer before that.
     current_is_stored: bool,
     has_changed: bool,
 }
 
 impl Starts {
-    /// Begins a start. `stored` is the content of the file; one that is damaged counts as missing.
+    /// Loads the state and creates the token of a new start. `stored` is the file's content. A damaged file counts as missing.
     pub(crate) fn begin(stored: &[u8], has_log: bool, random: u64) -> Self {
         let mut starts = Self::decode(stored).unwrap_or_else(|| Self {
             began_empty: !has_log,
@@ -84,12 +84,13 @@ impl Starts {
         token == 0 || self.own.contains(&token) || is_forgotten
     }
 
-    /// Returns true if the sender remembers a start that this directory has not seen. Store the mark before `take`.
+    /// Returns true if the sender remembers a start that this directory has not seen. In that case, mark the member as in doubt
+    /// on disk before calling `take`.
     pub(crate) fn is_set_back(&self, from: u64, greeting: Greeting) -> bool {
         !self.knows(greeting.yours) && (self.peer(from).is_some() || !self.began_empty)
     }
 
-    /// Takes a greeting. Returns true if the sender needs an answer.
+    /// Processes a greeting. Returns true if the sender needs an answer.
     pub(crate) fn take(&mut self, from: u64, greeting: Greeting) -> bool {
         if !self.knows(greeting.yours) {
             self.add_own(greeting.yours);

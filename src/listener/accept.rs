@@ -15,8 +15,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Acceptor {
     listener: Listening,
     token: u64,
-    /// Closed to make room to accept and reject a connection when the process has no descriptor left. Otherwise the
-    /// pending connection would wake the listener forever.
+    /// A spare descriptor. When the process runs out of descriptors, it is closed so that a pending connection can be accepted
+    /// and rejected. Otherwise that connection would wake the listener forever.
     reserve: Option<EventFd>,
     paused_until: Option<Instant>,
 }

@@ -40,7 +40,7 @@ enum Encryption {
         takes_plain: bool,
     },
     Accepted,
-    /// The connection lacks the required TLS. The answer to its first request says so.
+    /// The connection lacks the required TLS. Its first request is answered with an error.
     Unwanted,
 }
 

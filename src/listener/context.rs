@@ -21,7 +21,7 @@ pub(super) struct Told {
     since: u64,
 }
 
-/// Returns true for users that could read this process's TLS key anyway.
+/// Returns true for root and for this process's own user (except `nobody`). They could read the TLS key anyway.
 fn is_trusted(user: Option<u32>) -> bool {
     user.is_some_and(|user| user == 0 || (user == sys::user() && user != sys::NOBODY))
 }

@@ -1,10 +1,10 @@
-//! Makes the clients of other processes wait, while the node's own process fills the databases.
+//! Blocks the clients of other processes while the node's own process fills the databases. This state is called a *hold*.
 
 use parking_lot::Mutex;
 
 use crate::wire::{Header, Refused, Request};
 
-/// The request types that name a database. Every other use of one follows an OPEN.
+/// OPEN and DUMP are the only request types that name a database. Any other access to a database requires an earlier OPEN.
 const OPEN: u8 = 3;
 const DUMP: u8 = 15;
 /// The engine's code for "not the leader". Clients answer it by searching for the leader again, until their timeout.
@@ -12,12 +12,12 @@ const NOT_LEADER: u64 = 10250;
 
 #[derive(Default)]
 pub(crate) struct Hold {
-    /// While clients are held, the only database that they may open; the empty name matches none.
+    /// The only database that clients may open during a hold, or None if there is no hold. The empty name matches no database.
     exception: Mutex<Option<String>>,
 }
 
 impl Hold {
-    /// Holds the clients of all databases but `exception`.
+    /// Blocks clients from opening any database except `exception`.
     pub(crate) fn begin(&self, exception: &str) {
         *self.exception.lock() = Some(exception.to_owned());
     }

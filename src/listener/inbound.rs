@@ -10,8 +10,9 @@ use crate::wire::{self, HEADER_LEN, Header, Refused, Request};
 
 const WORD: usize = 8;
 
-/// SQLite's code for something too big, and the engine's for a request that cannot be read.
+/// The error code SQLITE_TOOBIG.
 const TOO_BIG: u64 = 18;
+/// The engine's error code for a malformed request.
 pub(super) const PARSE: u64 = 1005;
 
 /// The verdict on the bytes that have arrived so far.
@@ -23,7 +24,7 @@ pub(super) enum Step {
     Request,
     /// Another node opens a raft connection or a connection for heartbeats.
     Link { id: u64, address: String },
-    /// The node is asked to join the cluster of that leader.
+    /// A request that this node joins the cluster of `leader`.
     Join { id: u64, leader: String },
     /// A request that must not reach the engine.
     Refused(Refused),
@@ -31,7 +32,7 @@ pub(super) enum Step {
     Stranger,
 }
 
-/// Collects the version word and the first request. It takes no further byte, so that the engine can read on from
+/// Buffers the version word and the first request. It consumes no further bytes, so that the engine can continue reading from
 /// there.
 #[derive(Default)]
 pub(super) struct Greeting {

@@ -75,19 +75,17 @@ pub(crate) struct Options {
 /// The resources that a listener grants to its clients.
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
-    /// The most concurrent connections. Each takes up to two descriptors, and half of the process's descriptors are
-    /// left to the host, so a small `ulimit -n` lowers this limit.
+    /// The maximum number of concurrent connections. Each takes up to two descriptors. A small `ulimit -n` lowers this limit,
+    /// because half of the process's descriptors are left to the host program.
     pub(crate) connections: usize,
     /// Extra connections that are reserved for raft, so that clients cannot cut the node off from its cluster.
     pub(crate) links: usize,
-    /// The longest request body. SQLite takes values and SQL texts of up to 10^9 bytes, so 1 GiB
-    /// holds the largest that can succeed; at 2 GiB the engine's 32-bit buffer size overflows and
-    /// its loop spins for ever.
+    /// The maximum size of a request body. SQLite accepts values and SQL texts of up to 10^9 bytes, so 1 GiB is enough. At 2 GiB
+    /// the engine's 32-bit buffer size overflows and its loop spins forever.
     pub(crate) request: u64,
-    /// The longest body of the first request. No valid request before OPEN holds more than a name.
+    /// The maximum body size of the first request. No valid request before OPEN holds more than a name.
     pub(crate) first_request: u64,
-    /// Memory for requests that are still arriving, over all connections: two of the largest at a
-    /// time.
+    /// The memory limit for partly received requests, summed over all connections. It fits two requests of the maximum size.
     pub(crate) arriving: u64,
     /// The time allowed from accept to the end of the first request.
     pub(crate) handshake: Duration,

@@ -7,7 +7,7 @@ use crate::wire::{Header, Refused};
 /// SQLITE_AUTH.
 pub(super) const NOT_AUTHORISED: u64 = 23;
 
-/// Returns the lowest rights that may send a request of this type.
+/// Returns the minimum rights needed to send a request of this type.
 fn needed(kind: u8) -> Rights {
     match kind {
         // LEADER, CLIENT, DUMP, CLUSTER, DESCRIBE, STATUS, INDEX, and reading pages.
@@ -45,7 +45,8 @@ pub(super) fn check_request(rights: Rights, header: Header) -> Result<(), Refuse
     })
 }
 
-/// PRAGMAs whose argument names what to report, or sets something for the reader's own connection.
+/// PRAGMAs that a reader may run with an argument. The argument selects what to report or affects only the reader's own
+/// connection.
 const WITH_ARGUMENT: &[&str] = &[
     "automatic_index",
     "case_sensitive_like",
@@ -70,7 +71,7 @@ const WITH_ARGUMENT: &[&str] = &[
     "table_xinfo",
 ];
 
-/// PRAGMAs that only report if they have no argument.
+/// PRAGMAs that are read-only when they have no argument.
 const WITHOUT_ARGUMENT: &[&str] = &[
     "application_id",
     "auto_vacuum",
@@ -115,7 +116,7 @@ impl PragmaFilter for ReaderPragmas {
 mod tests {
     use super::*;
 
-    /// Fails for a new request type until `needed` lists it.
+    /// Every request type must be listed in `needed`.
     #[test]
     fn the_list_agrees_with_the_table_of_requests() {
         for kind in 0..=u8::MAX {

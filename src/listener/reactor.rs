@@ -29,7 +29,7 @@ const LOOK: Duration = Duration::from_secs(5);
 /// The most connections that are accepted in a row before existing ones are served.
 const ACCEPTS: usize = 64;
 
-/// Descriptors that a connection costs the process: ours and the engine's.
+/// The number of descriptors per connection: the listener's and the engine's.
 const DESCRIPTORS: u64 = 2;
 
 /// The epoll tokens that are not a connection's id.
@@ -108,7 +108,7 @@ impl Reactor {
         self.cx.shared.open.store(0, Ordering::Relaxed);
     }
 
-    /// Closes the connections of clients whose authority has left its pool.
+    /// Closes the connections of clients whose certificate authority was removed from its pool.
     fn lock_out(&mut self) {
         let tls = self.cx.tls.as_deref();
         let generation = tls.map_or(0, Tls::generation);

@@ -12,7 +12,7 @@ use socket2::Socket;
 use crate::net::sys::{self, Epoll, Interest};
 use crate::tls::{Fault, Rights, Session, SharedSession, Tls};
 
-/// Size of one read from a TLS connection before the engine has it. Handshakes are short.
+/// The size of one read from a TLS connection before the handover to the engine. It is small because handshakes are short.
 const INCOMING: usize = 4 << 10;
 
 /// A client's non-blocking socket, with its epoll token.
@@ -53,7 +53,7 @@ impl End {
         self.socket.try_clone().map(OwnedFd::from)
     }
 
-    /// Appends at most `most` bytes, no more than fit into the spare capacity. Neither may be zero.
+    /// Appends up to `most` bytes to `buffer`, limited by its spare capacity. Both `most` and the spare capacity must be nonzero.
     pub(super) fn read(&self, buffer: &mut Vec<u8>, most: usize) -> Read {
         match &self.session {
             Some(session) => self.read_secure(&mut session.lock(), buffer, most),
@@ -143,7 +143,7 @@ impl End {
         }
     }
 
-    /// Tells the peer that no more will come; what it sends is still read.
+    /// Shuts down the sending side. The socket can still be read.
     pub(super) fn end_writes(&self) {
         let _ = self.socket.shutdown(Shutdown::Write);
     }

@@ -18,15 +18,16 @@ pub(crate) struct Config {
     pub(crate) dir: PathBuf,
     /// The members of the cluster to start or to join; empty for a node that is its own cluster.
     pub(crate) cluster: Vec<Address>,
-    /// Where to listen, if not at the address.
+    /// The address to listen on, if it differs from the node's advertised address.
     pub(crate) bind: Option<Address>,
     pub(crate) options: Options,
-    /// The TLS settings. If they are None, the start looks for some elsewhere (`tls_settings::decide`).
+    /// The TLS settings. If None, `tls_settings::decide` looks in the data directory and then at the process's settings.
     pub(crate) tls: Option<Arc<Tls>>,
     /// Whether connections without TLS are accepted too, or None if that was not set.
     pub(crate) accepts_plain: Option<bool>,
     pub(crate) goal: Goal,
-    /// Shared with the listener, so that the handle can end the hold while the node runs.
+    /// Blocks the clients of other processes. It is shared with the listener, so that the handle can unblock them while the node
+    /// runs.
     pub(crate) hold: Arc<Hold>,
 }
 
@@ -98,12 +99,13 @@ impl Goal {
 /// Whether a node whose directory is empty may found a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Bootstrap {
-    /// The node may found one if it is alone or the first of its list.
+    /// The node may found a cluster if it is alone or first in its cluster list.
     #[default]
     Auto,
     Never,
-    /// The node may found one wherever it is in its list.
+    /// The node may found a cluster regardless of its position in the cluster list.
     Force,
-    /// The node may found one if it is alone, or the first of a list whose other nodes all report that they are empty.
+    /// The node may found a cluster if it is alone, or if it is first in its cluster list and all other listed nodes report that
+    /// they are empty.
     Unanimous,
 }

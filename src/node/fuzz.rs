@@ -28,8 +28,7 @@ pub(crate) fn yaml(data: &[u8]) {
     }
 }
 
-/// The time limit of one input, and the number of inputs after which the node is replaced, because their effects
-/// accumulate.
+/// The time limit of one input. The node is replaced after `INPUTS_EACH` inputs, because their effects accumulate.
 const LIMIT_MS: u32 = 500;
 const PATIENCE: Duration = Duration::from_secs(10);
 const INPUTS_EACH: u64 = 5000;
@@ -118,12 +117,12 @@ impl Drop for Live {
     }
 }
 
-/// One node for each of these targets, so that they can be replayed in one process.
+/// Each fuzz target has its own node, so that all targets can be replayed in one process.
 static PORT: Mutex<Option<Live>> = Mutex::new(None);
 static STATEMENT: Mutex<Option<Live>> = Mutex::new(None);
 static LINK: Mutex<Option<Live>> = Mutex::new(None);
 
-/// The id of the member of `LINK` that does not exist.
+/// The id of the nonexistent second member in the cluster of `LINK`.
 const ABSENT: u64 = 2;
 const NOWHERE: &str = "127.0.0.1:1";
 

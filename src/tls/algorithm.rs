@@ -64,7 +64,7 @@ pub(super) fn key_name(info: &[u8]) -> String {
     }
 }
 
-/// Whether signatures of the key in the content of a SubjectPublicKeyInfo can be verified.
+/// Returns true if signatures made by this key can be verified. `info` is the content of a SubjectPublicKeyInfo.
 pub(super) fn is_supported_key(info: &[u8]) -> bool {
     match rsa_bits(info) {
         Some(bits) => (2048..=8192).contains(&bits),
@@ -72,7 +72,7 @@ pub(super) fn is_supported_key(info: &[u8]) -> bool {
     }
 }
 
-/// None for other keys than RSA.
+/// Returns the size of an RSA key in bits, or None for other key types.
 pub(super) fn rsa_bits(info: &[u8]) -> Option<usize> {
     if dotted(elements(first_sequence(info)?).next()?)? != RSA {
         return None;
@@ -88,7 +88,7 @@ fn known(identifier: String) -> String {
     found.map_or(identifier, |(_, name)| (*name).to_owned())
 }
 
-/// Returns an object identifier as text. It comes from a peer; the crate refuses long ones.
+/// Formats an object identifier in dotted notation. The input comes from a peer, but the decoder rejects overlong identifiers.
 fn dotted(element: AnyRef<'_>) -> Option<String> {
     Some(element.decode_as::<ObjectIdentifier>().ok()?.to_string())
 }

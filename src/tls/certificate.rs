@@ -42,7 +42,7 @@ pub(super) struct Facts {
 }
 
 impl Facts {
-    /// None if `der` is no certificate.
+    /// Parses a certificate. Returns None if `der` is not a valid one.
     pub(super) fn read(der: &[u8]) -> Option<Self> {
         let body = first_sequence(first_sequence(der)?)?;
         // The serial number follows the version.
@@ -95,7 +95,7 @@ fn ip_address(bytes: &[u8]) -> Option<String> {
     Some(address.to_string())
 }
 
-/// Returns the elements of DER up to the first damaged one.
+/// Iterates over the DER elements, stopping at the first malformed one.
 pub(super) fn elements(der: &[u8]) -> impl Iterator<Item = AnyRef<'_>> {
     let mut reader = SliceReader::new(der).ok();
     std::iter::from_fn(move || reader.as_mut()?.decode().ok()).fuse()
@@ -112,7 +112,7 @@ pub(super) fn first_sequence(der: &[u8]) -> Option<&[u8]> {
 }
 
 impl Moment {
-    /// Reads YYMMDDHHMMSSZ, of the years 1950 to 2049, or YYYYMMDDHHMMSSZ.
+    /// Parses a time in the format YYMMDDHHMMSSZ (years 1950 to 2049) or YYYYMMDDHHMMSSZ.
     fn read(time: AnyRef<'_>) -> Option<Self> {
         let digits = time.value().strip_suffix(b"Z")?;
         let (year, rest) = digits

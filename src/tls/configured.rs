@@ -1,4 +1,4 @@
-//! Holds the current certificates of one side, and reads them again when their files change.
+//! Holds the current certificates of a node or client, and reloads them when their files change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -22,8 +22,9 @@ const RESTRICTED: &[u8] = b"dqlitepy restricted client";
 /// The least time between two checks for changed files.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The seconds before an expiry at which warnings begin, and the seconds between them.
+/// How many seconds before an expiry the warnings begin.
 const SOON: i64 = 30 * 24 * 3600;
+/// The interval between two expiry warnings, in seconds.
 const WARN_AGAIN: i64 = 24 * 3600;
 
 /// One side's certificate, key and trusted pools.
@@ -90,7 +91,7 @@ impl Tls {
         Ok(tls)
     }
 
-    /// Returns a node's own copy with further pools. What the node sets on it does not reach other nodes of the process.
+    /// Returns a copy for one node, with additional pools. Changes to the copy do not affect other nodes of the process.
     pub(crate) fn for_node(&self, pools: Vec<PoolSource>) -> Result<Arc<Self>> {
         let mut look = self.looked.lock();
         self.read_changed(&mut look);
@@ -139,8 +140,9 @@ impl Tls {
         }
     }
 
-    /// Each part is replaced by itself: a renewal that is half done must not keep a removed pool in use. Parts that were not
-    /// usable are tried again with every change, because they may depend on the file that has changed.
+    /// Reloads the certificates if a file has changed. Each part is replaced independently, so that a half-finished renewal
+    /// cannot keep a removed pool in use. Unusable parts are retried after every change, because they may depend on the changed
+    /// file.
     fn read_changed(&self, look: &mut Look) {
         look.at = Instant::now();
         let stamps = self.sources.stamps();
@@ -208,17 +210,18 @@ impl Tls {
         }
     }
 
-    /// Changes whenever other certificates come into use.
+    /// Returns a counter that increases whenever the certificates are replaced.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Whether the peer of an accepted connection still has its rights with the pools as they are now.
+    /// Returns true if the current pools still grant the rights of this session's peer.
     pub(crate) fn still_grants(&self, session: &mut Session) -> bool {
         session.is_granted_by(&self.current().pools)
     }
 
-    /// Whether this side's certificate is meant to give it fewer rights than a connection without TLS would have.
+    /// Returns true if this side has an administrator's or reader's certificate. It gives fewer rights than a plain connection
+    /// would have.
     pub(crate) fn is_restricted(&self) -> bool {
         memchr::memmem::find(&self.current().identity.facts.subject, RESTRICTED).is_some()
     }
@@ -260,8 +263,7 @@ impl Tls {
         Ok(Session::new(connection.into(), Arc::clone(&current.identity), None))
     }
 
-    /// Returns true while a cluster moves to TLS: connections without it are accepted, and are made to nodes that do
-    /// not speak it.
+    /// Returns true while a cluster migrates to TLS. Plain connections are then accepted, and are used for nodes without TLS.
     pub(crate) fn accepts_plain(&self) -> bool {
         self.accepts_plain.load(Ordering::Relaxed)
     }

@@ -1,7 +1,7 @@
 //! Finds the certificates and keys in the content of a file or a setting, without I/O.
 //!
-//! It accepts what OpenSSL accepts: DER, and PEM with any text around its blocks. It also accepts what environment variables make
-//! of PEM: quotes around it, spaces or `\n` for its line ends, and base64 of the whole file.
+//! It accepts what OpenSSL accepts: DER, and PEM with any text around its blocks. It also accepts PEM as it often appears in
+//! environment variables: quoted, with spaces or `\n` as line ends, or base64-encoded as a whole.
 
 use der::asn1::AnyRef;
 use der::{Encode, Tag, TagNumber, Tagged};
@@ -81,8 +81,8 @@ fn blocks(content: &[u8], is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Vec<u8
     Ok(found)
 }
 
-/// Returns true if text other than a quote precedes a block on its line, in content that has lines. OpenSSL skips such a block, so
-/// an operator may have removed a certificate from a pool in this way.
+/// Returns true if a PEM block is commented out: in multi-line content, text other than a quote precedes it on its line. OpenSSL
+/// skips these blocks, so an operator may have removed a certificate from a pool in this way.
 fn is_commented_out(before: &str) -> bool {
     let (has_lines, line) = before
         .rsplit_once('\n')
@@ -114,12 +114,12 @@ fn field_tags(der: &[u8]) -> Vec<Tag> {
     fields.map(|field| field.tag()).collect()
 }
 
-/// Certificates and keys are sequences of several fields.
+/// Returns true if `bytes` looks like a DER certificate or key, that is, a sequence of at least two fields.
 fn is_der(bytes: &[u8]) -> bool {
     field_tags(bytes).len() >= 2
 }
 
-/// An archive begins with its version, 3. [RFC 7292, 4]
+/// Returns true if `der` is a PKCS #12 archive, which begins with the version number 3. [RFC 7292, 4]
 fn is_pkcs12(der: &[u8]) -> bool {
     first_sequence(der).is_some_and(|fields| fields.starts_with(&[2, 1, 3]))
 }

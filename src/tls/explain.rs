@@ -6,8 +6,8 @@ use super::certificate::Moment;
 use super::fault::{Fault, Reason};
 use super::{NOT_ACCEPTED, algorithm};
 
-/// Converts an error of rustls to a `Fault`. `is_first` says that no data came before, and `is_client` that the peer is
-/// a client and not a node.
+/// Converts a rustls error to a `Fault`. `is_first` is true if no data was received before the error. `is_client` is true if the
+/// peer is a client rather than a node.
 pub(super) fn explain(error: &Error, is_first: bool, is_client: bool) -> Fault {
     let peer = if is_client { "client" } else { "node" };
     let (reason, message) = match error {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The permissions of a peer whose certificate is accepted. Each kind includes those before it.
+/// The permissions of a peer whose certificate is accepted. Each level includes the levels before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rights {
     /// Reading databases.
@@ -16,7 +16,7 @@ pub(crate) enum Rights {
 }
 
 impl Rights {
-    /// Names the peers with these rights in messages.
+    /// Returns the plural noun that messages use for peers with these rights.
     pub(crate) fn owners(self) -> &'static str {
         match self {
             Self::Reader => "readers",
@@ -59,7 +59,7 @@ impl Reason {
 pub(crate) struct Fault {
     pub(crate) reason: Reason,
     pub(crate) message: String,
-    /// The peer has sent no data before.
+    /// Whether the error occurred before the peer had sent any data.
     pub(crate) is_first: bool,
 }
 

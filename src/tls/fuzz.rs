@@ -1,13 +1,13 @@
-//! Checks that arbitrary bytes before the end of a handshake cost little and lead to a refusal or to waiting.
+//! Fuzzes the handshake. Arbitrary input must cause little output, and must end in a refusal or a wait for more input.
 
 use std::sync::{Arc, LazyLock};
 
 use super::{Session, Settings, Tls};
 
-/// A certificate that protects nothing, with its key.
+/// A certificate and its key, used only for fuzzing.
 const IDENTITY: &str = include_str!("fuzz.pem");
 
-/// The most that one side sends to a peer that never authenticates: hello, certificate and alerts.
+/// The maximum number of bytes sent to a peer that never authenticates: hello, certificate and alerts.
 const MOST: usize = 16 << 10;
 
 static SIDE: LazyLock<Option<Arc<Tls>>> = LazyLock::new(|| {

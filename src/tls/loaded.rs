@@ -22,12 +22,12 @@ pub(super) struct Identity {
     pair: Arc<CertifiedKey>,
     pub(super) facts: Facts,
     members: Certificates,
-    /// Why peers cannot verify this side's chain, if one of its algorithms is the reason.
+    /// A description of an unsupported algorithm in this side's chain, if there is one. Peers cannot verify the chain then.
     pub(super) flaw: Option<String>,
 }
 
 impl Identity {
-    /// Without `pool`, the members' pool is the file of the certificate.
+    /// Reads the certificate, the key and the members' pool. If `pool` is None, the certificate's file serves as the pool.
     pub(super) fn read(certificate: &Pem, key: &Pem, pool: Option<&Pem>) -> Result<Arc<Self>> {
         let provider = provider();
         let (pair, facts) = source::identity(certificate, key, &provider)?;

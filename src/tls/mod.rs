@@ -50,20 +50,20 @@ pub(crate) type SharedSession = Arc<Mutex<Session>>;
 /// The first byte of a TLS connection, which no connection of dqlite's own protocol begins with.
 pub(crate) const FIRST_BYTE: u8 = 0x16;
 
-/// How a node begins its answer to a client without TLS. Clients recognize it, so it must not change.
+/// The prefix of the error that a node sends to a client without TLS. Clients match on it, so it must not change.
 pub(crate) const NEEDS_TLS: &str = "this node takes encrypted connections only";
-/// Part of the error of a side whose certificate the peer has refused.
+/// A fragment of the error message for a certificate that the peer has refused.
 pub(crate) const NOT_ACCEPTED: &str = "does not accept the certificate of this side";
 
 /// The sources of one side's certificates. Each text is PEM, or the path of a file that holds it.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
-    /// Certificate, followed by those that lead to its authority.
+    /// The certificate, followed by its chain of intermediate certificates.
     pub(crate) certificate: String,
     pub(crate) key: Secret,
     /// The trusted certificates. None selects those in `certificate`, as in go-dqlite's shell.
     pub(crate) pool: Option<String>,
-    /// Clients that may not change the membership have certificates of this pool.
+    /// The pool for clients that may not change the membership.
     pub(crate) clients: Option<String>,
 }
 

@@ -18,7 +18,7 @@ pub(super) enum Usage {
     Node,
 }
 
-/// Certificates that are trusted, and what they have signed.
+/// A set of trusted certificates. Certificates that they have signed are trusted too.
 #[derive(Debug)]
 pub(super) struct Pool {
     certificates: Vec<CertificateDer<'static>>,
@@ -54,8 +54,8 @@ impl Pool {
         self.certificates().any(|own| own.as_ref() == certificate.as_ref())
     }
 
-    /// Whether the pool lists this certificate or, by its name, its issuer. No signature is verified: the certificate comes from
-    /// the operator.
+    /// Returns true if the pool contains this certificate or its issuer. The issuer is matched by name only, because the
+    /// certificate comes from the operator.
     pub(super) fn covers(&self, certificate: &CertificateDer<'_>) -> bool {
         let issuer = Facts::read(certificate).filter(|facts| facts.issuer != facts.subject);
         let mut listed = self.certificates().filter_map(|own| Facts::read(own));

@@ -1,7 +1,7 @@
 //! Decides which rights a certificate gives, by the pools that trust it.
 //!
-//! Pools overlap if their authorities share a root. Then the pool with the authority that is nearest to the certificate decides,
-//! and of equally near pools the one with the fewest rights. A peer that reorders or pads its chain can only cause such a tie.
+//! Pools overlap if their authorities share a root. The pool whose authority is nearest to the certificate in the chain then
+//! decides. In a tie, the pool with the fewest rights wins. By reordering or padding its chain, a peer can at most cause a tie.
 
 use std::sync::Arc;
 
@@ -16,21 +16,22 @@ use crate::log;
 
 pub(super) type Certificates = Vec<CertificateDer<'static>>;
 
-/// rustls accepts no longer path from a certificate to its authority.
+/// The maximum number of intermediate certificates that rustls accepts in a chain.
 const MOST_INTERMEDIATES: usize = 6;
 
 /// The pools of one side.
 #[derive(Debug)]
 pub(super) struct Pools {
     members: Pool,
-    /// The members' pool and the authorities in this side's own chain. They only tell how near an accepted member is.
+    /// The members' pool plus the authorities in this side's own chain. Used only to measure the distance from an accepted
+    /// member's certificate to its authority.
     near_members: Pool,
-    /// The pools with fewer rights, from the fewest on. None of them is empty.
+    /// The pools with fewer rights than members, in ascending order of rights. None of them is empty.
     others: Vec<(Rights, Pool)>,
 }
 
 impl Pools {
-    /// `own` is this side's chain. The error says which pool cannot be used.
+    /// Builds the pools. `own` is this side's chain. The error names the pool that cannot be used.
     pub(super) fn new(
         own: &[CertificateDer<'static>],
         members: &[CertificateDer<'static>],
@@ -72,8 +73,8 @@ impl Pools {
         Ok(pools)
     }
 
-    /// Whether the only certificate of `authority` is this member's own or has signed it. Then it cannot stand for fewer rights,
-    /// or the members would refuse each other.
+    /// Returns true if the single certificate in `authority` is this member's certificate or has signed it. That authority must
+    /// not be given fewer rights, or the members would refuse each other.
     fn is_of_members(&self, own: &[CertificateDer<'_>], authority: &Pool) -> bool {
         let Some((own, rest)) = own.split_first() else {
             return false;
@@ -93,14 +94,15 @@ impl Pools {
         self.others.is_empty()
     }
 
-    /// Returns the rights of a pool whose certificates the members' pool would accept if that pool did not exist.
+    /// Finds a restricted pool whose certificates the members' pool also trusts, and returns its rights.
     pub(super) fn below_members(&self) -> Option<Rights> {
         let is_below = |pool: &Pool| pool.certificates().any(|authority| self.members.covers(authority));
         let found = self.others.iter().find(|(_, pool)| is_below(pool));
         found.map(|(rights, _)| *rights)
     }
 
-    /// Returns the rights of a pool of `before` whose certificates would be those of members here.
+    /// Finds a restricted pool in `before` whose certificates would gain members' rights under `self`, and returns its old
+    /// rights.
     pub(super) fn promotes(&self, before: &Self) -> Option<Rights> {
         let is_promoted =
             |authority| self.members.covers(authority) && !self.others.iter().any(|(_, pool)| pool.covers(authority));

@@ -1,5 +1,5 @@
-//! Holds the TLS settings of the process: those that a function has set, else those of the environment, which gives TLS to
-//! unchanged programs.
+//! Holds the process-wide TLS settings. They come from `set_for_process`, or else from the environment, which enables TLS in
+//! unmodified programs.
 
 use std::env;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use crate::net::fork::{Inherited, PerProcess};
 /// The settings of `set_for_process`. A forked child inherits them, so that it does not fall back to plain connections.
 static CHOSEN: Inherited<Settings> = Inherited::new();
 
-/// A forked child loads the certificates again, because a `Tls` has locks.
+/// The loaded certificates of this process. A forked child loads them again, because a `Tls` contains locks.
 static LOADED: PerProcess<Mutex<Loaded>> = PerProcess::new();
 
 #[derive(Default)]
 struct Loaded {
     chosen: Option<Arc<Tls>>,
-    /// The environment's values, and the settings made of them.
+    /// The settings read from the environment, and the `Tls` loaded from them.
     environment: Option<(Settings, Arc<Tls>)>,
 }
 

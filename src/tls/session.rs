@@ -12,8 +12,8 @@ use super::loaded::Identity;
 use super::pool::Usage;
 use super::pools::Pools;
 
-/// The state of one connection. Its memory is bounded: rustls takes handshake messages of up to 64 KiB, and of the data that
-/// follows at most what one call of `receive` brings, and one record.
+/// The TLS state of one connection. Its memory is bounded. rustls accepts handshake messages of up to 64 KiB. After the handshake
+/// it buffers at most the input of one `receive` call plus one record.
 pub(crate) struct Session {
     connection: Connection,
     /// On the server's side: the pools that decide the peer's rights.
@@ -25,7 +25,7 @@ pub(crate) struct Session {
     waiting: Vec<u8>,
     taken: usize,
     ended: bool,
-    /// The peer has sent data. With TLS 1.3 a client learns only then that its certificate was accepted.
+    /// Whether the peer has sent data. With TLS 1.3, a client learns only then that its certificate was accepted.
     heard: bool,
 }
 
@@ -142,12 +142,12 @@ impl Session {
         self.connection.is_handshaking()
     }
 
-    /// Whether the peer has said that nothing more comes.
+    /// Returns true if the peer has sent `close_notify`.
     pub(crate) fn has_ended(&self) -> bool {
         self.ended
     }
 
-    /// Tells the peer that nothing more comes.
+    /// Queues a `close_notify` alert for the peer.
     pub(crate) fn end(&mut self) {
         self.connection.send_close_notify();
     }
@@ -171,8 +171,8 @@ impl Session {
         Ok(rights)
     }
 
-    /// Whether these pools grant the rights that the peer has. Members keep theirs, so that a change of the authority does not
-    /// interrupt replication, and so does a certificate that has expired since the handshake.
+    /// Returns true if `pools` still grant the peer's rights. Members always keep their rights, so that changing the authority
+    /// does not interrupt replication. A certificate's expiry after the handshake is ignored.
     pub(super) fn is_granted_by(&self, pools: &Arc<Pools>) -> bool {
         match (self.rights, &self.accepted) {
             (Some((rights, at)), Some(before)) if rights != Rights::Member && !Arc::ptr_eq(before, pools) => {

@@ -28,7 +28,7 @@ pub(crate) enum Pem {
 }
 
 impl Pem {
-    /// Everything that is not recognized as content is a path.
+    /// Treats `given` as content if it looks like a certificate or key and names no existing file. Otherwise it is a path.
     pub(crate) fn new(given: &str) -> Self {
         if encoding::is_content(given) && !Path::new(given).exists() {
             Self::Text(given.to_owned().into())
@@ -90,7 +90,8 @@ pub(super) fn certificates(pem: &Pem, what: &str) -> Result<Vec<CertificateDer<'
     encoding::certificates(&pem.read(what)?).map_err(|problem| pem.failed(what, problem))
 }
 
-/// Reads a pool with fewer rights than members. An empty file trusts nobody, and so does a missing one if it `is_optional`.
+/// Reads a pool with fewer rights than members. An empty file gives an empty pool. If `is_optional` is true, so does a missing
+/// file.
 pub(super) fn pool(pem: &Pem, is_optional: bool) -> Result<Vec<CertificateDer<'static>>> {
     let is_missing = |path| fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
     if matches!(pem, Pem::File(path) if is_optional && is_missing(path))
@@ -138,7 +139,7 @@ fn check_validity(facts: &Facts, certificate: &Pem) -> Result<()> {
 }
 
 fn check_key_type(facts: &Facts, certificate: &Pem) -> Result<()> {
-    /// ring verifies signatures of longer RSA keys, but does not sign with them.
+    /// The maximum size of this side's RSA key. ring verifies signatures of longer keys but cannot sign with them.
     const MOST_RSA_BITS: usize = 4096;
     let rule = match algorithm::rsa_bits(&facts.key) {
         Some(bits) if bits > MOST_RSA_BITS => "the RSA key of a node or a client has 4096 bits at most",

@@ -6,7 +6,7 @@ use rcgen::{
 
 use super::Settings;
 
-/// An authority that signs what tests need.
+/// A certificate authority for tests.
 pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 /// PEM texts of a certificate and its key.
@@ -16,7 +16,7 @@ pub(crate) struct Pair {
     pub(crate) key: String,
 }
 
-/// Valid from the start of one year to the start of another one.
+/// A validity period, from the start of the first year to the start of the second.
 pub(crate) type Years = (i32, i32);
 pub(crate) const USUAL: Years = (2020, 2090);
 
@@ -65,7 +65,7 @@ impl Authority {
 }
 
 impl Pair {
-    /// As go-dqlite's instructions make it: its own authority, and the same for all members.
+    /// Creates a self-signed authority certificate for all members to share, as go-dqlite's instructions do.
     pub(crate) fn own_authority(names: &[&str], years: Years) -> Self {
         let (mut params, key) = (params(names, years), KeyPair::generate().unwrap());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -61,7 +61,7 @@ fn two_members_of_one_authority_talk() {
     assert!(node.has_ended());
 }
 
-/// Bytes behind one that is still missing must not be lost, wherever the gap is.
+/// No data is lost when the input arrives one byte at a time.
 #[test]
 fn bytes_may_come_one_by_one() {
     let authority = Authority::new();
@@ -154,7 +154,7 @@ fn a_certificate_for_clients_serves_no_node_and_changes_no_members() {
     assert!(refusal.unwrap().contains("was not made for a node"));
 }
 
-/// A second connection is resumed, which sends no certificate; what its owner may do is looked up again.
+/// A resumed session sends no certificate, but the peer's rights are checked again.
 #[test]
 fn a_resumed_session_keeps_its_rights() {
     let (members, clients) = (Authority::new(), Authority::new());

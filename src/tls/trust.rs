@@ -26,7 +26,8 @@ pub(super) struct Accepted {
 #[derive(Debug)]
 pub(super) struct Expected {
     pub(super) pools: Arc<Pools>,
-    /// go-dqlite's rule: all members have certificates for the same name, whatever their addresses are.
+    /// The name in this side's certificate. Under go-dqlite's rule, all members' certificates have the same name, whatever their
+    /// addresses are.
     pub(super) own_name: Option<ServerName<'static>>,
     pub(super) provider: Arc<CryptoProvider>,
 }
@@ -77,7 +78,7 @@ macro_rules! signatures {
 }
 
 impl ClientCertVerifier for Accepted {
-    /// Names no authorities, because a client whose certificate is of none of them might send no certificate at all.
+    /// Sends no authority hints. A client whose certificate matches none of the hints might send no certificate at all.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

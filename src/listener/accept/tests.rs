@@ -1,4 +1,4 @@
-//! Tests accepting without descriptors.
+//! Tests accepting connections when the process has run out of descriptors.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read};

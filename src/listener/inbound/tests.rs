@@ -1,4 +1,4 @@
-//! Tests that invalid requests are refused and that no byte too many is read.
+//! Tests that invalid requests are refused and that nothing beyond a request is read.
 
 use proptest::prelude::*;
 

@@ -187,7 +187,7 @@ pub(super) fn connect(id: u64, address: &str) -> Request<'_> {
     }
 }
 
-/// A message with any header and body.
+/// Encodes a message with an arbitrary header and body.
 pub(super) fn raw(words: u32, kind: u8, schema: u8, body: &[u8]) -> Vec<u8> {
     let mut out = words.to_le_bytes().to_vec();
     out.extend([kind, schema, 0, 0]);
@@ -205,7 +205,7 @@ pub(super) fn read_to_end(client: &mut TcpStream) -> Vec<u8> {
     all
 }
 
-/// The code and message of the only thing in `bytes`, a FAILURE.
+/// Asserts that `bytes` holds exactly one FAILURE, and returns its code and message.
 pub(super) fn failure(bytes: &[u8]) -> (u64, String) {
     let (head, body) = bytes.split_first_chunk::<8>().expect("an answer");
     let header = Header::parse(head);

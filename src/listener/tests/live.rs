@@ -19,7 +19,7 @@ use crate::wire::{Header, Params, Request};
 
 const SHORT: Duration = Duration::from_millis(150);
 
-/// FAILURE, ROWS and their like, as the protocol numbers answers.
+/// The protocol's response types.
 const FAILURE: u8 = 0;
 const DB: u8 = 4;
 pub(super) const RESULT: u8 = 6;

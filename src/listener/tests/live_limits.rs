@@ -97,7 +97,7 @@ fn memory_for_arriving_requests_has_a_limit_and_is_given_back() {
     }
 }
 
-/// The engine rolls back before it closes, and the client goes on sending meanwhile.
+/// A request flood inside a transaction is refused only once. The client keeps sending while the engine rolls back and closes.
 #[test]
 fn a_flood_inside_a_transaction_is_refused_once() {
     let limits = Limits {

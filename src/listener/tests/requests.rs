@@ -197,8 +197,7 @@ fn a_link_passes_only_if_the_node_expects_it() {
     assert_eq!(setup.listener.stats().refused, 2);
 }
 
-/// Answers only once `blocked` is cleared, and notes the end of the requests, but only after the
-/// answer.
+/// A fake engine that answers only after `blocked` is cleared. It reads to the end of the stream only after answering.
 fn late(stream: &mut Taken, log: &Log) {
     let mut first = [0; 24];
     stream.read_exact(&mut first).unwrap();

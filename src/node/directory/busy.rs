@@ -11,7 +11,7 @@ use crate::net::fork::PerProcess;
 static BUSY: PerProcess<Mutex<Vec<PathBuf>>> = PerProcess::new();
 static ENDED: PerProcess<Condvar> = PerProcess::new();
 
-/// Makes starts in the same directory wait until it is dropped.
+/// An in-process lock on a directory. Other starts in that directory wait until the guard is dropped.
 pub(crate) struct DirectoryGuard(PathBuf);
 
 impl DirectoryGuard {

@@ -11,8 +11,8 @@ use crate::client::{ClusterId, Identity};
 use crate::error::Result;
 use crate::node::directory::files::{self, CLUSTER_ID};
 
-/// The last line of the file until the founder has another member. An earlier version, which does not know the file, may have
-/// let the empty node join another cluster; `cluster.yaml` then contradicts this line.
+/// The last line of the file while the founder is the only member. An older version ignores this file and may have let the empty
+/// node join another cluster. That case is detected because `cluster.yaml` then lists several members.
 const ALONE: &str = "alone\n";
 
 #[derive(Clone)]
@@ -23,12 +23,12 @@ struct Stored {
 
 pub(crate) struct ClusterIdentity {
     dir: PathBuf,
-    /// Never locked while the disk is written, because the engine's loop reads it.
+    /// The cached identity. The lock is never held during a disk write, because the engine's loop takes it too.
     stored: Mutex<Option<Stored>>,
 }
 
 impl ClusterIdentity {
-    /// Reads the file. A damaged one counts as missing, because the other members have the same.
+    /// Loads the identity. A damaged file counts as missing, because the identity can be copied from the other members.
     pub(crate) fn load(dir: &Path) -> Self {
         let text = files::read_checked(dir, CLUSTER_ID).ok().flatten().unwrap_or_default();
         let alone = text.ends_with(ALONE);
@@ -56,13 +56,13 @@ impl ClusterIdentity {
         self.store(identity, false)
     }
 
-    /// Call before `cluster.yaml` lists another member.
+    /// Records that the founder is no longer the only member. Call it before `cluster.yaml` lists another member.
     pub(crate) fn note_other_members(&self) -> Result<()> {
         let stored = self.stored.lock().clone();
         stored.filter(|it| it.alone).map_or(Ok(()), |it| self.set(it.identity))
     }
 
-    /// Call before the node begins with an empty log.
+    /// Removes the identity from memory and disk. Call it before the node starts over with an empty log.
     pub(crate) fn forget(&self) -> Result<()> {
         *self.stored.lock() = None;
         files::remove(&self.dir, CLUSTER_ID)
@@ -76,8 +76,8 @@ impl ClusterIdentity {
     }
 }
 
-/// The file of a node that has found its cluster replaced: the cluster's id, and the reason. Without it, old members that restart
-/// while the recovered cluster is down would serve again, and accept writes that are lost when it returns.
+/// The marker file that a node writes when a recovery has replaced its cluster. It holds the cluster's id and the reason. Without
+/// the marker, old members that restart while the recovered cluster is down would accept writes that are later lost.
 pub(super) const REPLACED: &str = "replaced";
 
 pub(crate) const REPLACED_ADVICE: &str = "to join the recovered cluster, start the node with an empty data directory, and keep this \
@@ -88,7 +88,8 @@ pub(crate) fn note_replacement(dir: &Path, id: ClusterId, reason: &str) -> Resul
     files::replace(dir, REPLACED, &format!("{id}\n{reason}\n"))
 }
 
-/// Returns why the directory's cluster counts as replaced. A recovery of this directory gives it a new id, which ends that.
+/// Returns the reason if the directory's cluster is marked as replaced. Recovering this directory changes its cluster id, which
+/// invalidates the marker.
 pub(crate) fn replacement(dir: &Path) -> Option<String> {
     let text = files::read(&dir.join(REPLACED)).ok()??;
     let (id, reason) = text.split_once('\n')?;

@@ -1,7 +1,8 @@
 //! Keeps a checksummed copy beside each small file that a start trusts, such as `info.yaml.copy`.
 //!
-//! The originals have to keep go-dqlite's format. A copy is removed before its original changes and is written afterwards, so
-//! a crash leaves no outdated one. Its checksum includes the manifest's token, so it does not count after another engine has run.
+//! The originals have to keep go-dqlite's format. A copy is removed before its original changes and is written afterwards, so a
+//! crash leaves no outdated copy. The checksum includes the manifest's token, so the copy becomes invalid after another engine
+//! has run.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -35,7 +36,7 @@ pub(super) fn remove(dir: &Path, name: &str) -> io::Result<()> {
     }
 }
 
-/// Copies the original as it is now. A failure only leaves the original without a check, so it is ignored.
+/// Writes a checksummed copy of the file. Errors are ignored, because they only leave the original unverified.
 pub(super) fn write(dir: &Path, name: &str) {
     let original = || fs::read(dir.join(name)).ok();
     let (Some(token), Some(content)) = (manifest::token(dir), original()) else {

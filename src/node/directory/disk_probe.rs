@@ -1,4 +1,4 @@
-//! Reads from a disk that may hang on a separate thread, so that the caller can give up.
+//! Runs disk accesses on a separate thread, so that the caller can time out if the disk hangs.
 
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -28,7 +28,7 @@ impl Drop for ProbeGuard {
 }
 
 impl DiskProbe {
-    /// Runs `look` on another thread. Returns None if it, or the previous one, does not finish within `timeout`.
+    /// Runs `look` on another thread. Returns None if this call or a previous one is still running after `timeout`.
     pub(crate) fn within<T: Send + 'static>(
         &self,
         timeout: Duration,

@@ -77,7 +77,8 @@ pub(crate) fn load_cluster(dir: &Path) -> Vec<Entry> {
 /// The content of the file `join`, which exists while a node waits to become a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Join {
-    /// Like `Pending`, but the directory was empty, so a member with this id is an earlier node that lost its data.
+    /// Like `Pending`, but the directory was empty. An existing member with this id is therefore an earlier node that lost its
+    /// data.
     New,
     /// The node waits for the leader to add it, and never founds a cluster.
     Pending,
@@ -133,7 +134,7 @@ pub(crate) fn remove(dir: &Path, name: &str) -> Result<()> {
     }
 }
 
-/// Removes raft's files, for a node that gives up its own empty cluster.
+/// Removes raft's files. Used when an empty node leaves its own cluster.
 pub(crate) fn remove_raft_state(dir: &Path) -> Result<()> {
     remove(dir, MANIFEST)?;
     for name in list(dir)?.iter().filter(|name| is_raft_file(name)) {
@@ -155,7 +156,8 @@ pub(crate) fn has_raft_log(dir: &Path) -> Result<bool> {
     Ok(list(dir)?.iter().any(|name| is_raft_file(name) && !is_metadata(name)))
 }
 
-/// Removes the metadata of a founding that was interrupted before it wrote the log. The engine would refuse to found again.
+/// Removes raft's metadata if a founding was interrupted before it wrote the log. Otherwise the engine would refuse to bootstrap
+/// again.
 pub(crate) fn remove_lone_metadata(dir: &Path) -> Result<()> {
     if has_raft_state(dir)? && !has_raft_log(dir)? {
         return remove_raft_state(dir);
@@ -206,7 +208,7 @@ pub(crate) fn aside_prefix() -> String {
 pub(crate) struct Created(Vec<PathBuf>);
 
 impl Created {
-    /// Removes those of the directories that are still empty.
+    /// Removes the created directories that are still empty.
     pub(crate) fn undo(self) {
         for dir in self.0.iter().rev() {
             let _ = fs::remove_dir(dir);
@@ -237,7 +239,7 @@ pub(crate) fn make_dir(dir: &Path) -> Result<Created> {
     Ok(created)
 }
 
-/// Refuses, before anything is written, a data directory that cannot work.
+/// Checks that the data directory is usable, before anything is written.
 pub(crate) fn check_dir(dir: &Path) -> Result<()> {
     match fs::metadata(dir) {
         Ok(found) if found.is_dir() => check_writable(dir),
@@ -312,7 +314,8 @@ impl Drop for DirectoryLock {
     }
 }
 
-/// Explains a failed start by a locked directory or a full disk, for which the engine has no error codes.
+/// Improves the error of a failed start if the directory is locked or the disk is full. The engine has no error codes for these
+/// cases.
 pub(crate) fn explain_failed_start(dir: &Path, error: Error) -> Error {
     let lock = OpenOptions::new().write(true).open(dir.join(LOCK));
     match lock.map(|lock| lock.try_lock()) {
@@ -366,12 +369,12 @@ pub(crate) fn read(path: &Path) -> Result<Option<String>> {
     }
 }
 
-/// Reads a small file, or its copy if the file is missing or differs from that.
+/// Reads a small file. Falls back to its checksummed copy if the file is missing or differs from the copy.
 pub(super) fn read_checked(dir: &Path, name: &str) -> Result<Option<String>> {
     replacement(dir, name).map_or_else(|| read(&dir.join(name)), |text| Ok(Some(text)))
 }
 
-/// Returns the content of the file's copy, if the file is missing or differs from that.
+/// Returns the content of the checksummed copy if the original is missing or differs from the copy.
 fn replacement(dir: &Path, name: &str) -> Option<String> {
     let copy = copies::read(dir, name)?;
     let found = match fs::read(dir.join(name)) {
@@ -400,7 +403,7 @@ pub(crate) fn restorable(dir: &Path) -> Vec<(&'static str, String)> {
         .collect()
 }
 
-/// Writes the copies that are missing or invalid. Call it when the engine has started, which creates the token.
+/// Rewrites missing or invalid copies. Call it after the engine has started, because the engine creates the manifest's token.
 pub(crate) fn renew_copies(dir: &Path) {
     for name in COPIED {
         if read_checked(dir, name).is_ok_and(|text| text != copies::read(dir, name)) {
@@ -409,7 +412,7 @@ pub(crate) fn renew_copies(dir: &Path) {
     }
 }
 
-/// Removes the drafts that a crash left. Call it with the lock on the directory, before anything is written.
+/// Removes temporary files left by a crash. Call it while holding the directory's lock, before anything is written.
 pub(crate) fn remove_drafts(dir: &Path) -> Result<()> {
     for name in list(dir)?.iter().filter(|name| is_draft(name)) {
         // One that stays does no harm.

@@ -5,7 +5,7 @@ use crate::error::{Error, Result};
 use crate::node::config::Config;
 use crate::node::directory::files::Entry;
 
-/// The id to run with. `known` is the node that the directory belongs to.
+/// Returns the id that the node runs with. `known` is the content of info.yaml.
 pub(crate) fn decide(config: &Config, known: Option<&Entry>) -> Result<u64> {
     let Some(known) = known else {
         return Ok(config.id);

@@ -22,16 +22,16 @@ const TELL_AGAIN: Duration = Duration::from_secs(10);
 
 pub(super) const CERTIFICATE: &str = "cluster.crt";
 pub(crate) const KEY: &str = "cluster.key";
-/// The pool of clients of a node whose certificate is in its directory.
+/// The file name of the client pool. Used if the node's certificate is in its data directory.
 const CLIENTS: &str = "clients.crt";
-/// The pools of every node with TLS: the variable that names one, and its file in the directory otherwise.
+/// The pools that any TLS node can have, as (rights, environment variable, fallback file in the data directory).
 const POOLS: [(Rights, &str, &str); 2] = [
     (Rights::Administrator, "DQLITEPY_TLS_ADMIN_CA", "admins.crt"),
     (Rights::Reader, "DQLITEPY_TLS_READER_CA", "readers.crt"),
 ];
 
-/// A directory with one of these files refuses connections without TLS unless a setting allows them. Earlier releases know only the
-/// first one.
+/// The marker file that makes a node require TLS, unless a setting allows plain connections. Earlier releases know only this
+/// marker.
 const TLS_ONLY: Mark = Mark {
     name: "tls-only",
     text: "The node on this directory takes connections with TLS only.\n",
@@ -51,7 +51,7 @@ impl Mark {
         dir.join(self.name).exists()
     }
 
-    /// Puts this mark in the place of the other one. A crash leaves at least one of them.
+    /// Writes this marker file and then removes `other`. A crash leaves at least one of the two.
     fn replace(&self, other: &Self, dir: &Path) -> io::Result<()> {
         if !self.is_in(dir) {
             fs::write(dir.join(self.name), self.text)?;
@@ -64,7 +64,7 @@ impl Mark {
     }
 }
 
-/// The configuration with the TLS that the node is to use.
+/// Returns a copy of `config` with the node's effective TLS settings.
 pub(crate) fn decide(config: &Config) -> Result<Config> {
     let mut config = config.clone();
     let by_environment = config.accepts_plain.is_none();
@@ -164,7 +164,8 @@ pub(super) fn of_directory(dir: &Path) -> Result<Option<Arc<Tls>>> {
     own.for_node(pools).map(Some)
 }
 
-/// Whether a directory with certificates may have been served without TLS, and so may have clients that use none.
+/// Returns true if a directory with certificates may have been served without TLS. Its clients may then still use plain
+/// connections.
 fn is_undecided(dir: &Path) -> Result<bool> {
     if TLS_ONLY.is_in(dir) || TLS_OPTIONAL.is_in(dir) {
         return Ok(false);

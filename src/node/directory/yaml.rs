@@ -27,7 +27,7 @@ pub(super) fn mapping(entry: &Entry, indent: &str) -> String {
     )
 }
 
-/// Quotes what YAML would not read plainly, as Go's library does.
+/// Formats a YAML scalar, with quotes where needed, as Go's library does.
 fn scalar(text: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".:-_%[]".contains(&byte);
     if text.starts_with(|first: char| first.is_ascii_alphanumeric()) && text.bytes().all(plain) {

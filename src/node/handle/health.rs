@@ -12,8 +12,9 @@ use crate::node::instance::Instance;
 /// How long a probe may take to reach the engine or the leader.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// How long the node may take to apply what the leader has committed, and the pause between two checks of that.
+/// The timeout for the node to apply what the leader has committed.
 const CATCH_UP: Duration = Duration::from_millis(500);
+/// The polling interval while the node catches up.
 const PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +24,7 @@ pub(crate) enum Probe {
     Ready,
 }
 
-/// A node's state, as it knows it without asking other nodes.
+/// A node's local view of its state, obtained without asking other nodes.
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) name: &'static str,
@@ -133,8 +134,8 @@ fn check_caught_up(node: &Instance, leader: &mut Conn, slot: &WakeSlot, deadline
     Ok(())
 }
 
-/// Returns the role to which the leader is about to promote this member. Such a member is not ready: it may be a spare
-/// that catches up after losing its data, and stopping another member meanwhile would cost the majority.
+/// Returns the role to which the leader is about to promote this member. The member is not ready until then. It may be a spare
+/// that is catching up after a data loss, so stopping another member could cost the majority.
 fn awaited_role(role: Role, members: &[Member], targets: Targets) -> Option<&'static str> {
     let count = |role: Role| members.iter().filter(|member| member.role == role).count();
     match role {

@@ -26,11 +26,11 @@ use crate::node::launch::Launch;
 pub(crate) struct Node {
     pub(super) config: Mutex<Config>,
     phase: Mutex<Phase>,
-    /// Held while a start begins and through stop and destroy, which exclude each other.
+    /// Serializes the beginning of a start, stop and destroy.
     changing: Mutex<()>,
     start_timeout: Timeout,
     stop_timeout: Timeout,
-    /// The parent slot of the calls that wait for a start.
+    /// The parent `WakeSlot` of all calls that wait for a start. It is used to interrupt them.
     starts: WakeSlot,
     /// The counters of this handle's calls, kept across restarts.
     metrics: Arc<Metrics>,
@@ -57,7 +57,7 @@ enum Before {
     Stopped,
 }
 
-/// A handle's share of a running node.
+/// The per-handle state of a running node.
 pub(super) struct Running {
     pub(super) instance: Arc<Instance>,
     connector: Arc<Connector>,
@@ -129,7 +129,7 @@ impl Node {
         change(&mut config)
     }
 
-    /// Lets the clients of other processes open databases again.
+    /// Unblocks the clients of other processes, so that they can open databases again.
     pub(crate) fn release_clients(&self) {
         self.config.lock().hold.end();
     }
@@ -195,7 +195,7 @@ impl Node {
         running.instance.warning().map(str::to_owned)
     }
 
-    /// Returns the start in progress, or begins one. Returns None if the node has started and waits to join.
+    /// Returns the start in progress, or begins one. Returns None if the node has already started and is waiting to join.
     fn launch(&self, goal: Goal, deadline: Instant) -> Result<Option<Arc<Launch>>> {
         let _changing = self.change(deadline)?;
         let mut phase = self.phase();
@@ -342,7 +342,7 @@ impl Node {
         Some(launch)
     }
 
-    /// Makes the database the one that exec and query work on.
+    /// Opens a database and selects it for exec and query.
     pub(crate) fn open_db(&self, name: &str) -> Result<()> {
         db::check_name(name)?;
         self.call(|running| {
@@ -489,8 +489,8 @@ fn destroyed() -> Error {
     Error::new(Kind::Shutdown, "the node was destroyed")
 }
 
-/// Adds a hint to `error` if the node is missing from its own member list, so that it and a new cluster would wait for
-/// each other.
+/// Adds a hint to `error` if the node is missing from its own cluster list. The node and a new cluster would then wait for each
+/// other.
 fn unlisted(config: &Config, error: Error) -> Error {
     let me = config.address.to_string();
     let listed = config.cluster.iter().any(|address| address.to_string() == me);

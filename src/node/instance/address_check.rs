@@ -1,5 +1,5 @@
-//! Checks that a node which binds another address than it advertises receives what is sent to the advertised one. Otherwise the
-//! members could talk to another process and count it as this node.
+//! Checks that a node's advertised address reaches the node, if it listens on a different address. Otherwise the members could
+//! mistake another process for this node.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -42,8 +42,8 @@ impl AddressCheck {
     }
 }
 
-/// Fails if another node answers at this node's advertised address. No answer is accepted, because the address may be
-/// reachable from other hosts only.
+/// Fails if another node answers at this node's advertised address. Getting no answer is not an error, because the address may be
+/// reachable only from other hosts.
 pub(crate) fn check(node: &Instance) -> Result<()> {
     let (check, me, Some(bind)) = (node.callbacks().address_check(), node.me(), &node.config().bind) else {
         return Ok(());

@@ -14,8 +14,8 @@ use crate::net::{self};
 use crate::node::directory::files::{self};
 use crate::node::instance::Instance;
 
-/// The delay between a change of the members and the thread's next check. A client that adds a member also assigns its
-/// role, and the thread must not do that first.
+/// The delay between a membership change and the thread's next check. It lets a client that adds a member assign the role before
+/// the thread does.
 const AFTER_NEWS: Duration = Duration::from_millis(500);
 
 /// How long the leader may take to list the members.
@@ -36,9 +36,9 @@ struct State {
     /// The thread, or None after it has ended.
     thread: Option<RawPthread>,
     stopping: bool,
-    /// The thread must end its pause now.
+    /// Whether the thread must wake up now.
     hurry: bool,
-    /// The thread must end its pause by this time.
+    /// The time by which the thread must wake up to look at a change.
     news_at: Option<Instant>,
     /// Incremented to make threads in `wait_joined` check for an interrupt.
     wakeups: u64,
@@ -130,7 +130,7 @@ impl Background {
         }
     }
 
-    /// Ends the thread and waits for it, until the deadline: a disk that does not answer may hold it.
+    /// Stops the thread and waits for it. The wait ends at the deadline, because a hanging disk may block the thread.
     pub(crate) fn end(&self, deadline: Instant) {
         self.calls
             .close(Error::new(Kind::Shutdown, "the node is being stopped"));
@@ -163,9 +163,9 @@ impl Background {
         Some(returns)
     }
 
-    /// Reclaims the vote that this node handed over, in a cluster of two members. Both vote there so that both hold the
-    /// data (`Client::enter`), but the leader reassigns roles only in larger clusters. The node's own view of its role
-    /// may be outdated, so it is not consulted.
+    /// Reclaims the vote that this node handed over in a two-member cluster. Both members vote there so that both hold the data
+    /// (`Client::enter`). The leader reassigns roles only in larger clusters. The node's own view of its role is ignored because
+    /// it may be outdated.
     pub(crate) fn take_vote_back(&self, node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
         // Who gives it away meanwhile may take long; the next look comes soon.
         let Some(mut returns) = self.returns.try_lock().filter(|returns| **returns) else {

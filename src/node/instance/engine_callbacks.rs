@@ -28,7 +28,7 @@ use crate::node::start::Plan;
 use crate::tls::Tls;
 use crate::wire::{Profile, link};
 
-/// How long the engine may take to dial a peer; its pool has a thread for each.
+/// The timeout for the engine to dial a peer. The engine's thread pool has one thread per peer.
 const DIAL_PEER: Duration = Duration::from_secs(5);
 
 /// The interval between checks that the data directory still exists, and the time limit of one check.
@@ -44,22 +44,22 @@ pub(crate) struct EngineCallbacks {
     /// The contents of info.yaml when the start read it.
     known: Option<Entry>,
     plan: Mutex<Plan>,
-    /// The directory was empty at the start, so whatever the members know of this node is outdated.
+    /// Whether the directory was empty at the start. If so, the members' information about this node is outdated.
     is_new: AtomicBool,
-    /// The node has held the directory's lock, so the files in it are its own.
+    /// Whether the node has held the directory's lock. If so, the files in the directory belong to this node.
     prepared: AtomicBool,
     lost: OnceLock<Error>,
     wakes: Mutex<Vec<Weak<WakeSlot>>>,
     /// The last known addresses of the other members.
     others: Mutex<Vec<Address>>,
-    /// The last known members of a split cluster: another one that was founded from the same list.
+    /// The last known members of a split cluster, that is, a second cluster founded from the same list.
     other_clusters: Mutex<Vec<String>>,
-    /// How often the node was told to leave its cluster for another.
+    /// The number of times that the node was told to leave its cluster for another.
     moves: Mutex<u64>,
     identity: ClusterIdentity,
     /// The members' addresses at which a node of another cluster has answered.
     foreign: Mutex<Vec<String>>,
-    /// The leader does not list this node any more.
+    /// Whether the leader no longer lists this node as a member.
     removed: AtomicBool,
     /// Whether any database has been written.
     has_data: AtomicBool,
@@ -183,8 +183,8 @@ impl EngineCallbacks {
         *self.plan.lock() == Plan::Bootstrap
     }
 
-    /// Gives a cluster that was just founded or recovered its identity. A recovery that fails must keep the old one, because
-    /// the new one would stop the other members.
+    /// Creates the identity of a newly founded or recovered cluster. A failed recovery must keep the old identity, because a new
+    /// one would stop the other members.
     pub(crate) fn name_cluster(&self, goal: Goal) -> Result<()> {
         let plan = *self.plan.lock();
         match plan {
@@ -304,14 +304,14 @@ impl EngineCallbacks {
         }
     }
 
-    /// Marks the node as failed and ends its calls, for a fault that only an operator can repair.
+    /// Marks the node as failed and cancels its calls. Used for faults that only an operator can repair.
     pub(crate) fn lose(&self, why: Error) {
         let why = self.lost.get_or_init(|| why);
         log::error(format_args!("node {} at {}: {why}", self.me.id, self.me.address));
         self.wake_all(why);
     }
 
-    /// Examines the raft state: it logs a missing leader, and fails the node if its directory is gone.
+    /// Handles a new raft status. Logs a missing leader, and fails the node if its directory is gone.
     pub(crate) fn see(&self, status: &Status) {
         self.reads.set_leads(status.leads);
         let due = {

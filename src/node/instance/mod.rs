@@ -40,7 +40,7 @@ use crate::tls::Tls;
 /// How long the engine may take to report its members or its raft state. It answers from memory.
 const ASK_ENGINE: Duration = Duration::from_millis(500);
 
-/// Makes a node join the leader at an address, under an id, when a client tells it to.
+/// A callback that handles a JOIN request. It takes the node, the id that the node must have, and the leader's address.
 type Follow = fn(&Arc<Instance>, u64, &str) -> Result<()>;
 
 pub(crate) struct Instance {
@@ -71,7 +71,7 @@ pub(crate) struct Core {
 }
 
 impl Instance {
-    /// Performs the steps of a start that the caller may have to undo. An error comes with whether this node had locked
+    /// Performs the steps of a start that the caller may have to undo. On error, the `bool` tells whether this node had locked
     /// the directory.
     pub(crate) fn open(
         config: &Config,
@@ -177,8 +177,8 @@ impl Instance {
         self.warning.get().map(String::as_str)
     }
 
-    /// The listener admits only members as raft peers. Anybody else could depose the leader or fail an assertion of the engine,
-    /// and so could a client that claims to be this node itself.
+    /// Opens the listener, which admits only other members as raft peers. A non-member, or a client that claims to be this node,
+    /// could depose the leader or trip an assertion in the engine.
     fn open_listener(&self, socket: ListenSocket, engine: &Arc<Engine>) -> Result<Listener> {
         let (asked, server) = (Arc::downgrade(engine), Arc::downgrade(engine));
         let (callbacks, config, me) = (Arc::clone(&self.callbacks), self.config.clone(), self.me.clone());
@@ -279,7 +279,7 @@ impl Instance {
         Connector::counted(Some(Arc::new(inside)), Vec::new(), metrics).secured(self.config.tls.clone())
     }
 
-    /// Makes the calls on this slot end when the node fails or stops.
+    /// Registers a `WakeSlot`, so that its calls are cancelled when the node fails or stops.
     pub(crate) fn register(&self, wake: &Arc<WakeSlot>) -> Result<()> {
         self.callbacks.register(wake);
         self.check()
@@ -325,13 +325,14 @@ impl Instance {
         Ok(status)
     }
 
-    /// Fails if the engine's loop does not answer in time. A node that is changing its cluster has none to ask.
+    /// Fails if the engine's loop does not answer in time. Succeeds while the node is changing its cluster and has no engine.
     pub(crate) fn check_engine(&self, timeout: Duration) -> Result<()> {
         self.core()
             .map_or(Ok(()), |core| core.engine.inspect(timeout).map(drop))
     }
 
-    /// Sets the member list that this node reports to clients. An empty list restores that of its log.
+    /// Overrides the member list that this node reports to clients. An empty list removes the override, so the list in the log
+    /// applies.
     pub(crate) fn tell(&self, members: &[Entry]) -> Result<()> {
         tell(&self.core()?.engine, members)
     }
@@ -353,8 +354,8 @@ impl Instance {
         }
     }
 
-    /// Discards this empty node's log, so that it can be added to the cluster whose members are `peers`. The next start
-    /// completes this after a crash.
+    /// Discards this empty node's log, so that the node can join the cluster of `peers`. After a crash, the next start completes
+    /// the operation.
     pub(crate) fn rejoin(&self, peers: &[Entry]) -> Result<()> {
         let _changing = self.changing.lock();
         // Somebody else may have asked it just before.
@@ -365,7 +366,7 @@ impl Instance {
         done
     }
 
-    /// Refuses a node that holds data, or belongs to a cluster with others.
+    /// Fails if the node holds data or its cluster has other members.
     pub(crate) fn check_blank(&self) -> Result<()> {
         let me = self.me();
         let alone = matches!(self.members()?.as_slice(), [only] if only.id == me.id && only.address == me.address);

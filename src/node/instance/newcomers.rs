@@ -1,8 +1,8 @@
-//! Remembers members that joined while this node was down. Its log does not name them yet, and one of them may be the
-//! leader. Their raft connections are accepted once the cluster has confirmed that they are members.
+//! Remembers members that joined while this node was down. Its log does not name them yet, and one of them may be the leader.
+//! Their raft connections are accepted once the cluster has confirmed that they are members.
 //!
-//! go-dqlite's clients add a node to a cluster without asking it first. A one-node cluster notices that only by the new
-//! leader's raft connection, and joins that leader if it has no data.
+//! go-dqlite's clients add a node to a cluster without asking it first. The added node finds out only when the new leader opens a
+//! raft connection. If the node is empty and alone in its cluster, it then joins that leader.
 
 use parking_lot::Mutex;
 

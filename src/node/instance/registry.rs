@@ -32,7 +32,7 @@ impl Instance {
         Self::running().into_iter().find(|instance| instance.dir == dir)
     }
 
-    /// The node of this process that has this address in its cluster.
+    /// Returns the running node of this process that advertises `address`.
     pub(crate) fn running_at(address: &str) -> Option<Arc<Self>> {
         Self::running()
             .into_iter()

@@ -62,7 +62,8 @@ fn nobody_waits_for_a_vote_that_is_being_given_away() {
     assert_eq!(waits.recv_timeout(Duration::from_secs(20)), Ok(true));
 }
 
-/// The lock is checked before the engine starts, so this failure needs two concurrent starts.
+/// A start that fails on a locked directory leaks no descriptor. The lock is checked before the engine starts, so the test needs
+/// two concurrent starts.
 #[test]
 fn a_directory_that_is_locked_costs_no_descriptor() {
     let dir = Dir::new("locked");

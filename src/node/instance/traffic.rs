@@ -1,4 +1,4 @@
-//! Counts what other processes ask of a node through its port. Raft connections are not counted.
+//! Counts the requests that other processes send to a node's port. Raft connections are not counted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +30,8 @@ impl Drop for Connection {
 }
 
 impl Traffic {
-    /// Counts a connection. `first` is its version word and its first request; `check` sees the others.
+    /// Counts a new connection and wraps `check` to count its later requests. `first` holds the version word and the first
+    /// request.
     pub(crate) fn count(self: &Arc<Self>, first: &[u8], check: Check) -> Check {
         let header = first.get(size_of::<u64>()..).and_then(<[u8]>::first_chunk);
         let Some(header) = header.map(Header::parse).filter(|header| !header.comes_first()) else {

@@ -1,5 +1,5 @@
-//! Starts a node on a separate thread, because a log may be long and a disk may hang. A caller can stop waiting. The start then
-//! continues until the next caller waits for it or cancels it.
+//! Starts a node on a separate thread, because a log may be long and a disk may hang. If a caller stops waiting, the start
+//! continues in the background. A later caller can wait for it or cancel it.
 
 mod steps;
 
@@ -19,7 +19,7 @@ use crate::node::config::{Config, Goal};
 use crate::node::directory::busy::DirectoryGuard;
 use crate::node::instance::Instance;
 
-/// The pause between two attempts of a start that waits for a name or for other nodes.
+/// The retry interval of a start that waits for name resolution or for other nodes.
 const RETRY: Duration = Duration::from_millis(200);
 
 pub(crate) struct Launch {
@@ -83,8 +83,8 @@ impl Launch {
         self.changed.notify_all();
     }
 
-    /// Repeats the start while it fails with `Kind::NoLeader`: the node's name does not resolve yet, or listed nodes do not
-    /// answer. Such an attempt has changed nothing.
+    /// Retries the start while it fails with `Kind::NoLeader`. That error means that the node's name does not resolve yet or that
+    /// listed nodes do not answer. These failed attempts have no side effects.
     fn start(&self, config: &Config) -> Result<Arc<Instance>> {
         loop {
             let obstacle = match steps::start_or_attach(config) {

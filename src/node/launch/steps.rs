@@ -24,7 +24,7 @@ pub(crate) fn start_or_attach(config: &Config) -> Result<Arc<Instance>> {
     Instance::attach_to_running(config)?.map_or_else(|| start(config), Ok)
 }
 
-/// Starts a node. On failure nothing is left behind that was not there before.
+/// Starts a node. On failure, everything that the start has created is removed.
 fn start(config: &Config) -> Result<Arc<Instance>> {
     let config = &tls_settings::decide(config)?;
     let mut warnings = Vec::from_iter(healing::restore_own_files(&config.dir)?);

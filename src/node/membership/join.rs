@@ -68,8 +68,8 @@ fn is(member: &Member, node: &Instance) -> bool {
     member.id == node.me().id && member.address == node.me().address
 }
 
-/// Handles a leader's request that this node, which must have `id`, joins its cluster. An empty node does so in the background.
-/// Runs on the listener's thread.
+/// Handles a leader's JOIN request. Fails unless this node's id is `id`. An empty node then joins in the background. Runs on the
+/// listener's thread.
 pub(crate) fn follow(node: &Arc<Instance>, id: u64, leader: &str) -> Result<()> {
     let me = node.me();
     if id != me.id {

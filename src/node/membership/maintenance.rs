@@ -27,8 +27,9 @@ const PAUSE_AT_REST: Duration = Duration::from_secs(10);
 const JOIN_PAUSE: Duration = Duration::from_millis(100);
 /// How often the leader checks the roles while the members stay the same.
 const ADJUST_EVERY: Duration = Duration::from_secs(5);
-/// How often a member that is sent no log asks the leader for the members, and how long that may take.
+/// The interval at which a member that receives no log asks the leader for the member list.
 const ASK_EVERY: Duration = Duration::from_secs(5);
+/// The timeout for asking the leader for the member list.
 const ASK: Duration = Duration::from_secs(1);
 
 /// The body of the thread. Returns when the node stops.
@@ -79,22 +80,23 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
 #[derive(Default)]
 struct Maintenance {
     members: Vec<Member>,
-    /// How often the node had changed its cluster when the check began. The check's result is dropped if that number has changed.
+    /// The number of the node's cluster changes when the check began. The check's result is dropped if the number has changed
+    /// since.
     moves: u64,
     /// The engine's identifier of the configuration from which `members` was read.
     configuration: Option<u64>,
     adjusted: Option<Instant>,
-    /// The even number of voters about which a warning was logged; 0: none.
+    /// The even voter count that the last warning reported, or 0 if there was no warning.
     told_of_voters: usize,
     /// The connector with which a spare asks the leader for the members.
     leader: Option<Connector>,
     asked: Option<Instant>,
     lost_role: bool,
-    /// Since when this node has been the spare of a cluster of two, or has last asked to become a stand-by.
+    /// When this node became the spare of a two-member cluster, or when it last asked to become a stand-by.
     spare_since: Option<Instant>,
-    /// False while the engine may hold the members of cluster.yaml, because the node is or was in doubt.
+    /// False while the engine may still use the member list from cluster.yaml, because the node is or was in doubt.
     trusts_log: bool,
-    /// The engine's list of members when it first lacked a voter of cluster.yaml, and the last index of the log then.
+    /// The engine's configuration number and the last log index when the member list first lacked a voter of cluster.yaml.
     dropped_at: Option<(u64, u64)>,
     split_detector: SplitDetector,
     checks: MemberChecks,
@@ -120,8 +122,8 @@ impl Maintenance {
         self.split_detector.look(node, status, &self.members, slot)
     }
 
-    /// Returns true if there is nothing to do until the engine reports a change. Checks continue while a listed node is no
-    /// member, because it may belong to another cluster, while the leader may change roles, and while there is no leader.
+    /// Returns true if there is nothing to do until the engine reports a change. Checks continue while there is no leader or the
+    /// leader may change roles. They also continue while a listed node is not a member, because it may belong to another cluster.
     fn is_at_rest(&self, node: &Instance, status: &Status) -> bool {
         let is_member = |address: &Address| self.members.iter().any(|it| it.address == address.to_string());
         status.leader != 0
@@ -260,8 +262,8 @@ fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, sl
     known.ask_for_copy(node, slot)
 }
 
-/// Returns true if cluster.yaml would lose a voter by a change that may not be committed yet. After damage to its log, this node
-/// would not ask that voter for the entries that it has lost.
+/// Returns true if storing `members` would drop a voter from cluster.yaml before that change is known to be committed. If its log
+/// were then damaged, this node would not ask that voter for the lost entries.
 fn drops_voter_early(node: &Instance, status: &Status, known: &mut Maintenance, members: &[Member]) -> bool {
     let stays = |id: u64| members.iter().any(|it| it.id == id && it.role == Role::Voter);
     let is_dropped = |it: &Entry| it.role == u64::from(Role::Voter) && it.id != 0 && !stays(it.id);

@@ -18,16 +18,19 @@ use crate::node::directory::cluster_identity::{self, ClusterIdentity};
 use crate::node::directory::files::{self, Entry};
 use crate::node::instance::Instance;
 
-/// How long the members may take to answer a running node, and one that starts.
+/// The timeout for the members' answers to a running node.
 const ANSWER: Duration = Duration::from_secs(1);
+/// The timeout for the members' answers to a starting node.
 const ANSWER_AT_START: Duration = Duration::from_millis(500);
 
-/// The least time between two surveys: usually, while something is wrong, and while raft connections are refused.
+/// The normal minimum interval between two surveys.
 const USUAL: Duration = Duration::from_secs(5);
+/// The minimum interval between two surveys during a fault.
 const URGENT: Duration = Duration::from_millis(900);
+/// The minimum interval between two surveys while raft connections are refused.
 const REFUSING: Duration = Duration::from_millis(100);
 
-/// A member counts as lost after so many surveys without its answer.
+/// The number of consecutive missed surveys after which a member counts as lost.
 const LOST_AFTER: u32 = 2;
 
 /// Refuses a directory whose cluster was replaced. Otherwise returns the members' addresses at which another cluster answers.
@@ -160,7 +163,8 @@ impl MemberChecks {
     }
 }
 
-/// Adds the report of a leader that joined after this node last heard of the members.
+/// Adds reports from leaders that the survey names but has not asked. Such leaders joined after this node last saw the member
+/// list.
 fn ask_named_leaders(connector: &Connector, me: &Entry, survey: &mut Survey) -> Result<()> {
     let was_asked = |address: &String| {
         *address == me.address
@@ -248,7 +252,8 @@ fn check_not_replaced(id: ClusterId, reports: &[Report], dir: &Path) -> Result<(
     )))
 }
 
-/// A follower copies its leader's identity. A leader copies a member's, or creates one if all members answer and have none.
+/// Obtains the cluster's identity. A follower copies it from the leader. A leader copies it from a member, or creates it if all
+/// members answer and none has one.
 fn learn_identity(node: &Instance, status: &Status, reports: &[Report], moves: u64) -> Result<()> {
     let (me, callbacks) = (node.me(), node.callbacks());
     let lists_me = |it: &&Report| it.members.iter().any(|it| (it.id, &it.address) == (me.id, &me.address));
@@ -283,7 +288,7 @@ fn learn_identity(node: &Instance, status: &Status, reports: &[Report], moves: u
     Ok(())
 }
 
-/// Records whether this node was removed, by the leader's member list. Raft does not tell a removed member.
+/// Checks the leader's member list and records whether this node was removed. Raft does not notify a removed member.
 fn note_removal(node: &Instance, status: &Status, reports: &[Report]) {
     let (me, callbacks) = (node.me(), node.callbacks());
     let is_ours = |it: &&Report| match (callbacks.identity().id(), it.node.cluster_id()) {

@@ -1,13 +1,14 @@
-//! Detects that one list of addresses has produced two clusters. The first node of the list founds a cluster when no other node
-//! answers. If it had lost its data while the others were only down, their cluster comes back beside it. The newer cluster then
-//! has to stop and say why.
+//! Detects a split cluster: two clusters founded from one list of addresses.
 //!
-//! While the founder is alone, `find` takes another cluster as proof if that has several members or lists the founder. A single
-//! node does not count: it may have been started by mistake, or be about to be added.
+//! The first node of the list founds a cluster when no other node answers. If that node had lost its data while the others were
+//! only down, two clusters exist once the others return. The newer cluster must then stop and report why.
 //!
-//! With several members, `SplitDetector` needs two facts. A listed node follows a leader that is no member of this cluster, and
-//! that leader lists a node that now belongs to this cluster. This cluster is then the newer one. The older one never finds the
-//! same two facts, because it lists the founder. Nodes of go-dqlite answer these questions too.
+//! While the founder is alone, `find` reports a split if another cluster has several members or lists the founder. Any other
+//! single node does not count, because it may have been started by mistake or be about to be added.
+//!
+//! With several members, `SplitDetector` requires two conditions. First, a listed node follows a leader outside this cluster.
+//! Second, that leader lists a node that now belongs to this cluster. This cluster is then the newer one. The older cluster never
+//! meets both conditions, because it lists the founder. Nodes of go-dqlite answer the necessary requests too.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,8 +23,8 @@ use crate::node::instance::Instance;
 /// The timeout for asking a listed node which cluster it belongs to.
 const LOOK: Duration = Duration::from_millis(300);
 
-/// The least time for which two leaders must exist before they count as those of two clusters. A leader that was paused or cut
-/// off continues for an election timeout beside its successor.
+/// The minimum time for which two leaders must coexist to indicate a split cluster. A paused or partitioned leader can coexist
+/// with its successor for one election timeout.
 const SETTLED: Duration = Duration::from_secs(2);
 
 /// The further time that this cluster's other members get to notice both leaders.
@@ -33,7 +34,7 @@ const FOR_THE_OTHERS: Duration = Duration::from_secs(2);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_IN_LATENCIES: u64 = 15;
 
-/// Another cluster, while this node founded its own and is still alone in it.
+/// A second cluster, found while this node is the only member of the cluster that it founded.
 pub(crate) struct OtherCluster {
     /// Why this node must not serve.
     pub(crate) verdict: Error,
@@ -69,7 +70,7 @@ pub(crate) fn find(node: &Instance, status: &Status) -> Option<OtherCluster> {
 /// The state that a node keeps about another cluster's leader between its checks.
 #[derive(Default)]
 pub(crate) struct SplitDetector {
-    /// Selects the next listed node to ask among those that are no members.
+    /// The round-robin position among the listed nodes that are not members.
     turn: usize,
     seen: Option<Seen>,
 }
@@ -122,8 +123,8 @@ impl SplitDetector {
         None
     }
 
-    /// Warns if members of the cluster before a recovery still run. A recovered cluster never stops for them; they
-    /// should stop, but those of older versions do not know that.
+    /// Warns if members of the pre-recovery cluster are still running. They should stop, but older versions do not detect the
+    /// recovery. The recovered cluster never stops because of them.
     fn warn_of_old_members(&mut self, node: &Arc<Instance>, status: &Status, own: &[Member], slot: &Arc<WakeSlot>) {
         let ours = own.iter().find(|member| member.id == status.leader);
         let (false, Some(ours), Some(asked)) = (self.seen.is_some(), ours, self.next_stranger(node, own)) else {
@@ -197,7 +198,7 @@ impl Comparison<'_> {
         }))
     }
 
-    /// Whether the member belongs to this cluster and not to that of the other leader.
+    /// Returns true if `member` belongs to this cluster rather than to the cluster of `leader`.
     fn is_here(&self, member: &Member, leader: &str) -> bool {
         let me = self.node.me();
         if (member.id, &member.address) == (me.id, &me.address) {

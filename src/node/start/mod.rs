@@ -19,6 +19,6 @@ pub(crate) enum Plan {
     Recover,
     /// Wait to be added to a cluster; never found one.
     Join,
-    /// Discard an empty log, then proceed as `Join`. The previous start crashed while it did this.
+    /// Discard an empty log, then proceed as for `Join`. Used if the previous run crashed while discarding the log.
     Reset,
 }

@@ -14,10 +14,11 @@ use crate::net::{Address, Stream};
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Entry};
 
-/// How long the connection may take. The address of a copied directory may lead nowhere.
+/// The timeout for connecting. The address in a copied directory may be unreachable.
 const CONNECT: Duration = Duration::from_millis(300);
 
-/// How long a process that listens may take to say which cluster it belongs to. A busy node must not count as absent.
+/// The timeout for a listening process to report its members. It is generous, so that a busy node is not mistaken for an absent
+/// one.
 const ANSWER: Duration = Duration::from_secs(5);
 
 /// Fails if a node runs on the directory; `known` is what info.yaml says of it. Changes nothing.
@@ -30,7 +31,7 @@ pub(crate) fn check(config: &Config, known: Option<&Entry>) -> Result<()> {
     Ok(())
 }
 
-/// Returns true if another process has a log segment open for writing, as a node has once it has written anything.
+/// Returns true if another process has a log segment open for writing. A node keeps a segment open after its first write.
 fn has_open_log(dir: &Path) -> Result<bool> {
     let names = files::list(dir)?;
     let mut segments = names.iter().filter(|name| files::is_open_segment(name));
@@ -51,9 +52,9 @@ fn is_open_here(segment: &File) -> bool {
     files.map(file_of).filter(|file| *file == wanted).count() > 1
 }
 
-/// Returns true if the node of info.yaml answers, which detects an idle follower without open segments. Ask only if no
-/// newer engine has used the directory: afterwards the address may be another member's. With TLS, go-dqlite's engine
-/// listens on a Unix socket named after the node.
+/// Returns true if the node described by info.yaml answers. This detects an idle follower without open segments. Call it only if
+/// no newer engine has used the directory, because the address may otherwise belong to another member. With TLS, go-dqlite's
+/// engine listens on a Unix socket named after the node.
 fn answers(known: &Entry, config: &Config) -> bool {
     let is_known = |member: &Member| (member.id, &member.address) == (known.id, &known.address);
     let lists_it = |stream: Stream| {

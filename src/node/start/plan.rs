@@ -16,7 +16,7 @@ use crate::node::start::Plan;
 use crate::node::start::address_change;
 use crate::node::start::founding;
 
-/// How long another member may take to say who leads, before a recovery.
+/// The timeout for asking another member for its leader before a recovery.
 const SURVEY: Duration = Duration::from_secs(2);
 
 impl Plan {
@@ -24,8 +24,8 @@ impl Plan {
         matches!(self, Self::Join | Self::Reset)
     }
 
-    /// Chooses the plan from the directory and, if that is new, from the other members' answers. It changes nothing,
-    /// unless the node's address differs from that in `known`, its info.yaml.
+    /// Chooses the plan from the directory's content. For a new directory it also asks the other members. It has no side effects
+    /// unless the node's address differs from `known`, the content of info.yaml.
     pub(crate) fn make(config: &Config, me: &Entry, known: Option<&Entry>) -> Result<Self> {
         let address = me.address.as_str();
         if config.goal == Goal::Recover {

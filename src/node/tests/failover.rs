@@ -48,7 +48,7 @@ impl Cluster {
         Self { nodes, dir }
     }
 
-    /// One more node, which joins.
+    /// Starts another node and lets it join the cluster.
     pub(crate) fn add(&mut self, id: u64, prepare: impl Fn(&mut Config)) -> String {
         let (address, own) = (free_address(), self.dir.join(id.to_string()));
         let list = crate::net::parse_csv(&self.nodes[0].0).unwrap();
@@ -64,7 +64,7 @@ impl Cluster {
         self.nodes.remove(at).1.destroy();
     }
 
-    /// Sessions by way of two nodes that follow, and the leader's address.
+    /// Opens a session through each of two followers. Returns both sessions and the leader's address.
     fn sessions(&self) -> (Arc<SharedSession>, Arc<SharedSession>, String) {
         let open = |node: &Node| Arc::new(node.open_session("test.db", Arc::default()).unwrap());
         let leader = open(&self.nodes[0].1).leader().unwrap();
@@ -196,7 +196,8 @@ fn what_is_in_flight_is_told_the_truth() {
     });
 }
 
-/// A spare has no log, so the member list from the time it joined would lack later members and the current leader.
+/// A client that knows only a spare finds the leader and all members. A spare has no log, so its own member list would be
+/// outdated.
 #[test]
 fn who_knows_only_a_spare_finds_the_leader_and_hears_of_all_members() {
     let no_standbys = |config: &mut Config| config.options.targets.standbys = 0;

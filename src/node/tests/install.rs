@@ -1,4 +1,4 @@
-//! Tests the transfer of snapshots when it is disturbed. One of the ends is a real node.
+//! Tests interrupted or delayed snapshot transfers. One side of each transfer is a real node.
 
 use std::io::{self, Read};
 use std::net::{TcpListener, TcpStream};
@@ -22,7 +22,7 @@ fn often(config: &mut Config) {
     config.options.snapshots = Some(Snapshots::new(4, 4, Trailing::Static).unwrap());
 }
 
-/// A fake member's end of the raft connection on which a real node sends.
+/// The receiving end of a raft connection from a real node to a fake member.
 pub(super) struct Ear(pub(crate) TcpStream);
 
 impl Ear {
@@ -50,7 +50,7 @@ impl Ear {
         Ok(words.map(|word| u64::from_le_bytes(word.try_into().unwrap())).collect())
     }
 
-    /// The next message: its type and the words of its header. Entries and snapshots are read and forgotten.
+    /// Reads the next message and returns its type and header words. Entries and snapshots are discarded.
     fn message(&mut self) -> io::Result<(u64, Vec<u64>)> {
         let [kind, size] = self.words(2)?[..] else { panic!() };
         let (kind, header) = (u64::from(kind as u16), self.words(size / 8)?);
@@ -106,7 +106,7 @@ fn snapshot(term: u64, index: u64, members: &[(u64, &str)]) -> Vec<u8> {
     bytes
 }
 
-/// The unpatched engine silently drops a snapshot that arrives while it writes its own.
+/// A snapshot that arrives while the node writes its own is installed afterwards. The unpatched engine silently drops it.
 #[test]
 fn a_snapshot_that_comes_amid_an_own_one_is_installed_behind_that() {
     let dir = Dir::new("amid");
@@ -148,7 +148,8 @@ fn a_snapshot_that_comes_amid_an_own_one_is_installed_behind_that() {
     }
 }
 
-/// The member restarts before it has installed the snapshot, so the leader would wait for an answer that never comes.
+/// The leader resends a snapshot if the member restarts before installing it. Otherwise the leader would wait for an answer that
+/// never comes.
 #[test]
 fn a_snapshot_whose_link_ended_is_sent_again() {
     let mut cluster = Cluster::with("again", |config| {
@@ -177,7 +178,7 @@ fn a_snapshot_whose_link_ended_is_sent_again() {
     }
 }
 
-/// A snapshot replaces the databases, which fails the node if somebody still reads them.
+/// Installing a snapshot cancels the local readers. Replacing a database that is still being read would fail the node.
 #[test]
 fn a_snapshot_ends_those_who_read_the_copy() {
     const MANY: &str =

@@ -11,7 +11,7 @@ use crate::node::tests::{instance, wait_until};
 use crate::wire::Request;
 use crate::wire::link::tests::{self as link, *};
 
-/// A candidate's request that deposes the leader.
+/// The flag of a vote request that deposes the current leader.
 const DISRUPT: u64 = 1;
 
 /// Returns forged messages, each for its own connection. `term` and `last` are the receiver's.

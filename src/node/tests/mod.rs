@@ -48,7 +48,8 @@ pub(super) fn instance(node: &Node) -> Arc<Instance> {
     Arc::clone(&node.running().unwrap().instance)
 }
 
-/// `Instance::status` and `Instance::members` give up after half a second, for which a busy machine may hold up the engine's loop.
+/// Retries `ask` until it succeeds. `Instance::status` and `Instance::members` time out after half a second, which a busy machine
+/// may exceed.
 #[track_caller]
 fn when_answered<T>(ask: impl Fn() -> Result<T>) -> T {
     let deadline = soon();
@@ -74,7 +75,7 @@ fn members_in_log(node: &Node) -> Vec<Member> {
 pub(super) const ENDLESS: &str =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
 
-/// A connection to the engine that no listener has seen, with the test's database open.
+/// Connects directly to the engine, bypassing the listener, and opens the test database.
 pub(super) fn connect(node: &Node) -> Conn {
     let mut conn = instance(node).dial().unwrap();
     let open = Request::Open {
@@ -94,7 +95,7 @@ pub(super) fn query_sql(sql: &str) -> Request<'_> {
     }
 }
 
-/// A connection whose statement is running: its first rows have come, the next one never will.
+/// Returns a connection with a running query that has sent its first rows and never produces the next row.
 fn occupy(node: &Node) -> Conn {
     let mut conn = connect(node);
     let sql = format!("SELECT hex(zeroblob(65536)) UNION ALL SELECT * FROM ({ENDLESS})");
@@ -122,7 +123,7 @@ fn a_start_clears_away_the_drafts_that_a_crash_left() {
     );
 }
 
-/// It would otherwise found a second cluster.
+/// A spare that has lost its member list must not found a second cluster.
 #[test]
 fn a_spare_that_has_lost_its_list_founds_no_cluster() {
     let (dir, address) = (Dir::new("listless"), free_address());

@@ -16,7 +16,7 @@ fn client_of(node: &Node) -> Client {
     Client::new(parse_csv(&instance(node).me().address).unwrap())
 }
 
-/// Two nodes of one cluster, of which the second came by `add`, without a list.
+/// Starts a two-node cluster. The second node has no cluster list and joins through `add`.
 fn pair(name: &str) -> ([Dir; 2], [Node; 2]) {
     let dirs = [1, 2].map(|id| Dir::new(&format!("{name}-{id}")));
     let first = started(&dirs[0]);
@@ -37,7 +37,8 @@ fn votes(node: &Node, id: u64) -> bool {
         .any(|member| member.id == id && member.role == Role::Voter)
 }
 
-/// go-dqlite's clients demote a leader directly, and so do ours if that node has just become the leader.
+/// A leader that is demoted is replaced at once. go-dqlite's clients demote a leader directly. Our clients do so only if the node
+/// has just become the leader.
 #[test]
 fn a_leader_that_loses_its_vote_is_replaced_at_once() {
     quickly(Duration::from_millis(500), || {
@@ -66,7 +67,7 @@ fn a_leader_that_loses_its_vote_is_replaced_at_once() {
     });
 }
 
-/// Concurrent handovers can pass leadership to a node that is itself handing over.
+/// Concurrent handovers finish, even if leadership passes to a node that is itself handing over.
 #[test]
 fn handovers_at_once_end() {
     let cluster = Cluster::new("all-hand-over");
@@ -89,7 +90,7 @@ fn handovers_at_once_end() {
     }
 }
 
-/// The leader that added the node died before the node learned of it.
+/// A node can be recovered if the leader died before confirming its join.
 #[test]
 fn a_member_that_has_not_heard_of_it_can_be_recovered() {
     let (dirs, [first, second]) = pair("unheard");
@@ -144,7 +145,7 @@ fn one_of_two_votes_again_after_its_handover() {
     wait_until("it votes again", || votes(&first, 2));
 }
 
-/// A second start must wait for what the first one timed out on.
+/// After a start has timed out, a second start must wait for the same condition again.
 #[test]
 fn a_start_that_had_no_result_is_repeated() {
     let dirs = [1, 2].map(|id| Dir::new(&format!("repeated-{id}")));

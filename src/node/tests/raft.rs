@@ -71,8 +71,8 @@ fn two_voters(name: &str, prepare: impl Fn(&mut Config)) -> ([Dir; 2], [Node; 2]
     (dirs, nodes, addresses)
 }
 
-/// When a deposed leader's writer fails, the next waiting writer runs while raft still calls itself leader, but in the
-/// new term.
+/// A deposed leader appends nothing in the new term. When its writer fails, the next waiting writer runs while raft still has the
+/// leader state but already the new term.
 #[test]
 fn a_leader_that_steps_down_appends_nothing_under_the_next_term() {
     let (_dirs, [leader, follower], addresses) =
@@ -119,7 +119,7 @@ fn a_leader_that_steps_down_appends_nothing_under_the_next_term() {
     leader.destroy();
 }
 
-/// Half-read rows hold a lock on the database; a node that no longer leads may be sent a snapshot, which has to replace it.
+/// Losing leadership cancels partly read queries. They hold a database lock, which would prevent installing a snapshot.
 #[test]
 fn rows_that_nobody_reads_end_with_the_lead() {
     ends_with_the_lead("half-read", &ENDLESS.replace("count(*)", "hex(zeroblob(2000)), i"));
@@ -168,8 +168,8 @@ fn ends_with_the_lead(name: &str, many: &str) {
     assert_eq!(ended.kind(), std::io::ErrorKind::BrokenPipe, "{ended}");
 }
 
-/// A follower's cached connection maps part of a large WAL's index privately during a checkpoint. Once the node leads,
-/// other connections write to that index, so a snapshot's checkpoint must not use the old mapping.
+/// A snapshot's checkpoint must not use a stale mapping of the WAL index. A follower's cached connection maps part of a large
+/// index privately during a checkpoint. Once the node is the leader, other connections write to that index.
 #[test]
 fn a_checkpoint_does_not_use_an_index_of_before() {
     const SIZE: usize = 20_000_000;
@@ -203,7 +203,8 @@ fn a_checkpoint_does_not_use_an_index_of_before() {
     assert_eq!(rows(&second, &whole), r#"[{"n":2}]"#);
 }
 
-/// A snapshot is one message. Nothing of this one's 600 MB follows; what counts is that the node waits for them.
+/// A node accepts a snapshot message of any size. The test announces 600 MB without sending them and checks that the node keeps
+/// waiting.
 #[test]
 fn a_snapshot_of_any_size_is_taken() {
     let dir = Dir::new("snapshot");
@@ -224,8 +225,8 @@ fn a_snapshot_of_any_size_is_taken() {
     instance(&waiting).callbacks().check().unwrap();
 }
 
-/// Returns the size of the entries in the first message with several that a returning member receives. It confirms the
-/// preceding entries on its own connection `back`.
+/// Acts as a returning member and returns the payload size of the first message with several entries. Earlier entries are
+/// acknowledged on `back`.
 fn first_load(mut link: TcpStream, back: &Stream) -> u64 {
     let mut read = |bytes: u64| {
         let mut buffer = vec![0; usize::try_from(bytes).unwrap()];
@@ -256,7 +257,8 @@ fn first_load(mut link: TcpStream, back: &Stream) -> u64 {
     }
 }
 
-/// One message with all missing entries could exceed the member's limit, and would be resent with each heartbeat.
+/// Missing entries are sent in several messages. A single message could exceed the member's limit and would be resent with each
+/// heartbeat.
 #[test]
 fn what_a_member_lacks_is_sent_in_parts() {
     // The leader stays although the disk may take its time.
@@ -279,7 +281,7 @@ fn what_a_member_lacks_is_sent_in_parts() {
     assert!((1..6 << 20).contains(&load), "{load} bytes at once");
 }
 
-/// The engine says "nonempty statement tail", code 1, whatever the reason.
+/// A busy database is reported as busy. The unpatched engine reports "nonempty statement tail" with code 1, whatever the cause.
 #[test]
 fn a_busy_database_is_called_busy() {
     let dir = Dir::new("busy");
@@ -327,8 +329,8 @@ fn a_leader_that_hears_of_a_later_term_leads_in_one_after_that() {
     session.exec("CREATE TABLE t(a)").unwrap();
 }
 
-/// Fails a node by giving two segments one number where it must truncate its log. Returns the node, its directories,
-/// the first one's new path, and its last index; or None if another election interfered.
+/// Fails a node by making it truncate a log in which two segments have the same number. Returns the node, the directories, the
+/// first directory's new path and the last index. Returns None if another election interfered.
 fn lost_by_its_disk(name: &str) -> Option<(Node, [Dir; 2], String, u64)> {
     let (dirs, [first, second], addresses) = two_voters(name, |_| ());
     let mut conn = connect(&first);
@@ -380,8 +382,8 @@ fn lost_by_its_disk(name: &str) -> Option<(Node, [Dir; 2], String, u64)> {
     Some((first, dirs, away, last))
 }
 
-/// libuv's disk threads are shared by all nodes. One of them hits an assertion when it finds two segments with one
-/// number.
+/// An assertion on one of libuv's shared disk threads fails only the affected node. Two segments with the same number trigger the
+/// assertion.
 #[test]
 fn an_assertion_on_a_thread_of_the_disk_loses_one_node_and_nothing_else() {
     let attempt = |number: u32| lost_by_its_disk(&format!("disk-{number}"));
@@ -405,8 +407,8 @@ fn an_assertion_on_a_thread_of_the_disk_loses_one_node_and_nothing_else() {
     assert!(status_of(&first).last_index >= last);
 }
 
-/// An error in a text means that its earlier statements were applied, so a node's failure must not turn it into
-/// "nothing was applied".
+/// A node's failure must not change an SQL error into "nothing was applied". An error in a multi-statement text means that the
+/// earlier statements were applied.
 #[test]
 fn the_loss_of_a_node_leaves_answers_as_they_were() {
     let dir = Dir::new("answers");

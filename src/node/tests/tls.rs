@@ -45,7 +45,7 @@ impl Client {
         Ok(Self { socket, session })
     }
 
-    /// The answer's type and body; None: the connection ended.
+    /// Sends a request and returns the answer's type and body, or None if the connection has ended.
     fn call(&mut self, first: bool, request: &Request<'_>) -> Option<(u8, Vec<u8>)> {
         let mut bytes = if first {
             1_u64.to_le_bytes().to_vec()
@@ -257,7 +257,8 @@ fn a_cluster_moves_to_tls_while_it_serves() {
     assert!(failure(plain).contains("takes encrypted connections only"));
 }
 
-/// Nodes of one process share their certificate if it comes from `dqlitepy_set_tls` or the environment.
+/// Allowing plain connections on one node does not affect another node. Nodes of one process share a certificate that comes from
+/// `dqlitepy_set_tls` or the environment.
 #[test]
 fn a_node_that_accepts_plain_connections_does_not_open_another_one() {
     let shared = Tls::new(&settings(&Authority::new())).unwrap();

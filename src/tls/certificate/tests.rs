@@ -21,7 +21,7 @@ fn names_and_dates_are_those_of_the_certificate() {
     assert_eq!(facts.not_after.to_string(), "2051-01-01 00:00 UTC");
 }
 
-/// Go writes the year 1 if a program leaves a date unset.
+/// Years before 1970 are parsed, because Go writes the year 1 for an unset date.
 #[test]
 fn years_before_1970_are_read() {
     for (year, text) in [(1, "0001-01-01 00:00 UTC"), (1950, "1950-01-01 00:00 UTC")] {

@@ -56,7 +56,7 @@ fn databases(from: &mut impl Read) -> io::Result<()> {
     io::copy(from, &mut io::sink()).map(drop)
 }
 
-/// Only engines before 1.17 store a WAL. It has to hold every page by which the database has grown.
+/// Verifies a snapshot's WAL, which must hold every page by which the database has grown. Only engines before 1.17 store a WAL.
 fn wal(from: &mut impl Read, size: u64, pages: u64) -> io::Result<()> {
     const HEADER: u64 = 32;
     const FRAME_HEADER: u64 = 24;

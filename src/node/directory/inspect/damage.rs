@@ -8,8 +8,7 @@ use super::log::Segment;
 use super::snapshots::{Snapshot, State};
 use crate::engine::manifest::Manifest;
 
-/// Returns the problems of the snapshots and of the segments that are in use. Those of files that a start does not need are not
-/// severe.
+/// Returns the problems of the snapshots and of the segments in use. A problem is not severe if a start does not need the file.
 pub(super) fn data(snapshots: &[Snapshot], segments: &[&Segment], manifest: &Manifest) -> Vec<Problem> {
     let listed: Vec<&Snapshot> = snapshots.iter().filter(|snapshot| snapshot.is_listed()).collect();
     let newest = listed.last().map(|newest| newest.index);
@@ -80,8 +79,8 @@ fn of_snapshots(snapshots: &[Snapshot], listed: &[&Snapshot], segments: &[&Segme
     snapshots.iter().filter_map(problem).collect()
 }
 
-/// Returns the index with which a closed segment should begin, if it overlaps the previous one. An overlap does not count if a
-/// start skips the previous segment because the snapshot reaches this one.
+/// Returns the expected first index of a closed segment if it overlaps the previous segment. The overlap is ignored if the
+/// snapshot lets a start skip the previous segment.
 pub(super) fn overlapped(snapshot: Option<u64>, segments: &[&Segment], at: usize) -> Option<u64> {
     let (before, segment) = (segments.get(at.checked_sub(1)?)?, segments.get(at)?);
     let first = segment.first_index;
@@ -89,7 +88,7 @@ pub(super) fn overlapped(snapshot: Option<u64>, segments: &[&Segment], at: usize
     (!segment.open && first <= before.last_index && is_noticed).then_some(before.last_index + 1)
 }
 
-/// `snapshot` is the last entry of the newest snapshot.
+/// Returns the problems of the log. `snapshot` is the index of the newest snapshot.
 fn of_log(snapshot: Option<u64>, segments: &[&Segment]) -> Vec<Problem> {
     let closed = segments.iter().take_while(|segment| !segment.open).count();
     let is_gap = |at: usize| segments[at - 1].last_index + 1 != segments[at].first_index;

@@ -13,7 +13,7 @@ use crate::node::directory::files::Entry;
 pub(crate) struct Snapshot {
     pub(crate) name: String,
     pub(crate) term: u64,
-    /// The last entry of the log that it holds.
+    /// The index of the last log entry that the snapshot includes.
     pub(crate) index: u64,
     pub(crate) bytes: u64,
     pub(crate) members: Vec<Entry>,
@@ -22,7 +22,7 @@ pub(crate) struct Snapshot {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// The content is verified only up to the newest snapshot that is whole, because no start reads older ones.
+    /// No damage was found. Snapshots older than the newest intact one are not verified, because no start reads them.
     Whole,
     /// The file with the databases is missing or empty.
     NoContent,

@@ -12,7 +12,7 @@ fn place(dir: &Dir) -> &Path {
     Path::new(dir.path())
 }
 
-/// A node that has run twice, so that its log has a closed segment, and is stopped. The last entry that it had.
+/// Runs a node twice, so that its log has a closed segment, and stops it. Returns the term and index of its last entry.
 fn written(dir: &Dir) -> (u64, u64) {
     let node = started(dir);
     node.exec("CREATE TABLE t(a)").unwrap();

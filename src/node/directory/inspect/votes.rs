@@ -1,4 +1,5 @@
-//! Checks `metadata1` and `metadata2`. raft writes its term and its vote to them in turn, and the higher version counts.
+//! Checks `metadata1` and `metadata2`. Raft writes its term and vote to them alternately. The file with the higher version is
+//! current.
 
 use std::path::Path;
 
