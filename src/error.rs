@@ -17,7 +17,7 @@ pub(crate) enum Kind {
     Shutdown,
     /// The node is stopped; nothing was changed.
     Stopped,
-    /// A failure inside: the operating system, the engine, or this library.
+    /// An internal failure of the operating system, the engine or this library.
     Internal,
     /// The deadline passed; nothing was changed, a retry is safe.
     Timeout,
@@ -31,11 +31,11 @@ pub(crate) enum Kind {
     SettingsLost,
     /// The queue takes no more requests.
     Full,
-    /// The transaction is gone; every call fails until ROLLBACK.
+    /// The transaction was lost. Every call fails until ROLLBACK.
     TransactionLost,
     /// An allocation failed; nothing was changed.
     NoMemory,
-    /// The node's own copy of the database is not new enough, and the leader may not be asked; nothing was changed.
+    /// The node's replica is too stale, and falling back to the leader is not allowed; nothing was changed.
     Stale,
     /// SQLite returned an error, which the extended code identifies.
     Sql,

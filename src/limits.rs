@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// Returns `limit`. The simulator replaces this function and draws lower limits, so that its small databases reach them.
+/// Returns `limit` unchanged. The simulator replaces this function with random lower limits, so that its small databases reach
+/// them.
 pub(crate) const fn tunable(limit: usize) -> usize {
     limit
 }
@@ -72,8 +73,8 @@ impl Clone for Timeout {
     }
 }
 
-/// The timeout of a call on a node or a session. It allows a large transaction on a slow disk, and still frees a caller
-/// that has no other thread to interrupt it.
+/// The timeout of a call on a node or a session. It is long enough for a large transaction on a slow disk. It still unblocks a
+/// caller that has no other thread to interrupt it.
 pub(crate) static NODE_CALL: Settable = Settable::new(30_000);
 
 /// The timeout of a call on a client, including the search for the leader.
@@ -86,7 +87,7 @@ pub(crate) static START: Settable = Settable::new(30_000);
 /// How long one node may take to name the leader. An unreachable host must not use up the whole call.
 pub(crate) const PROBE: Duration = Duration::from_secs(2);
 
-/// How long a node that ought to know the leader may take to name it before all others are asked as well.
+/// How long to wait for a node that is likely to know the leader before all other nodes are asked too.
 pub(crate) const QUICK: Duration = Duration::from_millis(300);
 
 /// The interval at which a session that waits for a response checks whether the leader was replaced. A leader whose
@@ -97,10 +98,10 @@ pub(crate) const LEADER_LOOK: Duration = Duration::from_millis(100);
 /// less than an election.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
 
-/// How long after the last local read a node still asks the leader how new its copy is.
+/// How long after the last local read a node keeps polling the leader for its commit index.
 pub(crate) const READS_IDLE: Duration = Duration::from_secs(10);
 
-/// How many nodes are asked at a time.
+/// The maximum number of nodes that a leader search queries concurrently.
 pub(crate) const PROBES: usize = 10;
 
 /// The timeout of one attempt at a membership change that needs no catching up. A change takes two round trips to the
@@ -111,8 +112,8 @@ pub(crate) const CHANGE: Duration = Duration::from_secs(5);
 /// no longer.
 pub(crate) const GIVE_LEAD: Duration = Duration::from_millis(500);
 
-/// The most log, in bytes, that the target of a stopping leader's transfer may lack. Writes are blocked while it
-/// catches up, whereas an election without the unacknowledged entries takes about 0.1 s.
+/// The maximum replication lag, in bytes, of the voter to which a stopping leader transfers leadership. Writes are blocked while
+/// that voter catches up, whereas an election without the unacknowledged entries takes about 0.1 s.
 pub(crate) const HEIR_LACKS: u64 = 1 << 20;
 
 /// How long a caller waits for the engine to stop.
@@ -127,14 +128,14 @@ pub(crate) const LATENCY_MS: std::ops::RangeInclusive<u32> = 1..=3_600_000;
 /// The block sizes with which the engine can write the log, in bytes.
 pub(crate) const BLOCK_SIZE: std::ops::RangeInclusive<u32> = 512..=262_144;
 
-/// The fewest log entries that the engine keeps before a snapshot's index.
+/// The minimum number of log entries that the engine retains before a snapshot's index.
 pub(crate) const TRAILING: u32 = 4;
 
 /// The longest database name, in bytes. The engine copies the name into a fixed buffer, and closes the connection
 /// without an error for a longer one.
 pub(crate) const DATABASE_NAME: usize = 200;
 
-/// Suffixes that a database name must not have. The engine takes `a.db-wal` for a file of the database `a.db`.
+/// Suffixes that a database name must not have. The engine would treat `a.db-wal` as the WAL of the database `a.db`.
 pub(crate) const NO_DATABASE: [&str; 2] = ["-wal", "-journal"];
 
 /// The largest response, in bytes. A header could announce 32 GiB; this is enough for two of SQLite's largest values.
@@ -171,7 +172,7 @@ pub(crate) const CACHED_STATEMENTS: usize = 16;
 pub(crate) const GROUP: usize = 64;
 pub(crate) const GROUP_BYTES: usize = PIPELINE_BYTES;
 
-/// The time that a call must have left to run other callers' statements in a group commit.
+/// The minimum remaining time that a call needs in order to run other callers' statements in a group commit.
 pub(crate) const GROUP_TIME: Duration = Duration::from_secs(2);
 
 /// How long past its deadline a call waits for a group commit that already contains its statement.
@@ -180,8 +181,8 @@ pub(crate) const GROUP_GRACE: Duration = Duration::from_millis(100);
 /// The default time that a session waits for another session's transaction. It exceeds `BUSY_TIMEOUT_MS`.
 pub(crate) const SESSION_BUSY: Duration = Duration::from_secs(10);
 
-/// The most bytes of unread rows that closing a result discards to keep the connection. Beyond that a new connection is
-/// cheaper.
+/// The maximum bytes of unread rows that are drained on closing a result, in order to reuse the connection. Beyond that,
+/// reconnecting is cheaper.
 pub(crate) const DRAIN_BYTES: usize = 256 << 10;
 pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(20);
 
@@ -190,9 +191,10 @@ pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(20);
 pub(crate) const PIPELINE: usize = 128;
 pub(crate) const PIPELINE_BYTES: usize = 64 << 10;
 
-/// Bytes of values or SQL in one bulk request: some milliseconds of work for the leader.
+/// The maximum bytes of values or SQL in one bulk request. That is a few milliseconds of work for the leader.
 pub(crate) const BULK_BYTES: usize = 64 << 10;
-/// Smaller batches are quicker without a bulk request, which always goes to the leader's thread pool.
+/// The minimum batch size for a bulk request. Smaller batches are faster without one, because it always goes through the leader's
+/// thread pool.
 pub(crate) const BULK_SETS: usize = 16;
 
 /// The highest parameter number that the engine's SQLite allows.
@@ -202,11 +204,11 @@ pub(crate) const PARAMETERS: usize = 250_000;
 /// heartbeats.
 pub(crate) const LOAD_TRANSACTION: usize = 4 << 20;
 
-/// Bytes and rows that a load holds in memory at a time.
+/// The maximum bytes and rows that a load holds in memory at a time.
 pub(crate) const LOAD_BATCH: usize = 512 << 10;
 pub(crate) const LOAD_ROWS: usize = 4096;
 
-/// How often a call runs a statement again after its connection was lost. The statement itself may be what ends the connection.
+/// The maximum number of retries of a statement after a lost connection. The statement itself may be causing the loss.
 pub(crate) const REPEATS: u32 = 5;
 
 /// The shortest interval between two progress reports.
@@ -231,7 +233,8 @@ pub(crate) const QUEUE_IDLE: Duration = Duration::from_secs(5);
 mod tests {
     use super::*;
 
-    /// Reads `usual_ms`, because another test may have changed the process-wide value.
+    /// The default timeouts match the C header. The test reads `usual_ms`, because another test may have changed the current
+    /// values.
     #[test]
     fn the_defaults_are_those_of_the_header() {
         let header = include_str!("../include/dqlitepy.h");

@@ -31,13 +31,14 @@ pub(crate) enum Level {
 /// The callback that receives the messages.
 pub(crate) type Sink = Box<dyn Fn(Level, &str) + Send + Sync>;
 
-/// Whether a sink may be set. A forked child inherits the flag, but not the sink.
+/// True if a sink may be installed. It is only a hint, because a forked child inherits the flag but not the sink.
 static WANTED: AtomicBool = AtomicBool::new(false);
 
 static STATE: PerProcess<Mutex<State>> = PerProcess::new();
 
 thread_local! {
-    /// True on the thread that calls the sink. Exiting threads read this too, and cannot use `thread::current`.
+    /// True on the thread that calls the sink. It is a flag because exiting threads also check it and cannot use
+    /// `thread::current`.
     static HANDS_OVER: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -184,7 +185,7 @@ mod tests {
 
     use super::*;
 
-    /// There is one callback per process, so its tests follow one another.
+    /// Serializes these tests, because the log callback is process-wide.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     const SOON: Duration = Duration::from_secs(10);
 

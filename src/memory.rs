@@ -1,4 +1,4 @@
-//! Allocates memory whose size a caller, a peer or a disk decides. A failed allocation returns an error instead of
+//! Provides fallible allocation for sizes that a caller, a peer or a disk controls. A failure returns an error instead of
 //! aborting the process. The submodules keep a node's databases within its memory limit.
 
 mod budget;

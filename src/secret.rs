@@ -7,13 +7,13 @@ use std::borrow::Cow;
 use std::fmt;
 use std::path::Path;
 
-/// Replaces a key in a message.
+/// The placeholder that replaces a key in a message.
 const HIDDEN: &str = "(not shown: it looks like a secret key)";
 
-/// How the keys of age and its plugins begin.
+/// The prefixes of secret keys of age and its plugins.
 const AGE_PREFIXES: [&str; 2] = ["AGE-SECRET-KEY-", "AGE-PLUGIN-"];
 
-/// How base64 begins if it encodes a key.
+/// The prefixes of base64-encoded keys.
 const ENCODED_PREFIXES: [&str; 11] = [
     // DER of RSA, ECDSA and Ed25519 keys
     "MII",
@@ -30,7 +30,7 @@ const ENCODED_PREFIXES: [&str; 11] = [
     "IyBjcmVhdGVk",
 ];
 
-/// No key has fewer characters.
+/// The minimum length of a key, in characters.
 const SHORTEST_KEY: usize = 40;
 
 /// A key, or the path of the file that holds it. It has no `Display`, and its `Debug` shows nothing of it.
@@ -56,7 +56,8 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Returns how a message names the file of a key. The "path" of a missing file may be the key itself, in any encoding.
+/// Returns a key file's path in a form that is safe for messages. The "path" of a missing file may be the key itself, in any
+/// encoding.
 pub(crate) fn file_name(path: &Path) -> Cow<'_, str> {
     let text = path.to_string_lossy();
     let is_random = |word: &str| {
@@ -76,7 +77,7 @@ pub(crate) fn file_name(path: &Path) -> Cow<'_, str> {
     text
 }
 
-/// Returns the message without the keys that it quotes in PEM, in base64 or in the format of age.
+/// Returns the message with all keys in PEM, base64 or age format replaced by a placeholder.
 pub(crate) fn redact(message: &str) -> Cow<'_, str> {
     let (mut clean, mut copied, mut after_word) = (String::new(), 0, false);
     for (at, character) in message.char_indices() {
@@ -135,7 +136,7 @@ fn base64_length(text: &str) -> usize {
     }
 }
 
-/// Returns the length of the longest beginning of `text` whose characters are all accepted.
+/// Returns the length of the longest prefix of `text` whose characters all satisfy `accepts`.
 fn span(text: &str, accepts: impl Fn(char) -> bool) -> usize {
     text.find(|c| !accepts(c)).unwrap_or(text.len())
 }

@@ -20,7 +20,7 @@ pub(crate) fn free_address() -> String {
     }
 }
 
-/// A deadline that only a fault reaches, also on a busy machine.
+/// Returns a deadline that is far enough away to expire only if something is broken, even on a busy machine.
 #[cfg(test)]
 pub(crate) fn soon() -> Instant {
     Instant::now() + Duration::from_secs(60)

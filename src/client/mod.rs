@@ -1,4 +1,4 @@
-//! Talks to a cluster outside SQL.
+//! Implements the client side of cluster operations other than SQL.
 //!
 //! `membership` uses `leader`, which uses `replica`; all of them use `connection`.
 

@@ -22,7 +22,7 @@ pub(crate) type Changed = Box<dyn FnOnce(Result<u64>) + Send>;
 pub(crate) enum Change {
     /// The database has already changed, and has this version.
     Made(u64),
-    /// The callback is registered under this ticket, which `forget` takes.
+    /// The callback is registered. Pass this ticket to `forget` to cancel it.
     Awaited(u64),
 }
 
@@ -107,7 +107,7 @@ impl Replica {
         call(due);
     }
 
-    /// Ends the waits for a database whose changes cannot be learned.
+    /// Fails all waiters of a database with `error`, because changes to it cannot be detected.
     pub(super) fn fail(&self, name: &str, error: &Error) {
         let mut state = self.state.lock();
         let waiters = state.databases.get_mut(name).map(|it| std::mem::take(&mut it.waiters));
@@ -224,7 +224,7 @@ impl State {
 }
 
 impl Database {
-    /// Removes and returns the callbacks that `version` satisfies.
+    /// Removes and returns the callbacks whose `since` is below `version`.
     fn due(&mut self, version: u64) -> Vec<(Changed, u64)> {
         let due = self.waiters.extract_if(.., |waiter| waiter.since < version);
         due.map(|waiter| (waiter.changed, version)).collect()

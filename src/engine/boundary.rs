@@ -11,14 +11,15 @@ pub(crate) fn caught<T>(body: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(body)).ok()
 }
 
-/// Runs the body of a function whose caller takes the default value for a failure, or that returns nothing.
+/// Runs `body`, and returns the default value if it panics. For C callbacks that return nothing or whose default value signals
+/// failure.
 #[inline(always)]
 pub(crate) fn or_default<T: Default>(body: impl FnOnce() -> T) -> T {
     caught(body).unwrap_or_default()
 }
 
-/// Runs the body of a function that has no way to report a failure. A panic fails the node, as an assertion of the engine does.
-/// On a thread that does not run the engine it gives the default value.
+/// Runs `body` for a C callback that cannot report errors. A panic fails the node, like a failed engine assertion. Outside the
+/// engine's threads, a panic returns the default value instead.
 #[inline(always)]
 pub(crate) fn or_fail_node<T: Default>(body: impl FnOnce() -> T) -> T {
     caught(body).unwrap_or_else(|| {

@@ -15,7 +15,7 @@ pub(crate) fn checksum(bytes: &[u8], crc: u32) -> u32 {
     digest.finalize() as u32
 }
 
-/// vendor/glue/storage/storage_glue.h declares it as hidden, so the library does not export it.
+/// Computes `checksum` for the glue. vendor/glue/storage/storage_glue.h declares this function as hidden, so it is not exported.
 ///
 /// # Safety
 /// `data` points to `size` bytes, unless `size` is 0.
@@ -40,7 +40,7 @@ mod tests {
         fn byteCrc32(data: *const u8, size: usize, crc: u32) -> u32;
     }
 
-    /// The checksum is a part of the storage format.
+    /// The checksum must match the engine's, because it is part of the storage format.
     #[test]
     fn checksums_are_the_engines() {
         let bytes: Vec<u8> = (0..5016_u32)

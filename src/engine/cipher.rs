@@ -46,7 +46,7 @@ pub(super) fn take_back(cipher: &sys::glue_cipher) {
     }
 }
 
-/// Calls `body` with the cipher; `otherwise` after a panic, which must not reach C.
+/// Calls `body` with the cipher. Returns `otherwise` if `body` panics, because a panic must not reach C.
 ///
 /// # Safety
 /// `data` came from `cipher` and was not released.

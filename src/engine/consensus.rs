@@ -14,10 +14,11 @@ use crate::consensus::{Beat, Doubt, Greeting, LogEnd, Question, Role, Rules, STO
 use crate::consensus::{is_lease_request, is_question, leap, term_beyond};
 use crate::engine::boundary::{or_default, or_fail_node};
 
-/// The event loop and the heartbeat thread share the rules.
+/// The consensus rules, shared by the event loop and the heartbeat thread.
 type Shared = Mutex<Rules>;
 
-/// Repeats an earlier panic, which may have left the rules inconsistent. The heartbeat thread cannot fail the node by itself.
+/// Locks the rules. Panics if the mutex is poisoned, because the rules may be inconsistent. This also propagates a panic of the
+/// heartbeat thread, which cannot fail the node itself.
 fn lock(shared: &Shared) -> MutexGuard<'_, Rules> {
     shared.lock().unwrap_or_else(|_| resume_unwind(Box::new(())))
 }
@@ -33,7 +34,7 @@ struct Member {
 const STAND_BY: c_int = 0;
 const VOTER: c_int = 1;
 
-/// rules.h has this number as `GLUE_STARTS_SIZE`.
+/// Asserts that `STORED_SIZE` equals `GLUE_STARTS_SIZE` in rules.h.
 const _: () = assert!(STORED_SIZE == 784);
 
 /// `struct glue_view`.

@@ -17,7 +17,8 @@ use crate::net::fork;
 /// SQLite's static mutexes: from SQLITE_MUTEX_STATIC_MAIN to SQLITE_MUTEX_STATIC_VFS3.
 const MUTEXES: std::ops::Range<c_int> = 2..14;
 
-/// The mutexes are held for microseconds, unless a disk does not answer. The host's fork must not wait for that.
+/// The maximum time that a fork waits for the mutexes. They are normally held for microseconds, but a hung disk must not block
+/// the host's fork.
 const LONGEST_WAIT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_micros(100);
 
@@ -26,7 +27,7 @@ static INITIALIZED: Once = Once::new();
 /// The thread that is initializing SQLite or forking, or 0.
 static OWNER: AtomicUsize = AtomicUsize::new(0);
 
-/// The owner holds all of `MUTEXES`.
+/// True while the `OWNER` thread holds all of `MUTEXES`.
 static HOLDS_MUTEXES: AtomicBool = AtomicBool::new(false);
 
 #[used]
@@ -39,7 +40,7 @@ extern "C" fn watch_forks() {
     unsafe { libc::pthread_atfork(Some(before_fork), Some(in_parent), Some(in_child)) };
 }
 
-/// Runs `initialize` once, and never during a fork: the child would wait for its end for ever.
+/// Runs `initialize` once. It never overlaps a fork, because the child would wait forever for the initialization to finish.
 pub(super) fn initialize_once(initialize: impl FnOnce()) {
     while !INITIALIZED.is_completed() {
         if try_to_own() {
@@ -97,7 +98,7 @@ extern "C" fn before_fork() {
     }
 }
 
-/// Undoes `before_fork`. Returns false if that gave up.
+/// Releases the locks taken by `before_fork`. Returns false if `before_fork` timed out.
 fn release() -> bool {
     if OWNER.load(Ordering::Relaxed) != this_thread() {
         return false;
@@ -123,8 +124,9 @@ extern "C" fn in_child() {
     }
 }
 
-/// SQLite keeps locks and descriptors for each open file, by device and inode. The child has neither, and a new file may get
-/// the inode of a closed one. So SQLite sees other device numbers in each generation, and never finds its parent's entries.
+/// Hides the parent's open-file records from SQLite in a forked child, by reporting different device numbers in each fork
+/// generation. SQLite tracks locks and descriptors by device and inode. The child owns neither, and a new file may reuse the
+/// inode of a closed one.
 fn forget_files() {
     type Call = unsafe extern "C" fn();
     type Stat = unsafe extern "C" fn(*const c_char, *mut libc::stat64) -> c_int;

@@ -1,4 +1,4 @@
-//! Lets the glue ask a node's memory budget. The C files that call these functions declare and document them.
+//! Exposes a node's memory budget to the glue. The C files that call these functions declare and document them.
 //!
 //! They declare them as hidden, so the library does not export them. The argument `node` is the `data` of the node's options: its
 //! `Callbacks`, or NULL for an engine without the library around it (benches/engine.rs), which has no limit.

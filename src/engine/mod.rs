@@ -79,7 +79,7 @@ pub(crate) struct Options<'a> {
     pub(crate) strangers: visit::Limits,
 }
 
-/// After how many entries a snapshot is taken, and how many entries the log keeps afterwards.
+/// Snapshot settings: the number of entries between snapshots, and the number of entries that the log retains after one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Snapshots {
     threshold: u32,
@@ -141,7 +141,7 @@ pub(crate) struct Status {
     pub(crate) lone: bool,
     /// The leader's id, 0 if none is known.
     pub(crate) leader: u64,
-    /// The id of the other voter that has the most of this leader's log, or 0.
+    /// The id of the other voter whose log is most up to date with this leader's, or 0.
     pub(crate) heir: u64,
     /// The bytes of the log that `heir` has not acknowledged.
     pub(crate) heir_lacks: u64,
@@ -152,7 +152,7 @@ pub(crate) struct Status {
     pub(crate) applied_index: u64,
     /// A number that changes whenever the member list changes.
     pub(crate) configuration: u64,
-    /// The node's role by its number in the protocol, or None if it is no member.
+    /// The node's role as its protocol number, or None if the node is not a member.
     pub(crate) role: Option<u64>,
     pub(crate) databases: u64,
     /// Attempts to take a snapshot that have failed since the start.
@@ -203,7 +203,7 @@ pub(crate) enum Piece<'a> {
 pub(crate) struct Dialled {
     /// The socket, in blocking mode.
     pub(crate) socket: OwnedFd,
-    /// A duplicate through which the connection is watched, if a descriptor was available.
+    /// A duplicate of the socket for monitoring the connection, or None if no descriptor was available.
     pub(crate) copy: Option<OwnedFd>,
     /// The TLS session, or None for a plain connection.
     pub(crate) session: Option<SharedSession>,
@@ -213,7 +213,7 @@ pub(crate) struct Dialled {
 /// The result of connecting to a peer.
 pub(crate) enum Reach {
     Connected(Dialled),
-    /// All of the peer's addresses refused the connection: its process, or a proxy before it, is gone.
+    /// All of the peer's addresses refused the connection, so the peer's process or its proxy is down.
     Refused,
     /// Any other failure. The cause may be on this host.
     Failed,
@@ -227,7 +227,7 @@ pub(crate) trait Owner: Send + Sync {
     fn prepare(&self) -> Result<Start>;
     /// Connects to a peer. Several threads of the engine may call this at once.
     fn connect(&self, address: &str) -> Reach;
-    /// Reports a failed assertion. Called on the failing thread, so it must only record it.
+    /// Reports a failed assertion. This runs on the failing thread, so the implementation must only record the failure.
     fn lost(&self, reason: &str);
     /// Reports the progress of a member that catches up.
     fn progress(&self, progress: &Progress);
@@ -239,7 +239,8 @@ pub(crate) trait Owner: Send + Sync {
     fn applied(&self, index: u64, database: Option<&str>);
     /// Reports that a snapshot at `index` has replaced all databases.
     fn restored(&self, index: u64);
-    /// Returns an entry of the log after which no applied entry has changed the database, if that is known. Called as above.
+    /// Returns a log index after which no applied entry has changed the database, if known. Called in the same context as the
+    /// callbacks above.
     fn database_version(&self, _database: &str) -> Option<u64> {
         None
     }
@@ -255,12 +256,12 @@ pub(crate) trait Owner: Send + Sync {
 
 /// A node of the engine, from its start to `stop`.
 pub(crate) struct Engine {
-    /// None after `stop`. Requests hold the lock shared, so that none reaches a node that is being stopped.
+    /// The running node, or None after `stop`. Requests hold the read lock, so none can reach a node that is being stopped.
     node: RwLock<Option<Raw>>,
     callbacks: Mutex<Option<Box<Callbacks>>>,
 }
 
-/// A pointer to the glue's node. Any thread may use it; the lock in `Engine` ensures that nothing follows the stop.
+/// A pointer to the glue's node. Any thread may use it. The lock in `Engine` prevents use after `stop`.
 #[derive(Clone, Copy)]
 struct Raw(NonNull<sys::glue_node>);
 
@@ -274,7 +275,7 @@ struct Callbacks {
     /// The error of `prepare`, kept here because its kind cannot pass through C.
     refusal: Mutex<Option<Error>>,
     lost: AtomicBool,
-    /// Kept here because the engine's threads may need it for as long as they can call back.
+    /// Keeps the directory for temporary files registered for as long as the engine's threads can call back.
     _temporary_files: temporary_files::Fallback,
     address: String,
     histories: Mutex<Histories>,
@@ -284,7 +285,7 @@ struct Callbacks {
 }
 
 impl Engine {
-    /// Blocks until the engine's loop runs. Nothing of the engine is left behind on failure.
+    /// Starts the engine and blocks until its event loop runs. On failure, all of the engine's resources are released.
     pub(crate) fn start(options: &Options<'_>, owner: Arc<dyn Owner>) -> Result<Self> {
         let address = c_string(options.address.as_bytes(), "address")?;
         let dir = c_string(options.dir.as_os_str().as_bytes(), "data_dir")?;
@@ -367,8 +368,8 @@ impl Engine {
         self.ask(sys::glue_node_inspect, timeout)
     }
 
-    /// Like `inspect`, before the log is discarded. If the node is empty, it refuses all further writes and so stays
-    /// empty.
+    /// Like `inspect`, but also makes an empty node refuse all further writes. Called before the log is discarded, so that the
+    /// node stays empty.
     pub(crate) fn give_up(&self, timeout: Duration) -> Result<Status> {
         self.ask(sys::glue_node_give_up, timeout)
     }

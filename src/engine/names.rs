@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use crate::engine::boundary::{or_default, or_fail_node};
 use crate::memory;
 
-/// `struct glue_names`. SQLite also looks for files on the threads that run statements, so the loop lock is not enough.
+/// `struct glue_names`: a hash table keyed by name. It needs its own mutex, because statement threads look up files without the
+/// loop lock.
 #[derive(Default)]
 struct Names(Mutex<HashMap<Box<[u8]>, *mut c_void>>);
 

@@ -13,11 +13,11 @@ use pattern::{Pattern, Stopped};
 
 use crate::engine::boundary::or_default;
 
-/// How many compiled patterns a connection keeps, and how many bytes besides those of the newest one.
+/// The limits of a connection's pattern cache: the number of patterns, and their total bytes excluding the newest pattern.
 const KEPT: usize = 32;
 const KEPT_BYTES: usize = 8 << 20;
 
-/// The compiled patterns of a connection with their texts. The one that was used last is the last.
+/// A connection's cache of compiled patterns with their source texts, from least to most recently used.
 #[derive(Default)]
 struct Patterns(Vec<(Vec<u8>, Pattern)>);
 

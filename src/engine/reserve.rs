@@ -8,8 +8,8 @@ use std::time::Duration;
 use crate::engine::sys;
 use crate::error::{Error, Kind};
 
-/// Allocations up to this size may use the whole reserve. Larger ones may use the first half, and those from 1 MiB on
-/// none of it.
+/// The maximum size of an allocation that may use the whole reserve. Larger ones may use only its first half. Allocations of 1
+/// MiB or more cannot use the reserve.
 const SMALL: usize = 64 << 10;
 
 /// The strictest alignment of the reserve's blocks.
@@ -37,8 +37,8 @@ pub(super) fn failures() -> u32 {
     unsafe { AtomicU32::from_ptr(&raw mut sys::glue_failed_allocations) }.load(Ordering::Relaxed)
 }
 
-/// Returns the error of a start that has failed for the engine's `reason`. The engine often blames the file for which it had no
-/// memory, so the reason counts only if no allocation has failed since `failures` returned `before`.
+/// Converts the engine's `reason` for a failed start to an error. `before` is the value of `failures()` before the start. If an
+/// allocation has failed since, `reason` is distrusted: the engine often reports a lack of memory as a bad file.
 pub(super) fn explain_failed_start(reason: String, before: u32) -> Error {
     if failures() == before {
         let is_about_files = reason.contains("raft_start(): io:");
@@ -97,7 +97,7 @@ pub(crate) fn holds(block: *const u8) -> bool {
     unsafe { sys::glue_reserve_is_ours(block.cast()) }
 }
 
-/// malloc without the reserve: a block that the host may free.
+/// Calls malloc without falling back to the reserve, so that the host may free the block.
 pub(crate) fn host_malloc(size: usize) -> *mut u8 {
     // SAFETY: any size is allowed.
     unsafe { sys::glue_host_malloc(size) }.cast()

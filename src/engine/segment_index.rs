@@ -1,4 +1,4 @@
-//! Stores the index of a log segment's first entry in the segment, and compares it at a start.
+//! Stores the index of a log segment's first entry in the segment, and verifies that index at startup.
 //!
 //! dqlite numbers the entries of an open segment by counting those before it. If a file is missing, or a copy mixes files of
 //! different times, the entries would get wrong indexes and be applied to the wrong state. The header of each entry has three
@@ -13,16 +13,16 @@ use super::checksum::checksum;
 use super::segment_entries::word;
 use super::write_text;
 
-/// Positions in a segment: the checksum of the first batch's header, its number of entries, and the three bytes.
+/// Byte ranges in a segment: the first batch's header checksum, its entry count, and the three bytes that store the index.
 const CHECKSUM: Range<usize> = 8..12;
 const COUNT: Range<usize> = 16..24;
 const INDEX: Range<usize> = 33..36;
 const ENTRY_HEADER: usize = 16;
 
-/// The bytes hold 1 + index % MODULUS, because 0 means that the writer stored no index.
+/// The modulus of the stored index. The stored value is 1 + index % MODULUS, because 0 means that no index was stored.
 const MODULUS: u64 = (1 << 24) - 1;
 
-/// Changes nothing unless the segment holds the whole header of its first batch.
+/// Stores `index` in the segment's first batch header. Does nothing if that header is incomplete.
 fn store(segment: &mut [u8], index: u64) -> Option<()> {
     let count = word(segment, COUNT.start)?;
     let size = usize::try_from(count).ok()?.checked_mul(ENTRY_HEADER)?;
@@ -35,8 +35,8 @@ fn store(segment: &mut [u8], index: u64) -> Option<()> {
     Some(())
 }
 
-/// Returns the index of the first entry, if the segment stores it. Of the indexes with the stored remainder, it is the one that
-/// is nearest to `expected`. The caller has verified the checksum of the first batch.
+/// Returns the index of the first entry, if the segment stores it. Only a remainder is stored, so the matching index nearest to
+/// `expected` is chosen. The caller must have verified the first batch's checksum.
 pub(crate) fn stored(segment: &[u8], expected: u64) -> Option<u64> {
     let [low, middle, high] = segment.get(INDEX)?.try_into().ok()?;
     let remainder = u64::from(u32::from_le_bytes([low, middle, high, 0])).checked_sub(1)?;
@@ -56,7 +56,8 @@ fn mismatch(segment: &[u8], expected: u64) -> Option<String> {
     })
 }
 
-/// vendor/glue/storage/storage_glue.h declares both functions as hidden, so the library does not export them.
+/// Stores the first entry's index in a segment. vendor/glue/storage/storage_glue.h declares this function and the next as hidden,
+/// so they are not exported.
 ///
 /// # Safety
 /// `segment` points to `size` bytes that nothing else uses during the call.

@@ -20,7 +20,7 @@ use super::doubt_files;
 use super::segment_entries::{Outline, header, outline, word};
 use crate::log;
 
-/// Begins the names of files that keep a last write which a start has dropped.
+/// The file name prefix for saved copies of an unreadable last write that was dropped at startup.
 pub(crate) const UNREADABLE: &str = "unreadable-";
 
 const SECTOR: usize = 512;
@@ -32,7 +32,7 @@ const FIRST_BATCH: usize = 8;
 const COUNT: Range<usize> = 25..28;
 /// The size of the header of a batch with one entry.
 const SHORTEST_HEADER: usize = 32;
-/// Up to this size a batch is searched for a flipped bit even if sectors may be missing.
+/// The maximum size of a batch that is searched for a flipped bit even if sectors may be missing.
 const SMALL: usize = 32 << 10;
 
 /// `enum glue_tail`.
@@ -50,7 +50,7 @@ pub(crate) fn is_blank(bytes: &[u8]) -> bool {
     bytes.chunks(SECTOR).all(|part| *part == [0; SECTOR][..part.len()])
 }
 
-/// Counts the sectors that hold only data of the batch at `at`, and are not blank. `bytes` begins at a sector.
+/// Counts the non-zero sectors that lie entirely within the data of the batch at `at`. `bytes` must start at a sector boundary.
 fn filled_sectors(bytes: &[u8], at: usize, batch: &Outline) -> usize {
     let (begin, end) = (
         (at + batch.data).next_multiple_of(SECTOR),
@@ -60,7 +60,7 @@ fn filled_sectors(bytes: &[u8], at: usize, batch: &Outline) -> usize {
     data.chunks(SECTOR).filter(|sector| !is_blank(sector)).count()
 }
 
-/// Stores the count in the batch at `at`, and corrects the checksum of its header.
+/// Stores the number of non-zero sectors in the header of the batch at `at`, and updates the header's checksum.
 fn store_count(bytes: &mut [u8], at: usize) -> Option<()> {
     let batch = outline(bytes.get(at..)?)?;
     let count = (1 + filled_sectors(bytes, at, &batch)).to_le_bytes();
@@ -71,8 +71,8 @@ fn store_count(bytes: &mut [u8], at: usize) -> Option<()> {
     Some(())
 }
 
-/// Judges the last open segment with content, which is unreadable from `at` on and not blank there. `has_counts`: this library
-/// wrote it; other engines leave arbitrary bytes in the place of the count.
+/// Classifies the unreadable, non-zero tail that starts at `at` in the last non-empty open segment. `has_counts` is true if this
+/// library wrote the segment. Other engines leave arbitrary bytes in place of the sector count.
 pub(crate) fn judge(segment: &[u8], at: usize, has_counts: bool) -> Tail {
     let rest = segment.get(at..).unwrap_or_default();
     // A crash interrupts only the last write, which is one batch. It leaves the file's size, and the format valid or zero.
@@ -121,7 +121,7 @@ fn lacks_header_sector(segment: &[u8], at: usize) -> bool {
     is_blank(first) || (first.len() < SHORTEST_HEADER && is_blank(rest_of_sector(segment, at + first.len())))
 }
 
-/// Returns the offset of the byte in which one flipped bit explains an invalid header.
+/// Searches an invalid header for a single flipped bit, and returns the offset of the affected byte.
 fn wrong_byte_of_header(batch: &[u8]) -> Option<usize> {
     let mut copy = batch[..batch.len().min(SECTOR)].to_vec();
     let bit = (0..8 * copy.len()).find(|bit| {
@@ -133,7 +133,7 @@ fn wrong_byte_of_header(batch: &[u8]) -> Option<usize> {
     bit.map(|bit| bit / 8)
 }
 
-/// Returns the offset of the byte in which one flipped bit explains why the data does not match its checksum.
+/// Searches for a single flipped bit that explains the data's checksum mismatch, and returns the offset of the affected byte.
 fn wrong_byte_of_data(bytes: &[u8], batch: &Outline) -> Option<usize> {
     const CHECKSUM: usize = 4;
     let data = bytes.get(batch.data..batch.size)?;
@@ -159,7 +159,8 @@ fn keep(dir: &Path, segment: &str, at: usize) -> io::Result<String> {
     File::open(dir)?.sync_all().map(|()| name)
 }
 
-/// Returns false if the write must not be dropped, because the member could not be marked.
+/// Marks the member as in doubt before an unreadable write is dropped. Returns false if marking failed; the write must then be
+/// kept.
 fn prepare_to_drop(dir: &Path, segment: &str, at: usize) -> bool {
     let reason = format!("{segment} was unreadable from byte {at} on");
     if let Err(error) = doubt_files::mark(dir, &reason, false) {
@@ -177,7 +178,7 @@ fn prepare_to_drop(dir: &Path, segment: &str, at: usize) -> bool {
     true
 }
 
-/// vendor/glue/storage/storage_glue.h declares and documents the three functions.
+/// Stores the sector count in a batch. vendor/glue/storage/storage_glue.h declares and documents this function and the next two.
 ///
 /// # Safety
 /// `buffer` points to `size` bytes that nothing else uses during the call.

@@ -29,10 +29,10 @@ impl Content {
     }
 }
 
-/// What follows the configuration in a `.meta` file.
+/// The trailer that follows the configuration in a `.meta` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trailer {
-    /// go-dqlite or 0.2 has written the snapshot.
+    /// There is no trailer, because go-dqlite or 0.2 wrote the snapshot.
     Absent,
     Whole(Content),
     /// The trailer is invalid, or belongs to another term or index.
@@ -85,7 +85,7 @@ unsafe fn content_of(pieces: *const Piece, count: usize) -> Content {
     content
 }
 
-/// vendor/glue/storage/storage_glue.h declares and documents both functions.
+/// Builds a snapshot's trailer. vendor/glue/storage/storage_glue.h declares and documents this function and the next.
 ///
 /// # Safety
 /// `pieces` points to `count` valid buffers.

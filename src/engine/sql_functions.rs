@@ -11,7 +11,7 @@ use libsqlite3_sys as ffi;
 
 use crate::statements::functions::{self, TrimSet};
 
-/// Most sets of trim are small enough for the stack: a space, some punctuation.
+/// The maximum size of a `trim` character set that is kept on the stack. Most sets are small: a space or some punctuation.
 const FEW_CHARACTERS: usize = 16;
 
 /// Defines the functions and returns SQLite's code.
@@ -221,7 +221,8 @@ impl Context {
     }
 }
 
-/// An argument of the running function, or a copy of one. Reading it may convert it, which ends earlier borrows.
+/// An argument of the running function, or a copy of one. Reading may convert the value in place, which invalidates earlier
+/// borrows.
 #[repr(transparent)]
 struct Value(NonNull<ffi::sqlite3_value>);
 
@@ -236,7 +237,7 @@ impl Value {
         unsafe { ffi::sqlite3_value_bytes(self.0.as_ptr()) }.unsigned_abs() as usize
     }
 
-    /// None for NULL, and if memory is short.
+    /// Returns the value as text, or None if it is NULL or memory runs out.
     fn text(&mut self) -> Option<&[u8]> {
         // SAFETY: as above. The size is read after the conversion, so it is that of the text.
         unsafe {
@@ -245,7 +246,7 @@ impl Value {
         }
     }
 
-    /// None if memory is short.
+    /// Returns the value as a blob, or None if memory runs out.
     fn blob(&mut self) -> Option<&[u8]> {
         // SAFETY: as for `text`.
         unsafe {
@@ -272,7 +273,7 @@ impl Drop for OwnedValue {
     }
 }
 
-/// An array from SQLite's allocator, which reports a shortage and can take the array as a result.
+/// An array from SQLite's allocator. Allocation is fallible, and SQLite can take ownership of the array as a function's result.
 struct Buffer<T>(NonNull<[T]>);
 
 impl<T: Copy> Buffer<T> {
@@ -288,7 +289,7 @@ impl<T: Copy> Buffer<T> {
         }
     }
 
-    /// The caller frees the block with sqlite3_free.
+    /// Releases ownership of the block. The caller must free it with sqlite3_free.
     fn into_raw(self) -> *mut T {
         ManuallyDrop::new(self).0.as_ptr().cast()
     }

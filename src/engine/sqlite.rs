@@ -22,7 +22,7 @@ use crate::net::fork;
 /// How long to wait while another process writes to the file.
 const BUSY_MS: c_int = 5_000;
 
-/// The steps of SQLite's virtual machine between two checks for a stop. They take some milliseconds.
+/// The number of SQLite VM steps between two checks for cancellation. That many steps take a few milliseconds.
 const STEPS: c_int = 100_000;
 
 /// What a file is opened for.
@@ -135,7 +135,8 @@ impl SqliteFile {
         if found.step()? { found.integer(0) } else { Ok(0) }
     }
 
-    /// Reads bytes of the file itself, without its WAL. A second descriptor would release SQLite's locks when it is closed.
+    /// Reads raw bytes from the main file, ignoring the WAL. Uses SQLite's descriptor, because closing a second one would release
+    /// SQLite's locks.
     pub(crate) fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<()> {
         let mut file: *mut ffi::sqlite3_file = ptr::null_mut();
         let (size, offset) = (c_int::try_from(into.len()), i64::try_from(offset));
@@ -160,7 +161,8 @@ impl SqliteFile {
         }
     }
 
-    /// Copies all pages, with those in the WAL, into an empty database. An error of `between` ends the copy.
+    /// Copies all pages, including those in the WAL, into an empty database. Calls `between` between steps, and aborts if it
+    /// fails.
     pub(crate) fn copy_into(&self, target: &Self, between: &mut dyn FnMut() -> Result<()>) -> Result<()> {
         const PAGES_OF_STEP: c_int = 1024;
         let main = c"main".as_ptr();
@@ -186,7 +188,7 @@ impl SqliteFile {
         }
     }
 
-    /// Runs `body`. Its long statements call `stop` from time to time, and end if that returns true.
+    /// Runs `body`. Long statements inside it poll `stop` periodically, and are interrupted if it returns true.
     pub(crate) fn stoppable<T>(&self, stop: &mut dyn FnMut() -> bool, body: impl FnOnce() -> Result<T>) -> Result<T> {
         let mut stop = stop;
         let place = ptr::from_mut(&mut stop).cast();
@@ -277,7 +279,7 @@ impl Cursor<'_> {
         found.ok_or_else(|| Error::internal(format!("{}: no memory for a value", self.file.path.display())))
     }
 
-    /// The value as a text; empty where there is none.
+    /// Returns a column of the current row as a string. The string is empty unless the value is a text or a blob.
     pub(crate) fn text(&mut self, column: usize) -> Result<String> {
         Ok(match self.cell(column)? {
             Cell::Text(bytes) | Cell::Blob(bytes) => match str::from_utf8(bytes) {
@@ -289,7 +291,7 @@ impl Cursor<'_> {
         })
     }
 
-    /// The value as an integer; 0 where it is none.
+    /// Returns a column of the current row as an integer, or 0 if it has another type.
     pub(crate) fn integer(&mut self, column: usize) -> Result<i64> {
         Ok(match self.cell(column)? {
             Cell::Integer(number) => number,
@@ -318,15 +320,15 @@ unsafe fn bytes<'a>(start: *const c_void, size: c_int) -> Option<&'a [u8]> {
     }
 }
 
-/// SQLite's progress handler: not 0 ends the statement.
+/// SQLite's progress handler. A non-zero result interrupts the statement.
 unsafe extern "C" fn ask(place: *mut c_void) -> c_int {
     // SAFETY: `stoppable` passes a reference that lives as long as the handler.
     let stop = unsafe { &mut *place.cast::<&mut dyn FnMut() -> bool>() };
     catch_unwind(AssertUnwindSafe(stop)).unwrap_or(true).into()
 }
 
-/// A process loses all its locks on a file as soon as it closes any descriptor of it, and the host's SQLite would not
-/// notice. So a file that this process has locked is not opened a second time.
+/// Fails if this process holds a lock on the file. Closing any descriptor of a file releases all of the process's locks on it,
+/// and the host's SQLite would not notice.
 fn check_unlocked(path: &Path) -> Result<()> {
     let file = fs::metadata(path).map_err(|error| Error::invalid(format!("{}: {error}", path.display())))?;
     if !file.is_file() {
@@ -344,7 +346,8 @@ fn check_unlocked(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A line of /proc/locks, such as `1: POSIX  ADVISORY  WRITE 12345 08:01:393228 0 EOF`.
+/// Returns true if `line` describes this process's POSIX lock on `inode`. `line` is from /proc/locks, such as `1: POSIX  ADVISORY
+/// WRITE 12345 08:01:393228 0 EOF`.
 fn is_ours(line: &str, inode: u64) -> bool {
     let mut fields = line.split_whitespace().skip(1).skip_while(|field| *field == "->");
     let posix = fields.next() == Some("POSIX");

@@ -13,13 +13,13 @@ use libsqlite3_sys as ffi;
 use super::boundary::or_default;
 use crate::memory::StatementMemory;
 
-/// Each block begins with its size. SQLite needs an alignment of 8.
+/// The size of the header that stores each block's size. It preserves the 8-byte alignment that SQLite needs.
 const HEADER: usize = 8;
 
 #[repr(align(64))]
 struct Counter(AtomicU64);
 
-/// The bytes of all blocks. A block's address chooses its counter, and glibc gives threads their own regions of 64 MiB, so threads
+/// Sharded counters of the allocated bytes, selected by block address. glibc gives each thread its own 64 MiB region, so threads
 /// rarely write to the same cache line.
 static COUNTERS: [Counter; 16] = [const { Counter(AtomicU64::new(0)) }; 16];
 
@@ -61,7 +61,7 @@ pub(super) fn begin_statement(statement: StatementMemory) {
     }
 }
 
-/// Returns None if this thread had no limit.
+/// Removes this thread's allocation limit and returns the statement's accounting, or None if no limit was set.
 pub(super) fn end_statement() -> Option<StatementMemory> {
     let statement = STATEMENT.take()?;
     LIMITED_THREADS.fetch_sub(1, Relaxed);
@@ -126,7 +126,7 @@ unsafe fn header_of(block: *mut c_void) -> (*mut u64, u64) {
     }
 }
 
-/// SQLite passes only positive sizes to these functions, and only blocks that they have returned.
+/// SQLite's `xMalloc`. SQLite passes only positive sizes to the allocator's functions, and only blocks that they have returned.
 unsafe extern "C" fn allocate(size: c_int) -> *mut c_void {
     or_default(|| {
         let size = size.unsigned_abs();

@@ -22,7 +22,7 @@ use crate::statements::cache::{self, Cache};
 use crate::statements::program::{self, Connection, Extent, Instruction, Listing};
 use crate::statements::{hash, text};
 
-/// SQLite's bit for the use of the statistics of ANALYZE.
+/// SQLite's optimization flag that enables the use of ANALYZE statistics.
 const USE_OF_STATISTICS: c_int = 0x800;
 
 type Statement = *mut ffi::sqlite3_stmt;
@@ -38,11 +38,11 @@ struct Statements {
 /// A connection that stays open as long as this value exists.
 struct Sqlite {
     raw: *mut ffi::sqlite3,
-    /// Reads the version of the schema; NULL before its first use.
+    /// The prepared statement that reads the schema version. NULL until first used.
     version_query: Cell<Statement>,
 }
 
-/// Returns the text; an empty one for NULL.
+/// Borrows a C string. Returns an empty string for NULL.
 ///
 /// # Safety
 /// `text` is NULL, or ends with a NUL and stays as it is while the result is used.
@@ -55,7 +55,7 @@ unsafe fn c_str<'a>(text: *const c_char) -> &'a CStr {
     }
 }
 
-/// Returns at most `most` bytes of a text, which may continue with many other statements.
+/// Borrows at most the first `most` bytes of a C string. The limit avoids scanning SQL text that holds many more statements.
 ///
 /// # Safety
 /// As for `c_str`, but not NULL.
@@ -72,7 +72,7 @@ unsafe fn text_of<'a>(stmt: Statement) -> &'a CStr {
 }
 
 impl Sqlite {
-    /// Returns NULL after an error. SQLite's functions that reset and finalize accept that.
+    /// Prepares a statement. Returns NULL on error, which sqlite3_reset and sqlite3_finalize accept.
     fn prepare(&self, sql: &CStr, flags: u32) -> Statement {
         let mut stmt = ptr::null_mut();
         // SAFETY: the connection is open.

@@ -22,22 +22,22 @@ use crate::net::fork::{self, PerProcess};
 type Open =
     unsafe extern "C" fn(*mut ffi::sqlite3_vfs, *const c_char, *mut ffi::sqlite3_file, c_int, *mut c_int) -> c_int;
 
-/// SQLite's own function.
+/// SQLite's original `xOpen`.
 static OPEN: OnceLock<Open> = OnceLock::new();
 
 static DIRECTORIES: PerProcess<Mutex<Directories>> = PerProcess::new();
 
 #[derive(Default)]
 struct Directories {
-    /// The data directories of the running nodes. SQLite does not say for which database it opens a temporary file, so
-    /// the first one that works serves all nodes of the process.
+    /// The data directories of the running nodes. The first usable one serves all nodes of the process, because SQLite does not
+    /// say which database a temporary file is for.
     usable: Vec<PathBuf>,
-    /// The file name for each directory that was ever needed. SQLite removes a temporary file as soon as it has opened it,
-    /// so one name serves all of them. It keeps the pointer to the name, so entries are never removed.
+    /// The temporary file name for each directory used so far. One name is enough, because SQLite unlinks the file right after
+    /// opening it. Entries are never removed, because SQLite keeps a pointer to the name.
     names: BTreeMap<PathBuf, CString>,
 }
 
-/// A directory that may take temporary files as long as this value lives.
+/// A guard that registers a directory as a fallback for temporary files until it is dropped.
 pub(super) struct Fallback(PathBuf);
 
 impl Fallback {
@@ -57,7 +57,7 @@ impl Drop for Fallback {
     }
 }
 
-/// Wraps the function of SQLite's file system "unix", to which the engine passes its temporary files.
+/// Wraps `xOpen` of SQLite's "unix" VFS, through which the engine opens its temporary files.
 ///
 /// # Safety
 /// It is called once, before any thread uses SQLite.
@@ -124,7 +124,8 @@ fn open_in_fallback(open_as: impl Fn(*const c_char) -> c_int) -> bool {
     })
 }
 
-/// If the process is killed while the file has this name, the next start removes it, as everything that begins with `tmp-`.
+/// Returns a random temporary file name in `dir`. It begins with `tmp-`, so the next start removes a file that a killed process
+/// left behind.
 fn file_name(dir: &Path) -> CString {
     let number = fork::random();
     let path = dir.join(format!("tmp-sqlite-{number:016x}"));

@@ -1,4 +1,4 @@
-//! Hands connections to the engine, and passes its checks of clients' requests to Rust.
+//! Hands client connections to the engine, and lets the engine call Rust to validate their requests.
 
 use std::ffi::{CStr, c_char, c_uint, c_void};
 use std::io;
@@ -23,7 +23,7 @@ pub(crate) struct Limits {
     pub(crate) pause: Duration,
     /// How long a client may leave its answer unread.
     pub(crate) unread: Duration,
-    /// How long sent data may stay unacknowledged in other cases.
+    /// The timeout for unacknowledged data when `unread` does not apply.
     pub(crate) unacknowledged: Duration,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Check {
     pub(crate) read_only: Option<ReadOnly>,
 }
 
-/// Decides which PRAGMAs a client may run that may only read.
+/// Decides which PRAGMAs a read-only client may run.
 pub(crate) trait PragmaFilter {
     fn allows(pragma: &[u8], argument: Option<&[u8]>) -> bool;
 }
@@ -97,7 +97,7 @@ impl Engine {
             })
     }
 
-    /// Opens an in-process connection in blocking mode, with the path that bypasses its socket.
+    /// Opens an in-process connection in blocking mode. Also returns a `Path` for requests that bypass the socket.
     pub(crate) fn dial(self: &Arc<Self>) -> Result<(UnixStream, Path)> {
         let failed = |error: io::Error| Error::internal(format!("connecting to the node's own engine: {error}"));
         let (ours, theirs) = UnixStream::pair().map_err(failed)?;
@@ -148,7 +148,8 @@ impl Engine {
     }
 }
 
-/// A direct path to one of the engine's connections, while that exists. Requests on it begin on the caller's thread.
+/// A direct route to an engine connection that bypasses its socket, usable while that connection exists. Requests start on the
+/// caller's thread.
 pub(crate) struct Path {
     engine: Arc<Engine>,
     raw: NonNull<sys::glue_path>,
@@ -195,7 +196,7 @@ impl Path {
         asked.then_some(room)
     }
 
-    /// Returns the last entry that the node has applied, if that is known without a request; with `needs_lease` only on the leader.
+    /// Returns the node's last applied index if it is known without a request. With `needs_lease`, only the leader returns one.
     pub(crate) fn settled(&self, needs_lease: bool) -> Option<u64> {
         let node = self.engine.node.read();
         let Raw(raw) = (*node)?;

@@ -8,13 +8,13 @@ use crate::wire::Update;
 /// The cache's capacity: 64 MiB.
 const MOST_PAGES: usize = (64 << 20) / PAGE_SIZE;
 
-/// A state of the database, as the cache knows it.
+/// Identifies a version of the database in the cache.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct State {
     pub(super) position: Position,
-    /// No entry after this one and up to the position has changed the database.
+    /// A log index from which the database is unchanged up to `position`.
     last_change: u64,
-    /// Grows whenever the cache starts over. Indexes of different epochs may belong to different logs.
+    /// Incremented whenever the cache is reset. Indexes from different epochs may belong to different logs.
     epoch: u64,
 }
 
@@ -24,7 +24,8 @@ impl State {
         self.epoch == other.epoch
     }
 
-    /// Returns the state that `update` describes. `self` is what the cache returned for `update`, and may be newer.
+    /// Returns the state that `update` describes, in the epoch of `self`. `self` is the cache's state after applying `update`,
+    /// and may be newer.
     pub(super) fn back_at(self, update: &Update<'_>) -> Self {
         Self {
             position: update.position,
@@ -42,7 +43,7 @@ impl State {
 }
 
 struct Entry {
-    /// The page has had this content from this entry of the log on.
+    /// The log index from which this content is valid.
     since: u64,
     page: Box<Page>,
 }
@@ -50,13 +51,14 @@ struct Entry {
 #[derive(Default)]
 pub(super) struct Cache {
     state: State,
-    /// The lineages in the last answers of the leader and of the own copy. Another lineage may belong to another log, so it begins
+    /// The lineage last reported by the leader and by the local replica. A changed lineage may mean a different log, so it starts
     /// a new epoch.
     lineages: [u64; 2],
-    /// By page number. Holds no page beyond the database's size, because nodes list no change when such a page returns.
+    /// The cached pages, indexed by page number. Pages beyond the database's size are never kept, because nodes report no change
+    /// when the database grows back over them.
     pages: Vec<Option<Entry>>,
     count: usize,
-    /// Where the search for a page to drop continues.
+    /// The clock hand: the page number at which the next eviction scan starts.
     hand: usize,
 }
 
@@ -130,7 +132,7 @@ impl Cache {
         (is_valid || state.has_content_of(&self.state)).then_some(&entry.page)
     }
 
-    /// Keeps consecutive pages of `state`. Returns false if the database has changed since.
+    /// Caches consecutive pages that were read in `state`. Returns false, and caches nothing, if the database has changed since.
     pub(super) fn put(&mut self, first: u32, pages: &[Page], state: &State) -> bool {
         let is_current = state.has_content_of(&self.state);
         for (number, page) in (first..=u32::MAX).zip(pages).filter(|_| is_current) {
@@ -170,8 +172,8 @@ impl Cache {
         Some(entry.page)
     }
 
-    /// Takes a page out of a full cache. Pages go in the order of their numbers, because the host's own cache keeps those that are
-    /// used most.
+    /// Evicts one page if the cache is full. Eviction goes by page number, because the host's own cache already keeps the most
+    /// used pages.
     fn evict(&mut self) -> Option<Box<Page>> {
         if self.count < tunable(MOST_PAGES) {
             return None;

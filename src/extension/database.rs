@@ -15,7 +15,8 @@ use crate::error::Result;
 use crate::limits::{self, Timeout};
 use crate::net::fork::PerProcess;
 
-/// Web frameworks connect for each request, so databases stay open without connections, but only so many.
+/// The maximum number of databases that stay open without a connection. Keeping them helps web frameworks, which connect for each
+/// request.
 const MOST_UNUSED: usize = 8;
 
 /// The open databases of this process, with the most recently opened one last.
@@ -31,7 +32,8 @@ pub(super) struct Database {
     pub(super) cache: Mutex<Cache>,
 }
 
-/// A session, and the value of `Keeper::changes` when it was created. Another value means that the way to the cluster has changed.
+/// A session with the value of `Keeper::changes` at its creation. A different current value means that the route to the cluster
+/// has changed.
 pub(super) struct Session(Box<PagedSession>, u64);
 
 impl Deref for Session {
@@ -99,7 +101,7 @@ impl Database {
         Ok(Session(Box::new(session), route))
     }
 
-    /// Replaces a session whose node has ended. The new one does not have the write lock.
+    /// Replaces the session if its node has stopped. The new session does not hold the write lock.
     pub(super) fn renew(&self, session: &mut Session) -> Result<()> {
         if self.keeper.has_ended(session.1) {
             *session = self.take_session(self.deadline())?;

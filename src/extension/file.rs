@@ -1,5 +1,5 @@
-//! Implements the database file that the host's SQLite sees: it has a rollback journal, and its writes stay here until the
-//! commit.
+//! Implements the database file that the host's SQLite sees. The file appears to use a rollback journal, and buffers writes until
+//! the commit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,14 +26,14 @@ pub(crate) enum Level {
     Exclusive,
 }
 
-/// How far the transaction with the write lock has come. Unlocking makes it `Open` again.
+/// The progress of the transaction that holds the write lock. Unlocking resets it to `Open`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Open,
     Committed,
     /// A write or the commit has failed, and the host's cache still has the changes.
     Failed,
-    /// The host is undoing those changes.
+    /// The host is rolling back after a failed write or commit.
     Undoing,
     Undone,
 }
@@ -45,19 +45,19 @@ pub(crate) struct File {
     snapshot: Option<Snapshot>,
     phase: Phase,
     written: BTreeMap<u32, Box<Page>>,
-    /// The pages of a commit that the snapshot does not have, because the answer was lost. Open cursors need them.
+    /// Committed pages that are missing from the snapshot because the commit's response was lost. Open cursors still need them.
     unplaced: BTreeMap<u32, Box<Page>>,
-    /// Pages of the file, without and with those that are written.
+    /// The file's size in pages, first without and then with the uncommitted writes.
     stored_size: u32,
     size: u32,
-    /// The change counter that the host sees. A new value makes it drop its cache.
+    /// The file change counter shown to the host. Changing it makes the host drop its page cache.
     counter: u32,
     cookie: Cookie,
-    /// The state that the host's cache has.
+    /// The database state that the host's page cache reflects.
     cached: Option<State>,
     /// Whether VACUUM INTO has opened the file; None before the first lock.
     is_vacuum_target: Option<bool>,
-    /// The host believes that it has the write lock, which it needs only to change its journal mode.
+    /// True if the write lock was reported to the host but not taken. The host wants it only to change its journal mode.
     feigns_lock: bool,
 }
 
@@ -124,7 +124,7 @@ impl File {
         Ok(())
     }
 
-    /// Sets the size and the header that the host sees to those of a new snapshot.
+    /// Updates the file size and header shown to the host to match a new snapshot.
     fn show(&mut self, snapshot: &mut Snapshot) -> Result<()> {
         let (database, state) = (&self.database, snapshot.state);
         let mut size = snapshot.size(database)?;
@@ -165,7 +165,7 @@ impl File {
             .inspect_err(|error| self.locking.note_refusal(error))
     }
 
-    /// Fails if the host has written a commit, but no signal to store it has arrived.
+    /// Lowers the lock to `level`. Fails if the host has written a commit's pages but never signalled the commit.
     pub(crate) fn unlock(&mut self, level: Level) -> Result<()> {
         let drops_commit = self.first_page_of_commit().is_some();
         if drops_commit || matches!(self.phase, Phase::Failed | Phase::Undoing) {
@@ -188,7 +188,7 @@ impl File {
         }
     }
 
-    /// Returns false, and leaves `into` alone, beyond the end of the file.
+    /// Reads bytes at `position`. Beyond the end of the file, returns false and leaves `into` unchanged.
     pub(crate) fn read(&mut self, position: u64, into: &mut [u8]) -> Result<bool> {
         // The host reads the header once without a lock, only to guess the size of a page.
         if (self.level == Level::None && into.len() <= HEADER_SIZE) || position >= self.size() {
@@ -283,7 +283,8 @@ impl File {
         self.written.split_off(&self.size.saturating_add(1));
     }
 
-    /// Returns page 1 if the host has written a commit and not a rollback. Only a commit changes the counter in that page.
+    /// Returns page 1 if the buffered writes are a commit rather than a rollback. Only a commit changes that page's change
+    /// counter.
     fn first_page_of_commit(&self) -> Option<&Page> {
         let first = self.written.get(&1)?;
         (Field::ChangeCounter.get(first) != self.counter).then_some(first)

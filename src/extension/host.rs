@@ -13,7 +13,7 @@ pub(crate) trait Host {
     /// Returns false if the connection has, or may have, a temporary or an attached database.
     fn has_one_database(&self) -> bool;
     fn place(&self) -> Place;
-    /// Asks the busy handler. Returns the time that it would have slept, or None if it gives up.
+    /// Calls the busy handler without letting it sleep. Returns the requested sleep time, or None if the handler stops retrying.
     fn next_wait(&self) -> Option<Duration>;
     fn warn(&self, message: &str);
 }
@@ -34,7 +34,7 @@ pub(crate) struct Running<'a> {
 }
 
 impl Running<'_> {
-    /// Returns a number by which a retry of the statement is recognized.
+    /// Returns a checksum of the SQL text, used to recognize a retry of the statement.
     pub(super) fn fingerprint(self) -> u32 {
         checksum(self.sql, 0)
     }

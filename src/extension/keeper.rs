@@ -1,4 +1,5 @@
-//! Lets one process of a host run the node. The others reach the cluster as clients, and one of them takes over when it ends.
+//! Elects one process per host to run the node. The other processes connect as clients, and one takes over when the elected
+//! process exits.
 
 use std::fs::{DirBuilder, File, TryLockError};
 use std::os::unix::fs::DirBuilderExt;
@@ -19,7 +20,7 @@ use crate::net::sys;
 use crate::node::Node;
 use crate::tls::{self, Tls};
 
-/// Between two attempts to start the node, and between two checks that it still runs.
+/// The interval between attempts to start the node, and between checks that it is still running.
 const PAUSE: Duration = Duration::from_secs(1);
 
 static KEEPERS: PerProcess<Mutex<Vec<Arc<Keeper>>>> = PerProcess::new();
@@ -30,7 +31,7 @@ pub(super) struct Keeper {
     /// The connector to use, or None while the node starts for the first time.
     route: Mutex<Option<Result<Arc<Connector>>>>,
     decided: Condvar,
-    /// Counts the changes of `route`, after which sessions are made anew.
+    /// The number of changes of `route`. Sessions are recreated after each change.
     changes: AtomicU64,
     /// The value of `changes` when this process's node last ended.
     ended: AtomicU64,
@@ -68,7 +69,7 @@ impl Keeper {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Whether this process's node has ended since `changes` returned `route`.
+    /// Returns true if this process's node has stopped since the `changes` counter had the value `route`.
     pub(super) fn has_ended(&self, route: u64) -> bool {
         route < self.ended.load(Ordering::Acquire)
     }
@@ -124,7 +125,8 @@ impl Keeper {
             .map_err(|error| Error::internal(format!("no thread for the node: {error}")))
     }
 
-    /// The lock on the directory itself elects the process. The engine's own lock comes too late for that: after the port.
+    /// Competes for the directory lock, and runs the node once this process holds it. The engine's own lock cannot elect the
+    /// process, because it is taken only after the port is bound.
     fn keep(self: &Arc<Self>, node: &Node, directory: &File, client: &Arc<Connector>) {
         // Where directories cannot be locked, the processes compete for the engine's lock.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {
@@ -144,7 +146,7 @@ impl Keeper {
         }
     }
 
-    /// Returns when the node has ended, or has not started.
+    /// Starts the node and blocks until it stops. Also returns if the start fails.
     fn run(self: &Arc<Self>, node: &Node, client: &Arc<Connector>) {
         match node.start().and_then(|()| node.connector()) {
             Ok(connector) => self.set(Ok(connector)),
@@ -167,8 +169,8 @@ impl Keeper {
     }
 }
 
-/// Makes the process a client as soon as its node ends. Another handle may start a new node before the keeper looks again, and the
-/// old node's connector never finds that one.
+/// Switches the process to the client route as soon as its node stops. Another handle may start a new node before the keeper's
+/// next check, and the old node's connector would never find the new node.
 struct Fallback(Arc<Keeper>, Arc<Connector>);
 
 impl Wake for Fallback {

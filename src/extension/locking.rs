@@ -11,13 +11,13 @@ use crate::error::{Error, Result};
 
 const BUSY: i32 = 5;
 
-/// The locking of one connection.
+/// The locking state of one connection.
 pub(super) struct Locking {
     is_read_only: bool,
     reads_may_be_stale: bool,
-    /// The fingerprint of the statement that began the present transaction, if that may write.
+    /// The fingerprint of the statement that began the current transaction, if that statement may write.
     opener: Option<u32>,
-    /// Like `opener`, for the last transaction in which another writer came between the snapshot and the write lock.
+    /// The `opener` of the last transaction whose snapshot became outdated before it got the write lock.
     outrun: Option<u32>,
 }
 
@@ -63,14 +63,14 @@ impl Locking {
         }
     }
 
-    /// Takes the error with which the present transaction was refused the write lock.
+    /// Records the error with which the write lock was refused to the current transaction.
     pub(super) fn note_refusal(&mut self, error: &Error) {
         self.outrun = self.opener.filter(|_| error.sqlite_code() == BUSY_SNAPSHOT);
     }
 }
 
-/// Waits in the leader's queue in place of each sleep of the host's busy handler, so that the host's timeout holds and writers
-/// get the lock in the order in which they came.
+/// Retries `attempt` while the write lock is busy. Each sleep of the host's busy handler becomes a wait in the leader's queue.
+/// The host's timeout thus applies, and writers get the lock in arrival order.
 pub(super) fn patiently<T>(host: &dyn Host, mut attempt: impl FnMut(Wait) -> Result<T>) -> Result<T> {
     let mut wait = Wait::default();
     loop {

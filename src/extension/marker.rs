@@ -1,19 +1,19 @@
-//! Reads the settings of a marker file as pairs of texts.
+//! Parses the settings of a marker file into key-value pairs.
 //!
 //! The program `dqlitepy` compiles this file too (shell/src/connect), so it uses only the standard library.
 
 use std::fs;
 use std::path::Path;
 
-/// The first line of a marker is this text and the version of its format.
+/// The start of a marker's first line. The format version follows.
 pub(super) const PREFIX: &str = "dqlitepy marker ";
 pub(super) const VERSION: &str = "1";
 pub(super) const LONGEST: u64 = 16 << 10;
 
-/// The keys and values, or what is wrong with the marker.
+/// A marker's key-value pairs, or an error message.
 type Parsed = Result<Vec<(String, String)>, String>;
 
-/// Returns None if the file is no marker.
+/// Reads and parses a marker file. Returns None if the file is not a marker.
 pub(super) fn read(path: &Path) -> Option<Parsed> {
     // Closing any descriptor of a real database would drop the process's locks on it. Its size is a multiple of 512.
     let found = fs::metadata(path).ok()?;
@@ -25,7 +25,7 @@ pub(super) fn read(path: &Path) -> Option<Parsed> {
     Some(parse(text.strip_prefix(PREFIX.as_bytes())?))
 }
 
-/// Takes the text after `PREFIX`.
+/// Parses the content of a marker that follows `PREFIX`.
 fn parse(text: &[u8]) -> Parsed {
     let text = str::from_utf8(text).map_err(|_| "it is damaged: it is not UTF-8")?;
     let mut lines = text.lines().map(str::trim);

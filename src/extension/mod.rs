@@ -1,4 +1,5 @@
-//! Shows a replicated database to the host's own SQLite as a file of pages (docs/using/extension.md). `ffi::extension` is the VFS on top.
+//! Presents a replicated database to the host's own SQLite as a file of pages (docs/using/extension.md). `ffi::extension` builds
+//! the VFS on this module.
 
 mod cache;
 mod database;

@@ -1,4 +1,4 @@
-//! Answers the PRAGMAs whose effect in the host's SQLite would not suit a replicated database.
+//! Intercepts the PRAGMAs that the host's SQLite would handle incorrectly for a replicated database.
 
 use super::host::Place;
 
@@ -17,7 +17,7 @@ pub(crate) enum Answer<'a> {
 
 /// The state of one connection's PRAGMAs.
 pub(crate) struct Pragmas {
-    /// The journal mode that the program has asked for, if the host has another one.
+    /// The journal mode that the program requested and is shown, if the host's SQLite really uses a different one.
     shown_mode: Option<&'static str>,
 }
 

@@ -1,4 +1,4 @@
-//! Makes the host read the schema again when a database was replaced by one with another schema and the same schema cookie.
+//! Forces the host to reload the schema when a database is replaced by one with a different schema but the same schema cookie.
 //!
 //! The host keeps a parsed schema for as long as the cookie in page 1 stays the same. Within one history of a database the cookie
 //! only grows. After a deletion, a recovery or a new cluster it can repeat, and then the connection is shown a higher one.
@@ -8,13 +8,13 @@ use crate::engine::checksum::checksum;
 use crate::error::Result;
 use crate::pages::{HEADER_SIZE, PAGE_SIZE, Page};
 
-/// Fills a buffer with the page of a number.
+/// A callback that reads the page with the given number into a buffer.
 pub(super) type ReadPage<'a> = &'a mut dyn FnMut(u32, &mut Page) -> Result<()>;
 
 /// The schema cookie that one connection sees.
 #[derive(Default)]
 pub(super) struct Cookie {
-    /// The cookie in the database, and what is added to it for the host.
+    /// The cookie stored in the database. The host sees this value plus `offset`.
     stored: u32,
     offset: u32,
     /// The last state of the database that the host has seen.
@@ -28,12 +28,12 @@ impl Cookie {
         self.stored.wrapping_add(self.offset)
     }
 
-    /// Returns the cookie to store for one that the host has written.
+    /// Converts a cookie written by the host to the value to store.
     pub(super) fn to_stored(&self, shown: u32) -> u32 {
         shown.wrapping_sub(self.offset)
     }
 
-    /// Moves to a state that another writer has made, which has the cookie `stored` and `size` pages.
+    /// Advances to a state produced by another writer. That state has the cookie `stored` and `size` pages.
     pub(super) fn follow(&mut self, state: State, stored: u32, size: u32, read: ReadPage<'_>) -> Result<()> {
         let may_repeat = self.state.is_some_and(|seen| !seen.has_history_of(&state));
         if may_repeat || stored != self.stored || self.checksum.is_none() {
@@ -61,7 +61,7 @@ impl Cookie {
 const INTERIOR: u8 = 5;
 const LEAF: u8 = 13;
 
-/// Returns a checksum of the pages of the schema table. A damaged table has one too: the host reports the damage.
+/// Returns a checksum of the schema table's pages. A corrupt table is not an error here, because the host reports the corruption.
 fn schema_checksum(size: u32, read: ReadPage<'_>) -> Result<u32> {
     let (mut sum, mut page, mut usable) = (0, [0; PAGE_SIZE], PAGE_SIZE);
     // The numbers of pages to visit, and whether each is an overflow page.
@@ -106,7 +106,7 @@ fn cells(page: &Page, start: usize, header_size: usize) -> impl Iterator<Item = 
         .map(|at| u16::from_be_bytes(*at).into())
 }
 
-/// Returns the offset of the number of a leaf cell's first overflow page, if it has one.
+/// Returns the offset of a leaf cell's overflow page pointer, or None if the cell does not overflow.
 fn overflow_pointer(page: &Page, cell: usize, usable: usize) -> Option<usize> {
     let varint_size = |at: usize| Some(page.get(at..)?.iter().take(8).take_while(|byte| **byte >= 0x80).count() + 1);
     let rowid = cell + varint_size(cell)?;

@@ -33,7 +33,7 @@ pub(super) struct NodeSettings {
     pub(super) dir: PathBuf,
     pub(super) bind: Option<Address>,
     pub(super) bootstrap: Bootstrap,
-    /// In bytes. None: the limit of the cgroup.
+    /// The memory limit in bytes. None selects the cgroup's limit.
     pub(super) memory_limit: Option<u64>,
 }
 
@@ -61,7 +61,7 @@ impl Settings {
         Self::new(path, &ours.collect::<Vec<_>>()).map_err(|error| error.at("the URI"))
     }
 
-    /// Returns None if the file is no marker.
+    /// Reads the settings from a marker file. Returns None if the file is not a marker.
     pub(crate) fn of_marker(path: &Path) -> Option<Result<Self>> {
         let parsed = marker::read(path)?.map_err(Error::invalid).and_then(|pairs| {
             let pairs = pairs.iter().map(|(key, value)| (key.as_str(), value.as_str()));

@@ -1,4 +1,4 @@
-//! Holds one connection's fixed state of a database while SQLite locks it, and the cluster's write lock for a writer.
+//! A connection's database snapshot, kept while SQLite holds a lock. A writer's snapshot also holds the cluster's write lock.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::wire::Update;
 
 /// SQLite's code for a writer whose snapshot is not the newest state.
 pub(super) const BUSY_SNAPSHOT: i32 = 5 | 2 << 8;
-/// How long a commit waits for the write lock that it has lost with a leader.
+/// How long a commit waits to reacquire the write lock after the leader was lost.
 const RELOCK_WAIT: Wait = Wait {
     so_far: Duration::ZERO,
     more: Duration::from_secs(5),
@@ -22,11 +22,12 @@ const RELOCK_WAIT: Wait = Wait {
 pub(super) struct Snapshot {
     session: Session,
     pub(super) state: State,
-    /// Pages of the database; 0 until page 1 was read.
+    /// The database's size in pages, or 0 until page 1 has been read.
     size: u32,
-    /// The number of the page that follows the last fetch, and how many pages that fetched. A scan doubles the count each time.
+    /// The read-ahead state: the page number after the last fetch, and that fetch's page count. Each sequential fetch doubles the
+    /// count.
     read_ahead: (u32, u32),
-    /// The first page number and the pages of the last fetch, if the cache has refused them because it holds a newer state.
+    /// The last fetch (first page number and pages), kept here if the shared cache rejected it as outdated.
     fetched: (u32, Vec<Page>),
 }
 
@@ -64,7 +65,7 @@ impl Snapshot {
         self.session.has_lock()
     }
 
-    /// Takes the write lock, if the database is still in this state.
+    /// Takes the write lock. Fails if the database has changed since this snapshot.
     pub(super) fn lock(&mut self, database: &Database, wait: Wait) -> Result<()> {
         database.renew(&mut self.session)?;
         let (known, mut granted) = (self.state, None);
@@ -140,8 +141,9 @@ impl Snapshot {
         Ok(self.size)
     }
 
-    /// Commits pages, whose numbers rise, and moves on to the new state. Returns false if the commit is certain but its place in
-    /// the log is not, in which case the snapshot stays before it. Without pages it only checks that the state is still the newest.
+    /// Commits `pages`, which must be in ascending order, and advances the snapshot to the new state. Returns false if the commit
+    /// succeeded but its log index is unknown; the snapshot then stays unchanged. With no pages, only checks that the snapshot is
+    /// still current.
     pub(super) fn commit(&mut self, database: &Database, pages: &[(u32, &Page)], size: u32) -> Result<bool> {
         // A large commit gets a second for each 4 MiB on top of the limit for calls.
         let allowance = Duration::from_millis((pages.len() * PAGE_SIZE / (4 << 10)) as u64);

@@ -19,12 +19,12 @@ static MALLOC: Malloc = Malloc;
 /// The alignment that malloc guarantees. Larger alignments use an aligned allocation.
 const NATURAL: usize = 16;
 
-/// A buffer that grows to this size gets `ROOM` at once (`render::text` relies on that). Untouched pages use no memory,
-/// unless the host has called mlockall.
+/// The size at which a growing buffer is enlarged straight to `ROOM` bytes (`render::text` relies on this). Untouched pages use
+/// no memory unless the host has called mlockall.
 const LARGE: usize = 1 << 20;
 
-/// A size above glibc's DEFAULT_MMAP_THRESHOLD_MAX, so that the block is a mapping. A mapping is resized without a
-/// copy, whereas the heap would keep a hole for each size that the buffer had.
+/// The minimum capacity of a large buffer. It exceeds glibc's DEFAULT_MMAP_THRESHOLD_MAX, so the block is memory-mapped. A
+/// mapping grows without a copy, whereas each resize on the heap would leave a hole.
 const ROOM: usize = (32 << 20) + HUGE;
 
 /// The size of a huge page. Faulting one in costs as much as 25 small pages; 10 MB of small pages take 5 ms.
@@ -95,7 +95,7 @@ unsafe impl GlobalAlloc for Malloc {
     }
 }
 
-/// Like realloc, but gives a buffer that grows large `ROOM` at once.
+/// Like realloc, but a buffer that grows to `LARGE` bytes is enlarged straight to at least `ROOM` bytes.
 ///
 /// # Safety
 /// The block came from malloc with at least `had` bytes, and is not used again unless the result is NULL.

@@ -95,7 +95,7 @@ pub(super) unsafe fn out_pointer<'a, T>(pointer: *mut *const T, name: &str) -> R
     }
 }
 
-/// Writes a result that the caller may have left out.
+/// Stores `value` in an optional output parameter, if the caller provided one.
 pub(super) fn set<T>(place: Option<&mut T>, value: T) {
     if let Some(place) = place {
         *place = value;

@@ -121,8 +121,8 @@ pub(super) fn caught<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
     })
 }
 
-/// Defers pthread_cancel until `body` has returned. Its unwinding through Rust would abort the process or leave locks
-/// held.
+/// Defers pthread_cancel until `body` has returned. A cancellation that unwinds through Rust would abort the process or leave
+/// locks held.
 fn uncancelled<T>(body: impl FnOnce() -> T) -> T {
     unsafe extern "C" {
         fn pthread_setcancelstate(state: c_int, before: *mut c_int) -> c_int;

@@ -1,4 +1,4 @@
-//! Exports the functions that make a node's clients wait.
+//! Exports the functions that temporarily hold back a node's clients.
 
 use std::ffi::{c_char, c_int};
 

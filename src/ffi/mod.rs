@@ -103,12 +103,12 @@ fn object<T: Object>(handle: dqlitepy_handle) -> Result<Arc<T>> {
     handle::get(handle)
 }
 
-/// Gives rows a handle. If that fails they are closed, and their statement's changes stay.
+/// Creates a handle for a result's rows. On failure the rows are closed, but the statement's changes are not undone.
 fn rows_handle(rows: ResultRows) -> Result<dqlitepy_handle> {
     let changes = rows.may_change();
     handle::insert(rows).map_err(|error| without_rows(changes, error))
 }
 
-/// For benches/micro.rs.
+/// Re-exported for benches/micro.rs.
 #[cfg(test)]
 pub(crate) use node::dqlitepy_node_exec;

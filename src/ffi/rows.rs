@@ -8,7 +8,7 @@ use crate::ffi::guard::{guard_always, guard_code, with};
 use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret};
 use crate::handle;
 
-/// Makes a call on rows and remembers its failure with their session.
+/// Runs `call` on the rows behind `handle`, and records any error in their session.
 fn rows<T>(handle: dqlitepy_handle, call: impl FnOnce(&ResultRows) -> Result<T>) -> Result<T> {
     let rows = object::<ResultRows>(handle)?;
     call(&rows).inspect_err(|error| rows.session().note(error))

@@ -14,7 +14,7 @@ use crate::limits::{self, Timeout};
 use crate::node::Node;
 use crate::tls;
 
-/// Makes a call on a session and remembers its failure there.
+/// Runs `call` on the session behind `handle`, and records any error in that session.
 fn session<T>(handle: dqlitepy_handle, call: impl FnOnce(&Arc<SharedSession>) -> Result<T>) -> Result<T> {
     let session = object::<SharedSession>(handle)?;
     call(&session).inspect_err(|error| session.note(error))

@@ -71,7 +71,8 @@ objects! {
 static TABLE: PerProcess<Table<Slot>> = PerProcess::new();
 
 impl Default for Table<Slot> {
-    /// A forked child continues its parent's serial numbers, so it recognizes the parent's handles.
+    /// Creates the process's table. A forked child continues its parent's serial numbers, so that it can recognize the parent's
+    /// handles.
     fn default() -> Self {
         TABLE.newest().map_or_else(Self::new, Self::successor)
     }

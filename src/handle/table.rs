@@ -1,4 +1,4 @@
-//! Stores values under numbers that are never reused. tests/handles_loom.rs runs it under every order of its threads.
+//! Stores values under handles that are never reused. tests/handles_loom.rs checks all thread interleavings.
 
 use slab::Slab;
 

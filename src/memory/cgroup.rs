@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// Version 1 reports "no limit" as a number near 2^63.
+/// The threshold from which a limit counts as unlimited. Cgroup v1 reports "no limit" as a number near 2^63.
 const UNLIMITED: u64 = 1 << 62;
 
 /// The folder of the group that limits the process's memory.
@@ -15,12 +15,13 @@ pub(super) enum Group {
 }
 
 impl Group {
-    /// Returns None if the process cannot see such a group.
+    /// Returns this process's memory cgroup, or None if none is visible.
     pub(super) fn of_process() -> Option<Self> {
         Self::find(&read("/proc/self/cgroup").ok()?, &read("/proc/self/mountinfo").ok()?)
     }
 
-    /// A system with both versions has the memory controller in version 1 if it is listed there.
+    /// Finds the memory cgroup from the contents of /proc/self/cgroup and /proc/self/mountinfo. Version 1 takes precedence if it
+    /// lists the memory controller.
     fn find(groups: &str, mounts: &str) -> Option<Self> {
         let path_in = |wanted: &str| {
             groups.lines().find_map(|line| {
@@ -40,7 +41,7 @@ impl Group {
         self.limit_with(swap.saturating_mul(1024))
     }
 
-    /// The swap that the group may use counts, because data that fits only with it must not be refused.
+    /// Returns the group's limit including the swap that it may use. Data that fits only with swap must not be refused.
     fn limit_with(&self, host_swap: u64) -> io::Result<Option<u64>> {
         let limit = match self {
             Self::V1(folder) => {
@@ -86,7 +87,7 @@ fn unescape(path: &str) -> String {
     path.replace("\\040", " ").replace("\\134", "\\")
 }
 
-/// A group without the controller has no such file, and one without a limit has the word "max" in it.
+/// Reads a limit file. Returns `u64::MAX` if the file is missing (no controller) or contains "max" (no limit).
 fn maximum(file: &Path) -> io::Result<u64> {
     match read(file) {
         Ok(text) => Ok(text.trim().parse().unwrap_or(u64::MAX)),

@@ -5,7 +5,8 @@
 
 const MIB: u64 = 1 << 20;
 
-/// What a statement may take although the allowance is used up. It is enough for a few page caches and a sort.
+/// The bytes that a statement may allocate even when the shared allowance is used up. That is enough for a few page caches and a
+/// sort.
 const ALWAYS: u64 = 8 * MIB;
 /// Like `ALWAYS`, if the allowance is exceeded by more than `EXCESS`. It is enough for one page cache.
 const AT_LEAST: u64 = 3 * MIB;
@@ -18,9 +19,10 @@ const STEP: u64 = 64 << 10;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StatementMemory {
     allowance: u64,
-    /// What the statement has allocated and not freed.
+    /// The bytes that the statement has allocated and not freed.
     taken: u64,
-    /// What its connection held before, if the allowance was used up then and the statement may add to it.
+    /// The bytes that the connection already held. Counted only if the allowance was used up then and the statement may add to
+    /// them.
     held: u64,
     /// The value of `taken` at which the allowance is checked next.
     next_check: u64,
@@ -28,7 +30,7 @@ pub(crate) struct StatementMemory {
 }
 
 impl StatementMemory {
-    /// `taken` is what the statement took for earlier parts of its result.
+    /// Starts accounting for a statement. `taken` is the memory that it allocated for earlier parts of its result.
     pub(crate) fn new(allowance: u64, taken: u64, held: u64) -> Self {
         Self {
             allowance,

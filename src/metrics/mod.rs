@@ -1,5 +1,4 @@
-//! Counts the events of a node handle, a client or the process. Counting adds to an atomic and takes no lock; a reader computes
-//! the sums.
+//! Counts the events of a node handle, a client or the process. The counters are lock-free atomics, and are summed when read.
 
 mod family;
 pub(crate) mod nodes;

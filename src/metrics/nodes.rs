@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use super::{Metrics, Snapshot};
 use crate::net::fork::PerProcess;
 
-/// The most nodes whose counters are kept after their last handle, so that a process that keeps creating nodes does not
-/// leak.
+/// The maximum number of nodes whose counters are kept after their last handle is destroyed. It prevents a leak in a process that
+/// keeps creating nodes.
 const KEPT: usize = 1000;
 
 static NODES: PerProcess<Mutex<Vec<Counted>>> = PerProcess::new();
@@ -26,8 +26,8 @@ impl Counted {
         self.id == id && self.address == address
     }
 
-    /// Moves the counts of destroyed handles into `past`. Only this list and the list of all scopes still refer to
-    /// them.
+    /// Moves the counts of destroyed handles into `past`. A handle counts as destroyed when only this list and the list of all
+    /// scopes refer to its counters.
     fn settle(&mut self) {
         let past = &mut self.past;
         self.handles.retain(|handle| {

@@ -17,7 +17,7 @@ const FORMS: &str = "write host:port, for example 127.0.0.1:9001, [::1]:9001 or 
 const MAX_RESOLVERS: usize = 32;
 static RESOLVERS: PerProcess<AtomicUsize> = PerProcess::new();
 
-/// A checked address. Prints as it was written, because nodes know each other by that text.
+/// A validated address. It displays exactly as written, because nodes identify each other by that text.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Address {
     text: String,

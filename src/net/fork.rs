@@ -1,4 +1,5 @@
-//! Lets a forked child start afresh: it has the parent's memory, but none of its threads, and any lock may be held for ever.
+//! Gives a forked child fresh global state. The child has the parent's memory but none of its threads, so any lock may be held
+//! forever.
 //!
 //! So each static with a lock or a list of objects is a `PerProcess`, and the parent's objects are never touched. Their descriptors
 //! are closed in the child (vendor/glue/node/descriptors.c). docs/internals/architecture.md lists the other parts.
@@ -36,7 +37,7 @@ pub(crate) fn generation() -> u64 {
     GENERATION.load(Ordering::Relaxed)
 }
 
-/// Returns a random number that is no secret. `RandomState` alone gives the same numbers in all children of a process.
+/// Returns a non-cryptographic random number. `RandomState` alone would give the same numbers in all children of a process.
 pub(crate) fn random() -> u64 {
     RandomState::new().hash_one((std::process::id(), Instant::now()))
 }
@@ -52,7 +53,7 @@ pub(crate) fn may_start_node() -> bool {
     !SQLITE_IS_LOST.load(Ordering::Relaxed)
 }
 
-/// Fails where `may_start_node` is false.
+/// Returns an error if `may_start_node` is false.
 pub(crate) fn check_sqlite() -> Result<()> {
     if may_start_node() {
         return Ok(());
@@ -63,7 +64,7 @@ pub(crate) fn check_sqlite() -> Result<()> {
     ))
 }
 
-/// A static whose value each process makes for itself on first use. A forked child never locks or drops its parent's value.
+/// A lazily initialized static with a separate value in each process. A forked child never locks or drops its parent's value.
 pub(crate) struct PerProcess<T: Default> {
     current: AtomicPtr<(u64, T)>,
     /// Makes this `Sync` only if `T` is.
@@ -89,7 +90,8 @@ impl<T: Default> PerProcess<T> {
         }
     }
 
-    /// Returns the newest value, which is an ancestor's while `T::default` runs. Only its atomics may be used.
+    /// Returns the most recently created value. While `T::default` runs in a forked child, that is an ancestor's value. Only its
+    /// atomic fields may be used.
     pub(crate) fn newest(&'static self) -> Option<&'static T> {
         // SAFETY: as in `get`.
         unsafe { self.current.load(Ordering::Acquire).as_ref() }.map(|(_, value)| value)
@@ -114,7 +116,8 @@ impl<T: Default> PerProcess<T> {
     }
 }
 
-/// A static setting that a forked child keeps, also if another thread was changing it. `T` must contain no lock.
+/// A global setting that a forked child inherits intact, even if another thread was changing it during the fork. `T` must contain
+/// no lock.
 pub(crate) struct Inherited<T> {
     /// Null or a box. One store replaces it, so a child sees the old value or the new one.
     value: AtomicPtr<T>,
@@ -157,7 +160,7 @@ mod tests {
     use std::fs::File;
     use std::os::fd::{AsRawFd, OwnedFd};
 
-    /// The exit code of a child that runs `body`, which takes no lock.
+    /// Runs `body` in a forked child and returns the exit code. `body` must not take locks.
     fn in_forked_child(body: impl FnOnce() -> i32) -> i32 {
         // SAFETY: the child makes system calls only and ends.
         unsafe {

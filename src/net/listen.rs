@@ -10,11 +10,10 @@ use socket2::{Domain, Socket, Type};
 use crate::error::{Error, Kind, Result};
 use crate::net::{Address, neighbour};
 
-/// Connections that may wait to be accepted: enough for every client of a restarted node to return
-/// at once.
+/// The listen backlog. It is large enough for all clients of a restarted node to reconnect at once.
 const BACKLOG: i32 = 512;
 
-/// How long the name service may take for an address with a host name.
+/// The timeout for resolving a host name.
 const RESOLVE: Duration = Duration::from_secs(10);
 
 /// The sockets on which one node accepts connections.
@@ -35,7 +34,7 @@ impl ListenSocket {
     }
 }
 
-/// A socket that listens until this is dropped, also if a child that is just being forked still holds a copy.
+/// A listening socket that stops listening on drop, even if a child being forked still holds a copy of the descriptor.
 #[derive(Debug)]
 pub(crate) struct Listening(Socket);
 
@@ -59,7 +58,7 @@ impl Drop for Listening {
     }
 }
 
-/// How many free ports are tried until one is free on all addresses of a name.
+/// The maximum number of attempts to find a port that is free on all addresses of a host name.
 const PORTS: usize = 20;
 
 /// Listens on every local address that `address` resolves to: a name often has one for IPv4 and one for IPv6, and

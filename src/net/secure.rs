@@ -94,8 +94,8 @@ pub(crate) fn was_refused(error: &io::Error) -> bool {
     fault(error).is_some_and(|fault| fault.is_first)
 }
 
-/// Whether a first request failed because the node and this side disagree about TLS or a certificate, so that a retry is useless.
-/// Nodes send two of these refusals in place of an answer, so only the text tells them from other errors.
+/// Returns true if a first request failed on a TLS or certificate mismatch, so that a retry is useless. The check uses the
+/// message text, because nodes report two of these cases as ordinary error responses.
 pub(crate) fn is_tls_mismatch(error: &Error) -> bool {
     let says = |text| error.message().contains(text);
     says(NEEDS_TLS) || says(NOT_ACCEPTED) || (error.kind() == Kind::Invalid && says(HANDSHAKE))

@@ -29,8 +29,8 @@ pub(crate) const UNACKNOWLEDGED: Duration = Duration::from_secs(30);
 /// default is 4 MB.
 const UNSENT: u32 = 256 << 10;
 
-/// For this many ns after data has arrived, a request skips the check for a closed connection. It is about one
-/// request's transit time, in which a close cannot be seen anyway.
+/// The time in ns after receiving data during which a request skips the check for a closed connection. It is about one request's
+/// transit time, in which a close could not be seen anyway.
 const JUST: u64 = 20_000;
 
 /// The time limit for sending a TLS protocol message that carries no data.
@@ -43,7 +43,7 @@ pub(crate) trait Shortcut: Send + Sync {
     ///
     /// The node takes the request only if it has read all `sent` bytes that were written to `socket` before.
     fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize>;
-    /// Returns the last entry that the other end has applied, if that is known without a request; with `needs_lease` only on the leader.
+    /// Returns the peer's last applied index if it is known without a request. With `needs_lease`, only the leader returns one.
     fn settled(&self, needs_lease: bool) -> Option<u64>;
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct Stream {
     receive_timeout: AtomicU32,
     /// Whether bytes have arrived since the last write, so that the next read continues an answer.
     continuing: AtomicBool,
-    /// When bytes came last, in ns since `began`.
+    /// The time at which data last arrived, in ns since `began`.
     heard: AtomicU64,
     began: Instant,
     /// Bytes that were written to the socket.
@@ -87,7 +87,7 @@ struct Shared {
     woken: AtomicBool,
 }
 
-/// Ends the calls on a stream from another thread. Does not keep the connection open.
+/// Interrupts a stream's calls from another thread. Does not keep the connection open.
 #[derive(Clone)]
 pub(crate) struct Waker(Weak<Shared>);
 
@@ -165,8 +165,7 @@ pub(crate) fn dial(address: &Address, deadline: Instant) -> std::result::Result<
     dial_hosts(address, &candidates, deadline)
 }
 
-/// Like `dial`, and also performs the TLS handshake. It is for raft connections, whose session the engine's loop takes
-/// over.
+/// Like `dial`, but also performs the TLS handshake. Used for raft connections, whose TLS session is then handed to the engine.
 pub(crate) fn dial_secured(
     address: &Address,
     tls: Option<&Tls>,
@@ -442,7 +441,7 @@ impl Stream {
         Some(self.secure.as_ref()?.fault()?.message)
     }
 
-    /// Ends every call on this stream, now and later.
+    /// Makes all current and future calls on this stream fail.
     #[cfg(test)]
     pub(crate) fn shutdown(&self) {
         self.shared.wake();

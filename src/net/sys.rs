@@ -47,7 +47,7 @@ fn check_size(result: isize) -> io::Result<usize> {
     usize::try_from(result).map_err(|_| io::Error::last_os_error())
 }
 
-/// The time since the host started, including what it has slept.
+/// Returns the time since boot, including time spent suspended.
 pub(crate) fn since_boot() -> Duration {
     let mut time = MaybeUninit::<libc::timespec>::zeroed();
     // SAFETY: the clock exists since Linux 2.6.39, and `time` is writable; a failure would leave it zero, which is valid.
@@ -64,7 +64,7 @@ pub(crate) fn block_signals() {
     let _ = mask_signals();
 }
 
-/// Blocks the asynchronous signals in the calling thread and gives back the mask that held before.
+/// Blocks asynchronous signals in the calling thread and returns the previous mask.
 fn mask_signals() -> libc::sigset_t {
     let mut before = MaybeUninit::<libc::sigset_t>::zeroed();
     let mut block = MaybeUninit::<libc::sigset_t>::zeroed();
@@ -81,8 +81,7 @@ fn mask_signals() -> libc::sigset_t {
     }
 }
 
-/// While it lives, the calling thread, and every thread it creates, has the asynchronous signals
-/// blocked.
+/// A guard that blocks asynchronous signals in the calling thread until dropped. Threads created meanwhile inherit the mask.
 pub(crate) struct SignalsBlocked(libc::sigset_t);
 
 impl SignalsBlocked {
@@ -100,8 +99,8 @@ impl Drop for SignalsBlocked {
     }
 }
 
-/// Starts a thread that never runs a signal handler of the host: the mask is set before the thread
-/// exists, because a signal could arrive ahead of the first line of its body.
+/// Spawns a thread that never runs the host's signal handlers. Signals are blocked before the thread is created, because one
+/// could arrive before `body` starts.
 pub(crate) fn spawn<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
@@ -256,8 +255,8 @@ impl EventFd {
         Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
     }
 
-    /// Wakes the reader. It writes nothing if the host has closed the descriptor, whose number may now be a file of the
-    /// host. The write can only fail if the counter is full, which wakes the reader too.
+    /// Wakes the reader. Does nothing if the host has closed the descriptor, because its number may since refer to another file.
+    /// Write errors are ignored: they only occur when the counter is full, which also wakes the reader.
     pub(crate) fn signal(&self) {
         let one = 1_u64;
         // SAFETY: it takes any number.
@@ -324,8 +323,8 @@ pub(crate) fn speaks(fd: impl AsFd) -> Option<bool> {
     }
 }
 
-/// Sends what fits now, never raising SIGPIPE (the standard library's Unix streams may, in a host
-/// that did not switch the signal off).
+/// Sends as much as possible without blocking. Never raises SIGPIPE, unlike the standard library's Unix streams in a host that
+/// does not ignore that signal.
 pub(crate) fn send_now(fd: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
     retry(|| {
         // SAFETY: `bytes` is readable for its length.
@@ -340,17 +339,15 @@ pub(crate) fn send_now(fd: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
     })
 }
 
-/// Receives into `buffer`. `wait` = false never blocks; true blocks as long as the socket's own
-/// timeout says, and a signal ends it early with `Interrupted`, so that the caller can look at its
-/// deadline.
+/// Receives into `buffer`. If `wait` is true, blocks up to the socket's receive timeout. A signal ends the wait with
+/// `Interrupted`, so that the caller can check its deadline.
 pub(crate) fn receive(fd: impl AsFd, buffer: &mut [u8], wait: bool) -> io::Result<usize> {
     let flags = if wait { 0 } else { libc::MSG_DONTWAIT };
     // SAFETY: `buffer` is writable for its length.
     check_size(unsafe { libc::recv(fd.as_fd().as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), flags) })
 }
 
-/// Appends what has arrived to `buffer`, at most `most` bytes, without blocking and without growing it: spare capacity is
-/// a limit, too.
+/// Appends up to `most` received bytes to `buffer` without blocking. Uses only the spare capacity, and never grows the buffer.
 pub(crate) fn receive_more(fd: impl AsFd, buffer: &mut Vec<u8>, most: usize) -> io::Result<usize> {
     let received = retry(|| {
         let spare = buffer.spare_capacity_mut();

@@ -6,11 +6,11 @@ use crate::limits::tunable;
 
 /// The most pages in the answer to one FETCH.
 pub(crate) const MOST_FETCHED: u32 = 64;
-/// A client with more changes than this to learn of drops its cache instead.
+/// The maximum number of changes listed in an answer. With more, the client drops its whole cache.
 const MOST_LISTED: usize = 4096;
-/// The pages of a small change come with their list, which saves the client a request for each.
+/// The maximum number of changed pages whose content is sent along with the list. This saves the client a request for each.
 const MOST_SENT: usize = 8;
-/// In place of the number of changed pages: the node does not know which they are.
+/// The value sent as the number of changed pages if the node does not know which pages have changed.
 pub(crate) const UNKNOWN: u64 = u64::MAX;
 
 struct Output<'a> {
@@ -37,7 +37,8 @@ impl Output<'_> {
     }
 }
 
-/// Describes the state `now` and its changes after the entry `since`, which is 0 if it is not known. Returns the answer's size.
+/// Encodes the position `now` and the pages changed after index `since` into `room`. `since` is 0 if unknown. Returns the
+/// answer's size.
 pub(crate) fn describe(record: &Record, since: u64, now: Position, current: Current, room: &mut [u8]) -> usize {
     let mut out = Output { room, size: 0 };
     let changed = (since != 0)
@@ -61,8 +62,8 @@ pub(crate) fn describe(record: &Record, since: u64, now: Position, current: Curr
     out.size
 }
 
-/// Returns how many of the changed pages `numbers` come with the list. Pages that the database has lost by the entry `index` stay
-/// out: no change is listed when they return, so a client of 0.2 would keep them.
+/// Returns how many of the changed pages `numbers` are sent with their content. Pages truncated away as of `index` are excluded.
+/// A 0.2 client would keep them cached, because no change is listed when the database grows back.
 fn count_to_send(record: &Record, numbers: &[u32], index: u64, current: Current) -> usize {
     if numbers.len() > tunable(MOST_SENT) {
         return 0;
@@ -76,7 +77,7 @@ fn count_to_send(record: &Record, numbers: &[u32], index: u64, current: Current)
     numbers.partition_point(|number| *number <= size)
 }
 
-/// Writes `count` pages from `first` on as they were after the entry `index`. Returns the answer's size.
+/// Encodes `count` pages starting at `first`, as of log index `index`, into `room`. Returns the answer's size.
 pub(crate) fn fetch(record: &Record, index: u64, first: u32, count: u32, current: Current, room: &mut [u8]) -> usize {
     let mut out = Output { room, size: 0 };
     let numbers: Vec<u32> = (0..count).map(|offset| first + offset).collect();

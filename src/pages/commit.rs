@@ -5,13 +5,14 @@ use std::ffi::CStr;
 use super::header::{Field, is_usable};
 use super::{LOCK_PAGE, PAGE_SIZE};
 
-/// Pages of one commit, 480 MiB. With their numbers they fit into the 500 MiB that go-dqlite accepts in one message.
+/// The maximum number of pages in one commit (480 MiB). With their page numbers they fit into go-dqlite's message limit of 500
+/// MiB.
 pub(crate) const LARGEST_COMMIT: u32 = (480 << 20) / PAGE_SIZE as u32;
 
 /// The pages of a commit that have arrived so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Commit {
-    /// Pages of the database before the commit, and after it.
+    /// The database's size in pages before the commit. The next field is the size after it.
     pub(crate) old_size: u32,
     pub(crate) size: u32,
     /// The number of the last page; 0: none has arrived.
@@ -24,7 +25,8 @@ type Checked = Result<(), &'static CStr>;
 const MISSING: &CStr = c"the commit enlarges the database but lacks one of the new pages";
 
 impl Commit {
-    /// Adds consecutive pages. The engine relies on all of this: it takes the size from page 1, and its checkpoints allow no gap.
+    /// Validates and adds consecutive pages. The engine relies on these checks: it reads the size from page 1, and its
+    /// checkpoints allow no gaps.
     pub(crate) fn add(&mut self, first: u64, bytes: &[u8]) -> Checked {
         let (pages, rest) = bytes.as_chunks::<PAGE_SIZE>();
         if pages.is_empty() || !rest.is_empty() {
@@ -83,7 +85,7 @@ mod tests {
         page.to_vec()
     }
 
-    /// Sends page 1 if there is a new size, then runs of (first page, count).
+    /// Validates a test commit: page 1 if `size` is given, followed by `runs` of (first page, count).
     fn commit(old_size: u32, size: Option<u32>, runs: &[(u64, usize)]) -> Checked {
         let mut commit = Commit {
             old_size,

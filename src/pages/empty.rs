@@ -1,4 +1,4 @@
-//! Builds a valid database without tables in which all pages are free, whatever they hold.
+//! Builds a valid database without tables whose pages are on the free list, so that their content is irrelevant.
 //!
 //! A large restore fills the free pages in several commits and replaces page 1 with the last one. Until then every reader,
 //! snapshot and backup sees an empty database that passes `integrity_check`.
@@ -6,11 +6,11 @@
 use super::header::{BEGINNING, FRACTIONS, Field, for_replication};
 use super::{LOCK_PAGE, PAGE_SIZE, Page};
 
-/// Free pages that one trunk of the free list names. SQLite itself leaves the last six places unused.
+/// The number of leaf pages per free-list trunk page. Like SQLite, this leaves the last six slots unused.
 const LEAVES: usize = PAGE_SIZE / 4 - 8;
 
 pub(crate) struct EmptyDatabase {
-    /// Pages 2 to this one are free. The trunks of the free list follow them.
+    /// The last free leaf page; the first is page 2. The trunk pages of the free list follow it.
     filled: u32,
 }
 

@@ -5,7 +5,7 @@ use super::{LOCK_PAGE, Page};
 /// The magic text, pages of 4096 bytes, and WAL mode for writers and readers.
 pub(super) const BEGINNING: &[u8; 20] = b"SQLite format 3\0\x10\x00\x02\x02";
 const JOURNAL_MODE: std::ops::Range<usize> = 18..20;
-/// Three numbers that have the same values in every database.
+/// The position and values of the three payload fractions, which are the same in every database.
 pub(super) const FRACTIONS: (std::ops::Range<usize>, [u8; 3]) = (21..24, [64, 32, 32]);
 
 /// The 32-bit fields, by their offsets.
@@ -20,7 +20,7 @@ pub(crate) enum Field {
     Encoding = 56,
     UserVersion = 60,
     ApplicationId = 68,
-    /// SQLite trusts `Size` only if this equals `ChangeCounter`.
+    /// The "version-valid-for" number. SQLite trusts `Size` only if this field equals `ChangeCounter`.
     ValidFor = 92,
 }
 
@@ -35,7 +35,7 @@ impl Field {
     }
 }
 
-/// Whether the engine can open a database that begins with this page. A member that cannot stops applying the log.
+/// Returns true if the engine can open a database with this page 1. An unusable header would stop a member from applying the log.
 pub(super) fn is_usable(page: &Page) -> bool {
     let counter = Field::ChangeCounter.get(page);
     page.starts_with(BEGINNING)
@@ -48,8 +48,8 @@ pub(super) fn is_usable(page: &Page) -> bool {
         && Field::Encoding.get(page) <= 3
 }
 
-/// Turns page 1 of a file into page 1 of a replicated database of `size` pages. Open connections read the schema again if
-/// `schema_version` is new to them.
+/// Converts a file's page 1 for a replicated database of `size` pages. Open connections reload the schema if `schema_version`
+/// differs from theirs.
 pub(crate) fn for_replication(page: &mut Page, size: u32, schema_version: u32) {
     page[JOURNAL_MODE].fill(2);
     Field::Size.set(page, size);
@@ -58,7 +58,7 @@ pub(crate) fn for_replication(page: &mut Page, size: u32, schema_version: u32) {
     Field::ValidFor.set(page, schema_version.max(2));
 }
 
-/// Turns page 1 of a replicated database into that of a file that needs no WAL beside it.
+/// Switches page 1 of a replicated database to rollback-journal mode, for a standalone file without a WAL.
 pub(crate) fn for_file(page: &mut Page) {
     page[JOURNAL_MODE].fill(1);
 }
@@ -69,7 +69,7 @@ pub(crate) fn is_in_wal_mode(page: &Page) -> bool {
     page[JOURNAL_MODE] != [1, 1]
 }
 
-/// Returns true if this page 1 is the whole database, and holds neither a schema nor a number of the program's.
+/// Returns true if the database consists only of this page and has no schema, user version or application id.
 pub(crate) fn is_unused(page: &Page) -> bool {
     let has_schema = page[HEADER_SIZE + 3..][..2] != [0, 0];
     Field::Size.get(page) <= 1
@@ -77,7 +77,7 @@ pub(crate) fn is_unused(page: &Page) -> bool {
         && (Field::UserVersion.get(page), Field::ApplicationId.get(page)) == (0, 0)
 }
 
-/// Changes bytes of a replicated page 1, from `offset` on, into those of a file with a rollback journal and these fields.
+/// Patches the header to show rollback-journal mode and the given values. `bytes` starts at `offset` within page 1.
 pub(crate) fn show_as_file(bytes: &mut [u8], offset: usize, counter: u32, size: u32, schema_version: u32) {
     let [counter, size, schema_version] = [counter, size, schema_version].map(u32::to_be_bytes);
     for (start, values) in [
@@ -95,8 +95,8 @@ pub(crate) fn show_as_file(bytes: &mut [u8], offset: usize, counter: u32, size: 
     }
 }
 
-/// Turns page 1 of a file into the one to replicate. Returns None if it differs from the `stored` one only in what every commit
-/// to a file changes, so that a small commit stays one page.
+/// Converts the page 1 that the host wrote into the page to replicate. Returns None if it differs from `stored` only in the
+/// fields that every commit changes. A small commit then stays at one page.
 pub(crate) fn to_commit(written: &Page, stored: &Page) -> Option<Page> {
     let mut page = *written;
     for range in [JOURNAL_MODE, 24..28, Field::ValidFor as usize..HEADER_SIZE] {

@@ -1,4 +1,4 @@
-//! Remembers which entry of the log last changed each page, for the databases whose pages a client has asked for.
+//! Tracks the log index of each page's last change. Only databases whose pages a client has requested are tracked.
 
 use std::collections::HashMap;
 
@@ -7,8 +7,8 @@ use crate::net::fork;
 /// A state of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Version {
-    /// Names one node's unbroken record of the database's changes; 0: none. An index alone could belong to another cluster,
-    /// or to the time before a recovery.
+    /// The id of one node's continuous record of the database's changes, or 0 for none. An index alone is ambiguous: it could be
+    /// from another cluster or from before a recovery.
     pub(crate) lineage: u64,
     /// The last entry of the log that was applied.
     pub(crate) index: u64,
@@ -44,7 +44,7 @@ impl Histories {
         }
     }
 
-    /// Ends the record of one database, or of all.
+    /// Discards the history of one database, or of all databases if `database` is None.
     pub(crate) fn forget(&mut self, database: Option<&[u8]>) {
         match database {
             Some(database) => drop(self.0.remove(database)),
@@ -52,8 +52,8 @@ impl Histories {
         }
     }
 
-    /// Lists the pages that have changed after `since`, or all if that version is of another lineage. `numbers` has a place for
-    /// each page of the database. Returns the lineage and how many pages were listed.
+    /// Writes into `numbers` the pages changed after `since`, or all pages if `since` has a different lineage. `numbers` must
+    /// have one slot per database page. Returns the lineage and the number of pages listed.
     pub(crate) fn list(&mut self, database: &[u8], since: Version, numbers: &mut [u32]) -> (u64, usize) {
         let history = self.0.entry(database.into()).or_insert_with(|| History {
             lineage: fork::random().max(1),

@@ -16,7 +16,7 @@ pub(crate) use header::{
 pub(crate) use history::{Histories, Version};
 pub(crate) use undo::{Current, Undo};
 
-/// Bytes of a page. The engine knows no other size.
+/// The page size in bytes. The engine supports no other size.
 pub(crate) const PAGE_SIZE: usize = 4096;
 
 /// The page at 1 GiB. SQLite reserves its bytes for file locks and never stores data in it.
@@ -24,11 +24,11 @@ pub(crate) const LOCK_PAGE: u32 = (1 << 30) / PAGE_SIZE as u32 + 1;
 
 pub(crate) type Page = [u8; PAGE_SIZE];
 
-/// The state of a database after an entry of the log.
+/// A position in the raft log, which identifies a state of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// The short id of the cluster whose log it is; 0 if the node knew none. It is not sent: a client learns it once for each
-    /// connection.
+    /// The short id of the log's cluster, or 0 if the node knew none. It is not sent with the position: a client asks for it once
+    /// per connection.
     pub(crate) cluster: u64,
     /// Identifies the undo record that the position came from, which belongs to one database on one node. Other members of the
     /// cluster recognize the position by its index and term.
@@ -38,8 +38,8 @@ pub(crate) struct Position {
 }
 
 impl Position {
-    /// Returns the lineage, index and term to send to a node of `cluster`. Another cluster's log may have another entry with the
-    /// same index and term. So it gets the term 0, which no log has.
+    /// Returns the lineage, index and term to send to a node of `cluster`. For a different cluster the term is 0, which matches
+    /// no entry. That cluster's log could hold an unrelated entry with the same index and term.
     pub(crate) fn words_for(&self, cluster: u64) -> [u64; 3] {
         let term = if cluster == self.cluster { self.term } else { 0 };
         [self.lineage, self.index, term]

@@ -1,4 +1,5 @@
-//! Runs calls for callers that must not block: a thread makes the call, and a descriptor signals its result.
+//! Runs calls asynchronously for callers that must not block. A pool thread makes each call, and a file descriptor signals the
+//! result.
 //!
 //! | file | holds |
 //! | --- | --- |
@@ -46,7 +47,7 @@ static IDS: AtomicU64 = AtomicU64::new(1);
 /// The most results that a poll returns when memory is short.
 const FEW: usize = 64;
 
-/// The bit that marks the lane of a request without a session. Other lanes are the address of their session.
+/// The bit set in the lane id of a request without a session. Other requests use their session's address as the lane id.
 const ALONE: u64 = 1 << 63;
 
 /// The object behind a queue handle.
@@ -54,7 +55,7 @@ pub(crate) struct Queue(Arc<QueueState>);
 
 struct QueueState {
     state: Mutex<State>,
-    /// Readable while results wait.
+    /// An eventfd that is readable while results are waiting to be polled.
     ready: EventFd,
     /// Notified when the last pending request has ended.
     ended: Condvar,
@@ -85,7 +86,7 @@ enum Completer {
     Change(Subscription),
 }
 
-/// Ends a request when a database has changed, or when it never will because its node has stopped.
+/// Completes a request when a database changes or its node stops.
 struct Notice {
     id: u64,
     queue: Arc<QueueState>,

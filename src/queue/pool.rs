@@ -184,7 +184,7 @@ impl<T: Task> Inner<T> {
         self.urgent.len() + self.ready.len() > free && may_have
     }
 
-    /// The number of running tasks that are urgent, or of those that are not.
+    /// Returns the counter of running urgent tasks if `urgent` is true, and that of ordinary tasks otherwise.
     fn running(&mut self, urgent: bool) -> &mut usize {
         if urgent {
             &mut self.urgent_running

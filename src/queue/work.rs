@@ -40,11 +40,11 @@ pub(crate) enum Outcome {
     Version(u64),
 }
 
-/// The means to cancel one request.
+/// The state needed to cancel one request.
 pub(super) struct Cancellation {
     cancel: Arc<Cancel>,
     session: Option<Arc<SharedSession>>,
-    /// The slot that interrupts a request that opens a session.
+    /// The wake slot for interrupting a request while it opens a session.
     opening: Arc<WakeSlot>,
 }
 

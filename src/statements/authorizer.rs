@@ -13,7 +13,7 @@ use super::text;
 const PROCESS_WIDE: [&str; 3] = ["hard_heap_limit", "soft_heap_limit", "temp_store_directory"];
 const OF_THE_CONNECTION: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
 
-/// A part of a statement that SQLite asks about.
+/// An action that SQLite asks the authorizer to approve.
 #[derive(Clone, Copy)]
 pub(crate) enum Action<'a> {
     Pragma { name: &'a [u8], has_argument: bool },
@@ -28,15 +28,15 @@ pub(crate) enum Action<'a> {
 pub(crate) enum Verdict {
     Allowed,
     Refused,
-    /// Refused if SQLite itself compiles it during another statement. A client cannot, because it waits for its running
-    /// statement.
+    /// Refused if SQLite compiles it internally while another statement runs. A client's own statements never overlap in that
+    /// way.
     RefusedWithinStatement,
-    /// Refused on a spare connection, which runs a handle's reads while its main one is busy. The client keeps
-    /// statements that depend on the connection away from it, but cannot see into views.
+    /// Refused on a spare connection, which serves a handle's reads while its main connection is busy. The client avoids sending
+    /// connection-dependent statements there, but cannot detect them inside views.
     RefusedOnSpare,
-    /// The client marks its spare connection.
+    /// The statement by which a client marks this connection as a spare.
     MarksSpare,
-    /// The client sends this in place of PRAGMA busy_timeout.
+    /// The statement that a client sends in place of PRAGMA busy_timeout.
     SetsBusyLimit,
 }
 

@@ -12,29 +12,30 @@ use std::ffi::CStr;
 use super::program::{self, Bound, Connection};
 use super::{hash, text};
 
-/// Longer texts are not examined.
+/// The maximum length of an SQL text that is examined, in bytes.
 const LONGEST: usize = 4096;
 const SHAPES: usize = 256;
-/// A COMMIT is bounded if the transaction's writes took at most this long, because it takes about as long as they did.
+/// The maximum total time of a transaction's writes for its COMMIT to count as bounded. A COMMIT takes about as long as the
+/// writes did.
 const LONGEST_COMMIT_NS: u64 = 1_000_000;
 
 #[derive(Clone, Copy, Default)]
 struct Entry {
     shape: u64,
-    /// None: the shape has not been examined.
+    /// The cached result for this statement shape, or None if it has not been examined.
     bound: Option<Bound>,
 }
 
 pub(crate) struct Bounds {
     entries: [Entry; SHAPES],
-    /// A statement that may change programs is compiled and has not run.
+    /// True if a statement that may invalidate compiled programs has been compiled but has not run yet.
     change_is_pending: bool,
-    /// Such a statement is pending, or ran in the transaction that is open.
+    /// True if a statement that may invalidate compiled programs is pending or has run in the open transaction.
     is_unsettled: bool,
     /// A statement may have created temporary objects or attached a database.
     may_have_own_objects: bool,
     has_own_objects: bool,
-    /// The time of the transaction's writes; the maximum after one whose time is unknown.
+    /// The total time of the transaction's writes in ns, or `u64::MAX` if the time of one write is unknown.
     spent_ns: u64,
 }
 
@@ -52,7 +53,7 @@ impl Default for Bounds {
 }
 
 impl Bounds {
-    /// Notes a statement that was compiled. Many PRAGMAs take effect then.
+    /// Records that a statement was compiled. Many PRAGMAs take effect at compile time.
     pub(crate) fn compiled(&mut self, sql: &[u8]) {
         if text::may_change_programs(sql) {
             self.forget();
@@ -96,7 +97,8 @@ impl Bounds {
         self.has_own_objects
     }
 
-    /// Whether the statement ends soon. A text is examined when its shape arrives for the second time.
+    /// Returns true if the statement is known to finish quickly. A statement is examined only when its shape is seen for the
+    /// second time.
     pub(crate) fn is_bounded(&mut self, conn: &impl Connection, sql: &CStr) -> bool {
         if self.is_unsettled || sql.count_bytes() > LONGEST {
             return false;

@@ -1,4 +1,4 @@
-//! Computes SQLite's trim, instr, replace and unhex in a time that grows with the sum of the arguments' lengths.
+//! Implements SQLite's trim, instr, replace and unhex in time proportional to the total length of the arguments.
 //!
 //! The time of SQLite's own grows with their product, and nothing can interrupt them: two texts of a megabyte keep a connection,
 //! the write lock and the stop of the node waiting for hours. The results are the same, also for bytes that are not UTF-8; a test
@@ -10,7 +10,7 @@ use memchr::{memchr, memchr_iter, memmem};
 
 use super::text::split_while;
 
-/// memmem has a cost for each search, which pays off for longer needles only.
+/// The maximum needle length that is searched without memmem, whose setup cost pays off only for longer needles.
 const SHORT_NEEDLE: usize = 32;
 
 fn is_lead_byte(byte: u8) -> bool {
@@ -49,7 +49,7 @@ pub(crate) fn until_nul(text: &[u8]) -> &[u8] {
 pub(crate) struct TrimSet<'a>(&'a [&'a [u8]]);
 
 impl<'a> TrimSet<'a> {
-    /// `room` has one element for each of the `characters` of `set`.
+    /// Builds the set in `room`, which must have one element per character of `set`.
     pub(crate) fn new<'s>(set: &'s [u8], room: &'a mut [&'s [u8]]) -> Self {
         room.iter_mut().zip(characters(set)).for_each(|(place, it)| *place = it);
         room.sort_unstable_by_key(|it| (it.len(), *it, it.as_ptr()));
@@ -103,12 +103,12 @@ fn find(text: &[u8], needle: &[u8]) -> Option<usize> {
     memchr_iter(*needle.first()?, text).find(|&at| text[at..].starts_with(needle))
 }
 
-/// Returns the number of the byte at which `needle` begins, from 1; 0 if it does not occur.
+/// Returns the 1-based byte position of `needle`, or 0 if it does not occur.
 pub(crate) fn instr_in_blob(blob: &[u8], needle: &[u8]) -> usize {
     find(blob, needle).map_or(0, |at| at + 1)
 }
 
-/// Returns the number of the character at which `needle` begins, from 1; 0 if it does not occur.
+/// Returns the 1-based character position of `needle`, or 0 if it does not occur.
 pub(crate) fn instr_in_text(text: &[u8], needle: &[u8]) -> usize {
     let found = match needle.first() {
         // SQLite compares at the beginning of the text even though that is in the middle of a character.

@@ -1,4 +1,4 @@
-//! Hashes texts (FNV-1a) so that statements which differ only in their values get the same number.
+//! Hashes SQL with FNV-1a, so that statements which differ only in their literals get the same hash.
 //!
 //! Applications without bound parameters send another text each time.
 
@@ -26,8 +26,8 @@ pub(super) fn exact(sql: &[u8]) -> u32 {
     add_32(START_32, sql)
 }
 
-/// Hashes a statement on a database without its digits and its text between single quotes. Statements of one kind usually take
-/// equally long.
+/// Hashes a statement together with its database name, ignoring digits and single-quoted strings. Statements with the same hash
+/// usually take equally long.
 pub(crate) fn kind(mut sql: &[u8], database: &[u8]) -> u32 {
     let mut hash = START_32;
     while let [byte, rest @ ..] = sql {
@@ -59,7 +59,8 @@ pub(super) fn shape(sql: &[u8]) -> u64 {
     add_64(hash, values)
 }
 
-/// Returns the texts before and after the word VALUES of an INSERT. None also if a string or a comment may hide the word.
+/// Splits an INSERT at the keyword VALUES. Returns None for other statements, or if the keyword may be inside a string or a
+/// comment.
 fn split_at_values(sql: &[u8]) -> Option<(&[u8], &[u8])> {
     if !["INSERT", "REPLACE"]
         .iter()
@@ -83,7 +84,8 @@ fn split_at_values(sql: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// Returns what the hash takes for the literal or the punctuation at the start, and the text after it. None for anything else.
+/// Consumes a leading literal or punctuation mark. Returns the bytes to hash for it and the remaining text, or None for any other
+/// token.
 fn split_value(values: &[u8]) -> Option<(&[u8], &[u8])> {
     Some(match values {
         [b'-', b'-', ..] => return None,

@@ -1,4 +1,4 @@
-//! Decides about the statements that clients send to this node, without I/O. `engine/statements.rs` and
+//! Classifies and checks the statements that clients send to this node, without I/O. `engine/statements.rs` and
 //! `engine/sql_functions.rs` connect these rules to SQLite.
 //!
 //! Texts are bytes, because a client may send any. Nothing here allocates memory or panics.

@@ -6,17 +6,18 @@
 
 use std::ffi::CStr;
 
-/// A table with many indexes needs no more.
+/// The maximum number of insert instructions in a bounded program. It is enough for a table with many indexes.
 const MOST_INSERTS: u32 = 64;
 /// The bit of P5 that marks a row of a table, as opposed to an entry in an index.
 const IS_ROW: i32 = 1;
 const FEW_PAGES: i64 = 256;
 
-/// Finds the table in which AUTOINCREMENT keeps its numbers, if it has few rows: SQLite reads it from the beginning.
+/// A query for the root page of sqlite_sequence (used by AUTOINCREMENT). It returns no row if that table is large, because SQLite
+/// scans the table from the start.
 const SEQUENCE_ROOT: &CStr = c"SELECT rootpage FROM main.sqlite_schema WHERE name = 'sqlite_sequence' AND \
                                (SELECT count(*) FROM (SELECT 1 FROM main.sqlite_sequence LIMIT 101)) <= 100";
 
-/// Functions that defaults and checks use and that take no longer than reading their arguments.
+/// SQL functions that are common in defaults and checks, and that take no longer than reading their arguments.
 const SHORT_FUNCTIONS: [&str; 16] = [
     "abs",
     "current_date",
@@ -55,7 +56,7 @@ pub(crate) enum Listing {
     Complete,
 }
 
-/// What the rules ask of a connection of SQLite.
+/// The operations that these rules need from a SQLite connection.
 pub(crate) trait Connection {
     /// Shows the statement's instructions to `visit` until that returns false.
     fn explain(&self, sql: &CStr, visit: &mut dyn FnMut(&Instruction<'_>) -> bool) -> Listing;
@@ -138,14 +139,14 @@ pub(super) fn bound(conn: &impl Connection, sql: &CStr) -> Bound {
     }
 }
 
-/// What the instructions so far have shown. A program begins with a jump to its tail, where the transaction begins and constants
-/// are computed. The tail ends with a jump to the second instruction.
+/// The state of a scan over a program's instructions. A program begins with a jump to its tail, which starts the transaction and
+/// computes constants. The tail then jumps back to the second instruction.
 #[derive(Default)]
 struct Walk {
     tail: i32,
     has_left_tail: bool,
     inserts: u32,
-    /// A bit for each cursor through which rows are inserted only where none exists.
+    /// A bit set of the cursors that only insert new rows and never overwrite one.
     new_rows_only: u64,
     /// The address of the instruction that has to refuse an existing row.
     refusal: Option<i32>,
@@ -159,7 +160,7 @@ struct Walk {
 }
 
 impl Walk {
-    /// Whether the instruction cannot take long.
+    /// Returns true if the instruction is certain to finish quickly.
     fn accepts(&mut self, it: &Instruction<'_>, conn: &impl Connection) -> bool {
         let (at, next) = (it.address, it.address.saturating_add(1));
         let (halts, is_goto) = (it.opcode == b"Halt", it.opcode == b"Goto");

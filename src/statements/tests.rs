@@ -292,7 +292,7 @@ proptest! {
         ..ProptestConfig::default()
     })]
 
-    /// A panic here would fail the node.
+    /// No input makes the text functions panic. A panic in them would fail the node.
     #[test]
     fn no_text_causes_a_panic(sql in hostile_text(), other in hostile_text()) {
         hash::shape(&[b"INSERT ", &sql[..], b" VALUES ", &other].concat());

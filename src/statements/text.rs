@@ -8,7 +8,7 @@ use memchr::{memchr, memchr2_iter, memmem};
 const ROW_VERBS: [&str; 7] = ["SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "VALUES"];
 const TRANSACTION_VERBS: [&str; 6] = ["BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"];
 
-/// `works_on_rows` reads no more bytes than these.
+/// The maximum number of bytes that `works_on_rows` reads.
 pub(crate) const LONGEST_ROW_VERB: usize = "REPLACE".len();
 
 /// Whether the text begins with the verb of a statement that reads or changes rows, without blanks before it.
@@ -16,7 +16,7 @@ pub(crate) fn works_on_rows(sql: &[u8]) -> bool {
     ROW_VERBS.iter().any(|verb| has_prefix(sql, verb))
 }
 
-/// True unless the statement works on rows, or begins or ends a transaction.
+/// Returns true if the statement may invalidate compiled programs. Only row statements and transaction control cannot.
 pub(super) fn may_change_programs(sql: &[u8]) -> bool {
     let sql = skip_spaces(sql);
     !works_on_rows(sql) && !TRANSACTION_VERBS.iter().any(|verb| has_prefix(sql, verb))
@@ -75,7 +75,7 @@ fn contains(text: &[u8], word: &str) -> bool {
     })
 }
 
-/// Splits the text after its first bytes that pass the test.
+/// Splits `text` after the longest prefix whose bytes all satisfy `passes`.
 pub(super) fn split_while(text: &[u8], passes: impl Fn(u8) -> bool) -> (&[u8], &[u8]) {
     text.split_at(text.iter().position(|&byte| !passes(byte)).unwrap_or(text.len()))
 }

@@ -1,4 +1,4 @@
-//! Lets one thread end the calls that another thread makes on a handle.
+//! Lets one thread interrupt the calls that another thread makes on a handle.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -73,7 +73,7 @@ impl Drop for Uncover {
 }
 
 impl Cancel {
-    /// Runs `body`, whose calls this token can cancel.
+    /// Runs `body` with this token as the thread's cancellation token.
     pub(crate) fn cover<T>(self: &Arc<Self>, body: impl FnOnce() -> T) -> T {
         COVER.set(Some(Arc::clone(self)));
         let _uncover = Uncover;
@@ -161,8 +161,8 @@ impl WakeSlot {
         }
     }
 
-    /// Returns how often `interrupt_children` was called. A call that waits for its turn has no slot yet, and polls
-    /// this instead.
+    /// Returns the number of `interrupt_children` calls so far. A queued call has no slot yet, so it polls this counter to detect
+    /// interrupts.
     pub(crate) fn interrupts(&self) -> u64 {
         self.state.lock().interrupts
     }

@@ -15,11 +15,11 @@ use crate::metrics::{Count, Metrics};
 use crate::net::{Cause, Stream, Waker, was_refused};
 use crate::wire::{HEADER_LEN, Header, Malformed, Profile, Request, Response, VERSION, When};
 
-/// The initial size of a connection's buffer. It shrinks back to this after a message larger than `KEPT`.
+/// The initial size of a connection's buffer. The buffer shrinks back to this size after a message larger than `KEPT`.
 const BUFFER: usize = 64 << 10;
 const KEPT: usize = 1 << 20;
-/// `take_body` copies bodies up to this size, and takes the whole buffer for larger ones. A part of a result with small
-/// rows has about 64 KiB.
+/// The maximum body size that `take_body` copies. For a larger body it takes the whole buffer. For comparison, one batch of small
+/// rows is about 64 KiB.
 const COPIED: usize = 128 << 10;
 
 const WOKEN: &str = "the call was ended by another thread";
@@ -34,22 +34,21 @@ pub(crate) struct Conn {
     buffer: Vec<u8>,
     /// The part of `buffer` that was received and not consumed.
     filled: Range<usize>,
-    /// Where in `buffer` the last message's body lies.
+    /// The position of the last message's body in `buffer`.
     last: Range<usize>,
     leader: Option<Leader>,
     /// The size of the largest response that is accepted, in bytes.
     most: u64,
-    /// The number of requests in `out`, and the number that were sent, perhaps in part, since the last
-    /// `count_from_here`.
+    /// Request counters: those queued in `out`, and those fully or partly sent since the last `count_from_here`.
     requests_queued: u64,
     requests_sent: u64,
     /// The log index in the node's last answer that carried a database version, or 0.
     version: u64,
-    /// The last result of `cluster`; None until the node was asked.
+    /// The cached result of `cluster()`, or None until the node has been asked.
     cluster: Option<u64>,
 }
 
-/// The leader at the other end of a connection, and the means to find out whether it was replaced.
+/// The address of the connected leader, and a finder that detects whether another node has replaced that leader.
 struct Leader {
     address: String,
     finder: Arc<dyn FindSuccessor>,
@@ -57,11 +56,11 @@ struct Leader {
 
 /// Finds out whether another node has replaced a leader.
 pub(crate) trait FindSuccessor: Send + Sync {
-    /// Returns the address of the node that leads instead of the one at `address`. Gives up when `wanted` returns false.
+    /// Returns the address of the leader that has replaced the one at `address`. Stops searching when `wanted` returns false.
     fn successor(&self, address: &str, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String>;
 }
 
-/// The body of a message that was taken out of its connection.
+/// An owned message body, moved out of the connection's buffer.
 #[derive(Default)]
 pub(crate) struct Body {
     bytes: Vec<u8>,
@@ -175,7 +174,7 @@ impl Conn {
         self.answer(request.name(), deadline)
     }
 
-    /// Sends LEADER with the request for the node's profile, which `last_body` then contains.
+    /// Sends a LEADER request that also asks for the node's profile. The profile is then available from `last_body`.
     pub(super) fn ask_for_profile(&mut self, deadline: Instant) -> Result<Response<'_>, Broken> {
         let name = Request::Leader.name();
         self.make_room_for(&Request::Leader)?;
@@ -187,8 +186,8 @@ impl Conn {
         self.answer(name, deadline)
     }
 
-    /// Returns the short id of the node's cluster, or 0 if the node knows none. Asks the node once, and again while it knows none
-    /// although the caller has `expected` one: a member learns the id some time after its start.
+    /// Returns the short id of the node's cluster, or 0 if the node knows none. The answer is cached. A cached 0 is refreshed if
+    /// `expected` is not 0, because a member learns the id some time after it starts.
     pub(crate) fn cluster(&mut self, expected: u64, deadline: Instant) -> Result<u64, Broken> {
         if let Some(cluster) = self.cluster.filter(|cluster| *cluster != 0 || expected == 0) {
             return Ok(cluster);
@@ -244,7 +243,7 @@ impl Conn {
         self.drop_queued();
     }
 
-    /// Numbers the following requests from 1, as the leader does after OPEN.
+    /// Restarts request numbering at 1, as the leader does after OPEN.
     pub(crate) fn count_from_here(&mut self) {
         self.requests_sent = 0;
     }
@@ -259,8 +258,8 @@ impl Conn {
         self.version = index;
     }
 
-    /// Returns the index of `note_version` if the node runs in this process and has applied nothing since. With
-    /// `needs_lease` the node must also still be the leader.
+    /// Returns the index recorded by `note_version` if the node runs in this process and has applied no entry since. With
+    /// `needs_lease`, the node must also still be the leader.
     pub(crate) fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
         self.stream.settled(needs_lease).filter(|index| *index == self.version)
     }
@@ -288,7 +287,7 @@ impl Conn {
         Response::decode_query(header, &self.buffer[body]).map_err(|fault| garbled("a query", &fault))
     }
 
-    /// Sends a request and waits for the header of its response. The whole body has to be taken.
+    /// Sends a request and waits for the header of its response. The caller must then read the whole body.
     pub(crate) fn begin(&mut self, request: &Request<'_>, deadline: Instant) -> Result<Incoming<'_>, Broken> {
         self.send(request, deadline)?;
         let header = self.header(deadline)?;
@@ -300,7 +299,7 @@ impl Conn {
         })
     }
 
-    /// Moves the body of the last message out: a small one is copied, a large one goes with its buffer.
+    /// Moves the last message's body into `into`. A small body is copied; for a large one the whole buffer is moved.
     pub(crate) fn take_body(&mut self, into: &mut Body) -> Result<(), Broken> {
         let last = std::mem::take(&mut self.last);
         if last.len() <= COPIED {
@@ -321,7 +320,7 @@ impl Conn {
         Ok(())
     }
 
-    /// Sends a request; its answer has to be read.
+    /// Sends a request without waiting. The caller must read the response.
     pub(crate) fn send(&mut self, request: &Request<'_>, deadline: Instant) -> Result<(), Broken> {
         self.make_room_for(request)?;
         request.encode(&mut self.out);
@@ -357,8 +356,8 @@ impl Conn {
         true
     }
 
-    /// The engine stops the statement of a connection that another thread has ended, and reports that as SQLite's error.
-    /// A shut socket would not deliver that error, so this drops it too: the next read fails and reports why the call ended.
+    /// Discards a buffered failure response after an interrupt, so that the next read fails with the real cause. The engine
+    /// reports an interrupted statement as a SQLite error, which a socket that was shut down would not deliver either.
     fn discard_failure(&mut self) {
         let header = self.buffer[self.filled.clone()].first_chunk().map(Header::parse);
         if header.is_some_and(Header::is_failure) {
@@ -466,8 +465,7 @@ impl Conn {
         Ok(())
     }
 
-    /// Waits for data and reads what is available. It waits in slices, and checks between them whether the leader was
-    /// replaced.
+    /// Waits for data and reads what is available. While waiting, periodically checks whether the leader was replaced.
     fn read(&mut self, deadline: Instant) -> Result<usize, Broken> {
         loop {
             let slice = match self.leader {
@@ -513,7 +511,7 @@ fn garbled(request: &str, fault: &Malformed) -> Broken {
     }
 }
 
-/// Returns the error for a failed allocation, which must not end the host process.
+/// Returns the error for a failed allocation. Running out of memory must not abort the host process.
 fn no_memory(sent: bool, bytes: usize, what: &str) -> Broken {
     Broken {
         sent,
@@ -523,7 +521,7 @@ fn no_memory(sent: bool, bytes: usize, what: &str) -> Broken {
 }
 
 impl Broken {
-    /// Converts this to an error that reports no change. Use it only for requests that change nothing.
+    /// Converts this to an error whose kind promises that nothing was changed. Use it only for read-only requests.
     pub(crate) fn into_error(self) -> Error {
         let kind = match self.cause {
             Cause::TimedOut => Kind::Timeout,

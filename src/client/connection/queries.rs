@@ -50,7 +50,7 @@ pub(crate) fn members_of(address: &Address, tls: Option<&Tls>, limit: Duration) 
         .unwrap_or_default()
 }
 
-/// Returns the leader that the node at `address` names, if that leader confirms it.
+/// Asks the node at `address` for the leader. Returns the leader's address if that node confirms its leadership.
 pub(crate) fn leader_of(address: &Address, tls: Option<&Tls>, limit: Duration) -> Option<String> {
     let named_by = |address: &Address| {
         let deadline = Instant::now() + limit;
@@ -62,7 +62,8 @@ pub(crate) fn leader_of(address: &Address, tls: Option<&Tls>, limit: Duration) -
     (itself.ok()? == leader).then_some(leader)
 }
 
-/// Decodes a text of a response. The engine sends only ASCII, so invalid UTF-8 comes from another kind of server.
+/// Decodes a string field of a response. The engine sends only ASCII, so invalid UTF-8 means that the peer is another kind of
+/// server.
 pub(crate) fn text(bytes: &[u8]) -> Result<String> {
     String::from_utf8(bytes.to_vec()).map_err(|_| Error::internal("the node sent a text that is not UTF-8"))
 }

@@ -1,4 +1,4 @@
-//! Decides whether a leader belongs to the cluster that a client's list of addresses means.
+//! Decides whether a leader belongs to the cluster that a client intends to reach with its address list.
 //!
 //! A name in the list may have passed to a node of another cluster. The client can pin the cluster's id. Otherwise the listed
 //! nodes vote, and the client stays with the cluster that it has found.
@@ -16,13 +16,13 @@ use crate::error::{Error, Result};
 use crate::log;
 use crate::net::{Address, parse_csv};
 
-/// The entry of a list of addresses that pins the cluster.
+/// The prefix of the address list entry that pins the cluster id.
 const PIN: &str = "cluster_id=";
 
-/// How long the listed nodes may take to vote.
+/// The timeout for asking the listed nodes which cluster they belong to (a vote).
 const VOTE: Duration = Duration::from_secs(1);
 
-/// How long the answers of a vote that refused a leader count for nodes that miss the next vote.
+/// How long the answers of a vote that rejected a leader are reused for nodes that miss the next vote.
 const REMEMBER: Duration = Duration::from_secs(10);
 
 /// Splits a client's list into its addresses and the pinned id.
@@ -48,7 +48,8 @@ pub(super) struct ClusterChoice {
     pinned: Option<ClusterId>,
     /// The cluster of the last leader that was accepted.
     known: Mutex<Option<ClusterId>>,
-    /// The answers of votes that refused a leader. A search repeats the vote, and one late answer must not overturn it.
+    /// Cached answers of votes that rejected a leader. A search repeats the vote, and one late answer must not overturn the
+    /// result.
     refusals: Mutex<Vec<(Instant, Report)>>,
 }
 
@@ -62,7 +63,8 @@ impl ClusterChoice {
         }
     }
 
-    /// Refuses any node of another cluster than the pinned one. `Kind::Misuse` tells the search not to wait for it.
+    /// Rejects a node that is outside the pinned cluster. The error is `Kind::Misuse`, so that the search does not wait for that
+    /// node.
     pub(super) fn check_node(&self, node: &Introduction) -> Result<()> {
         match (self.pinned, node.cluster_id()) {
             (Some(pinned), Some(id)) if id != pinned => Err(Error::misuse(format!(
@@ -72,7 +74,7 @@ impl ClusterChoice {
         }
     }
 
-    /// Refuses the leader at `address` if the list means another cluster.
+    /// Rejects the leader at `address` if it is outside the cluster that the address list refers to.
     pub(super) fn check_leader(
         &self,
         dialer: &Dialer,

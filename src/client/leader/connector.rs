@@ -1,5 +1,5 @@
-//! Finds the leader and connects to it: it asks the local node and the last leader first, then searches. The rules are
-//! those of go-dqlite's connector, plus one overall deadline and an error that lists each node's failure.
+//! Finds the leader and connects to it. The local node and the last known leader are asked before a full search. The algorithm is
+//! that of go-dqlite's connector, with an overall deadline and an error that lists each node's failure.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{self, Sender};
@@ -120,7 +120,7 @@ impl Connector {
         found.map(|Found { conn, address, .. }| (conn, address))
     }
 
-    /// Returns the tracker of how current the local node's databases are, or None without a local node.
+    /// Returns the local node's `ReadIndex`, which tracks the freshness of its replica, or None without a local node.
     pub(crate) fn read_index(&self) -> Option<Arc<ReadIndex>> {
         self.dialer.local.as_ref()?.read_index()
     }
@@ -194,7 +194,7 @@ impl Connector {
         survey(&self.dialer, addresses, deadline, enough)
     }
 
-    /// Asks the local node and the last leader, on the caller's thread. They usually know the leader.
+    /// Fast path: asks the local node and the last leader on the caller's thread, because they usually know the leader.
     fn quickly(&self, waiting: &WakeSlot, deadline: Instant) -> Result<Option<Found>> {
         // This process's node first: it notices sooner than anybody who asks that the last leader is gone.
         let mut next: VecDeque<String> = self
@@ -246,8 +246,8 @@ impl FindLeader for Connector {
 }
 
 impl FindSuccessor for Connector {
-    /// Returns the leader that has replaced the one at `address`, if another node names it and it confirms. Asks the
-    /// local node, or else the listed nodes in turn, while `wanted` returns true.
+    /// Returns the confirmed leader that has replaced the one at `address`, if any. Asks the local node, or without one each
+    /// listed node in turn. Stops when `wanted` returns false.
     fn successor(&self, address: &str, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
         let informants: Vec<String> = match &self.dialer.local {
             Some(local) => vec![local.address().to_owned()],

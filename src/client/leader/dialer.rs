@@ -27,7 +27,7 @@ pub(crate) trait Local: Send + Sync {
     fn is_other_cluster(&self, address: &str) -> bool;
     /// Returns the id of the node's cluster, if it knows one.
     fn cluster_id(&self) -> Option<ClusterId>;
-    /// Returns the tracker of how current the node's databases are, or None if the node has stopped.
+    /// Returns the node's `ReadIndex`, which tracks the freshness of its replica, or None if the node has stopped.
     fn read_index(&self) -> Option<Arc<ReadIndex>>;
 }
 
@@ -54,8 +54,7 @@ impl Dialer {
         Ok(Conn::counted(stream, Arc::clone(&self.metrics)))
     }
 
-    /// Checks whether the node at `address` closed the connection with `error` because it expects TLS, and returns an
-    /// error that says so.
+    /// Returns an explanatory error if `error` occurred because the node at `address` expects TLS.
     pub(crate) fn expects_tls(&self, address: &str, error: &Error, deadline: Instant) -> Option<Error> {
         let is_local = self.local.as_ref().is_some_and(|local| local.address() == address);
         let place = Address::parse_peer(address, "address").ok()?;

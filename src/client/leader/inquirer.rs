@@ -18,7 +18,7 @@ pub(crate) enum Answer {
     Unknown(Conn),
 }
 
-/// A dialer together with the cluster that its caller wants. Each thread that asks a node gets a clone.
+/// A dialer plus the rule for which cluster to accept. Each thread that queries a node gets a clone.
 #[derive(Clone)]
 pub(crate) struct Inquirer {
     pub(crate) dialer: Dialer,
@@ -59,7 +59,7 @@ impl Inquirer {
         }
     }
 
-    /// Refuses a leader of another cluster than the local node's, so that no write goes to the wrong cluster.
+    /// Rejects a leader that is outside the local node's cluster, so that no write goes to the wrong cluster.
     ///
     /// A member that has lost its data may have founded a new cluster at its old address. If that member is the local
     /// node, its former cluster still lists it, so the leader must also list another member that the local node knows.

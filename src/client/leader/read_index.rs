@@ -29,11 +29,11 @@ const UNKNOWN_REQUEST: u64 = 1005;
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// The pause between INDEX requests while this node's copy is unusable and reads go to the leader.
 const RECOVERY_PAUSE: Duration = Duration::from_millis(200);
-/// The pause between INDEX requests while programs wait for changes. For `LISTEN_MS` after each request the leader
-/// announces its commits to this node immediately. A new leader begins to do so with the next request.
+/// The interval between INDEX requests while programs wait for changes. Each request subscribes this node to immediate commit
+/// notifications for `LISTEN_MS`. A new leader starts to notify after the next request.
 const LISTEN_PAUSE: Duration = Duration::from_secs(1);
 const LISTEN_MS: u64 = 5000;
-/// The shortest pause between the background thread's INDEX requests, however fresh reads want their data.
+/// The minimum interval between the background thread's INDEX requests, regardless of the freshness that reads demand.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 
 /// A time of the boot clock, which keeps running while the host is suspended. A clock that stops would make old data
@@ -77,7 +77,7 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Connects to the leader. `ReadIndex` uses `Connector` through this trait, because `Connector` already depends on it.
+/// Connects to the leader. This trait avoids a dependency cycle between `ReadIndex` and `Connector`.
 pub(crate) trait FindLeader: Send + Sync {
     fn find_leader(&self, deadline: Instant) -> Result<Conn>;
 }
@@ -88,12 +88,12 @@ pub(crate) struct ReadIndex {
     replica: Replica,
     /// Finds the leader, asking this node first.
     connector: OnceLock<Box<dyn FindLeader>>,
-    /// Every write that was acknowledged before this moment is applied here; 0: unknown.
+    /// The time up to which this replica is current: it has every write acknowledged before then. 0 means unknown.
     current_at: LatestBootTime,
     /// Whether this node was last seen as the leader. Its sessions then use the leader's read path.
     leads: AtomicBool,
-    /// The time of the last local read, and the smallest age in ns that a read has allowed since the background thread
-    /// last checked.
+    /// The time of the last local read. The next field is the strictest maximum age, in ns, that a read has requested since the
+    /// background thread last checked.
     wanted_at: LatestBootTime,
     wanted_age: AtomicU64,
     /// When programs were last seen to wait for changes.
@@ -175,7 +175,7 @@ impl ReadIndex {
         self.end_polls();
     }
 
-    /// Returns the maximum age of this node's copy, or None if it is unknown.
+    /// Returns an upper bound on the staleness of this node's replica, or None if it is unknown.
     pub(crate) fn age(&self) -> Option<Duration> {
         let current_at = self.current_at.get();
         (current_at != BootTime::default()).then(|| current_at.elapsed())
@@ -379,7 +379,7 @@ impl ReadIndex {
     }
 }
 
-/// Returns the error that sends a read to the leader.
+/// Creates the `Stale` error that redirects a read to the leader.
 fn behind(reason: &str) -> Error {
     Error::new(Kind::Stale, format!("this node's own copy cannot be used: {reason}"))
 }

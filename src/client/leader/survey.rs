@@ -129,7 +129,7 @@ fn report(dialer: &Dialer, address: &str, deadline: Instant) -> Result<Report> {
     })
 }
 
-/// Ends the wait for the reports.
+/// Wakes a caller that waits for the reports of a survey.
 struct SurveyWaker(Weak<()>, Sender<Reply>);
 
 impl Wake for SurveyWaker {

@@ -45,7 +45,7 @@ pub(crate) fn add(connector: &Connector, id: u64, address: &str, deadline: Insta
     change(connector, &request, &doing, &is_added, ALWAYS, deadline)
 }
 
-/// Checks before a retry that a change is still allowed with the current members.
+/// A callback that checks before each retry whether the current member list still allows the change.
 pub(super) type Still<'a> = &'a dyn Fn(&[Member]) -> Result<()>;
 
 const ALWAYS: Still<'static> = &|_| Ok(());
@@ -142,7 +142,7 @@ pub(crate) fn name(role: Role) -> &'static str {
     }
 }
 
-/// Sends the request to the leader until `done` is true of the members, it is refused, or the deadline passes.
+/// Sends the request to the leader and retries until `done` accepts the member list, the leader refuses, or the deadline passes.
 fn change(
     connector: &Connector,
     request: &Request<'_>,

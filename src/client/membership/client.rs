@@ -107,9 +107,9 @@ impl Client {
         self.members(self.deadline())
     }
 
-    /// Adds the node at `address`, and returns its role. A node that answers becomes a voter, and any other a spare, so that the
-    /// majority is not at risk. Adding the same id and address again succeeds. After an error the node is no member, unless the
-    /// error says that the outcome is unknown.
+    /// Adds the node at `address` and returns its role. A reachable node becomes a voter. An unreachable one becomes a spare, so
+    /// that the majority is not at risk. Adding the same id and address again succeeds. After an error the node is not a member,
+    /// unless the error reports an unknown outcome.
     pub(crate) fn add(&self, id: u64, address: &Address) -> Result<Role> {
         if id == 0 {
             return Err(Error::invalid("cannot add node 0: id 0 is no node id"));
@@ -133,8 +133,8 @@ impl Client {
         }
     }
 
-    /// Adds the local node as a spare, unless it is a member, and asks for the role that the cluster lacks. If it does not get
-    /// that role, the call still succeeds, and the leader assigns one later.
+    /// Adds the local node as a spare unless it is already a member, then requests the role that the cluster lacks. A failed
+    /// promotion is not an error, because the leader assigns a role later.
     pub(crate) fn enter(&self, id: u64, address: &Address, targets: Targets) -> Result<()> {
         let deadline = self.deadline();
         let address = address.to_string();
@@ -162,8 +162,8 @@ impl Client {
         })
     }
 
-    /// Returns true if the node answers. A node that leads a cluster of its own is asked to leave it first, and is refused if it
-    /// does not, because the engine cannot replace one log by another.
+    /// Checks a node before it is added, and returns true if it is reachable. A node that leads its own cluster must first agree
+    /// to leave that cluster, because the engine cannot replace one log with another.
     fn check_newcomer(
         &self,
         id: u64,
@@ -300,7 +300,7 @@ impl Client {
         change::assign_while(&self.connector, id, role, &still, deadline)
     }
 
-    /// Fails if the node votes and the other voters have no majority without it. Another client may have demoted one of them
+    /// Fails if node `id` is a voter and the other voters have no majority without it. Another client may have demoted a voter
     /// meanwhile.
     fn check_spared(&self, id: u64, present: &[Member], deadline: Instant) -> Result<()> {
         let votes = present
@@ -376,7 +376,7 @@ impl Client {
         })
     }
 
-    /// Sets the weight of the node at `address`; it keeps it while it runs.
+    /// Sets the weight of the node at `address`. The weight lasts until that node stops.
     pub(crate) fn set_weight(&self, address: &Address, weight: u64) -> Result<()> {
         let deadline = self.deadline();
         let mut conn = self.connector.dial(&address.to_string(), deadline)?;

@@ -19,7 +19,7 @@ use crate::wire::{Request, Response};
 /// The most members that are probed at the same time.
 const THREADS: usize = 32;
 
-/// The settings of a node by which the leader chooses members for roles.
+/// The node settings that the leader considers when it assigns roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Metadata {
     pub(crate) failure_domain: u64,

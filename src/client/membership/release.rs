@@ -10,10 +10,11 @@ use crate::wire::{Request, Response};
 /// How long a member may take to answer.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// The start of those builds' refusal of STATUS. Upstream dqlite refuses it with other words.
+/// The prefix of the error with which those first builds reject STATUS. Upstream dqlite's error has different wording.
 const REFUSAL: &[u8] = b"unknown request";
 
-/// Returns true if a member runs such a build. Fails if a member does not answer, because its release is unknown then.
+/// Returns true if a member runs one of the first builds of 0.2.0. Fails if a member does not answer, because its release is then
+/// unknown.
 pub(crate) fn has_release_0_2_0(connector: &Connector, deadline: Instant) -> Result<bool> {
     let (mut leader, _) = connector.leader(deadline)?;
     for member in members(&mut leader, deadline)? {

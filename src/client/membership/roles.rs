@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use crate::wire::Role;
 
-/// How many voters and stand-bys a cluster should have. Every node of a cluster needs the same.
+/// The target numbers of voters and stand-bys. All nodes of a cluster must use the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Targets {
     pub(crate) voters: usize,
@@ -30,7 +30,7 @@ impl Default for Targets {
     }
 }
 
-/// A member and what a probe of it found.
+/// A member with the result of probing it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) id: u64,
@@ -39,7 +39,7 @@ pub(crate) struct Peer {
     /// The member has answered the probe.
     pub(crate) online: bool,
     pub(crate) failure_domain: u64,
-    /// Lighter nodes are promoted first, heavier ones demoted first.
+    /// Nodes with a lower weight are promoted first. Nodes with a higher weight are demoted first.
     pub(crate) weight: u64,
 }
 
@@ -67,8 +67,8 @@ pub(crate) fn assume(targets: Targets, peers: &[Peer], me: u64) -> Option<Role> 
     }
 }
 
-/// Returns a further promotion for after [`assume`] has made `me` a voter. Two voters tolerate no failure, so the third member
-/// promotes the second too. `peers` is the state before. [protocol 9.1]
+/// Returns the second promotion that is needed after [`assume`] has made `me` a voter. Two voters tolerate no failure, so the
+/// third member to join also promotes the second. `peers` is the state before `me` was promoted. [protocol 9.1]
 pub(crate) fn assume_with(targets: Targets, peers: &[Peer], me: u64) -> Option<Change> {
     let alone = online(peers, Role::Voter).count() == 1;
     if !alone || targets.voters < 3 || assume(targets, peers, me) != Some(Role::Voter) {
@@ -111,15 +111,15 @@ pub(crate) fn adjust(targets: Targets, peers: &[Peer], leader: u64) -> Option<Ch
     }
 }
 
-/// Returns the change that gives a cluster of two members its second copy: the spare becomes a stand-by. A leader of go-dqlite
-/// does not make this change, but it does not undo it either.
+/// Returns the promotion of the spare to stand-by in a two-member cluster, so that the data has two replicas. A go-dqlite leader
+/// neither makes nor undoes this change.
 pub(crate) fn second_copy(targets: Targets, peers: &[Peer]) -> Option<Change> {
     let is_wanted = peers.len() == 2 && targets.standbys > 0;
     change(Role::StandBy, ids(online(peers, Role::Spare).filter(|_| is_wanted)))
 }
 
-/// Returns false if [`adjust`] cannot find a change, whichever members are online: all of them vote, and the voters do not exceed
-/// the target.
+/// Returns false if [`adjust`] would change nothing regardless of who is online. That holds if all members are voters and their
+/// number is between three and the target.
 pub(crate) fn may_change(targets: Targets, mut roles: impl ExactSizeIterator<Item = Role>) -> bool {
     !(3..=targets.voters).contains(&roles.len()) || roles.any(|role| role != Role::Voter)
 }
@@ -136,7 +136,7 @@ pub(crate) fn successors(peers: &[Peer], me: u64) -> Option<Change> {
     promote(role, candidates, &domains(equals))
 }
 
-/// Returns true if a voter without a successor should become a spare before it leaves, because only then the other voters have a
+/// Returns true if `me`, a voter without a successor, must become a spare before leaving so that the other voters keep a
 /// majority. This lets the remaining one of two voters continue.
 pub(crate) fn should_resign(peers: &[Peer], me: u64) -> bool {
     let votes_now = with_role(peers, Role::Voter).count();
@@ -157,13 +157,14 @@ pub(crate) fn next_leaders(peers: &[Peer], me: u64) -> Vec<u64> {
     ids(voters)
 }
 
-/// Returns true if the cluster has fewer than three members, and fewer than the target of voters. One voter is enough then,
-/// because two tolerate no failure either. A target of two voters is respected: it asks for every write on both members.
+/// Returns true if the member count is below both three and the target number of voters. One voter is then enough, because two
+/// tolerate no failure either. An explicit target of two voters is respected: it puts every write on both members.
 fn too_small(targets: Targets, peers: &[Peer]) -> bool {
     peers.len() < 3 && peers.len() < targets.voters
 }
 
-/// Promotes a member of a failure domain without a voter, if another domain has several. A later change demotes one of those.
+/// Promotes a member from a failure domain without voters if another domain has several voters. A later change demotes one of the
+/// surplus voters.
 fn spread(peers: &[Peer], voters: &[&Peer]) -> Option<Change> {
     let all = domains(peers.iter().filter(|peer| peer.online));
     let used = domains(voters.iter().copied());

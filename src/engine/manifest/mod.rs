@@ -1,4 +1,5 @@
-//! Defines the file `manifest`, which says what raft's files held, so that a start notices missing and exchanged ones.
+//! Defines the file `manifest`, which records the content of raft's files so that a starting node detects missing or swapped
+//! files.
 //!
 //! The file is a list of facts. Each is written after it has become true on the disk, and is withdrawn before it becomes false.
 //! So any mixture of older and newer lines is true, and the file needs neither atomic nor synchronous writes.
@@ -25,7 +26,7 @@ const LINE: usize = 128;
 /// The files with raft's term and vote. Odd versions go to the first one.
 pub(crate) const VOTE_FILES: [&str; 2] = ["metadata1", "metadata2"];
 
-/// Returns the directory's token, or None if another engine has started there since ours.
+/// Returns the directory's token, or None if another engine (go-dqlite or 0.2) has used the directory since this library did.
 pub(crate) fn token(dir: &Path) -> Option<u32> {
     let text = fs::read_to_string(dir.join(TOKEN)).ok()?;
     u32::from_str_radix(text.strip_suffix('\n')?, 16).ok()
@@ -42,7 +43,7 @@ pub(crate) struct Vote {
 impl Vote {
     pub(crate) const SIZE: usize = 32;
 
-    /// Returns None if the engine would not accept the file.
+    /// Parses a metadata file. Returns None if the engine would reject the file.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let vote = Self {
             version: word(bytes, 8)?,
@@ -58,14 +59,14 @@ impl Vote {
     }
 }
 
-/// The first entries of a segment, up to the end of a batch.
+/// A prefix of a segment's entries that ends at a batch boundary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Run {
     first: u64,
     last: u64,
     /// A hash of the checksums of the batches.
     digest: u64,
-    /// N of the name `open-N` under which the segment was written; 0 if it is not known.
+    /// The N in the segment's original file name `open-N`, or 0 if unknown.
     open: u64,
 }
 
@@ -79,7 +80,7 @@ impl Run {
         }
     }
 
-    /// Returns the run after each of the batches, whose checksums the caller has computed or verified.
+    /// Extends the run batch by batch and yields each result. The caller must have computed or verified the batches' checksums.
     fn extended(self, batches: &[u8]) -> impl Iterator<Item = Self> {
         segment_entries::outlines(batches).scan(self, |run, batch| {
             run.last = run.last.saturating_add(batch.count as u64);
@@ -94,7 +95,7 @@ enum Fact {
     /// The log, or a snapshot, reaches this index.
     End(u64),
     Vote(Vote),
-    /// A segment that begins at this run's first index holds the run.
+    /// The segment that begins at the run's first index contains this run of entries.
     Log(Run),
 }
 
@@ -132,10 +133,10 @@ impl Fact {
     }
 }
 
-/// The facts of a directory. It has none if the file is missing or another engine has run since.
+/// The parsed manifest of a directory. It is empty if the file is missing or another engine has since used the directory.
 #[derive(Debug, Default)]
 pub(crate) struct Manifest {
-    /// None: the line is damaged, or a power loss has kept it from being written.
+    /// One fact per line of the file. None marks a line that is damaged or was lost in a power failure.
     lines: Vec<Option<Fact>>,
 }
 
@@ -185,15 +186,15 @@ impl Manifest {
         })
     }
 
-    /// Returns the names of the segment that held the entry: as a closed segment, and as an open one if that is known.
+    /// Returns the file names of the segment that held entry `index`: its closed name and, if known, its open name.
     pub(crate) fn segment_of(&self, index: u64) -> Option<(String, Option<String>)> {
         let run = self.runs().find(|run| (run.first..=run.last).contains(&index))?;
         let open = (run.open > 0).then(|| format!("open-{}", run.open));
         Some((format!("{:016}-{:016}", run.first, run.last), open))
     }
 
-    /// Returns true if the node wrote other entries than these. `segment` ends with its last whole batch. A segment that ends
-    /// before the recorded run cannot be compared; `end` or a gap in the log shows that it is short.
+    /// Returns true if the entries in `segment` differ from those recorded. `segment` must end at a batch boundary. A segment
+    /// shorter than the recorded run is not compared: `end` or a gap in the log reveals the truncation.
     pub(crate) fn contradicts(&self, first: u64, segment: &[u8]) -> bool {
         self.runs().filter(|run| run.first == first).any(|recorded| {
             let mut found = Run::empty(first).extended(segment.get(8..).unwrap_or_default());

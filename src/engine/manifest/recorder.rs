@@ -24,7 +24,7 @@ const STACK: usize = 256 << 10;
 
 pub(super) struct Recorder {
     shared: Arc<Shared>,
-    /// What the start has to compare the files with. None once it has read them.
+    /// The state for checking raft's files against the manifest during startup. None once the files are loaded.
     loading: Mutex<Option<Loading>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -37,14 +37,14 @@ struct Loading {
 
 struct Shared {
     dir: PathBuf,
-    /// Never held during I/O, because every write of the log takes it.
+    /// The facts to record. This lock is never held during I/O, because every log write takes it.
     facts: Mutex<Facts>,
     wake: Condvar,
-    /// Taken before `facts`.
+    /// The file's current content. Lock this before `facts`.
     stored: Mutex<Stored>,
 }
 
-/// What the file should say.
+/// The desired content of the manifest file.
 #[derive(Default)]
 struct Facts {
     end: u64,
@@ -53,14 +53,14 @@ struct Facts {
     runs: Vec<Run>,
     has_changed: bool,
     needs_sync: bool,
-    /// The thread waits without a timeout.
+    /// True while the writer thread sleeps without a timeout.
     is_idle: bool,
     is_closed: bool,
 }
 
-/// What the file says.
+/// The current content of the manifest file.
 struct Stored {
-    /// None: the directory has no token yet.
+    /// The directory's token, or None if it has none yet.
     token: Option<u32>,
     /// The lines of the file. None marks one whose content is unknown.
     lines: Vec<Option<Fact>>,
@@ -94,7 +94,7 @@ impl Recorder {
         self.loading.lock().as_ref().is_some_and(|it| it.manifest.is_current())
     }
 
-    /// Notes a segment that a start has read. Returns false if the node wrote other entries.
+    /// Records a segment loaded at startup. Returns false if its entries contradict the manifest.
     pub(super) fn load_segment(&self, first: u64, segment: &[u8]) -> bool {
         let mut loading = self.loading.lock();
         let Some(loading) = loading.as_mut() else { return true };
@@ -111,14 +111,15 @@ impl Recorder {
         }
     }
 
-    /// Returns the first and the last index of the entries that were on the disk, and that the start has not found.
+    /// Returns the first and last index of the entries that the manifest records but that were not found at startup.
     pub(super) fn missing(&self) -> Option<(u64, u64)> {
         let loading = self.loading.lock();
         let (reach, end) = loading.as_ref().map(|it| (it.reach, it.manifest.end()))?;
         (reach < end).then(|| (reach + 1, end))
     }
 
-    /// Records what the start has read, and starts the thread. `last`: the end of the log that raft continues with.
+    /// Records the state loaded at startup and starts the writer thread. `last` is the last index of the log that raft continues
+    /// with.
     pub(super) fn begin(&self, last: u64, has_entries: bool) {
         let loaded = self.loading.lock().take().map(|it| it.runs).unwrap_or_default();
         let read = |name: &&str| Vote::parse(&fs::read(self.shared.dir.join(name)).ok()?);
@@ -141,8 +142,8 @@ impl Recorder {
         }
     }
 
-    /// Notes batches that are on the disk, and end at `last`. `first` is the first index of their segment, which
-    /// is named `open-{open}`.
+    /// Records that `batches`, ending at index `last`, are on disk. They belong to the segment `open-{open}`, which begins at
+    /// index `first`.
     pub(super) fn log_written(&self, open: u64, first: u64, last: u64, batches: &[u8], begins_segment: bool) {
         let mut facts = self.shared.facts.lock();
         if begins_segment {
@@ -170,7 +171,7 @@ impl Recorder {
         self.shared.changed(facts, true);
     }
 
-    /// Writes the file at once, because the caller has just waited for the disk anyway.
+    /// Records a vote and writes the manifest immediately. The caller has just waited for the disk anyway.
     pub(super) fn vote_written(&self, vote: Vote) {
         let mut facts = self.shared.facts.lock();
         facts.votes.retain(|other| other.version + 1 == vote.version);
@@ -200,7 +201,7 @@ impl Recorder {
         })
     }
 
-    /// Ends the thread. `wait`: until it has written the last facts.
+    /// Stops the writer thread. If `wait` is true, waits until the remaining facts are written.
     pub(super) fn close(&self, wait: bool) {
         let mut facts = self.shared.facts.lock();
         facts.is_closed = true;
@@ -244,7 +245,7 @@ impl Shared {
         }
     }
 
-    /// Writes the lines that differ, without a sync.
+    /// Writes the changed lines to the file, without syncing.
     fn write(&self) -> io::Result<File> {
         let mut stored = self.stored.lock();
         let wanted: Vec<Fact> = {

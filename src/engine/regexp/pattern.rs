@@ -1,4 +1,4 @@
-//! Compiles regular expressions and matches them in time that is linear in the text, with a chance to stop.
+//! Compiles regular expressions and matches them in linear time. A match can be interrupted.
 //!
 //! The crate's own searches cannot be interrupted, so its automata are run byte by byte here.
 
@@ -22,12 +22,12 @@ pub(super) struct Pattern {
     cache: Cache,
 }
 
-/// The caller has ended a search.
+/// The error of a search that the caller has interrupted.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Stopped;
 
 impl Pattern {
-    /// Returns a message if the pattern is wrong or too large.
+    /// Compiles a pattern. Returns an error message if it is invalid or too large.
     pub(super) fn new(pattern: &[u8]) -> Result<Self, String> {
         if pattern.len() > LONGEST {
             return Err(format!("the pattern has more than {LONGEST} bytes"));
@@ -55,7 +55,7 @@ impl Pattern {
         self.dfa.get_nfa().memory_usage() + self.cache.memory_usage()
     }
 
-    /// Whether the pattern occurs anywhere in the text. `stop` is asked from time to time.
+    /// Returns true if the pattern matches anywhere in the text. Polls `stop` periodically, and aborts if it returns true.
     pub(super) fn is_match(&mut self, text: &[u8], stop: &mut dyn FnMut() -> bool) -> Result<bool, Stopped> {
         let stride = (WORK_BETWEEN_LOOKS / self.dfa.get_nfa().states().len().max(1)).max(1);
         match self.run_dfa(text, stride, stop)? {
@@ -64,7 +64,8 @@ impl Pattern {
         }
     }
 
-    /// None: the DFA cannot decide, because the pattern has word boundaries and the text is not ASCII.
+    /// Matches with the DFA. Returns None if the DFA cannot decide, because the pattern has word boundaries and the text is not
+    /// ASCII.
     fn run_dfa(&mut self, text: &[u8], stride: usize, stop: &mut dyn FnMut() -> bool) -> Result<Option<bool>, Stopped> {
         let Ok(mut state) = self.dfa.start_state(&mut self.cache, &start::Config::new()) else {
             return Ok(None);
@@ -86,7 +87,7 @@ impl Pattern {
     }
 }
 
-/// Follows all paths through the automaton at once.
+/// Matches by simulating the NFA, following all paths at once.
 fn run_nfa(nfa: &NFA, text: &[u8], stride: usize, stop: &mut dyn FnMut() -> bool) -> Result<bool, Stopped> {
     let mut reached_at = vec![usize::MAX; nfa.states().len()];
     let (mut current, mut next): (Vec<StateID>, _) = (vec![nfa.start_unanchored()], Vec::new());
@@ -117,7 +118,8 @@ fn run_nfa(nfa: &NFA, text: &[u8], stride: usize, stop: &mut dyn FnMut() -> bool
     Ok(false)
 }
 
-/// The last line of a syntax error names the fault; the others repeat the pattern.
+/// Returns a short message for a compile error. Of a syntax error only the last line is used, because the others repeat the
+/// pattern.
 fn reason(error: &thompson::BuildError) -> String {
     if error.size_limit().is_some() {
         return format!(

@@ -1,4 +1,4 @@
-//! Counts the images that hold a page of a database, so that the VFS neither changes nor frees it.
+//! Reference-counts the database pages that snapshot images use, so that the VFS neither changes nor frees those pages.
 //!
 //! Pages do not overlap, so an address divided by the page size identifies a page wherever it was allocated.
 
@@ -6,10 +6,10 @@ use std::collections::HashMap;
 
 use crate::pages::PAGE_SIZE;
 
-/// Pages in one range of addresses. Databases mostly fill whole ranges, so a page costs two bytes here.
+/// The number of page slots in one address range. Databases mostly fill whole ranges, so tracking a page costs two bytes.
 const SLOTS: usize = 512;
 
-/// In a slot, above the number of holders: the database has freed the page.
+/// A flag above a slot's reference count. It is set once the database has freed the page.
 const FREED: u16 = 1 << 15;
 
 struct Range {
@@ -35,7 +35,8 @@ fn by_range(pages: &[usize]) -> impl Iterator<Item = &[usize]> {
 }
 
 impl HeldPages {
-    /// Adds a holder to the pages. Returns how many of the first ones it holds: fewer than all if memory is short.
+    /// Increments the reference count of each page, in order. Returns the number of pages done, which is less than all if memory
+    /// runs out.
     pub(super) fn hold(&mut self, pages: &[usize]) -> usize {
         let mut done = 0;
         for neighbours in by_range(pages) {
@@ -67,7 +68,7 @@ impl HeldPages {
         self.ranges.get_mut(&key)
     }
 
-    /// Removes a holder from the pages, and passes those to `free` that now have neither a holder nor a database.
+    /// Decrements the reference count of each page. Calls `free` for each unreferenced page that its database has already freed.
     pub(super) fn release(&mut self, pages: &[usize], mut free: impl FnMut(usize)) {
         for neighbours in by_range(pages) {
             let key = range_of(neighbours[0]);
@@ -93,7 +94,7 @@ impl HeldPages {
         (self.ranges.get(&range_of(page))).is_some_and(|range| range.slots[slot_of(page)] != 0)
     }
 
-    /// Notes that the database has freed the page. Returns false if nobody holds it.
+    /// Marks a page to be freed when its last reference is released. Returns false if the page has no references.
     pub(super) fn free_later(&mut self, page: usize) -> bool {
         match self.ranges.get_mut(&range_of(page)) {
             Some(range) if range.slots[slot_of(page)] != 0 => {

@@ -19,10 +19,10 @@ use crate::pages::PAGE_SIZE;
 
 const FORMAT: u64 = 1;
 
-/// Neighbouring pages share a piece up to this size.
+/// The maximum size of a piece into which adjacent pages are merged.
 const LARGEST_PIECE: usize = 1 << 20;
 
-/// All nodes of a process share the memory for pages.
+/// The reference counts of pages. They are process-wide, because all nodes of a process share the memory for pages.
 static HELD: PerProcess<Mutex<HeldPages>> = PerProcess::new();
 
 /// The number of images. While there is none, writing and freeing a page need no lock.
@@ -31,7 +31,7 @@ static IMAGES: AtomicUsize = AtomicUsize::new(0);
 /// The number of pages that only images keep in memory, because their databases have replaced or freed them.
 static REPLACED: PerProcess<AtomicUsize> = PerProcess::new();
 
-/// The bytes of those pages, for all nodes of the process.
+/// Returns the total size of the pages counted by `REPLACED`, for all nodes of the process.
 pub(in crate::engine) fn replaced_bytes() -> u64 {
     match IMAGES.load(Ordering::SeqCst) {
         0 => 0,
@@ -65,7 +65,7 @@ impl Image {
         Some(())
     }
 
-    /// Returns None if memory is short. The image can then only be freed.
+    /// Adds a database to the image. Returns None if memory runs out; the image must then be freed without further use.
     fn add(&mut self, name: &[u8], pages: &[usize]) -> Option<()> {
         let padded = (name.len() + 1).next_multiple_of(8);
         let mut header = Vec::new();
@@ -173,7 +173,7 @@ extern "C" fn glue_image_frees_later(page: *const c_void) -> bool {
 mod tests {
     use super::*;
 
-    /// An image that `glue_image_new` has not made lacks its first piece.
+    /// A panic is caught at the C boundary. The test provokes one with a default `Image`, which lacks its first piece.
     #[test]
     fn a_panic_does_not_reach_the_caller() {
         assert!(glue_image_pieces(&mut Image::default(), &mut 0).is_null());

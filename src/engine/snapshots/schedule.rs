@@ -8,20 +8,22 @@ use crate::engine::boundary::or_fail_node;
 
 const MB: u64 = 1 << 20;
 
-/// The size of a log segment. A snapshot closes the open one, whose prepared rest was written in vain.
+/// The size of a log segment. A snapshot closes the open segment, which wastes its remaining preallocated space.
 const SEGMENT: u64 = 8 * MB;
 
 /// A segment with less room than this counts as full.
 const LAST_ROOM: u64 = MB / 4;
 
-/// The excess that is allowed beside the share. Small databases get less, so that they start quickly.
+/// The maximum fixed allowance by which snapshot plus log may exceed the data, on top of the proportional allowance. Small
+/// databases get less, so that they start quickly.
 const MOST_BASE: u64 = 32 * MB;
 const LEAST_BASE: u64 = 4 * MB;
 
-/// Fewer entries than this are quickly replayed, and get the largest base.
+/// A log with fewer entries than this replays quickly, so it gets the maximum fixed allowance (`MOST_BASE`).
 const FEW_ENTRIES: u64 = 1024;
 
-/// A log that only adds data is no excess, but it is slower to load than a snapshot. It may be as large as the snapshot, or this.
+/// The minimum size limit for a log that only adds data; a larger snapshot raises the limit to its own size. Such a log wastes no
+/// space, but loads more slowly than a snapshot.
 const LEAST_GROWTH: u64 = 64 * MB;
 
 /// `struct glue_sizes`, in bytes without compression.
@@ -55,7 +57,8 @@ impl Sizes {
         self.excess() >= self.allowed_excess().saturating_add(patience) || self.log >= self.snapshot.max(LEAST_GROWTH)
     }
 
-    /// The directory keeps two snapshots, so it takes two of them until deleted data has left the disk.
+    /// Returns true if a snapshot would free disk space. The directory keeps two snapshots, so deleted data leaves the disk only
+    /// after two new ones.
     fn frees_disk(&self) -> bool {
         let has_halved = self.snapshot + self.log >= 2 * self.data + 2 * SEGMENT;
         let usual_older = self.data + self.data / 4 + self.data.min(MOST_BASE) + 2 * SEGMENT;

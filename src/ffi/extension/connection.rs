@@ -12,11 +12,13 @@ use crate::extension::{Host, Place, Running};
 use crate::log;
 
 thread_local! {
-    /// While the busy handler is asked, its sleeps are added up here and not slept.
+    /// The total sleep time requested by the busy handler during the current call to it. These sleeps are recorded here instead
+    /// of executed.
     static OWED_SLEEP: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
-/// Returns false if the thread has to sleep now.
+/// Records a sleep requested by the busy handler. Returns false if no handler call is in progress; the caller must then really
+/// sleep.
 pub(super) fn defer_sleep(time: Duration) -> bool {
     let owed = OWED_SLEEP.get().map(|owed| owed + time);
     OWED_SLEEP.set(owed);
@@ -30,8 +32,8 @@ pub(super) struct BusyHandler {
     argument: *mut c_void,
 }
 
-/// What the host has told a file about its connection. The pointers are NULL or valid while the file is open, and the host holds the
-/// connection's mutex during each call of the file.
+/// A file's references to its host connection. The pointers are NULL or valid while the file is open. The host holds the
+/// connection's mutex during each call of a file method.
 #[derive(Clone, Copy)]
 pub(super) struct Connection {
     pub(super) api: Api,
@@ -42,7 +44,8 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Other connections may be using a shared cache, so the file must not call functions that lock it.
+    /// Creates the connection state of a file. With `shares_cache` the file must not call functions that lock the cache, because
+    /// other connections may be using it.
     pub(super) fn new(api: Api, shares_cache: bool) -> Self {
         Self {
             api,
@@ -78,8 +81,8 @@ impl Connection {
         });
     }
 
-    /// Returns true if a PRAGMA that the file has not seen has set locking_mode=EXCLUSIVE for all databases of the connection.
-    /// The query may call the file's `control` method.
+    /// Returns true if locking_mode=EXCLUSIVE is the connection's default, set by a PRAGMA that bypassed this file. The query may
+    /// re-enter the file's `control` method.
     pub(super) fn is_exclusive(&self) -> bool {
         let Some(handle) = self.handle().filter(|_| self.place() != Place::Main) else {
             return false;

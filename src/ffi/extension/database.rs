@@ -1,5 +1,5 @@
-//! Implements the methods of a replicated database's file. They turn errors into SQLite's codes, and keep the text for a
-//! PRAGMA.
+//! Implements the I/O methods of a replicated database's file. They convert errors to SQLite codes and save the message, which a
+//! PRAGMA can retrieve.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::slice;
@@ -22,14 +22,16 @@ pub(super) struct Database {
 }
 
 struct Inner {
-    /// A database with wrong settings opens too, and fails at its first use. Only then can a program ask for the cause.
+    /// The file, or the error in its settings. The error is deferred to the first use, because a program can query the cause only
+    /// on an open database.
     file: Result<File>,
     connection: Connection,
     names: Names,
     generation: u64,
     last_error: String,
     pragmas: Pragmas,
-    /// A file control has arrived. SQLite sends some while it opens a file, but a stacked VFS may withhold them all.
+    /// True once xFileControl has been called. SQLite calls it while opening a file, but a stacked VFS may forward none of these
+    /// calls.
     gets_controls: bool,
 }
 
@@ -46,7 +48,8 @@ const READ_ONLY: Methods = Methods {
     ..IN_MEMORY
 };
 static READ_ONLY_METHODS: Methods = READ_ONLY;
-/// Version 2 lets the host try to enter WAL mode, which ends journal_mode=OFF. It finds no WAL, and keeps its journal.
+/// The I/O methods, declared as version 2 so that the host can try to enter WAL mode, which ends journal_mode=OFF. The host then
+/// finds no WAL and keeps its rollback journal.
 static METHODS: Methods = Methods {
     version: 2,
     ..READ_ONLY
@@ -81,7 +84,7 @@ unsafe fn inner<'a>(file: *mut RawFile) -> &'a mut Inner {
 }
 
 impl Inner {
-    /// Runs a method. `otherwise` is the code of a failure that has none of its own.
+    /// Runs the body of an I/O method. `otherwise` is the result code for errors without a specific SQLite code.
     fn call(&mut self, otherwise: c_int, body: impl FnOnce(&mut File, &Connection) -> Result<c_int>) -> c_int {
         let error = match &mut self.file {
             _ if self.generation != fork::generation() => {

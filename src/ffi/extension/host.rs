@@ -1,5 +1,5 @@
-//! Declares the C interface of the host's SQLite. A process may hold several SQLites, and the engine's is another one, so every
-//! call goes through the table of functions that the host has passed to the entry point.
+//! Declares the C interface of the host's SQLite. A process may contain several copies of SQLite, including the engine's. Every
+//! call therefore goes through the function table that the host passed to the entry point.
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 
@@ -79,7 +79,7 @@ pub(super) struct RawVfs {
     pub(super) time_in_ms: Option<unsafe extern "C" fn(*mut Self, *mut i64) -> c_int>,
 }
 
-/// `sqlite3_api_routines` of SQLite 3.37 or later. It only ever grows at its end.
+/// `sqlite3_api_routines` of SQLite 3.37 or later. New versions only append entries to this table.
 #[derive(Clone, Copy)]
 pub(super) struct Api(*const *const c_void);
 

@@ -1,4 +1,5 @@
-//! Keeps the rollback journal of a replicated database in memory, because a crash loses the uncommitted pages too.
+//! Keeps the rollback journal of a replicated database in memory. It need not survive a crash, because the uncommitted pages do
+//! not either.
 
 use std::ffi::{c_int, c_void};
 use std::{ptr, slice};
@@ -106,8 +107,8 @@ extern "C" fn accept(_: *mut RawFile, _: c_int) -> c_int {
     code::OK
 }
 
-/// Claims that a writer is at work. Otherwise SQLite would take any journal on the disk, such as one that a stacked VFS has left, for
-/// that of a crashed writer, and replay it over later commits.
+/// Always reports a RESERVED lock. Otherwise SQLite would treat any journal on disk, such as one left by a stacked VFS, as a hot
+/// journal and replay it over later commits.
 unsafe extern "C" fn check_reserved(_: *mut RawFile, is_reserved: *mut c_int) -> c_int {
     // SAFETY: SQLite passes a place for the answer.
     unsafe { *is_reserved = 1 };
@@ -122,7 +123,7 @@ extern "C" fn sector_size(_: *mut RawFile) -> c_int {
     512
 }
 
-/// SAFE_APPEND, SEQUENTIAL and POWERSAFE_OVERWRITE, which spare SQLite its precautions against a loss of power.
+/// Reports SAFE_APPEND, SEQUENTIAL and POWERSAFE_OVERWRITE, so that SQLite skips its precautions against power loss.
 extern "C" fn characteristics(_: *mut RawFile) -> c_int {
     0x200 | 0x400 | 0x1000
 }

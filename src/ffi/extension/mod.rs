@@ -140,7 +140,7 @@ unsafe fn register(api: Api) -> Result<()> {
     }
 }
 
-/// Returns None for an ordinary file.
+/// Returns the settings of a replicated database, or None for an ordinary file.
 ///
 /// # Safety
 /// `name` is the name of a main database that SQLite has passed to xOpen.
@@ -166,7 +166,7 @@ unsafe fn settings_of(api: Api, name: *const c_char, path: &Path) -> Option<Resu
     }
 }
 
-/// Refuses the options of a URI with which SQLite takes no locks.
+/// Rejects the URI options `nolock` and `immutable`, which disable SQLite's locking.
 ///
 /// # Safety
 /// As for `settings_of`.
@@ -268,8 +268,8 @@ unsafe extern "C" fn sleep(vfs: *mut RawVfs, microseconds: c_int) -> c_int {
     unsafe { ((*former(vfs)).sleep)(former(vfs), microseconds) }
 }
 
-/// Defines functions that call those of the former VFS with that VFS as their argument, because it may keep its data behind its
-/// `sqlite3_vfs`.
+/// Defines VFS methods that forward to the former default VFS. They pass that VFS's own pointer, because it may store private
+/// data after its `sqlite3_vfs`.
 macro_rules! pass_on {
     ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
         unsafe extern "C" fn $name(vfs: *mut RawVfs, $($argument: $type),*) -> $result {

@@ -16,7 +16,7 @@ use crate::net::fork::PerProcess;
 
 #[derive(Default)]
 struct Registry {
-    /// The addresses of the names, and whether each has been passed to the VFS.
+    /// The pointer address of each registered name, and whether SQLite has passed that pointer to the VFS.
     addresses: BTreeMap<usize, bool>,
     /// The number of open replicated databases at each path.
     paths: BTreeMap<PathBuf, usize>,
@@ -24,7 +24,7 @@ struct Registry {
 
 static REGISTRY: PerProcess<Mutex<Registry>> = PerProcess::new();
 
-/// The names of one open database. They are recognized until this is dropped.
+/// A guard that keeps one open database's journal and WAL names registered until it is dropped.
 pub(super) struct Names {
     path: PathBuf,
     journal: usize,
@@ -48,8 +48,8 @@ impl Names {
         &self.path
     }
 
-    /// Returns true if the journal would be taken for that of a plain database. Call it after the first read lock, at which SQLite
-    /// looks for the journal.
+    /// Returns true if this database's journal could be mistaken for the journal of a plain database at the same path. Call this
+    /// after the first read lock, when SQLite has looked for the journal.
     pub(super) fn is_ambiguous(&self) -> bool {
         let is_passed_by_address = REGISTRY.get().lock().addresses.get(&self.journal) == Some(&true);
         !is_passed_by_address && is_plain_database(&self.path)
@@ -67,7 +67,7 @@ impl Drop for Names {
     }
 }
 
-/// A marker's size is no multiple of 512.
+/// Returns true if `path` is an ordinary SQLite file. Its size is a multiple of 512, which a marker's size never is.
 fn is_plain_database(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|found| found.is_file() && found.len().is_multiple_of(512))
 }

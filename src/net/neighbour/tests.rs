@@ -9,7 +9,7 @@ use crate::net::{Address, Stream};
 
 const BACKLOG: i32 = 1;
 
-/// A port of its own, held by a listener that nobody accepts from.
+/// Reserves a port with a listener that never accepts connections.
 fn port() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = listener.local_addr().unwrap();

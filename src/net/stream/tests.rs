@@ -16,7 +16,7 @@ const SLACK: Duration = Duration::from_secs(7);
 
 use crate::testing::{soon, wait_until};
 
-/// Both kinds of stream, with their other ends.
+/// Returns a TCP stream and a Unix stream, each with its peer's end.
 fn pairs() -> Vec<(Stream, Box<dyn ReadWrite>)> {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = Address::parse_peer(&listener.local_addr().unwrap().to_string(), "address").unwrap();
@@ -242,7 +242,7 @@ fn connecting_to_nobody_says_so() {
     assert!(dial(&address, soon()).err().unwrap().refused);
 }
 
-/// Callers take a refusal as proof that the peer is dead, so a local error must not look like one.
+/// A local error is not reported as a refused connection, because callers treat a refusal as proof that the peer is dead.
 #[test]
 fn what_fails_otherwise_is_no_refusal() {
     let broadcast = Address::parse_peer("255.255.255.255:9001", "address").unwrap();
@@ -301,8 +301,8 @@ fn our_threads_block_the_hosts_signals() {
     assert_eq!(permanent.join().unwrap(), inside);
 }
 
-/// A host drops the first attempt because its queue is full, and then closes the port. The refusal must be seen before
-/// the kernel's retry after one second.
+/// A dropped connection attempt is retried sooner than the kernel's one-second retry. Here the host drops it because its backlog
+/// is full, and then closes the port.
 #[test]
 fn an_attempt_that_is_swallowed_is_made_again_soon() {
     quickly(Duration::from_millis(800), || {

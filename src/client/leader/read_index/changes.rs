@@ -1,4 +1,5 @@
-//! Learns of changes to databases where the log does not arrive: on a spare, on a removed member, and in a process without a node.
+//! Detects database changes by polling the leader. Used where no raft log arrives: on a spare, on a removed member, and in a
+//! process without a node.
 //!
 //! A connection to the leader reads `PRAGMA data_version`, which differs after every commit of another connection. The version of
 //! the database is then the index that the leader has applied. It is never below the index of the change, so no change is missed.
@@ -21,7 +22,7 @@ use crate::wire::{Params, Request, Response, Role, Value};
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 /// The time limit of one poll, including the search for the leader.
 const QUESTION: Duration = Duration::from_secs(3);
-/// The member id in a process without a node. No node has it.
+/// The placeholder member id in a process without a node. It is never a real node's id.
 const NO_NODE: u64 = 0;
 
 /// How this process learns of changes.
@@ -73,7 +74,8 @@ impl ReadIndex {
         *self.polls.feed.lock()
     }
 
-    /// Looks up this node's role at a leader that does not know INDEX.
+    /// Determines from the leader's member list whether this node receives the raft log. Used if the leader does not support
+    /// INDEX.
     pub(super) fn find_feed(&self, leader: &mut Conn, deadline: Instant) {
         if let Ok(members) = members(leader, deadline) {
             let receives = members.iter().any(|it| it.id == self.member && it.role != Role::Spare);
@@ -103,7 +105,7 @@ impl ReadIndex {
         })
     }
 
-    /// Starts the thread that asks the leader, if it is needed.
+    /// Starts the polling thread if polling is needed and the thread is not running.
     pub(super) fn start_polling(self: &Arc<Self>) {
         let mut running = self.polls.running.lock();
         if !*running && self.feed() == Feed::Polling {
@@ -113,7 +115,7 @@ impl ReadIndex {
         }
     }
 
-    /// Closes the connections, unless the background thread uses one: then it closes them when it ends.
+    /// Closes the polling connections. If the background thread is using them, it closes them when it exits.
     pub(super) fn end_polls(&self) {
         if let Some(mut databases) = self.polls.databases.try_lock() {
             databases.clear();
@@ -144,7 +146,7 @@ impl ReadIndex {
         }
     }
 
-    /// Asks the leader once, and tells the waiters if the database may have changed.
+    /// Polls the leader once, and notifies the waiters if the database may have changed.
     fn poll(&self, name: &str, deadline: Instant) -> Result<()> {
         let silent = || Error::new(Kind::NoLeader, "the leader did not answer in time");
         let mut databases = self.polls.databases.try_lock_until(deadline).ok_or_else(silent)?;
@@ -182,7 +184,7 @@ impl Poll {
         }
     }
 
-    /// Returns a new version, unless the database is as it was at the last call.
+    /// Returns the database's new version, or None if the database is unchanged since the last call.
     fn new_version(&mut self, deadline: Instant) -> Result<Option<u64>> {
         let current = self.data_version(deadline)?;
         if self.seen.replace(current) == Some(current) {

@@ -1,4 +1,4 @@
-//! Tests of the questions that a member asks the leader before it answers reads itself.
+//! Tests the INDEX requests that a member sends to the leader before it serves reads locally.
 
 use std::sync::atomic::AtomicUsize;
 use std::thread;

@@ -49,7 +49,7 @@ fn assign(peers: &mut [Peer], id: u64, role: Role) {
     peer.role = role;
 }
 
-/// Applies changes until none is left, looking at each. `pick` says which candidate accepts a promotion.
+/// Applies and checks role changes until none is needed. `pick` selects the candidate that accepts a promotion.
 fn settle(targets: Targets, peers: &mut [Peer], leader: u64, pick: impl Fn(usize) -> usize) {
     let roles = |peers: &[Peer]| peers.iter().map(|peer| u64::from(peer.role)).collect::<Vec<_>>();
     let mut seen = HashSet::from([roles(peers)]);
@@ -105,7 +105,7 @@ proptest! {
         check_settled(targets, &peers);
     }
 
-    /// Nodes come, go and return, and leaders change, while the roles follow.
+    /// The roles converge again after each simulated failure, return or change of leader.
     #[test]
     fn a_cluster_that_changes_settles_again_and_again(
         (mut peers, mut leader) in memberships(),
