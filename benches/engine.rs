@@ -81,8 +81,6 @@ extern "C" fn applied(_: *mut c_void, _: u64, _: *const c_char) {}
 
 extern "C" fn restored(_: *mut c_void, _: u64) {}
 
-extern "C" fn damaged(_: *mut c_void, _: *const c_char) {}
-
 extern "C" fn changed(_: *mut c_void) {}
 
 fn main() {
@@ -100,7 +98,6 @@ fn main() {
     options.address = address.as_ptr();
     options.dir = dir.as_ptr();
     options.busy_timeout_ms = 5000;
-    options.auto_recovery = true;
     options.snapshot_compression = true;
     options.prepare = Some(if options.id == 1 { prepare } else { wait });
     options.connect = Some(connect);
@@ -110,7 +107,6 @@ fn main() {
     options.left_out = Some(left_out);
     options.applied = Some(applied);
     options.restored = Some(restored);
-    options.damaged = Some(damaged);
     options.changed = Some(changed);
     let mut node = ptr::null_mut();
     let mut reason = [0; 600];

@@ -88,7 +88,8 @@ impl<'a> Repair<'a> {
         let Some(me) = self.me else {
             return "Repair info.yaml first".to_owned();
         };
-        if !salvage.is_lossy && !(has_other_voters && salvage.drops_unclear_write) {
+        let needs_doubt = has_other_voters && salvage.drops_unclear_write;
+        if !salvage.is_lossy && !needs_doubt {
             self.apply(salvage);
             return "Start the node with auto-recovery, or run the commands below. The other files hold the same, so nothing is \
                     lost"
