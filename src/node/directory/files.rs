@@ -457,7 +457,10 @@ fn put(dir: &Path, name: &str, text: &str) -> Result<()> {
             .mode(0o600)
             .open(&temporary)?;
         file.write_all(text.as_bytes())?;
-        copies::remove(dir, name)?;
+        // While a file is restored from its copy, that copy is the only one.
+        if copies::read(dir, name).as_deref() != Some(text) {
+            copies::remove(dir, name)?;
+        }
         file.sync_all()?;
         fs::rename(&temporary, &path)?;
         if COPIED.contains(&name) {
