@@ -1317,6 +1317,8 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * Since 0.3, each database also has a `version`: an entry of the log after which the node has applied no change to it. It is
  * null from nodes that run 0.2.
  *
+ * Since 0.3, `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
+ *
  * Since 0.3, `doubt` is null unless the node may have lost acknowledged writes, and does not vote for that reason. It is then an
  * object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. The node needs "answers" from all
  * these members, or "entries" from one of them.

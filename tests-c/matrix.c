@@ -114,6 +114,8 @@ static const struct callee {
 	CALLEE(node_set_memory_limit, "inU"),
 	CALLEE(node_set_bootstrap, "ini"),
 	CALLEE(node_set_cluster_id, "inN"),
+	CALLEE(node_hold_clients, "inD"),
+	CALLEE(node_release_clients, "in"),
 	CALLEE(node_state, "inT"),
 	CALLEE(node_probe, "iniT"),
 	CALLEE(queue_open, "iUH"),

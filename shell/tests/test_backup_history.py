@@ -177,7 +177,8 @@ def test_a_restore_has_to_choose_between_two_living_clusters(node: Cluster, fold
         ids = [status(cluster)["cluster_id"] for cluster in (node, staging)]
         sql(staging, "CREATE TABLE t(a)", "test.db")
         # Single backups leave no heartbeat, so the second cluster looks like a rebuilt one until the first returns.
-        assert back_up(node, 1, 20) == back_up(staging, 91, 19) == ""
+        assert back_up(node, 1, 20) == ""
+        assert f"--from-cluster {ids[0]}" in back_up(staging, 91, 19)
         assert "both write" in back_up(node, 2, 18)
         for days_ago in (15, 12, 9, 6):
             assert "both write" in back_up(staging, 99, days_ago)

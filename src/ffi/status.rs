@@ -22,6 +22,8 @@ use crate::render::Tree;
 /// Since 0.3, each database also has a `version`: an entry of the log after which the node has applied no change to it. It is
 /// null from nodes that run 0.2.
 ///
+/// Since 0.3, `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
+///
 /// Since 0.3, `doubt` is null unless the node may have lost acknowledged writes, and does not vote for that reason. It is then an
 /// object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. The node needs "answers" from all
 /// these members, or "entries" from one of them.
@@ -89,6 +91,10 @@ pub unsafe extern "C" fn dqlitepy_client_status(
             (
                 "cluster_id",
                 status.cluster_id.map_or(Tree::Null, |id| Tree::Text(id.to_string())),
+            ),
+            (
+                "recovered_from",
+                Tree::list(&status.recovered_from, |id| Tree::Text(id.to_string())),
             ),
             ("tls", tls.map_or(Tree::Null, Tree::text)),
             ("certificate_expiry", expiry.map_or(Tree::Null, Tree::Number)),

@@ -80,6 +80,14 @@ impl Identity {
         !self.replaced.is_empty()
     }
 
+    /// Returns the ids of the clusters that this one was recovered from, newest first.
+    pub(crate) fn recovered_from(&self) -> Vec<ClusterId> {
+        let mut ids: Vec<ClusterId> = self.replaced.iter().map(|(id, _)| *id).collect();
+        ids.retain(|id| *id != ClusterId::UNKNOWN);
+        ids.dedup();
+        ids
+    }
+
     /// Returns true if the node with this identity at `address` has replaced a member of the cluster `other`. A copy
     /// that was recovered at another address has not.
     pub(crate) fn replaces(&self, other: ClusterId, address: &str) -> bool {

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::client::connection::cluster_id::ClusterId;
+use crate::client::connection::cluster_id::{ClusterId, Identity};
 use crate::client::connection::queries::{text, unexpected};
 use crate::client::connection::{Broken, Conn};
 use crate::client::leader::survey::introduce;
@@ -22,6 +22,7 @@ pub(crate) struct Status {
     pub(crate) more: Option<More>,
     pub(crate) profile: Option<Profile>,
     pub(crate) cluster_id: Option<ClusterId>,
+    pub(crate) recovered_from: Vec<ClusterId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +61,7 @@ impl Client {
             metadata,
             more: more(&mut conn, deadline)?,
             cluster_id: node.cluster_id(),
+            recovered_from: node.identity.as_ref().map(Identity::recovered_from).unwrap_or_default(),
             profile: node.profile,
         })
     }

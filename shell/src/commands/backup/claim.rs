@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::clock::Time;
+use super::descent;
 use super::format::ClusterId;
 use super::moment::Moment;
 use super::owners::{Event, FOLDER, Owners, Succession};
@@ -45,6 +47,8 @@ pub(super) struct Verdict {
     owner: ClusterId,
     /// The histories that the cluster continues if it writes.
     pub(super) succession: Succession,
+    /// Is set once, when the cluster claims the store without having the previous owner's data.
+    pub(super) warning: Option<String>,
 }
 
 impl Verdict {
@@ -110,7 +114,8 @@ impl Claimant {
         if owners.has_displaced(writer) && !owners.is_rival(writer) {
             owners.record(store, writer, Event::Rival)?;
         }
-        let standing = if cluster == ClusterId::UNKNOWN || owners.writers().contains(&writer) {
+        let was_writer = owners.writers().contains(&writer);
+        let standing = if cluster == ClusterId::UNKNOWN || was_writer {
             if owners.is_shared() {
                 Standing::Shared
             } else {
@@ -121,7 +126,11 @@ impl Claimant {
         } else {
             self.try_to_claim(store, source, &mut owners, cluster)?
         };
+        let unrelated = owners
+            .unrelated_predecessor(writer)
+            .filter(|_| !was_writer && standing == Standing::Owner);
         Ok(Verdict {
+            warning: unrelated.map(|previous| descent::warning(store, writer, previous)),
             standing,
             cluster,
             owner: owners.current(),
@@ -153,6 +162,7 @@ impl Claimant {
                 return Ok(Standing::Waiting);
             }
         }
+        owners.record_recovery(store, cluster, &source.recovered_from()?)?;
         owners.record(store, cluster, Event::Claimed)?;
         Ok(if owners.is_shared() {
             Standing::Shared
@@ -166,11 +176,40 @@ fn heartbeat_path(cluster: ClusterId) -> String {
     format!("{FOLDER}/{cluster}.heartbeat")
 }
 
-/// Tells other clusters that this one is alive. `leader` is its leader's address.
-pub(super) fn write_heartbeat(store: &dyn Store, cluster: ClusterId, leader: &str) -> Result<()> {
+fn single_backup_path(cluster: ClusterId) -> String {
+    format!("{FOLDER}/{cluster}.single")
+}
+
+fn write_sign(store: &dyn Store, path: &str, leader: &str) -> Result<()> {
     let now = Moment::now();
     let content = json!({"member": leader, "renewed": now.wall.0, "uptime": now.steady});
-    store.write(&heartbeat_path(cluster), content.to_string().as_bytes())
+    store.write(path, content.to_string().as_bytes())
+}
+
+/// Returns the time and the leader's address in a file. It only serves messages, so a failure counts as a missing file.
+fn read_sign(store: &dyn Store, path: &str) -> Option<(Time, String)> {
+    let sign = read_json(store, path).ok()??;
+    Some((Time(sign["renewed"].as_u64()?), sign["member"].as_str()?.to_owned()))
+}
+
+/// Tells other clusters that this one is alive. `leader` is its leader's address.
+pub(super) fn write_heartbeat(store: &dyn Store, cluster: ClusterId, leader: &str) -> Result<()> {
+    write_sign(store, &heartbeat_path(cluster), leader)
+}
+
+/// Records a single backup for `last_sign`. A store that forbids replacing files keeps the first record.
+pub(super) fn note_single_backup(store: &dyn Store, cluster: ClusterId, leader: &str) {
+    let _ = write_sign(store, &single_backup_path(cluster), leader);
+}
+
+/// Returns when a cluster last wrote to the store, and its leader's address then.
+pub(super) fn last_sign(store: &dyn Store, cluster: ClusterId) -> Option<(Time, String)> {
+    read_sign(store, &heartbeat_path(cluster)).max(read_sign(store, &single_backup_path(cluster)))
+}
+
+/// Returns the time of a cluster's last heartbeat.
+pub(super) fn last_heartbeat(store: &dyn Store, cluster: ClusterId) -> Option<Time> {
+    read_sign(store, &heartbeat_path(cluster)).map(|(time, _)| time)
 }
 
 /// Returns the content of a heartbeat or a lease; None if the file is missing or holds no JSON.

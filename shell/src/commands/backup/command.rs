@@ -17,6 +17,7 @@ use super::time_arguments::parse_duration;
 use super::{databases, follow, inspect, single, store};
 use crate::connect::{self, Connect};
 use crate::failure::{Failure, Result};
+use crate::output::for_terminal;
 use crate::report;
 use crate::secret::Secret;
 use crate::terminal;
@@ -87,6 +88,9 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
         store: store::open(store, true)?,
         keep: options.keep,
     };
+    if let Some(warning) = store::location_warning(&*target.store) {
+        eprintln!("Warning: {}.", for_terminal(&warning));
+    }
     if options.follow {
         // A wrong address is reported now. A cluster or a store that does not answer is waited for.
         databases::client(&connection)?;

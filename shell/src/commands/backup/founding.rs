@@ -18,6 +18,7 @@ use dqlitepy::{Connection as Session, Node, RestoreMode, Role};
 
 use super::clock::Time;
 use super::codec::Identities;
+use super::descent::Descent;
 use super::format::ClusterId;
 use super::plan::{Choice, Plan};
 use super::store::{self, Store};
@@ -59,6 +60,8 @@ pub(super) struct Member<'a> {
     /// The node's address and the timeout, for requests that go through the network.
     pub(super) connection: &'a Connection,
     pub(super) has_founded: bool,
+    /// The node backs up to the store from which it restores.
+    pub(super) continues_store: bool,
     /// Is called again and again during the restore, and returns false to cancel it.
     pub(super) proceed: &'a dyn Fn() -> bool,
 }
@@ -81,6 +84,13 @@ impl FirstStart {
         let is_resumed = file.exists();
         let is_new = || !dqlitepy::inspect_directory(directory).is_ok_and(|found| found["node"]["address"].is_string());
         if !(is_resumed || (store.is_some() && is_new())) {
+            if time.is_some() {
+                say(
+                    "warning",
+                    "--restore-time is ignored, because this node has data. What to do: remove the option, or \
+                     the next rebuild goes back to that time; `dqlitepy restore --time` sets a running cluster back",
+                );
+            }
             return Ok(None);
         }
         let origin = store.map(|store| {
@@ -250,12 +260,15 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
     }
     if plan.choices.is_empty() {
         say(
-            "info",
+            "warning",
             &format!(
                 "there is no backup to restore in {}; the cluster starts empty",
                 store.name()
             ),
         );
+    }
+    if let Some(warning) = &plan.warning {
+        say("warning", warning);
     }
     plan.omitted
         .iter()
@@ -292,6 +305,30 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         }
         say("info", &format!("restored {}", choice.describe()));
         choice.warning().inspect(|warning| say("info", warning));
+    }
+    match plan.cluster.known() {
+        Some(source) if member.continues_store => record_descent(origin, member, source),
+        _ => Ok(()),
+    }
+}
+
+/// Records in the store that this cluster has the data of `source`. No member backs up before the restore is complete.
+fn record_descent(origin: &Origin, member: &Member<'_>, source: ClusterId) -> Result<()> {
+    let status = databases::client(member.connection)?.status(&member.connection.addresses)?;
+    let Some(cluster) = status["cluster_id"].as_str().and_then(|id| ClusterId::parse(id).ok()) else {
+        return Ok(());
+    };
+    let descent = Descent {
+        cluster,
+        source,
+        is_rewound: origin.time.is_some(),
+    };
+    // Without the record the backup only keeps more, so a store that refuses writes must not prevent the start.
+    if let Err(failure) = descent.record(&*origin.store) {
+        say(
+            "warning",
+            &format!("the store has no record of this restore: {failure}"),
+        );
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ use super::codec::Identities;
 use super::history::{History, State};
 use super::owners::Owners;
 use super::rebuild::Chain;
+use super::roster::{self, Entry};
 use super::store::Store;
 use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
@@ -18,11 +19,13 @@ pub(super) fn list(store: &dyn Store, named: &[String], as_json: bool) -> Result
     let owners = Owners::load(store)?;
     let successions = owners.successions();
     let catalogs = Catalog::load_all(store, named, &successions)?;
+    let clusters = roster::entries(store, &owners);
     if as_json {
         report::json(&json!({
             "databases": catalogs.iter().map(catalog_json).collect::<Vec<_>>(),
             "owner": owners.current().known().map(|owner| owner.to_string()),
             "shared": owners.is_shared(),
+            "clusters": clusters.iter().map(Entry::json).collect::<Vec<_>>(),
         }))?;
     } else if catalogs.is_empty() {
         report::line(&format!("There is no backup in {}.", store.name()))?;
@@ -31,6 +34,10 @@ pub(super) fn list(store: &dyn Store, named: &[String], as_json: bool) -> Result
         let mut rows: Vec<Vec<String>> = catalogs.iter().flat_map(rows).collect();
         rows.iter_mut().for_each(|row| row.truncate(columns));
         report::table(&["database", "from", "to", "state", "cluster"][..columns], &rows)?;
+        if clusters.len() > 1 {
+            report::line("")?;
+            report::table(&roster::COLUMNS, &clusters.iter().map(Entry::row).collect::<Vec<_>>())?;
+        }
     }
     if owners.is_shared() {
         eprintln!(
@@ -57,13 +64,22 @@ fn gaps(periods: &[Period]) -> impl Iterator<Item = (Time, Time)> {
         .map(|(before, after)| (before.to, after.from))
 }
 
+/// Whether a period is only the record of a deletion that happened in the gap before it.
+fn is_only_deletion(catalog: &Catalog, period: &Period) -> bool {
+    let mut states = catalog.histories.iter().flat_map(History::restorable);
+    period.ends_with_deletion
+        && !states.any(|state| !state.is_deletion() && (period.from..=period.to).contains(&state.time))
+}
+
 fn rows(catalog: &Catalog) -> Vec<Vec<String>> {
     let periods = catalog.periods();
     let (mut rows, now) = (Vec::new(), Time::now());
     // After a wrong clock, the newest state need not be in the last period.
     let newest = catalog.newest().map(|found| found.state().time);
     for period in &periods {
-        let state = if period.ends_with_deletion {
+        let state = if is_only_deletion(catalog, period) {
+            "found deleted".to_owned()
+        } else if period.ends_with_deletion {
             "restorable, then deleted".to_owned()
         } else if period.to.since(now) > PRECISION {
             "restorable, but in the future: a clock was wrong".to_owned()
@@ -104,12 +120,13 @@ fn catalog_json(catalog: &Catalog) -> Value {
         .filter(|found| found.is_intact())
         .map(|found| found.state());
     let end = newest.map(State::end).or(periods.last().map(|last| last.to));
+    let restorable = periods.iter().filter(|period| !is_only_deletion(catalog, period));
     json!({
         "name": catalog.database,
         "cluster_id": catalog.cluster.known().map(|cluster| cluster.to_string()),
         "age_seconds": end.map(|end| Time::now().since(end).as_secs_f64()),
         "deleted": newest.is_some_and(State::is_deletion),
-        "restorable": periods.iter().map(|period| span((period.from, period.to))).collect::<Vec<_>>(),
+        "restorable": restorable.map(|period| span((period.from, period.to))).collect::<Vec<_>>(),
         "gaps": gaps(&periods).map(span).collect::<Vec<_>>(),
         "histories": catalog.histories.iter().map(history_json).collect::<Vec<_>>(),
     })

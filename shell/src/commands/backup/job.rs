@@ -73,6 +73,9 @@ impl Job {
 
     /// Logs a new standing, and repeats a conflict from time to time.
     pub(super) fn log_standing(&self, verdict: &Verdict) {
+        if let Some(warning) = &verdict.warning {
+            say("warning", warning);
+        }
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         let is_known = |(standing, at): (Standing, Moment)| standing == verdict.standing && at.elapsed() < REMIND_EVERY;
         if logged.is_some_and(is_known) {

@@ -10,8 +10,8 @@
 //! | cluster to store, once | `single` |
 //! | cluster to store, continuously | `election`, `follow`, `follower`, `upkeep`, `pool` |
 //! | cluster to store, in both ways | `job`, `claim`, `source`, `writer`, `retention`, `ages`, `metrics` |
-//! | store to cluster | `catalog`, `history`, `plan`, `rebuild`, `founding`, `missing_rows` |
-//! | both | `format`, `owners`, `codec`, `store`, `clock`, `moment` |
+//! | store to cluster | `catalog`, `history`, `roster`, `plan`, `rebuild`, `founding`, `missing_rows` |
+//! | both | `format`, `owners`, `descent`, `codec`, `store`, `clock`, `moment` |
 
 mod ages;
 mod catalog;
@@ -20,6 +20,7 @@ mod clock;
 mod codec;
 mod command;
 mod databases;
+mod descent;
 mod election;
 mod follow;
 mod follower;
@@ -38,6 +39,7 @@ mod pool;
 mod rebuild;
 mod restore;
 mod retention;
+mod roster;
 mod single;
 mod source;
 mod store;

@@ -1,6 +1,7 @@
 //! The options of `dqlitepy serve` for backups, and what they do before, at and after the node's start.
 
 use std::cell::Cell;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -79,6 +80,8 @@ pub(crate) struct NodeBackup {
     directory: String,
     address: String,
     first_start: Option<FirstStart>,
+    /// `--backup` and `--restore-from` name the same store.
+    continues_store: bool,
     job: Option<Arc<Job>>,
     task: Option<Task>,
 }
@@ -97,7 +100,9 @@ impl NodeBackup {
             let source = Box::new(Remote::new(connection(address, BACKUP_TIMEOUT_MS), &[]));
             Ok(Arc::new(Job::new(source, target, &[], options.backup_full_every)))
         });
+        let [backup, origin] = [&options.backup, &options.restore_from].map(|name| name.as_deref().map(Path::new));
         Ok(Self {
+            continues_store: backup == origin,
             directory: directory.to_owned(),
             address: address.to_owned(),
             job: job.transpose()?,
@@ -151,6 +156,7 @@ impl NodeBackup {
                 connection: &connection(&self.address, RESTORE_TIMEOUT_MS),
                 node,
                 has_founded: node.status()?.founded,
+                continues_store: self.continues_store,
                 proceed: &proceed,
             });
             if is_stopping() {
@@ -159,6 +165,9 @@ impl NodeBackup {
             completed?;
         }
         if let Some(job) = self.job.clone() {
+            if let Some(warning) = store::location_warning(&*job.target.store) {
+                say("warning", &warning);
+            }
             let address = self.address.clone();
             self.task = Some(Task::start(move |stop| election::run(&job, address, &stop))?);
         }

@@ -3,9 +3,10 @@
 //! The record is a folder of empty files that are only ever added, so it needs no locks. Each change of the owner begins a
 //! new generation. `claim` decides when a cluster adds a file.
 
+use super::descent::{self, Descent};
 use super::format::ClusterId;
 use super::store::Store;
-use crate::failure::{Failure, Result};
+use crate::failure::Result;
 
 /// No database has this folder, because a leading dot in a database's name is escaped.
 pub(super) const FOLDER: &str = "v2/.clusters";
@@ -60,6 +61,10 @@ pub(super) struct Succession {
     owners: Vec<ClusterId>,
     /// The oldest member is the store's first owner, which has also inherited the histories without a known owner.
     has_first_owner: bool,
+    /// The newest cluster and those from whose last state it descends.
+    ancestors: Vec<ClusterId>,
+    /// The predecessors whose data no later member has got, the newest first.
+    pub(super) abandoned: Vec<ClusterId>,
 }
 
 impl Succession {
@@ -67,17 +72,32 @@ impl Succession {
     pub(super) fn contains(&self, cluster: ClusterId) -> bool {
         self.members.contains(&cluster) || (self.has_first_owner && !self.owners.contains(&cluster))
     }
+
+    /// Whether the newest cluster has had the databases that this one has stored. Histories without a known owner count as
+    /// the first owner's, because an upgrade from 0.2 leaves no other trace.
+    pub(super) fn descends_from(&self, cluster: ClusterId) -> bool {
+        let writer = match self.owners.first() {
+            Some(first) if !self.owners.contains(&cluster) => *first,
+            Some(_) => cluster,
+            None => self.cluster,
+        };
+        self.ancestors.contains(&writer)
+    }
 }
 
-/// The records of a store, oldest first.
-pub(super) struct Owners(Vec<Record>);
+pub(super) struct Owners {
+    /// Oldest first.
+    records: Vec<Record>,
+    descents: Vec<Descent>,
+}
 
 impl Owners {
     pub(super) fn load(store: &dyn Store) -> Result<Self> {
         let files = store.list(FOLDER)?.files;
         let mut records: Vec<Record> = files.iter().filter_map(|(name, _)| Record::parse(name)).collect();
         records.sort();
-        Ok(Self(records))
+        let descents = files.iter().filter_map(|(name, _)| Descent::parse(name)).collect();
+        Ok(Self { records, descents })
     }
 
     /// Adds a record to the store.
@@ -88,13 +108,59 @@ impl Owners {
             event,
         };
         store.write(&format!("{FOLDER}/{}", record.name()), &[])?;
-        self.0.push(record);
+        self.records.push(record);
         Ok(())
+    }
+
+    /// Records that `cluster` was recovered from those of `sources` that have owned the store.
+    pub(super) fn record_recovery(
+        &mut self,
+        store: &dyn Store,
+        cluster: ClusterId,
+        sources: &[ClusterId],
+    ) -> Result<()> {
+        for source in self.all().into_iter().filter(|owner| sources.contains(owner)) {
+            let descent = Descent {
+                cluster,
+                source,
+                is_rewound: false,
+            };
+            descent.record(store)?;
+            self.descents.push(descent);
+        }
+        Ok(())
+    }
+
+    /// All clusters that have owned the store, the newest first.
+    pub(super) fn all(&self) -> Vec<ClusterId> {
+        let is_last = |claim: &&Record| self.last_claim(claim.cluster) == Some(claim.generation);
+        self.claims().rev().filter(is_last).map(|claim| claim.cluster).collect()
+    }
+
+    /// The clusters that may write and have no successor, the newest first.
+    pub(super) fn living(&self) -> Vec<ClusterId> {
+        let (writers, mut living) = (self.writers(), self.all());
+        let replaced: Vec<ClusterId> = (writers.iter())
+            .flat_map(|writer| self.succession(*writer).members.split_off(1))
+            .collect();
+        living.retain(|cluster| writers.contains(cluster) && !replaced.contains(cluster));
+        living
+    }
+
+    /// Whether another owner began with the data of this cluster.
+    pub(super) fn has_heir(&self, cluster: ClusterId) -> bool {
+        (self.descents.iter()).any(|descent| descent.source == cluster && self.last_claim(descent.cluster).is_some())
+    }
+
+    /// Returns the predecessor of a cluster that has not got its data from any cluster of the store.
+    pub(super) fn unrelated_predecessor(&self, cluster: ClusterId) -> Option<ClusterId> {
+        let has_source = self.descents.iter().any(|descent| descent.cluster == cluster);
+        self.succession(cluster).members.get(1).copied().filter(|_| !has_source)
     }
 
     /// The records that made a cluster the owner.
     fn claims(&self) -> impl DoubleEndedIterator<Item = &Record> {
-        self.0.iter().filter(|record| record.event != Event::Rival)
+        self.records.iter().filter(|record| record.event != Event::Rival)
     }
 
     fn generation(&self) -> u32 {
@@ -115,7 +181,7 @@ impl Owners {
 
     /// The clusters that may write: the owners from the last `--take-over` on. Usually all but the newest are dead.
     pub(super) fn writers(&self) -> Vec<ClusterId> {
-        let forced = self.0.iter().rfind(|record| record.event == Event::Forced);
+        let forced = self.records.iter().rfind(|record| record.event == Event::Forced);
         let first = forced.map_or(0, |record| record.generation);
         let claims = self.claims().filter(|claim| claim.generation >= first);
         let mut writers: Vec<ClusterId> = claims.map(|claim| claim.cluster).collect();
@@ -131,7 +197,7 @@ impl Owners {
     /// Whether the cluster was alive beside another owner, after it last owned the store itself, if it ever did.
     pub(super) fn is_rival(&self, cluster: ClusterId) -> bool {
         let claimed = self.last_claim(cluster);
-        let mut records = self.0.iter().filter(|record| record.event == Event::Rival);
+        let mut records = self.records.iter().filter(|record| record.event == Event::Rival);
         records.any(|record| record.cluster == cluster && Some(record.generation) > claimed)
     }
 
@@ -152,14 +218,19 @@ impl Owners {
             let (Some(Record { cluster: previous, .. }), None) = (before.next(), before.next()) else {
                 break;
             };
-            if (self.0.iter()).any(|record| record.cluster == *previous && record.generation >= generation) {
+            if (self.records.iter()).any(|record| record.cluster == *previous && record.generation >= generation) {
                 break;
             }
             members.push(*previous);
             generation = first_claim(*previous).unwrap_or(1);
         }
+        let is_abandoned = |old: &&ClusterId| {
+            !(self.descents.iter()).any(|descent| descent.source == **old && members.contains(&descent.cluster))
+        };
         Succession {
             cluster,
+            ancestors: descent::ancestors(&self.descents, cluster),
+            abandoned: members.iter().skip(1).filter(is_abandoned).copied().collect(),
             members,
             owners: self.claims().map(|claim| claim.cluster).collect(),
             has_first_owner: generation <= 1,
@@ -175,23 +246,5 @@ impl Owners {
             }
         }
         successions
-    }
-
-    /// Returns the succession that a restore reads: that of the cluster that the user has chosen, or else the owner's.
-    pub(super) fn choose(&self, store: &dyn Store, chosen: Option<ClusterId>) -> Result<Succession> {
-        let list = |clusters: Vec<ClusterId>| clusters.iter().map(ClusterId::to_string).collect::<Vec<_>>().join(", ");
-        let name = store.name();
-        match chosen {
-            Some(cluster) if self.last_claim(cluster).is_some() => Ok(self.succession(cluster)),
-            Some(cluster) => Err(Failure::new(format!(
-                "{name} has no backups of the cluster {cluster}. What to do: see `dqlitepy backup --list`"
-            ))),
-            None if self.is_shared() => Err(Failure::new(format!(
-                "more than one living cluster has written to {name}: {}. What to do: compare them with `dqlitepy backup \
-                 --list`, and choose one with --from-cluster ID (for serve: --restore-from-cluster ID)",
-                list(self.writers())
-            ))),
-            None => Ok(self.succession(self.current())),
-        }
     }
 }

@@ -1,8 +1,11 @@
 //! Chooses the state of each database that a restore brings back, and explains the choice.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use super::catalog::{Catalog, Found, PRECISION};
+use super::claim::{RENEW_EVERY, last_heartbeat};
 use super::clock::{Time, describe};
 use super::codec::Identities;
 use super::format::{ClusterId, HistoryId, Step};
@@ -12,9 +15,13 @@ use super::owners::Owners;
 use super::rebuild::Chain;
 use super::store::Store;
 use super::temporary::TemporaryFile;
+use super::{descent, roster};
 use crate::failure::{Failure, Result};
 use crate::report;
 use crate::terminal::Progress;
+
+/// A running backup confirms an idle database in the store every 10 s, and needs a moment for that.
+const IDLE_LAG: Duration = Duration::from_secs(13);
 
 /// The state that is restored of one database.
 pub(super) struct Choice {
@@ -26,6 +33,8 @@ pub(super) struct Choice {
     gap: Option<Option<Time>>,
     /// The backup's times contradict the order of its states, so they do not tell what this state contains.
     has_wrong_clock: bool,
+    /// This is the newest state of a backup that runs and keeps up.
+    is_followed: bool,
 }
 
 /// What a restore will bring back.
@@ -33,6 +42,10 @@ pub(super) struct Plan {
     pub(super) choices: Vec<Choice>,
     /// Why other databases of the store are left out.
     pub(super) omitted: Vec<String>,
+    /// The cluster whose backups are read.
+    pub(super) cluster: ClusterId,
+    /// Is set if the user has not chosen that cluster, and it may lack the data of the store's previous owner.
+    pub(super) warning: Option<String>,
 }
 
 impl Plan {
@@ -44,11 +57,19 @@ impl Plan {
         time: Option<Time>,
         cluster: Option<ClusterId>,
     ) -> Result<Self> {
+        let owners = Owners::load(store)?;
+        let succession = roster::choose(store, &owners, cluster)?;
+        let unrelated = owners
+            .unrelated_predecessor(succession.cluster)
+            .filter(|_| cluster.is_none());
         let mut plan = Self {
             choices: Vec::new(),
             omitted: Vec::new(),
+            cluster: succession.cluster,
+            warning: unrelated.map(|previous| descent::warning(store, succession.cluster, previous)),
         };
-        let succession = Owners::load(store)?.choose(store, cluster)?;
+        let is_recent = |heartbeat| Moment::now().wall.since(heartbeat) <= RENEW_EVERY + PRECISION;
+        let is_running = time.is_none() && last_heartbeat(store, plan.cluster).is_some_and(is_recent);
         for catalog in Catalog::load_all(store, named, &[succession])? {
             let database = &catalog.database;
             let reason = match time.map_or_else(|| catalog.newest(), |time| catalog.find(time)) {
@@ -63,7 +84,7 @@ impl Plan {
                     )
                 }
                 Some(found) => {
-                    plan.choices.push(Choice::new(&catalog, found, time));
+                    plan.choices.push(Choice::new(&catalog, found, time, is_running));
                     continue;
                 }
                 None => match catalog.periods().first() {
@@ -99,8 +120,8 @@ fn damaged(catalog: &Catalog, found: Found<'_>) -> Failure {
 }
 
 impl Choice {
-    /// `time` is None for the newest state.
-    fn new(catalog: &Catalog, found: Found<'_>, time: Option<Time>) -> Self {
+    /// `time` is None for the newest state. `is_running` if that is wanted and a continuous backup is alive.
+    fn new(catalog: &Catalog, found: Found<'_>, time: Option<Time>, is_running: bool) -> Self {
         let (state, now) = (*found.state(), Moment::now().wall);
         let next = || {
             let periods = catalog.periods();
@@ -112,6 +133,7 @@ impl Choice {
             steps: found.history.steps(found.number),
             state,
             gap: (time.unwrap_or(now).since(state.confirmed) > PRECISION).then(next),
+            is_followed: is_running && now.since(state.confirmed) <= IDLE_LAG,
             has_wrong_clock: state.time.since(now) > PRECISION
                 || catalog.is_out_of_order(&state)
                 || time.is_some_and(|time| catalog.has_disorder_at(time)),
@@ -159,11 +181,14 @@ impl Choice {
     /// Tells the user if the state may not be the one of the wanted time.
     pub(super) fn warning(&self) -> Option<String> {
         let (database, confirmed) = (&self.database, self.state.confirmed);
-        let gap = self.gap.map(|next| match next {
+        // A state is confirmed before it is read. The difference matters only after a slow read.
+        let is_slow = self.state.time.since(confirmed) > PRECISION;
+        let end = if is_slow { confirmed } else { self.state.end() };
+        let gap = self.gap.filter(|_| !self.is_followed).map(|next| match next {
             Some(next) => format!(
                 "the backup of {database} has a gap from {confirmed} to {next}; writes in the gap are not restored"
             ),
-            None => format!("the backup of {database} ends at {confirmed}; later writes, if any, are not restored"),
+            None => format!("the backup of {database} ends at {end}; later writes, if any, are not restored"),
         });
         let clock = self.has_wrong_clock.then(|| {
             format!(

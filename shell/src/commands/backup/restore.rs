@@ -101,7 +101,7 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
 
 impl Run<'_> {
     fn check_plan(&self) -> Result<()> {
-        let (options, Plan { choices, omitted }) = (self.options, &self.plan);
+        let (options, Plan { choices, omitted, .. }) = (self.options, &self.plan);
         let problem = if choices.is_empty() && omitted.is_empty() {
             format!("there is no backup in {}", self.store.name())
         } else if choices.is_empty() {
@@ -186,6 +186,12 @@ impl Run<'_> {
         let copy = RowCopy::new(past.session(), &present, &options.missing_rows)?;
         let mut outcome = copy.plan()?;
         outcome.summary().iter().try_for_each(|line| self.say(line))?;
+        if options.time.is_none() && outcome.copied() == 0 {
+            eprintln!(
+                "Warning: without --time the comparison uses the newest backup, which may lack the rows too. What to do: \
+                 name a time before the mistake, such as --time \"10 minutes ago\"."
+            );
+        }
         if !options.dry_run && outcome.copied() > 0 {
             confirm(&format!("This inserts rows into {name}."), options.confirm.yes)?;
             outcome = copy.run()?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::ages::minimum_ages;
-use super::catalog::{PRECISION, history_ids};
+use super::catalog::{Catalog, PRECISION, history_ids};
 use super::clock::Time;
 use super::codec::Identities;
 use super::format::{ClusterId, EXPIRED, Format, HistoryId, Mark, Step};
@@ -27,7 +27,8 @@ pub(super) fn apply(target: &Target, cluster: ClusterId, database: &str) -> Resu
         return Ok(0);
     }
     // The owners are read after the histories, so that they include the writer of each.
-    let succession = Owners::load(store)?.succession(cluster);
+    let owners = Owners::load(store)?;
+    let succession = owners.succession(cluster);
     ids.retain(|id| succession.contains(id.cluster));
     let mut times: Vec<Time> = ids.iter().map(|id| id.began).collect();
     let now = Moment::now().wall;
@@ -51,7 +52,13 @@ pub(super) fn apply(target: &Target, cluster: ClusterId, database: &str) -> Resu
     };
     let kept = &histories[at];
     let older = histories[..at].iter();
-    let obsolete: Vec<&History> = older.filter(|old| is_replaced(old, kept, margins[at])).collect();
+    let mut obsolete: Vec<&History> = older.filter(|old| is_replaced(old, kept, margins[at])).collect();
+    // No newer history has the data of a cluster from which nothing was restored.
+    for abandoned in &succession.abandoned {
+        let catalog = Catalog::load(store, database, &owners.succession(*abandoned))?;
+        let last = catalog.newest().map(|found| found.history.id);
+        obsolete.retain(|old| Some(old.id) != last);
+    }
     if obsolete.is_empty() {
         return Ok(0);
     }

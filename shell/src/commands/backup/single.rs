@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::claim::Standing;
+use super::claim::{Standing, note_single_backup};
 use super::databases::cannot_list;
 use super::format::Step;
 use super::job::Job;
 use super::owners::{Event, Owners};
 use super::store::{PARALLEL, in_parallel};
 use super::writer::{Begun, Origin, Writer};
-use super::{catalog, retention};
+use super::{catalog, descent, retention};
 use crate::failure::{Failure, Result};
 use crate::output::for_terminal;
 use crate::report;
@@ -48,7 +48,17 @@ pub(super) fn take_over(job: &Job) -> Result<()> {
         )
     })?;
     let store = &*job.target.store;
-    Owners::load(store)?.record(store, cluster, Event::Forced)
+    let mut owners = Owners::load(store)?;
+    let is_new = !owners.all().contains(&cluster);
+    owners.record_recovery(store, cluster, &job.source.recovered_from()?)?;
+    owners.record(store, cluster, Event::Forced)?;
+    if let Some(previous) = owners.unrelated_predecessor(cluster).filter(|_| is_new) {
+        eprintln!(
+            "Warning: {}.",
+            for_terminal(&descent::warning(store, cluster, previous))
+        );
+    }
+    Ok(())
 }
 
 /// Surveys the cluster, and claims the store. That takes 15 s if another cluster has followed into the store before.
@@ -71,6 +81,9 @@ fn claim(job: &Job) -> Result<Origin> {
             Standing::Shared => eprintln!("Warning: {message}."),
             Standing::Waiting if !std::mem::replace(&mut has_waited, true) => eprintln!("Waiting: {message}."),
             Standing::Waiting | Standing::Owner => {}
+        }
+        if let Some(warning) = &verdict.warning {
+            eprintln!("Warning: {}.", for_terminal(warning));
         }
         if verdict.may_write() {
             let succession = verdict.succession;
@@ -122,6 +135,7 @@ pub(super) fn run(job: &Job, is_quiet: bool) -> Result<Summary> {
     let names = names(job, &origin)?;
     let survey = &origin.survey;
     let is_small = |name: &String| survey.lacks(name) || survey.find(name).is_some_and(|it| it.bytes <= SMALL_BYTES);
+    note_single_backup(&*job.target.store, origin.succession.cluster, &survey.leader);
     let mut summary = Summary::default();
     let runs = names.chunk_by(|one, next| is_small(one) && is_small(next));
     for batch in runs.flat_map(|run| run.chunks(8 * PARALLEL)) {

@@ -85,6 +85,9 @@ pub(super) trait Source: Send + Sync {
     /// Returns the addresses of all members.
     fn members(&self) -> Result<Vec<String>>;
 
+    /// Returns the ids of the clusters that this one was recovered from.
+    fn recovered_from(&self) -> Result<Vec<ClusterId>>;
+
     /// Reads one consistent state: the pages changed after `since`, or all pages. Fails if another cluster than
     /// `cluster` answers, unless that is `UNKNOWN`.
     fn read(
@@ -200,6 +203,13 @@ impl Source for Remote {
     fn members(&self) -> Result<Vec<String>> {
         let members = databases::client(&self.connection)?.members()?;
         Ok(members.into_iter().map(|member| member.address).collect())
+    }
+
+    fn recovered_from(&self) -> Result<Vec<ClusterId>> {
+        let client = databases::client(&self.connection)?;
+        let status = client.status(&client.leader()?)?;
+        let ids = status["recovered_from"].as_array().into_iter().flatten();
+        Ok(ids.filter_map(|id| ClusterId::parse(id.as_str()?).ok()).collect())
     }
 
     fn read(

@@ -109,7 +109,8 @@ fn next_id(target: &Target, origin: &Origin, database: &str) -> Result<(HistoryI
 /// Whether a restore would bring back a database that the cluster lacked after the log entry `index`.
 ///
 /// A cluster whose log is shorter than the backup has lost the database, and has not deleted it. A database that only an
-/// earlier cluster or 0.2 has stored may be waiting for its restore, so it counts only with `inherits`.
+/// earlier cluster or 0.2 has stored may be waiting for its restore, so it counts only with `inherits`, and only if
+/// this cluster descends from that one.
 fn has_unrecorded_deletion(
     target: &Target,
     origin: &Origin,
@@ -125,7 +126,7 @@ fn has_unrecorded_deletion(
     Ok(if is_own {
         index >= Some(newest.state().index)
     } else {
-        inherits
+        inherits && origin.succession.descends_from(newest.history.id.cluster)
     })
 }
 

@@ -5,6 +5,7 @@ mod interface;
 mod name;
 mod remote;
 
+use std::path::Path;
 use std::thread;
 
 use crate::failure::{Failure, Result};
@@ -19,6 +20,18 @@ pub(super) fn open(name: &str, create: bool) -> Result<Box<dyn Store>> {
         Location::Folder(path) => Box::new(folder::Folder::new(&path, create)?),
         Location::Bucket(location) => Box::new(remote::Bucket::new(name, &location)?),
     })
+}
+
+/// Returns a warning if the store is a folder in a node's data directory.
+pub(super) fn location_warning(store: &dyn Store) -> Option<String> {
+    let folder = Path::new(store.name()).canonicalize().ok()?;
+    let directory = folder.ancestors().find(|folder| folder.join("info.yaml").is_file())?;
+    Some(format!(
+        "the store {} is in the data directory {}, and is lost together with that node. What to do: use a folder on \
+         another disk, or a bucket",
+        store.name(),
+        directory.display()
+    ))
 }
 
 /// Makes one request for each item, several at a time, because a remote store's latency dominates small requests.

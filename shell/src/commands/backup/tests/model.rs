@@ -12,6 +12,7 @@ use twox_hash::XxHash3_64;
 use super::super::claim::Standing;
 use super::super::clock::Time;
 use super::super::codec::{Identities, Recipients};
+use super::super::descent::Descent;
 use super::super::follow::{Pools, Supervisor};
 use super::super::format::{ClusterId, PAGE};
 use super::super::job::{Job, Target};
@@ -254,14 +255,22 @@ impl Model {
     /// Replaces production by a recovered cluster, or by one that is rebuilt from the store.
     fn replace_production(&mut self) {
         self.heal();
+        let source = self.id(PRODUCTION);
         if self.below(2) == 0 {
             let mut recovered = self.world.state().clusters[&self.id(PRODUCTION)].clone();
             recovered.index += 1;
+            recovered.recovered_from.push(source);
             self.found(PRODUCTION, recovered);
         } else {
             let restored = self.restore(None).unwrap();
             self.found(PRODUCTION, Cluster::default());
             (NAMES.into_iter()).for_each(|name| self.set(PRODUCTION, name, restored.get(name).map(|it| it.0)));
+            let descent = Descent {
+                cluster: self.id(PRODUCTION),
+                source,
+                is_rewound: false,
+            };
+            descent.record(&self.world).unwrap();
         }
         self.back_up_completely();
     }

@@ -33,6 +33,7 @@ pub(super) struct Cluster {
     /// Its leader runs 0.2, and does not report the versions of databases.
     pub(super) is_old: bool,
     pub(super) index: u64,
+    pub(super) recovered_from: Vec<ClusterId>,
     pub(super) databases: BTreeMap<String, Database>,
 }
 
@@ -251,6 +252,10 @@ impl Source for Address {
 
     fn members(&self) -> Result<Vec<String>> {
         Ok(vec![self.leader()?])
+    }
+
+    fn recovered_from(&self) -> Result<Vec<ClusterId>> {
+        Ok(self.world.state().running(self.id())?.recovered_from.clone())
     }
 
     fn read(
