@@ -180,9 +180,9 @@ fn single_backup_path(cluster: ClusterId) -> String {
     format!("{FOLDER}/{cluster}.single")
 }
 
-fn write_sign(store: &dyn Store, path: &str, leader: &str) -> Result<()> {
+fn write_sign(store: &dyn Store, path: &str, leader: &str, has_stopped: bool) -> Result<()> {
     let now = Moment::now();
-    let content = json!({"member": leader, "renewed": now.wall.0, "uptime": now.steady});
+    let content = json!({"member": leader, "renewed": now.wall.0, "uptime": now.steady, "stopped": has_stopped});
     store.write(path, content.to_string().as_bytes())
 }
 
@@ -194,12 +194,18 @@ fn read_sign(store: &dyn Store, path: &str) -> Option<(Time, String)> {
 
 /// Tells other clusters that this one is alive. `leader` is its leader's address.
 pub(super) fn write_heartbeat(store: &dyn Store, cluster: ClusterId, leader: &str) -> Result<()> {
-    write_sign(store, &heartbeat_path(cluster), leader)
+    write_sign(store, &heartbeat_path(cluster), leader, false)
+}
+
+/// Records that the continuous backup has stopped. The cluster must have answered just now, because this is a heartbeat too.
+pub(super) fn note_stop(store: &dyn Store, cluster: ClusterId, leader: &str) {
+    // Without it, the backup only seems to run for a few seconds more.
+    let _ = write_sign(store, &heartbeat_path(cluster), leader, true);
 }
 
 /// Records a single backup for `last_sign`. A store that forbids replacing files keeps the first record.
 pub(super) fn note_single_backup(store: &dyn Store, cluster: ClusterId, leader: &str) {
-    let _ = write_sign(store, &single_backup_path(cluster), leader);
+    let _ = write_sign(store, &single_backup_path(cluster), leader, true);
 }
 
 /// Returns when a cluster last wrote to the store, and its leader's address then.
@@ -207,9 +213,13 @@ pub(super) fn last_sign(store: &dyn Store, cluster: ClusterId) -> Option<(Time, 
     read_sign(store, &heartbeat_path(cluster)).max(read_sign(store, &single_backup_path(cluster)))
 }
 
-/// Returns the time of a cluster's last heartbeat.
+/// Returns the time of a cluster's last heartbeat; None if its backup has stopped in order.
 pub(super) fn last_heartbeat(store: &dyn Store, cluster: ClusterId) -> Option<Time> {
-    read_sign(store, &heartbeat_path(cluster)).map(|(time, _)| time)
+    let heartbeat = read_json(store, &heartbeat_path(cluster)).ok()??;
+    heartbeat["renewed"]
+        .as_u64()
+        .filter(|_| heartbeat["stopped"] != true)
+        .map(Time)
 }
 
 /// Returns the content of a heartbeat or a lease; None if the file is missing or holds no JSON.

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::catalog;
-use super::claim::{RENEW_EVERY, Standing, Verdict, write_heartbeat};
+use super::claim::{RENEW_EVERY, Standing, Verdict, note_stop, write_heartbeat};
 use super::databases::cannot_list;
 use super::follower::{Follower, Turn};
 use super::job::Job;
@@ -272,6 +272,9 @@ impl Supervisor {
             self.job.metrics.confirm(stopped);
         }
         self.write_last_marks(idle);
+        if let Some(Origin { survey, succession }) = &origin {
+            note_stop(&*self.job.target.store, succession.cluster, &survey.leader);
+        }
     }
 
     /// Reads the database once more unless the survey confirms it. Returns false if its follower is still lent.
