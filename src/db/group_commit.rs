@@ -1,8 +1,8 @@
-//! Commits waiting writes together, so that they share the cost of one commit.
+//! Implements group commit: concurrent writes share one transaction and the cost of its commit.
 //!
-//! A thread that finds the session busy queues a ticket. One waiting thread leads the group: once the session is free,
-//! it runs the statements of all tickets in one transaction and gives each ticket its result. No success is reported
-//! before the commit.
+//! A thread that finds the session busy queues a ticket. One waiting thread leads the group. Once the session is free, that
+//! thread runs the statements of all tickets in one transaction and gives each ticket its result. No success is reported before
+//! the commit.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,14 +14,14 @@ use crate::db::sql::{Kind as Sql, Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 
-/// A waiting thread's statement, and the place where the thread receives its assignment.
+/// A waiting thread's statement, with a slot for the thread's `Assignment`.
 pub(super) struct Ticket {
     sql: Box<str>,
     turn: Mutex<Option<Assignment>>,
     told: Condvar,
 }
 
-/// What a waiting thread is told.
+/// The message that wakes a waiting thread.
 pub(super) enum Assignment {
     /// The thread leads the next group: it locks the session and takes the waiting tickets.
     Lead,
@@ -36,7 +36,7 @@ pub(super) struct Group(Mutex<Queue>);
 #[derive(Default)]
 struct Queue {
     waiting: Vec<Arc<Ticket>>,
-    /// Whether a waiting thread has been told to lead.
+    /// Whether a waiting thread has been chosen to lead the next group.
     led: bool,
 }
 
@@ -176,7 +176,7 @@ pub(super) fn run(session: &mut Session, sqls: &[&str], deadline: Instant) -> Ve
         .collect()
 }
 
-/// Runs the statements in one transaction. A statement whose result is None had no effect and must run alone.
+/// Runs the statements in one transaction. A result of None means that the statement had no effect and must be retried alone.
 fn commit_together(session: &mut Session, sqls: &[&str], deadline: Instant) -> Vec<Option<Result<Changes>>> {
     let none = vec![None; sqls.len()];
     let all: Vec<_> = sqls.iter().flat_map(|sql| statements(sql)).collect();

@@ -1,9 +1,10 @@
-//! Rebuilds indexes that the first builds of 0.2.0 filled with another meaning of LIKE.
+//! Rebuilds indexes that the first builds of 0.2.0 created with different LIKE semantics.
 //!
-//! In those builds LIKE and GLOB matched blobs; now they do not, as in Debian's SQLite. An index that applies them to
-//! blobs therefore has wrong entries, and SQLite reports a damaged database. A node checks such indexes when it first
-//! opens their database, and rebuilds those that differ. It waits until no member runs such a build, because that
-//! member could become the leader and would find the rebuilt indexes damaged.
+//! In those builds, LIKE and GLOB matched blobs. Now they never do, as in Debian's SQLite. An index that applies either operator
+//! to blobs therefore has wrong entries, and SQLite reports a damaged database.
+//!
+//! A node checks the candidate indexes when it first opens a database, and rebuilds the damaged ones. The rebuild waits until all
+//! members are upgraded, because an old member that became the leader would find the rebuilt indexes damaged.
 
 use std::collections::HashSet;
 use std::fs;
@@ -24,8 +25,9 @@ use crate::net::sys;
 /// The file in the data directory that lists the checked databases, one per line.
 const NOTE: &str = "like-indexes";
 
-/// The interval between checks for the last member's upgrade, and the time limit of a check in the background.
+/// The polling interval while the rebuild waits for all members to be upgraded.
 const AGAIN: Duration = Duration::from_secs(5);
+/// The timeout of a check that runs in the background.
 const LONG: Duration = Duration::from_secs(3600);
 
 /// Selects the indexes that may depend on LIKE or GLOB, also through a generated column. False matches do no harm.
@@ -37,7 +39,7 @@ const INDEXES: &str = "
             AND EXISTS (SELECT 1 FROM pragma_table_xinfo(t.name) WHERE hidden = 2)
     ) ORDER BY i.tbl_name";
 
-/// The check of one node's databases.
+/// Checks and repairs the LIKE indexes in one node's databases.
 pub(crate) struct LikeIndexes {
     connector: Arc<Connector>,
     wake: Arc<WakeSlot>,

@@ -1,6 +1,7 @@
 //! Runs SQL on a database through the leader or the local copy.
 //!
-//! `backup` uses `handles`, which uses `session`, which uses `sql`. This file has the database of a node handle.
+//! The layers are, from top to bottom: `backup`, `handles`, `session`, `sql`. This file defines `Database`, which node handles
+//! use.
 
 mod backup;
 #[cfg(any(test, fuzzing))]
@@ -52,15 +53,15 @@ const SQLITE_ERROR: i32 = 1;
 
 const NOT_AUTHORIZED: i32 = 23;
 
-/// One database of a node handle. Threads take turns on its session. While the session is busy outside a transaction, a
-/// plain read may use a spare session.
+/// One database of a node handle. Threads share its session, one at a time. If the session is busy and not in a transaction, a
+/// plain read may use a spare session instead.
 pub(crate) struct Database {
     name: String,
     connector: Arc<Connector>,
     wake: Arc<WakeSlot>,
     session: Mutex<Session>,
     group: Group,
-    /// Whether the session is in a transaction, which a spare session would not see.
+    /// Whether the main session is in a transaction. A spare session would not see its uncommitted changes.
     private: AtomicBool,
     tainted: AtomicBool,
     spares: Mutex<Vec<Session>>,
@@ -110,7 +111,7 @@ impl Database {
         self.exec_on(&mut *self.lock(interrupts, deadline)?, sql, deadline)
     }
 
-    /// Runs a statement that found the session busy, in a group commit with the other waiting ones.
+    /// Runs a statement in a group commit with other waiting statements. Used when the session is busy.
     fn exec_with_others(&self, sql: &str, interrupts: u64, deadline: Instant) -> Result<Changes> {
         let ticket = self.group.join(sql);
         match self.group.wait(&ticket, deadline) {
@@ -214,7 +215,7 @@ impl Database {
         }
     }
 
-    /// Locks the session. Fails if the handle was interrupted since `interrupts` was read.
+    /// Locks the session. Fails if the handle's interrupt counter no longer equals `interrupts`.
     fn lock(&self, interrupts: u64, deadline: Instant) -> Result<MutexGuard<'_, Session>> {
         let session = self.session.try_lock_until(deadline).ok_or_else(|| self.too_busy())?;
         self.wake.check()?;
@@ -245,8 +246,8 @@ fn endable<T>(session: &mut Session, call: impl FnOnce(&mut Session) -> Result<T
     done
 }
 
-/// Returns true if a spare connection refused a statement that needs the main connection. SQLite has an error code for
-/// tables, but only a message for functions.
+/// Returns true if the error means that a spare connection refused a statement that needs the main connection. SQLite reports a
+/// denied table with an error code, but a denied function only in the message.
 fn is_own_to_connection(error: &Error) -> bool {
     error.sqlite_code() == NOT_AUTHORIZED || error.message().starts_with("not authorized to use function")
 }

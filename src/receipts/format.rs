@@ -1,10 +1,11 @@
-//! Writes and reads receipts, which follow the pages of a log entry. Other releases copy those bytes without reading them.
+//! Encodes and decodes receipts, which are stored after the pages of a log entry. Other releases copy these bytes without reading
+//! them.
 
 const MARK: u32 = u32::from_le_bytes(*b"rcpt");
 const WORD: usize = 8;
-/// Bytes of a receipt before its payload.
+/// The size of a receipt without its payload, in bytes.
 const FIXED: usize = 5 * WORD;
-/// The length that marks a payload that was too large to keep.
+/// The sentinel length for a payload that was too large to store.
 const LOST: u32 = u32::MAX;
 
 /// The result of a request that has committed a transaction.
@@ -16,9 +17,9 @@ pub(crate) struct Receipt<'a> {
     pub(crate) request: u64,
     pub(crate) last_rowid: i64,
     pub(crate) changes: u64,
-    /// SQLite's extended code. INSERT OR FAIL fails and still commits.
+    /// SQLite's extended result code. It can be an error, because INSERT OR FAIL commits even when it fails.
     pub(crate) code: u32,
-    /// An error's message, or the body of a query's answer without its last word. None if the rows were too large.
+    /// The error message, or the body of the query's response without its end marker. None if the rows were too large to store.
     pub(crate) payload: Option<&'a [u8]>,
 }
 
@@ -33,7 +34,7 @@ impl<'a> Receipt<'a> {
         FIXED + self.payload.unwrap_or_default().len().next_multiple_of(WORD)
     }
 
-    /// Fills `out`, which has `size` bytes.
+    /// Encodes the receipt into `out`, which must be exactly `self.size()` bytes long.
     pub(crate) fn write(&self, out: &mut [u8]) {
         let length = self.payload.map_or(LOST, |payload| payload.len() as u32);
         let last = u64::from(self.code) | u64::from(length) << 32;
@@ -73,7 +74,8 @@ pub(crate) fn trailer_size<'a>(receipts: impl Iterator<Item = Receipt<'a>>) -> u
     WORD + receipts.map(|receipt| receipt.size()).sum::<usize>()
 }
 
-/// Fills `out`, which has `trailer_size` bytes: a word with the mark and the number of receipts, then the receipts.
+/// Encodes the trailer into `out`, which must be `trailer_size` bytes long. The first word holds `MARK` and the number of
+/// receipts. The receipts follow.
 pub(crate) fn write_trailer<'a>(receipts: impl ExactSizeIterator<Item = Receipt<'a>>, out: &mut [u8]) {
     let (head, mut out) = out.split_at_mut(WORD);
     head.copy_from_slice(&(u64::from(MARK) | (receipts.len() as u64) << 32).to_le_bytes());

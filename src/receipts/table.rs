@@ -4,12 +4,13 @@ use std::collections::HashMap;
 
 use super::format::{Receipt, read_command};
 
-/// The table's size limit in bytes: about 65,000 writers without rows. Beyond it the older half is forgotten.
+/// The table's maximum size in bytes, enough for about 65,000 receipts without rows. When it is exceeded, the older half of the
+/// receipts is evicted.
 const CAPACITY: usize = 8 << 20;
-/// Bytes that a writer takes in the map, at its lowest load.
+/// The memory in bytes that one writer's entry takes in the hash map, at the map's lowest load factor.
 const OVERHEAD: usize = 128;
 
-/// Asks for the outcome of a request.
+/// A query for the outcome of a write request.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Question {
@@ -17,13 +18,13 @@ pub(crate) struct Question {
     pub(crate) term: u64,
     pub(crate) writer: u64,
     pub(crate) request: u64,
-    /// An entry that was committed before the request was sent.
+    /// The index of a log entry that was committed before the request was sent.
     pub(crate) since: u64,
-    /// The fence of an earlier `Outcome::NotYet`, or 0.
+    /// The fence from an earlier `Outcome::NotYet`, or 0. A fence is the last log index that could hold the receipt.
     pub(crate) fence: u64,
 }
 
-/// The state of the node that is asked.
+/// The raft state of the node that answers a `Question`.
 #[repr(C)]
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Standing {
@@ -61,17 +62,18 @@ impl Kept {
     }
 }
 
-/// The receipts that one node has applied. Members need not agree on it, because it decides nothing about the data.
+/// The latest receipt of each writer that this node has applied. The table may differ between members, because it never affects
+/// the data.
 #[derive(Default)]
 pub(crate) struct Table {
     last: HashMap<u64, Kept>,
     size: usize,
-    /// Receipts may be missing up to this entry, and none after it.
+    /// The last log index whose receipts may be missing from the table. All later entries are covered.
     gap_until: u64,
 }
 
 impl Table {
-    /// Notes the receipts of the entry that was applied last.
+    /// Records the receipts of the log entry that was just applied.
     pub(crate) fn note(&mut self, index: u64, command: &[u8]) {
         let mut is_complete = true;
         let read = read_command(command, |receipt| is_complete &= self.keep(index, receipt).is_some());
@@ -119,8 +121,8 @@ impl Table {
         self.skip_to(mean);
     }
 
-    /// Decides whether the request in `question` was committed. `command` returns an applied log entry if it is still
-    /// in memory; the entry is empty if it is no command.
+    /// Decides whether the request in `question` was committed. `command` looks up an applied log entry by index. It returns None
+    /// if the entry is no longer in memory, and an empty slice if the entry is not a command.
     pub(crate) fn outcome<'a>(
         &'a self,
         question: &Question,

@@ -1,4 +1,4 @@
-//! Tests of the format and of each answer. tests/simulation checks the answers against whole clusters.
+//! Tests the receipt format and each kind of outcome. tests/simulation checks the outcomes against whole clusters.
 
 use super::*;
 

@@ -8,7 +8,7 @@ use super::text::{Text, copy};
 use super::time::{Stamp, from_unix};
 use crate::wire::{Malformed, Rows, Value};
 
-/// The rows of one result, part by part, in one growing buffer.
+/// Builds the JSON array of a result in one growing buffer, part by part.
 #[derive(Default)]
 pub(crate) struct JsonArray {
     out: Text,
@@ -25,7 +25,7 @@ impl JsonArray {
         Self::default()
     }
 
-    /// Returns true if there is memory for the JSON of this part, unless its values are mostly escapes.
+    /// Returns true if there is memory for this part's JSON. The estimate is too low for values that consist mostly of escapes.
     pub(crate) fn can_take(&mut self, rows: &Rows<'_>) -> bool {
         self.out.can_take(rows.body().len().saturating_mul(2))
     }
@@ -64,7 +64,7 @@ impl JsonArray {
         self.rows
     }
 
-    /// The bytes so far.
+    /// Returns the number of bytes written so far.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.out.len()
@@ -235,7 +235,7 @@ fn unicode_escape(out: &mut Text, [a, b]: [u8; 2], byte: u8) {
     out.put(&[b'\\', b'u', a, b, high, low]);
 }
 
-/// What follows the backslash for each byte that needs one; `u` stands for the long form.
+/// Maps each byte to the character after its escape backslash, or to 0 if it needs no escape. `u` selects the `\u00XX` form.
 const ESCAPE: [u8; 256] = {
     let mut table = [0; 256];
     let mut i = 0;

@@ -6,7 +6,7 @@ use super::json::string;
 use super::text::Text;
 use crate::metrics::{Families, Family, Number, Sample, Type};
 
-/// An object with one member for each family: its type, its help and its samples.
+/// Returns a JSON object that maps each metric family's name to its type, help text and samples.
 pub(crate) fn json(families: &Families) -> Vec<u8> {
     let mut out = Text::from(b"{");
     for (at, family) in families.0.iter().enumerate() {

@@ -1,7 +1,7 @@
 //! Builds a text from many small pieces.
 
-/// A growing byte buffer. The text is `bytes[..len]`; the rest of the vector is initialised room, so that most writes
-/// need no call.
+/// A growing byte buffer. The text is `bytes[..len]`. The rest of the vector is already initialised, so that most writes are
+/// plain stores without a function call.
 #[derive(Default)]
 pub(super) struct Text {
     bytes: Vec<u8>,
@@ -10,7 +10,8 @@ pub(super) struct Text {
     cut: bool,
 }
 
-/// The room that is zeroed at a time. It is small enough to be still in the cache when it is written.
+/// The number of spare bytes that are zeroed at a time. It is small enough that they are still in the CPU cache when they are
+/// overwritten.
 const STEP: usize = 16 << 10;
 
 /// The smallest capacity, so that a short text needs only one allocation.
@@ -21,7 +22,7 @@ const FIRST: usize = 64;
 const LONG: usize = 256 << 10;
 const LARGE: usize = 1 << 20;
 
-/// The room reserved for the closing bracket and C's NUL.
+/// The bytes reserved for the closing bracket and the terminating NUL.
 const END: usize = 16;
 
 impl Text {
@@ -41,7 +42,7 @@ impl Text {
         let _ = self.bytes.try_reserve(size.max(FIRST));
     }
 
-    /// Returns true if there is memory for `more` bytes and the end of the text.
+    /// Returns true if there is memory for `more` bytes plus the `END` reserve.
     pub(super) fn can_take(&mut self, more: usize) -> bool {
         let missing = (self.len + more + END).saturating_sub(self.bytes.len());
         let short = more < LARGE && self.bytes.capacity() < LARGE;
@@ -102,7 +103,7 @@ impl Text {
     }
 }
 
-/// `to.copy_from_slice(from)`, without a call for the sizes that most values have.
+/// Like `to.copy_from_slice(from)`, but avoids the `memcpy` call for up to 16 bytes. Most values are that short.
 #[inline(always)]
 pub(super) fn copy(to: &mut [u8], from: &[u8]) {
     match from.len() {

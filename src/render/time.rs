@@ -4,7 +4,7 @@ use time::{Date, Month, UtcDateTime};
 
 use super::text::Text;
 
-/// `YYYY-MM-DDThh:mm:ssZ` in UTC, or nothing for a year that RFC 3339 cannot write.
+/// Formats a Unix time as `YYYY-MM-DDThh:mm:ssZ`. Returns None for a year that RFC 3339 cannot represent.
 pub(super) fn from_unix(seconds: i64) -> Option<[u8; 20]> {
     let time = UtcDateTime::from_unix_timestamp(seconds).ok()?;
     let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.as_hms());
@@ -16,7 +16,7 @@ pub(super) fn from_unix(seconds: i64) -> Option<[u8; 20]> {
     Some(out)
 }
 
-/// `YYYY-MM-DD hh:mm:ss.fffffffff+00:00` without the zeros at the end of the fraction, as go-dqlite stores times.
+/// Formats a time as go-dqlite stores it: `YYYY-MM-DD hh:mm:ss.fffffffff+00:00`, without trailing zeros in the fraction.
 pub(crate) fn sql_time(seconds: i64, nanoseconds: u32) -> Option<Vec<u8>> {
     if nanoseconds >= 1_000_000_000 {
         return None;
@@ -43,16 +43,16 @@ fn put(digits: &mut [u8], mut number: u16) {
 pub(super) struct Stamp<'a> {
     date: &'a [u8],
     hour: [u8; 2],
-    /// `:mm` and, if they were there, `:ss`.
+    /// The text `:mm`, or `:mm:ss` if the input has seconds.
     minute_second: &'a [u8],
     fraction: &'a [u8],
     offset: &'a [u8],
 }
 
 impl<'a> Stamp<'a> {
-    /// Parses the time formats of the engine and its clients: `YYYY-MM-DD`, optionally followed by a space or `T` and
-    /// `hh:mm`, then `:ss` with a fraction, then `±hh:mm`. A final `Z` and digits after the ninth of the fraction are
-    /// ignored.
+    /// Parses the time formats of the engine and its clients. The date `YYYY-MM-DD` is required. It may be followed by a space or
+    /// `T`, and `hh:mm`. Seconds (`:ss`, with a fraction) and an offset (`±hh:mm`) are optional. A final `Z` is ignored, and the
+    /// fraction is truncated to nine digits.
     pub(super) fn parse(text: &'a [u8]) -> Option<Self> {
         let text = text.strip_suffix(b"Z").unwrap_or(text);
         let (date, rest) = text.split_at_checked(10)?;

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-/// A message that does not have the shape its header promises.
+/// The error for a message whose body does not match the layout of its type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed {
     /// The name of the field that is missing or invalid.
@@ -142,7 +142,7 @@ fn first_nul(bytes: &[u8]) -> Option<usize> {
     memchr::memchr(0, &bytes[far..]).map(|at| far + at)
 }
 
-/// Starts a message in `out`; [`finish`] must be given the result. [protocol 2]
+/// Starts a message in `out`, and returns its offset to pass to [`finish`]. [protocol 2]
 pub(super) fn begin(kind: u8, schema: u8, out: &mut Vec<u8>) -> usize {
     let start = out.len();
     out.extend_from_slice(&[0, 0, 0, 0, kind, schema, 0, 0]);

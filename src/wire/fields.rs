@@ -1,7 +1,7 @@
-//! Defines the kinds of field in the table of requests.
+//! Defines the field types that the table of requests uses.
 //!
-//! Each kind has a layout and a check for values from the network. The checks refuse every value on which the engine
-//! would abort, hang or misbehave, so the table alone shows what each request is checked for.
+//! Each type has a wire layout and validates values from the network. Validation refuses every value that would make the engine
+//! abort, hang or misbehave. A request's field types therefore show all of its checks.
 
 use super::cursor::{Cursor, put_blob, put_text, put_u32, put_u64};
 use super::params::Params;
@@ -112,8 +112,8 @@ macro_rules! stricter {
 }
 
 stricter! {
-    /// SQL of which only the first statement is prepared. Schema 1 of PREPARE allows further text and returns its
-    /// offset. [protocol 5]
+    /// SQL that may hold several statements. Schema 1 of PREPARE prepares the first one and returns the offset of the rest.
+    /// [protocol 5]
     Script: Text at schema 1, _sql => {}
 }
 
@@ -135,15 +135,15 @@ stricter! {
     }
 }
 
-/// Bytes of the longest database name that may be opened.
+/// The maximum length of a database name in OPEN, in bytes.
 const LONGEST_NAME: usize = 200;
 
-/// Suffixes that a database name must not have, because the engine takes such names for files of another database.
+/// Suffixes that a database name must not have, because the engine would mistake it for another database's WAL or journal.
 pub(super) const ENDINGS: [&str; 2] = ["-wal", "-journal"];
 
 stricter! {
-    /// The name of a database to open. It becomes part of file names and SQLite URIs, and the engine closes the
-    /// connection for one of nearly 512 bytes. [protocol 5.1]
+    /// The name of a database to open. It becomes part of file names and SQLite URIs. The engine closes the connection if the
+    /// name is nearly 512 bytes long. [protocol 5.1]
     Database: Text, name => {
         if name.is_empty() || name.len() > LONGEST_NAME {
             return Err(Refused::new(ERROR, format!(
@@ -162,7 +162,7 @@ stricter! {
 }
 
 stricter! {
-    /// The format number of CLUSTER. The engine also answers 1005 to unknown ones. [protocol 5.1]
+    /// The format number of CLUSTER. An unknown format is refused with code 1005, as in the engine. [protocol 5.1]
     ClusterFormat: Word, format => {
         if format > 1 {
             return Err(Refused::new(PARSE, "unrecognized cluster format"));
@@ -171,7 +171,7 @@ stricter! {
 }
 
 stricter! {
-    /// The format number of DESCRIBE. The engine aborts after it has answered an unknown one. [protocol 5.1]
+    /// The format number of DESCRIBE. An unknown format is refused, because it would make the engine abort. [protocol 5.1]
     DescribeFormat: Word, format => {
         if format != 0 {
             return Err(Refused::new(PROTOCOL, "bad format version"));
@@ -179,8 +179,7 @@ stricter! {
     }
 }
 
-/// The role to assign. The engine takes any number it does not know for a stand-by, which may cost
-/// the cluster its only voter. [protocol 5]
+/// The role to assign. The engine treats an unknown number as stand-by, which could demote the cluster's only voter. [protocol 5]
 pub(crate) struct RoleNumber;
 
 impl<'a> Field<'a> for RoleNumber {

@@ -1,10 +1,10 @@
-//! Reads the answer FILES, a whole database, piece by piece. [protocol 6]
+//! Incrementally parses the FILES response, which holds a whole database. [protocol 6]
 
 use super::Header;
 use super::cursor::Malformed;
 use super::response::FILES;
 
-/// The longest file name, which is the size of the engine's buffer for it.
+/// The maximum length of a file name. It equals the size of the engine's name buffer.
 const NAME: usize = 1024;
 
 /// Parses the body of FILES incrementally.
@@ -66,7 +66,7 @@ impl Files {
         Ok(None)
     }
 
-    /// Whether all files that were announced have come.
+    /// Whether all announced files have been received.
     pub(crate) fn is_complete(&self) -> bool {
         self.files == Some(0)
             && matches!(self.state, State::Name | State::Content(0))

@@ -70,7 +70,7 @@ fn read_rows(mut rows: Rows<'_>) {
     }
 }
 
-/// Where the row at `position` ends, told by a reader that starts there and skips it.
+/// Returns the end offset of the row at `position`, found by skipping the row with a new reader.
 fn position_of_next(body: &[u8], columns: usize, position: usize) -> Option<usize> {
     let mut rows = Rows::resume(body, columns, position);
     if !rows.next_row().ok()? {

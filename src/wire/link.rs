@@ -9,7 +9,7 @@ use super::fields::ENDINGS;
 
 type Result<T = ()> = std::result::Result<T, Malformed>;
 
-/// Numbers of the messages, and of the kinds of entries in the log. [C src/raft.h]
+/// The first of raft's message types. The types of log entries are listed after them. [C src/raft.h]
 const APPEND_ENTRIES: u16 = 1;
 const APPEND_ENTRIES_RESULT: u16 = 2;
 const REQUEST_VOTE: u16 = 3;
@@ -23,10 +23,10 @@ const CHANGE: u16 = 3;
 /// The highest log index that is accepted. No real log reaches it, and the names of log files have sixteen digits.
 const LAST_INDEX: u64 = 1_000_000_000_000_000;
 
-/// The most members in a configuration. The engine compares every pair of them.
+/// The maximum number of members in a configuration. It bounds the engine's pairwise comparison of members.
 const MOST_MEMBERS: u64 = 1000;
 
-/// The only size of pages that databases of the engine have. [protocol 5.1]
+/// The only page size that the engine supports, in bytes. [protocol 5.1]
 const PAGE: u64 = 4096;
 
 /// Checks a message's complete header. An unknown type passes, because the engine closes the connection for it.
@@ -206,7 +206,7 @@ fn check_frames(from: &mut Cursor<'_>) -> Result {
 }
 
 fn database(from: &mut Cursor<'_>) -> Result {
-    /// The longest database name. The engine appends a suffix, and allows 511 bytes for both. [C src/vfs.c]
+    /// The maximum length of a database name. The engine allows 511 bytes, including a suffix that it appends. [C src/vfs.c]
     const LONGEST: usize = 500;
     let name = from.text("a database's name")?;
     if name.is_empty() || name.len() > LONGEST || ENDINGS.iter().any(|ending| name.ends_with(ending.as_bytes())) {

@@ -61,14 +61,14 @@ use {
 /// The first word of a connection. [protocol 1]
 pub(crate) const VERSION: u64 = 1;
 
-/// The first word that clients before 1.0 sent; nodes still take it. [protocol 1]
+/// The protocol version that clients before 1.0 sent as their first word. Nodes still accept it. [protocol 1]
 pub(crate) const VERSION_LEGACY: u64 = 0x8610_4dd7_6043_3fe5;
 
-/// Bytes of a message header. [protocol 2]
+/// The size of a message header in bytes. [protocol 2]
 pub(crate) const HEADER_LEN: usize = 8;
 
-/// The longest request body that may reach the engine: at 2 GiB its read buffer, sized in 32 bits,
-/// doubles to zero and its loop spins for ever. [protocol 11]
+/// The maximum size of a request body that may reach the engine. At 2 GiB, the engine's 32-bit buffer size overflows to zero and
+/// its loop spins forever. [protocol 11]
 pub(crate) const MAX_REQUEST_BODY: u64 = (1 << 31) - 8;
 
 /// The header that precedes every body. [protocol 2]

@@ -1,7 +1,7 @@
 //! Encodes the parameters of a statement. [protocol 4.1]
 //!
-//! A tuple is a count, one type code per value, padding, then the values. Schema 0 counts in a
-//! byte, schema 1 in four. Without parameters there is no tuple at all: the body just ends.
+//! A tuple is a count, one type code per value, padding, then the values. The count takes one byte in schema 0 and four bytes in
+//! schema 1. A request without parameters omits the tuple.
 
 use super::cursor::{Cursor, Malformed, pad, put_u32};
 use super::refused::{ERROR, Refused};
@@ -14,7 +14,7 @@ pub(crate) struct Params<'a>(Source<'a>);
 #[derive(Clone, Copy, Debug)]
 enum Source<'a> {
     Slice(&'a [Value<'a>]),
-    /// `codes` has one type code per value, and `values` was read once to its end.
+    /// A received tuple. `codes` has one type code per value. `values` has already been validated.
     Tuple {
         codes: &'a [u8],
         values: &'a [u8],

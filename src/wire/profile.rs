@@ -1,11 +1,12 @@
 //! Encodes the profile that a node of this library adds to its answer to LEADER on request. [protocol 5.7]
 //!
-//! The question uses the word of LEADER that other nodes ignore. So it costs no round trip, and no node refuses it.
+//! The client asks for it in the LEADER request's unused word, which other nodes ignore. Asking therefore costs no extra round
+//! trip and works with every node.
 
 use super::cursor::{Cursor, Malformed, begin, finish, put_text, put_u64};
 use super::table::Request;
 
-/// The word of LEADER that asks for the profile. vendor/glue/connections/node_profile.c has the same.
+/// The value of LEADER's unused word that requests the profile. It must match vendor/glue/connections/node_profile.c.
 const MARK: u64 = u64::from_le_bytes(*b"profile?");
 
 const NEW: u64 = 1;
@@ -20,11 +21,11 @@ pub(crate) struct Profile {
     pub(crate) is_new: bool,
     /// The node has no data and knows no other member.
     pub(crate) is_empty: bool,
-    /// When its certificate expires, in seconds since 1970; None without TLS.
+    /// The expiry time of the node's certificate, in seconds since 1970. None without TLS.
     pub(crate) certificate_expiry: Option<u64>,
     /// The node accepts connections without TLS.
     pub(crate) accepts_plain: bool,
-    /// Its cluster's identity as text; empty if it knows none.
+    /// The identity of the node's cluster as text. Empty if the node does not know it.
     pub(crate) identity: String,
 }
 
@@ -36,7 +37,7 @@ impl Profile {
         finish(start, out);
     }
 
-    /// Appends the words that follow the fields of NODE.
+    /// Appends the profile. It follows the standard fields of a NODE response.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let flags = [
             (self.is_new, NEW),

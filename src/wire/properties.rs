@@ -47,8 +47,8 @@ fn column() -> impl Strategy<Value = Owned> {
     prop_oneof![7 => value(), 1 => any::<i64>().prop_map(|n| Owned::Plain(Value::UnixTime(n)))]
 }
 
-/// Every answer but ROWS that a server gives, as (type, schema, body), with what it says in one line. The layouts are written
-/// down here a second time. [protocol 6]
+/// Returns a sample of every response except ROWS, as (type, schema, body, expected one-line description). The layouts are
+/// encoded here independently of the decoder. [protocol 6]
 fn answers(n: u64, text: &[u8], entries: usize) -> Vec<(u8, u8, Vec<u8>, String)> {
     let string = [text, &vec![0; 8 - text.len() % 8]].concat();
     let word = |n: u64| n.to_le_bytes().to_vec();
@@ -188,7 +188,7 @@ fn requests<'a>(n: u64, text: &'a [u8], params: Params<'a>) -> Vec<Request<'a>> 
     ]
 }
 
-/// Reads everything there is to read, and says how many values that was.
+/// Reads all values of a response, and returns their count.
 fn drain(response: Response<'_>) -> usize {
     let Response::Rows(mut rows) = response else {
         return response.name().len();
@@ -213,7 +213,7 @@ fn decode_all(header: Header, body: &[u8]) -> usize {
     read + Rows::parse(body).map_or(0, |rows| drain(Response::Rows(rows)))
 }
 
-/// The message of a row of these values, twice, in the layout of [protocol 4.2].
+/// Encodes a ROWS message with two identical rows of these values. [protocol 4.2]
 fn rows_message(values: &[Value<'_>], end: u8) -> Vec<u8> {
     let mut body = (values.len() as u64).to_le_bytes().to_vec();
     values.iter().for_each(|_| body.extend(*b"column\0\0"));
@@ -295,7 +295,7 @@ proptest! {
         }
     }
 
-    /// A failure after any rows is found, and rows are never mistaken for a failure.
+    /// A failure that follows partial rows is detected, and rows are never mistaken for a failure.
     #[test]
     fn failures_behind_rows(
         owned in vec(value(), 1..20),

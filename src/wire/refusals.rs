@@ -14,7 +14,7 @@ fn header(kind: u8, schema: u8, body: &[u8]) -> Header {
     }
 }
 
-/// The code that `body` is refused with as a request of type `kind`.
+/// Decodes `body` as a request of type `kind`, and returns the code with which it is refused.
 fn refusal(kind: u8, schema: u8, body: &[u8]) -> u64 {
     let refused = Request::decode(header(kind, schema, body), body).unwrap_err();
     let name = request_name(kind);
@@ -297,7 +297,7 @@ fn half_a_row_header() {
     assert_eq!(stumbles(7, 0, &words(&body)), ("row header", 18 * 8));
 }
 
-/// Bytes that look like a failure but lie inside a row are not one.
+/// Row data that looks like a FAILURE is not decoded as one.
 #[test]
 fn failure_inside_a_row() {
     let abc = u64::from_le_bytes(*b"abc\0\0\0\0\0");
@@ -306,7 +306,7 @@ fn failure_inside_a_row() {
     assert!(decoded.is_err(), "{decoded:?}");
 }
 
-/// Garbage behind a blob is not looked at, and not an error.
+/// Garbage in a blob's padding is ignored.
 #[test]
 fn padding_of_a_blob_is_not_read() {
     let body = words(&[1, 0x6e, 4, 3, u64::MAX, u64::MAX]);

@@ -13,15 +13,15 @@ const LEAST: usize = 128;
 /// The offset of the header's two unused bytes. [protocol 2]
 const EXTRA: usize = 6;
 
-/// The transaction state that EXEC or EXEC_SQL requires of its connection. It is sent in the header's unused bytes,
-/// which other engines ignore. If it does not hold, our engine (vendor/glue/gateway/requests.c) answers with code 12,
-/// as for an unknown statement.
+/// The transaction state that a connection must be in for an EXEC or EXEC_SQL request to run. The condition is sent in the
+/// header's unused bytes, which other engines ignore. If the condition is false, our engine (vendor/glue/gateway/requests.c)
+/// answers with code 12, the code for an unknown statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum When {
     Always = 0,
     InTransaction = 1,
     OutsideTransaction = 2,
-    /// Inside a transaction, and the values hold further statements. [protocol 5.4]
+    /// A bulk request, whose parameters hold further statements. It runs only inside a transaction. [protocol 5.4]
     Bulk = 3,
 }
 
@@ -115,20 +115,20 @@ impl<'a> Request<'a> {
         Self::get_fields(header.kind, header.schema, &mut from).map_err(|refused| refused.within(name))
     }
 
-    /// The name in the protocol, for messages.
+    /// Returns the request's protocol name, for error messages.
     pub(crate) fn name(&self) -> &'static str {
         request_name(self.kind())
     }
 }
 
-/// Appends the EMPTY that the listener answers with.
+/// Appends an EMPTY response, for requests that the listener answers itself.
 pub(crate) fn encode_empty(out: &mut Vec<u8>) {
     let start = begin(EMPTY, 0, out);
     put_u64(0, out);
     finish(start, out);
 }
 
-/// Appends the FAILURE that the listener answers with. A NUL ends the message, as it would on the wire.
+/// Appends a FAILURE response, for requests that the listener refuses. `message` is truncated at its first NUL.
 pub(crate) fn encode_failure(code: u64, message: &str, out: &mut Vec<u8>) {
     let text = message.split('\0').next().unwrap_or_default();
     let start = begin(FAILURE, 0, out);

@@ -95,9 +95,9 @@ pub(crate) struct Status<'a> {
     pub(crate) version: &'a [u8],
     /// The name and the size in bytes of each database.
     pub(crate) databases: Vec<(&'a [u8], u64)>,
-    /// A word for each database: no later entry of the log has changed it. Nodes of 0.2 send none.
+    /// The version of each database: a log index after which the database has not changed. Empty for nodes of 0.2.
     pub(crate) database_versions: &'a [[u8; 8]],
-    /// Follows the versions only while the node is in doubt.
+    /// Present only while the node is in doubt. On the wire it follows `database_versions`.
     pub(crate) doubt: Option<Doubt<'a>>,
 }
 
@@ -105,7 +105,8 @@ pub(crate) struct Status<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Doubt<'a> {
     pub(crate) reason: &'a [u8],
-    /// True: it waits for the entries of one of these members. False: for an answer from each.
+    /// If true, the node waits for log entries from one of the listed members. If false, it waits for an answer from each of
+    /// them.
     pub(crate) awaits_entries: bool,
     pub(crate) addresses: Vec<&'a [u8]>,
 }
@@ -115,12 +116,12 @@ pub(crate) struct Doubt<'a> {
 pub(crate) struct Writer {
     pub(crate) id: u64,
     pub(crate) term: u64,
-    /// The last entry that the leader has applied.
+    /// The index of the last log entry that the leader has applied.
     pub(crate) since: u64,
     pub(crate) voters: u64,
 }
 
-/// An answer, borrowed from the body that it came in.
+/// A decoded response, which borrows from the message body.
 #[derive(Clone, Debug)]
 #[allow(dead_code, reason = "some fields of the protocol have no reader here")]
 pub(crate) enum Response<'a> {
@@ -129,7 +130,7 @@ pub(crate) enum Response<'a> {
         code: u64,
         message: &'a [u8],
     },
-    /// The leader, as the node sees it; id 0 and no address if it sees none.
+    /// The leader known to the node. If it knows none, the id is 0 and the address is empty.
     Node {
         id: u64,
         address: &'a [u8],
@@ -138,12 +139,12 @@ pub(crate) enum Response<'a> {
     Welcome {
         heartbeat_ms: u64,
     },
-    /// The members; the layout of CLUSTER format 1, the only one that names the role.
+    /// The cluster's members. Only CLUSTER format 1 is decoded, because no other format includes the roles.
     Nodes(Vec<Member<'a>>),
     /// The database is open.
     Db {
         id: u32,
-        /// Only from a leader of this release, if OPEN has asked for it.
+        /// The connection's id for receipts. Present only if OPEN requested it and the leader runs this release.
         writer: Option<Writer>,
     },
     /// The statement is prepared. `tail` is the offset of the remaining SQL, in schema 1 only.
@@ -153,13 +154,12 @@ pub(crate) enum Response<'a> {
         params: u64,
         tail: Option<u64>,
     },
-    /// The statement ran. The numbers are those of the last change on the connection, which need
-    /// not be this statement.
+    /// The statement ran. The counters describe the connection's last write, which may be an earlier statement.
     Result {
         last_insert_id: i64,
         rows_affected: u64,
     },
-    /// The first or a further part of a result.
+    /// One part of a query result.
     Rows(Rows<'a>),
     /// The request succeeded and has no result.
     Empty,
@@ -175,13 +175,13 @@ pub(crate) enum Response<'a> {
     Index {
         index: u64,
     },
-    /// A state of the database, which has `size` pages; PAGES will send `count` of them.
+    /// A snapshot of the database, which has `size` pages. PAGES requests will return `count` of them.
     Snapshot {
         version: Version,
         size: u64,
         count: u64,
     },
-    /// Pages of that state, and their numbers as words.
+    /// Pages of the snapshot. `numbers` holds one page number per word.
     Pages {
         numbers: &'a [[u8; 8]],
         bytes: &'a [u8],
@@ -191,15 +191,15 @@ pub(crate) enum Response<'a> {
     Version(Update<'a>),
 }
 
-/// The newest state of a database, and how it differs from the one that the client has named.
+/// The newest state of a database, and its differences from the version that the client sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Update<'a> {
     pub(crate) position: Position,
-    /// No later entry has changed the database.
+    /// A log index after which the database has not changed.
     pub(crate) last_change: u64,
-    /// The numbers of the changed pages, as words. None: the node does not know them.
+    /// The numbers of the changed pages, one per word. None if the node does not know which pages changed.
     pub(crate) changed: Option<&'a [[u8; 8]]>,
-    /// The content of the first of these pages.
+    /// The contents of the leading pages of `changed`.
     pub(crate) pages: &'a [Page],
 }
 
@@ -247,8 +247,8 @@ impl<'a> Response<'a> {
         }
     }
 
-    /// Decodes an answer to QUERY or QUERY_SQL. There the server appends a FAILURE to whatever it
-    /// has written of the rows, and only the message type changes. [protocol 11.1]
+    /// Decodes a response to QUERY or QUERY_SQL. If a query fails midway, the server appends the FAILURE body to the rows already
+    /// written and changes only the message type. [protocol 11.1]
     pub(crate) fn decode_query(header: Header, body: &'a [u8]) -> Result<Self, Malformed> {
         let decoded = Self::decode(header, body);
         if header.kind == kind::FAILURE && header.schema == 0 && decoded.is_err() {
@@ -257,7 +257,7 @@ impl<'a> Response<'a> {
         decoded
     }
 
-    /// The name in the protocol, for messages.
+    /// Returns the response's protocol name, for error messages.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Failure { .. } => "FAILURE",
@@ -373,7 +373,7 @@ fn stmt<'a>(schema: u8, from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed
     })
 }
 
-/// The most bytes of a FAILURE's message that are kept. SQLite quotes the statement in some messages.
+/// The maximum number of bytes kept of a FAILURE's message. A message can be long because SQLite may quote the statement.
 const MESSAGE: usize = 64 << 10;
 
 /// Decodes a list that fills the rest of the body.
@@ -465,8 +465,8 @@ fn doubt<'a>(from: &mut Cursor<'a>) -> Result<Doubt<'a>, Malformed> {
     })
 }
 
-/// Decodes a FAILURE that must fill `at` exactly. Trailing bytes mean that it is something else, and a misread code
-/// could make the client repeat a write.
+/// Decodes a FAILURE that must fill `at` exactly. Trailing bytes are refused, because they indicate another layout. A code
+/// misread from that layout could make the client repeat a write.
 fn failure(at: &[u8]) -> Result<Response<'_>, Malformed> {
     let mut from = Cursor::new(at);
     let code = from.u64("failure code")?;

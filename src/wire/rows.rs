@@ -8,15 +8,15 @@ const COMPLETE: u64 = u64::MAX;
 /// The word that ends any other part.
 const MORE: u64 = 0xeeee_eeee_eeee_eeee;
 
-/// Type codes in one word of a row header. [protocol 4.2]
+/// The number of type codes in one word of a row header. [protocol 4.2]
 const CODES_PER_WORD: usize = 16;
 
 /// What follows the part that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// This was the last part. Only now is a write by the same request known to have succeeded.
+    /// This was the last part. If the query was a write, only this marker confirms its success.
     Complete,
-    /// Another ROWS message, or a FAILURE.
+    /// Another ROWS message or a FAILURE follows.
     More,
 }
 
@@ -24,19 +24,19 @@ pub(crate) enum End {
 /// [sqlite.org/limits.html, 2]
 const MOST_COLUMNS: usize = 32767;
 
-/// One part of a result: a cursor over its rows and, within the row, over its values. Nothing is
-/// decoded before it is asked for, and only the list of names is allocated.
+/// A cursor over the rows and values in one part of a result. Values are decoded lazily. Only the list of column names is
+/// allocated.
 ///
-/// After an error there is nothing more to read, and every call fails.
+/// After an error, every later read fails.
 #[derive(Clone, Debug)]
 pub(crate) struct Rows<'a> {
     body: &'a [u8],
     columns: usize,
     names: Vec<&'a [u8]>,
     cursor: Cursor<'a>,
-    /// The header words of this row that are not used up.
+    /// The unread words of the current row's header.
     header: Cursor<'a>,
-    /// The type codes of the next values, the next one lowest.
+    /// The type codes of the next values, 4 bits each. The lowest bits belong to the next value.
     codes: u64,
     /// The index of the next column. Between rows it equals the number of columns.
     column: usize,
@@ -99,12 +99,12 @@ impl<'a> Rows<'a> {
         self.columns
     }
 
-    /// The names in column order; the same name may come twice.
+    /// Returns the column names in order. They may contain duplicates.
     pub(crate) fn names(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
         self.names.iter().copied()
     }
 
-    /// Goes to the next row, past whatever is unread of this one; false at the end of the part.
+    /// Moves to the next row, skipping any unread values of the current one. Returns false at the end of the part.
     #[inline]
     pub(crate) fn next_row(&mut self) -> Result<bool, Malformed> {
         self.skip_row()?;
@@ -139,7 +139,7 @@ impl<'a> Rows<'a> {
         Ok(true)
     }
 
-    /// The next value of the row; to be called once per column.
+    /// Reads the next value of the current row. Call it once per column.
     #[inline(always)]
     pub(crate) fn next_value(&mut self) -> Result<Value<'a>, Malformed> {
         if self.column >= self.columns() {
@@ -173,12 +173,12 @@ impl<'a> Rows<'a> {
         Ok(())
     }
 
-    /// Where in the body the next read starts.
+    /// Returns the offset of the next read in the body.
     pub(crate) fn position(&self) -> usize {
         self.cursor.position()
     }
 
-    /// How the part ended, once `next_row` has said that it did.
+    /// Returns how the part ended, or None until `next_row` has returned false.
     #[inline]
     pub(crate) fn end(&self) -> Option<End> {
         self.end

@@ -1,5 +1,7 @@
-//! Defines the type, name, schema, fields and allowed senders of every request. The encoder, the decoder, the listener's checks
-//! and the documentation of [`Request`] are made from it. [protocol 5] Other nodes know none of the types from 200 on.
+//! Defines the type, name, schema, fields and allowed senders of every request. [protocol 5]
+//!
+//! The encoder, the decoder, the listener's checks and the documentation of [`Request`] are generated from this table. Types from
+//! 200 on are extensions that only this library's nodes support.
 
 use super::cursor::Cursor;
 use super::fields::{
@@ -8,7 +10,7 @@ use super::fields::{
 use super::params::Params;
 use super::refused::Refused;
 
-/// What the table says about a request besides its fields.
+/// The properties of a request type, apart from its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Spec {
     /// The message type.
@@ -17,9 +19,9 @@ pub(crate) struct Spec {
     pub(crate) name: &'static str,
     /// The newest schema. All earlier ones are valid too.
     pub(crate) schema: u8,
-    /// Whether only the leader serves it; other nodes answer 10250.
+    /// Whether only the leader serves the request. Other nodes answer with code 10250 (not leader).
     pub(crate) leader_only: bool,
-    /// Whether a client may send it at any time. Anything else is the first request of a connection, or refused.
+    /// Whether a client may send the request at any time. If false, it is accepted only as the first request of a connection.
     pub(crate) client: bool,
     /// Whether the request changes the members, their roles or the leader.
     pub(crate) administers: bool,
@@ -63,7 +65,7 @@ macro_rules! requests {
            => $variant:ident $( { $( $field:ident: $field_type:ty as $field_kind:ident ),* } )? ; )*
         $( never $unserved:literal $unserved_name:ident; )*
     ) => {
-        /// A request, borrowed from whoever sends it or from the body that it came in.
+        /// A request, which borrows its data from the sender or from the received message body.
         #[derive(Clone, Copy, Debug, PartialEq)]
         pub(crate) enum Request<'a> {
             $(
@@ -91,7 +93,7 @@ macro_rules! requests {
             }
         }
 
-        /// The name of a request type, for messages.
+        /// Returns the name of a request type, for error messages.
         pub(crate) fn request_name(kind: u8) -> &'static str {
             match kind {
                 $( $kind => stringify!($name), )*
@@ -122,7 +124,7 @@ macro_rules! requests {
                 }
             }
 
-            /// Reads the fields of a request that the table knows. Words behind them are ignored.
+            /// Decodes the fields of a request type in the table. Trailing words are ignored.
             pub(super) fn get_fields(
                 kind: u8,
                 schema: u8,

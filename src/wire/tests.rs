@@ -18,7 +18,7 @@ fn message(bytes: &[u8]) -> (Header, &[u8]) {
     (Header::parse(head), body)
 }
 
-/// A message of type `kind` whose header tells the truth about `body`.
+/// Returns `body` with a header of type `kind` and the correct length.
 fn framed(kind: u8, schema: u8, body: &[u8]) -> (Header, &[u8]) {
     let words = (body.len() / 8) as u32;
     (Header { words, kind, schema }, body)
@@ -321,7 +321,7 @@ fn rows_of_the_vectors() {
     complete(v::S21, &names, &[(1..=17).map(int).collect()]);
 }
 
-/// A full page as R32 gets it: 255 rows, then the sign that more follows.
+/// Decodes a full part like the response to vector R32: 255 rows, then the marker that more parts follow.
 #[test]
 fn a_part_that_is_not_the_last() {
     let mut bytes = bytes("0102000007000000 0100000000000000 6e00000000000000");

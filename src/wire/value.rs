@@ -20,12 +20,12 @@ pub(crate) enum Value<'a> {
     Real(f64),
     Text(&'a [u8]),
     Blob(&'a [u8]),
-    /// An INTEGER out of a column declared DATETIME, DATE or TIMESTAMP. Rows only: the engine
-    /// cannot bind it.
+    /// An INTEGER from a column declared DATETIME, DATE or TIMESTAMP. It occurs only in rows, because the engine cannot bind it.
     UnixTime(i64),
-    /// A TEXT or NULL out of such a column, NULL as the empty text. As a parameter it is TEXT.
+    /// A TEXT or NULL from a column declared DATETIME, DATE or TIMESTAMP. NULL arrives as empty text. As a parameter, it is bound
+    /// as TEXT.
     Iso8601(&'a [u8]),
-    /// An INTEGER or NULL out of a column declared BOOLEAN, not reduced to 0 and 1, NULL as 0.
+    /// An INTEGER or NULL from a column declared BOOLEAN. The integer may have any value. NULL arrives as 0.
     Boolean(u64),
 }
 

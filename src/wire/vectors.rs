@@ -1,6 +1,6 @@
-//! Holds requests to a live 1.18.7 node and its answers, byte for byte. [protocol 12]
+//! Holds the exact bytes of requests to a real dqlite 1.18.7 node and of its responses. [protocol 12]
 //!
-//! A group of 16 digits is a word. The first word is the message header, but for R01 and R30.
+//! Each group of 16 hex digits is a word. The first word is the message header, except in R01 and R30.
 
 pub(super) const R01: &str = "\
     0100000000000000";

@@ -1,14 +1,14 @@
-//! Checks that a SQLite file is undamaged, also if its schema needs something that this SQLite lacks.
+//! Checks a SQLite file for corruption, even if its schema needs features that our SQLite lacks.
 
 use crate::engine::sqlite::SqliteFile;
 use crate::error::{Error, Kind, Result};
 use crate::pages::{LOCK_PAGE, PAGE_SIZE};
 
-/// How a file has passed the check.
+/// How thoroughly a valid file was checked.
 pub(super) enum Checked {
     Completely,
-    /// Only its pages were checked. SQLite's own check cannot run for this reason: a collation, function or tokenizer of an
-    /// application, or a schema that cannot be parsed.
+    /// Only the page structure was checked, because SQLite's integrity check could not run. The error gives the cause: an
+    /// application-defined collation, function or tokenizer, or an unparsable schema.
     PagesOnly(Error),
 }
 

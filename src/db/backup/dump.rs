@@ -1,4 +1,4 @@
-//! Writes the database to a SQLite file, which gets its name only when it is complete.
+//! Dumps the database to a temporary SQLite file, and renames the file when it is complete.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -16,7 +16,7 @@ use crate::pages::{PAGE_SIZE, Version, for_file};
 /// second per GB.
 const SYNC_STEP: u64 = 8 << 20;
 
-/// Replaces `target` by a copy that has passed the check of a restore.
+/// Dumps the database and replaces `target` with the dump. The dump must first pass the integrity check that a restore runs.
 pub(super) fn dump(task: &mut Task<'_>, target: &Path) -> Result<()> {
     let unchanged = |error: Error| error.with(format!("{} is as it was before", target.display()));
     let (scratch, file) = begin(target)?;
@@ -28,7 +28,8 @@ pub(super) fn dump(task: &mut Task<'_>, target: &Path) -> Result<()> {
     scratch.rename(target)
 }
 
-/// Creates `target`, which must not exist. The copy is not checked, because a restore has to replace damaged databases too.
+/// Dumps the database to `target`, which must not exist. The dump is not checked for corruption, because a restore must be able
+/// to replace a damaged database.
 pub(super) fn safety_copy(task: &mut Task<'_>, target: &Path) -> Result<()> {
     let (scratch, file) = begin(target)?;
     receive(task, scratch.path(), file)?;

@@ -39,8 +39,8 @@ pub(super) fn load(task: &mut Task<'_>, source: &Path) -> Result<()> {
     load.run().map_err(|error| load.explain(error).at(source.display()))
 }
 
-/// Drops everything in the database and loads the file in the same transaction, for leaders that cannot commit pages. `prepare`
-/// runs first, under the write lock. It returns whether the load may commit as it goes.
+/// Drops everything in the database and loads the file in the same transaction. This is the fallback for leaders that cannot
+/// commit pages. `prepare` runs first, under the write lock, and returns whether the load may use several commits.
 pub(super) fn replace(
     task: &mut Task<'_>,
     file: &SqliteFile,
@@ -103,13 +103,14 @@ struct Load<'t, 'a> {
     task: &'t mut Task<'a>,
     file: &'t SqliteFile,
     plan: &'t Plan,
-    /// Whether a transaction is open, and how many bytes it holds.
+    /// Whether a transaction is open.
     open: bool,
+    /// The bytes written in the open transaction.
     bytes: usize,
     done: Position,
     /// The progress at the last commit.
     kept: Position,
-    /// Everything is one transaction.
+    /// Whether the whole load runs in a single transaction.
     is_atomic: bool,
 }
 

@@ -1,7 +1,7 @@
-//! Copies whole databases: out as a SQLite file or as pages, and in from SQLite files and scripts.
+//! Exports whole databases as SQLite files or pages, and imports them from SQLite files and scripts.
 //!
-//! Each operation runs on a connection of its own, so that neither settings nor a large buffer at the leader outlive it.
-//! The session's timeout applies to each step, not to the whole operation.
+//! Each operation uses its own connection, so that its settings and the leader's large buffer are released when it ends. The
+//! session's timeout applies to each step, not to the whole operation.
 
 mod check;
 mod dump;
@@ -37,13 +37,13 @@ pub(crate) use snapshot::Snapshot;
 pub(crate) type Report<'a> = &'a mut dyn FnMut(u64, u64) -> bool;
 
 impl SharedSession {
-    /// Writes the database as it is at some moment of the call to the file `target`.
+    /// Writes a consistent snapshot of the database, taken during the call, to the file `target`.
     pub(crate) fn dump(&self, target: &Path, report: Report<'_>) -> Result<()> {
         self.aside(report, |task| dump::dump(task, target))
     }
 
-    /// Hands the pages that have changed after `since` to `take`, in runs with the number of their first page. Without such
-    /// pages it is called once with none.
+    /// Passes the pages changed after `since` to `take`. Each call gets a run of consecutive pages and the number of the first
+    /// one. If no page has changed, `take` is called once with an empty run.
     pub(crate) fn read_pages(&self, since: Version, take: &mut dyn FnMut(&Snapshot, u32, &[u8]) -> bool) -> Result<()> {
         self.aside(&mut |_, _| true, |task| {
             let Some(mut reader) = snapshot::Reader::open(task, since)? else {
@@ -141,8 +141,8 @@ impl Task<'_> {
         }
     }
 
-    /// Turns foreign keys off, so that rows may arrive before the rows that they refer to. Call it before each transaction:
-    /// SQLite ignores it inside one, and a connection that replaces a lost one checks foreign keys again.
+    /// Disables foreign key checks, so that child rows may be loaded before their parent rows. Call it before each transaction:
+    /// SQLite ignores the PRAGMA inside a transaction, and a reconnect enables the checks again.
     fn ignore_foreign_keys(&mut self) -> Result<()> {
         let off = "PRAGMA foreign_keys = OFF";
         match self.exec(off) {
@@ -175,7 +175,7 @@ impl Task<'_> {
         Ok(conn)
     }
 
-    /// Runs `body` on a second connection, while this one keeps its transaction.
+    /// Runs `body` on a second connection. The task's first connection keeps its transaction open meanwhile.
     fn on_second_connection<T>(&mut self, body: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let second = self.own.sibling();
         let first = std::mem::replace(&mut self.own, second);
@@ -187,7 +187,7 @@ impl Task<'_> {
         done
     }
 
-    /// The error for a request that changes nothing and did not get the answer that was expected.
+    /// Converts a failed or unexpected answer to an error. The request must be one that changes nothing.
     fn failure(&self, request: &str, answer: std::result::Result<Response<'_>, Broken>) -> Error {
         match answer {
             Err(broken) => self.broken(broken),
@@ -200,7 +200,7 @@ impl Task<'_> {
         }
     }
 
-    /// Returns the error for a broken connection, or the session's interrupt if that has caused it.
+    /// Returns the error for a broken connection. If the session was interrupted, returns the interrupt's error instead.
     fn broken(&self, broken: Broken) -> Error {
         match self.session.wake().check() {
             Err(why) => why,
@@ -239,7 +239,7 @@ impl Watch<'_> {
         Err(Error::new(Kind::Interrupted, "ended by the progress callback"))
     }
 
-    /// Runs `body`, a long read of `file` that has no progress to report, and lets the caller cancel it.
+    /// Runs `body`, a long read of `file`, and polls the progress callback meanwhile so that the caller can cancel the read.
     fn over<T>(&mut self, file: &SqliteFile, body: impl FnOnce() -> Result<T>) -> Result<T> {
         let mut why = None;
         let (done, total) = self.stand;

@@ -4,18 +4,18 @@ use crate::db::handles::session::quoted;
 use crate::engine::sqlite::SqliteFile;
 use crate::error::{Error, Result};
 
-/// The names of a row's hidden key. A column with such a name shadows it.
+/// SQLite's aliases for the rowid. A declared column of the same name shadows the alias.
 const ROWIDS: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// The content of a file, in the order in which it is loaded: tables, their rows, the rest.
 #[derive(Default)]
 pub(super) struct Plan {
     pub(super) tables: Vec<Table>,
-    /// Indexes, then views, then triggers, which must not fire while rows are loaded.
+    /// The objects created after the rows: indexes, then views, then triggers. Triggers must not fire while rows are loaded.
     pub(super) rest: Vec<Object>,
     /// The file has tables with AUTOINCREMENT.
     pub(super) sequences: bool,
-    /// The numbers in the header of the file, as pragmas: user_version and application_id.
+    /// The file's user_version and application_id, as pairs of PRAGMA name and value.
     pub(super) numbers: Vec<(&'static str, i64)>,
 }
 
@@ -55,7 +55,7 @@ impl Plan {
         Ok(plan)
     }
 
-    /// The names that the database must not have yet.
+    /// Returns the names of all objects to create. None of them may exist in the database yet.
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         let tables = self.tables.iter().map(|table| table.object.name.as_str());
         tables.chain(self.rest.iter().map(|object| object.name.as_str()))
@@ -81,8 +81,8 @@ impl Table {
         format!("SELECT {} FROM {}", self.columns.join(", "), quoted(&self.object.name))
     }
 
-    /// Returns how many rows one INSERT takes. A statement costs as much as about twenty rows, and up to 255 parameters
-    /// fit the protocol's short form.
+    /// Returns the number of rows per INSERT. Rows are batched because a statement costs as much as about twenty rows. The batch
+    /// stays within 255 parameters, the limit of the protocol's short encoding.
     pub(super) fn rows_of_insert(&self) -> usize {
         (250 / self.columns.len().max(1)).max(1)
     }
@@ -100,7 +100,7 @@ impl Table {
     }
 }
 
-/// The columns of a table as they are written in SQL.
+/// Returns the names of the table's columns to copy, in SQL syntax.
 fn columns(file: &SqliteFile, table: &str) -> Result<Vec<String>> {
     let mut columns = Vec::new();
     let mut all = Vec::new();

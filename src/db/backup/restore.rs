@@ -1,7 +1,8 @@
-//! Replaces the database by the pages of a SQLite file.
+//! Replaces the database with the pages of a SQLite file.
 //!
-//! A database with tables is replaced by one commit. An empty one gets the pages in parts, as free pages, and the last commit
-//! puts them to use (`EmptyDatabase`). Either way other sessions see the old database or the new one.
+//! A database with tables is replaced in one commit. An empty database receives the pages in several commits (parts). They count
+//! as free pages until the last commit activates them (`EmptyDatabase`). Either way, other sessions see only the old database or
+//! the new one.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -20,14 +21,14 @@ use crate::memory;
 use crate::pages::{EmptyDatabase, Field, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, for_replication};
 use crate::wire::{Request, Response};
 
-/// Pages of one part, 32 MiB. Applying them keeps a member's event loop busy for about 50 ms.
+/// The number of pages per partial commit (32 MiB). Applying them keeps a member's event loop busy for about 50 ms.
 const PART: u32 = 8192;
-/// Pages of one request.
+/// The maximum number of pages per request.
 const REQUEST: u32 = 240;
-/// How often a commit is tried if the leader changes meanwhile.
+/// The maximum number of attempts at a commit that leader changes interrupt.
 const ATTEMPTS: u32 = 5;
-/// Each commit raises the schema version by this number. SQL raises it by 1, so the version tells whether a commit whose answer
-/// was lost has happened.
+/// The amount by which each commit of a restore raises the schema version. SQL statements raise it by only 1. If a commit's
+/// answer is lost, the version therefore shows whether the commit succeeded.
 const VERSION_STEP: u32 = 1000;
 /// How long a failed restore may take to free its pages.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,13 +37,13 @@ pub(crate) struct Restore<'a> {
     pub(crate) source: &'a Path,
     /// Whether a database with tables may be replaced.
     pub(crate) replace: bool,
-    /// If the file is too large for one commit, those tables may be deleted first.
+    /// Whether the existing tables may be deleted first if the file is too large for one commit.
     pub(crate) may_empty_first: bool,
-    /// Where a database with tables is copied to before it is replaced.
+    /// The path for a backup of the existing database. The backup is written only if the database has tables.
     pub(crate) safety_copy: Option<&'a Path>,
 }
 
-/// The database, as seen under the write lock.
+/// The state of the database to be replaced, read under the write lock.
 #[derive(Clone, Copy)]
 struct Target {
     schema_version: u32,
@@ -62,7 +63,7 @@ struct Part {
 #[derive(Default)]
 struct State {
     committed: Option<Part>,
-    /// A commit whose answer was lost, so that it may or may not have happened.
+    /// A commit with an unknown outcome, because its answer was lost.
     undecided: Option<Part>,
     has_safety_copy: bool,
 }
@@ -97,8 +98,8 @@ impl Restore<'_> {
         }
     }
 
-    /// Decides under the write lock whether the database may be replaced, and writes the safety copy. `pages` would have to be
-    /// in one commit. Returns whether the restore goes in parts.
+    /// Checks that the database may be replaced, and writes the safety copy. Call it under the write lock. `pages` is the size of
+    /// the restore as a single commit. Returns whether the restore may use several commits.
     fn prepare(&self, task: &mut Task<'_>, target: Target, pages: u32) -> Result<bool> {
         let is_large = pages > LARGEST_COMMIT;
         if !target.has_tables {
@@ -227,7 +228,7 @@ impl Restore<'_> {
         self.explain(error, state)
     }
 
-    /// Adds to an error in which state the database is now.
+    /// Adds the current state of the database to the error message.
     fn explain(&self, error: Error, state: &State) -> Error {
         let copy = self.safety_copy.filter(|_| state.has_safety_copy);
         let error = match (state.undecided, state.committed) {
@@ -285,7 +286,7 @@ fn discard_parts(session: &Session, part: Part) -> Result<()> {
     Ok(())
 }
 
-/// Returns the number that a query gives: a 32-bit field of the header, which SQLite shows with a sign.
+/// Runs a query for a 32-bit header field. SQLite shows the field as signed, so the value is converted back to unsigned.
 fn number(task: &mut Task<'_>, sql: &str) -> Result<u32> {
     let number = task.texts(sql)?.pop().and_then(|text| text.parse::<i64>().ok());
     number
@@ -297,7 +298,7 @@ fn bytes(pages: u32) -> u64 {
     u64::from(pages) * PAGE_SIZE as u64
 }
 
-/// Sends the file's pages from `next` to the end of the part, and the page 1 that goes with them.
+/// Sends the file's pages from `next` to the end of `part`, together with a matching page 1.
 fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, part: Part) -> Result<Staging> {
     let empty = (part.filled < source.pages).then(|| EmptyDatabase::new(part.filled));
     let mut first_page = [0; PAGE_SIZE];
@@ -332,8 +333,8 @@ fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, pa
     Ok(staging)
 }
 
-/// Whether the leader has the page interface. Fails if the file would keep an older member from ever starting again: those
-/// reject every snapshot with a database that they cannot check.
+/// Returns whether the leader supports page requests. Fails if the file could not be fully checked and a member runs an older
+/// release. That member would reject every snapshot with this database, and could never start again.
 fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     task.catch_up()?;
     let (true, Checked::PagesOnly(reason)) = (task.own.has_current_leader(), checked) else {
@@ -355,7 +356,7 @@ pub(in crate::db) fn older_member(connector: &Connector, deadline: Instant) -> R
     Ok(addresses.find(|address| is_older(connector, address)))
 }
 
-/// Whether the member answers, but does not know PAGES. Old versions of dqlite show that by silence.
+/// Whether the member is reachable but does not support the PAGES request. Old versions of dqlite do not answer it at all.
 fn is_older(connector: &Connector, address: &str) -> bool {
     let deadline = || Instant::now() + limits::PROBE;
     let Ok(mut conn) = connector.dial(address, deadline()) else {

@@ -1,4 +1,4 @@
-//! Creates a temporary file, and removes it unless it gets its final name.
+//! Manages a temporary file, which is deleted on drop unless it was renamed.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use crate::error::{Error, Result};
 
-/// What SQLite appends to the name of a database for the files beside it.
+/// The suffixes of the auxiliary files that SQLite keeps next to a database.
 const BESIDE: [&str; 3] = ["-wal", "-shm", "-journal"];
 
 pub(super) struct Scratch {
@@ -30,7 +30,7 @@ impl Scratch {
         &self.path
     }
 
-    /// Gives the file its name; from then on it stays, also after a loss of power.
+    /// Durably renames the file to `target`, so that it survives a power loss.
     pub(super) fn rename(self, target: &Path) -> Result<()> {
         let failed = |error| Error::internal(format!("writing {}: {error}", target.display()));
         File::open(&self.path)

@@ -1,5 +1,5 @@
-//! Loads a script statement by statement. Statements outside the script's own transactions are grouped into transactions, so
-//! that they do not wait for the majority's disks one by one.
+//! Loads a script statement by statement. Statements outside the script's own transactions are batched into transactions, to
+//! avoid one replicated commit per statement.
 
 use crate::db::backup::Task;
 use crate::db::session::bulk;
@@ -9,7 +9,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::memory;
 
-/// What an error message shows of a statement.
+/// The maximum number of characters of a statement that an error message quotes.
 const EXCERPT: usize = 60;
 
 pub(super) fn load(task: &mut Task<'_>, sql: &str) -> Result<()> {
@@ -44,12 +44,13 @@ struct Script<'t, 'a> {
     sql: &'t str,
     /// Whether the load, not the script, began the open transaction.
     ours: bool,
-    /// The script has made settings or temporary tables on the connection.
+    /// Whether the script has changed connection settings or created temporary tables.
     has_settings: bool,
     /// The bytes of SQL in the open transaction.
     bytes: usize,
-    /// Statements that ran, and those of them that are committed.
+    /// The number of statements that have run.
     done: u64,
+    /// The number of statements that are committed.
     kept: u64,
 }
 
@@ -75,7 +76,7 @@ impl Script<'_, '_> {
         Ok(())
     }
 
-    /// Ends and begins the transactions of the load as this statement needs them.
+    /// Commits or begins the load's own transaction as needed before `statement` runs.
     fn prepare_transaction(&mut self, statement: &Statement<'_>) -> Result<()> {
         if self.ours && (stands_alone(statement) || self.bytes >= limits::LOAD_TRANSACTION) {
             self.commit()?;

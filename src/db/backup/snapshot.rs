@@ -1,4 +1,4 @@
-//! Reads one state of the database from the leader, page by page: all pages, or those that have changed since a version.
+//! Reads a snapshot of the database from the leader: either all pages, or only the pages changed since a given version.
 
 use crate::client::Conn;
 use crate::db::backup::Task;
@@ -6,17 +6,17 @@ use crate::error::{Error, Result};
 use crate::pages::{PAGE_SIZE, Version};
 use crate::wire::{Request, Response};
 
-/// A state of the database that is being read.
+/// Describes the database snapshot that is being read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Snapshot {
     pub(crate) version: Version,
-    /// Pages of the database.
+    /// The size of the database in pages.
     pub(crate) size: u32,
-    /// All pages are sent, because the leader does not know the version that was named.
+    /// Whether all pages are sent. This happens if the leader does not know the base version that was requested.
     pub(crate) is_complete: bool,
 }
 
-/// The pages of a snapshot that the leader has not sent yet. The leader releases them when the connection ends.
+/// Receives the pages of a snapshot from the leader. The leader releases the snapshot when the connection closes.
 pub(super) struct Reader {
     conn: Conn,
     pub(super) snapshot: Snapshot,
@@ -25,7 +25,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Returns None if the leader is go-dqlite or an earlier release.
+    /// Requests the pages changed after `since`. Returns None if the leader runs go-dqlite or an earlier release.
     pub(super) fn open(task: &mut Task<'_>, since: Version) -> Result<Option<Self>> {
         task.catch_up()?;
         if !task.own.has_current_leader() {

@@ -15,7 +15,7 @@ pub(super) struct Source {
     pub(super) file: SqliteFile,
     pub(super) pages: u32,
     pub(super) checked: Checked,
-    /// Keeps the copy that `file` reads, if the original could not be read as it is.
+    /// The temporary copy that `file` reads if the original could not be used directly. It is deleted on drop.
     _copy: Option<Scratch>,
 }
 

@@ -7,13 +7,14 @@ use crate::error::{Error, Kind, Result};
 use crate::pages::PAGE_SIZE;
 use crate::wire::{Request, Response, When};
 
-/// The flag of COMMIT_PAGES for pages that do not continue the database's history.
+/// The COMMIT_PAGES flag that marks the pages as a replacement of the database rather than a continuation of its history.
 const REPLACES: u64 = 1;
 
-/// Pages that the leader holds for one connection. Dropping it rolls the transaction back.
+/// A transaction of uncommitted pages that the leader buffers for one connection. Dropping this value rolls it back.
 pub(super) struct Staging {
     conn: Conn,
-    /// The answer to the last request is outstanding, so that the caller prepares further pages while the leader stores these.
+    /// Whether the answer to the last request is still unread. Reading it late lets the caller prepare the next pages while the
+    /// leader stores the previous ones.
     awaits_answer: bool,
 }
 
@@ -26,7 +27,8 @@ impl Staging {
         })
     }
 
-    /// Sends consecutive pages, whose numbers are higher than all before. If the leader refuses them, the next call fails.
+    /// Sends consecutive pages. Their numbers must be higher than all numbers sent before. If the leader refuses the pages, the
+    /// next call fails.
     pub(super) fn add(&mut self, task: &Task<'_>, first: u32, pages: &[u8]) -> Result<()> {
         let numbers = (u64::from(first)..).take(pages.len() / PAGE_SIZE);
         let numbers = &numbers.flat_map(u64::to_le_bytes).collect::<Vec<u8>>();
@@ -49,7 +51,7 @@ impl Staging {
         }
     }
 
-    /// Fails with `Kind::Unknown` if the pages may have been committed.
+    /// Commits the staged pages. Fails with `Kind::Unknown` if the outcome of the commit is unknown.
     pub(super) fn commit(mut self, task: &Task<'_>) -> Result<()> {
         self.await_answer(task)?;
         let answer = self.conn.call(

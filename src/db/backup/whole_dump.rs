@@ -12,10 +12,10 @@ use crate::engine::sqlite::{Access, SqliteFile};
 use crate::error::{Error, Result};
 use crate::wire::{Files, Malformed, Piece, Request, Response};
 
-/// What our glue answers if the database is larger than the engine can send.
+/// The error code that our engine returns if the database is too large to send.
 const TOO_BIG: u64 = 18;
 
-/// The longest answer that is read as an error message.
+/// The maximum number of bytes that are read of an error response.
 const MESSAGE: u64 = 1 << 20;
 
 /// Writes the database to `file`, which is open at `path`.
@@ -56,7 +56,7 @@ fn garbled(fault: &Malformed) -> Error {
     Error::internal(format!("the answer to DUMP makes no sense: {fault}"))
 }
 
-/// Reads an answer that is not FILES, and returns its error.
+/// Reads a response other than FILES, and converts it to an error.
 fn refusal(task: &Task<'_>, incoming: &mut Incoming<'_>, name: &str) -> Error {
     let header = incoming.header();
     let mut body = Vec::new();
@@ -85,7 +85,7 @@ fn merge_wal(path: &Path) -> Result<()> {
     )
 }
 
-/// The files that the answer is written to.
+/// Writes the files of a dump response to disk.
 struct Copy<'a> {
     path: &'a Path,
     writing: File,

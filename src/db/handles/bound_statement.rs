@@ -32,7 +32,7 @@ impl BoundStatement {
         Self { session, sql, sets }
     }
 
-    /// Copies the single statement in `text` and the sets of values. The number of parameters is checked only when it
+    /// Copies the single statement in `text` and its parameter sets. The number of parameters is not checked until the statement
     /// runs.
     pub(crate) fn of_text<'a, S: Iterator<Item = Result<Value<'a>>>>(
         session: &Arc<SharedSession>,
@@ -69,7 +69,7 @@ impl BoundStatement {
         query(&self.session, &self.sql, self.first())
     }
 
-    /// Runs the statement for all sets atomically, and returns the total number of changed rows.
+    /// Runs the statement once per parameter set, atomically. Returns the total number of changed rows.
     pub(crate) fn exec_batch(&self) -> Result<i64> {
         exec_batch(&self.session, &self.sql, &self.sets)
     }

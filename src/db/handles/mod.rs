@@ -1,4 +1,4 @@
-//! Implements what the handles of sessions, statements and rows refer to.
+//! Implements the objects behind session, statement and result handles.
 
 pub(super) mod bound_statement;
 pub(super) mod prepared_statement;

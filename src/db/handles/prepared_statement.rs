@@ -1,6 +1,6 @@
-//! Holds the SQL of a statement handle, its bound values and the rows of its batch.
+//! Holds the SQL of a statement handle, its bound values and its pending batch.
 //!
-//! The server's id for it is not here but in the session's cache, where it ends with its connection; after a reconnect the
+//! The server-side statement id lives in the session's cache, because it is valid for one connection only. After a reconnect, the
 //! next run prepares the text again.
 
 use std::iter;
@@ -88,7 +88,7 @@ impl PreparedStatement {
         self.parameters
     }
 
-    /// The name with its first character, as in ":id"; None for a bare "?" or a number.
+    /// Returns the parameter's name with its prefix, such as ":id". Returns None for a bare "?" or a numbered parameter.
     pub(crate) fn parameter_name(&self, index: i64) -> Result<Option<&str>> {
         let at = self.place(index)?;
         Ok(self.names.get(at).and_then(Option::as_deref))

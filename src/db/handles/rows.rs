@@ -1,5 +1,4 @@
-//! Streams the rows of a result to their handle. The handle holds the session's connection until the last part has
-//! arrived.
+//! Streams the rows of a query result. The result holds the session's connection until its last part has arrived.
 
 use std::ffi::CString;
 use std::sync::Arc;
@@ -44,14 +43,14 @@ pub(crate) struct ResultRows {
     /// Locked during a step, so that concurrent use by two threads is detected.
     stream: Mutex<Stream>,
     closing: AtomicBool,
-    /// Steps never block; the caller requests further parts with `load`.
+    /// Whether steps are non-blocking. If so, the caller requests further parts with `load`.
     loaded: AtomicBool,
 }
 
 struct Stream {
     sql: Option<Arc<OwnedStatement>>,
     part: Part,
-    /// The connection, as long as more parts follow.
+    /// The session's connection, held until the last part has arrived.
     conn: Option<Conn>,
     failed: Option<Error>,
     /// The total size of the received parts, in bytes.
@@ -205,7 +204,7 @@ impl ResultRows {
         }
     }
 
-    /// Calls `look` with the current part, which has the column names and the current row.
+    /// Calls `look` with the current part of the result. The part holds the column names and the current row.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Part) -> Result<T>) -> Result<T> {
         look(&self.lock()?.part)
     }
@@ -306,7 +305,8 @@ impl Stream {
         error
     }
 
-    /// Fails the result if its rows are malformed, and gives up the connection, which may be out of step.
+    /// Passes `read` through if it succeeded. If the rows were malformed, fails the result and drops the connection, which may be
+    /// out of sync.
     fn intact<T>(&mut self, session: &SharedSession, read: std::result::Result<T, Malformed>) -> Result<T> {
         read.map_err(|fault| {
             let mut error = Error::internal(format!("the rows make no sense: {fault}"));

@@ -1,4 +1,4 @@
-//! Shares a session between threads: their calls run one after the other, and closing it wakes those that wait.
+//! Shares a session between threads. Calls are serialized, and closing the session wakes all waiting callers.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -17,9 +17,10 @@ use crate::metrics::Metrics;
 
 const BUSY_IS_SET: u64 = u64::MAX;
 
-/// The first and the longest interval at which a call that waits for the session's lock checks whether it was
-/// cancelled. The interval grows because each check sends the call to the end of the lock's queue.
+/// The initial interval between cancellation checks while a call waits for the session's lock. The interval grows because each
+/// check sends the call to the end of the lock's queue.
 const CANCEL_LOOK: Duration = Duration::from_millis(50);
+/// The maximum interval between cancellation checks.
 const LONGEST_LOOK: Duration = Duration::from_secs(1);
 
 /// How long `interrupt_rows` waits for the session's lock, which is only held briefly while rows are streamed.
@@ -55,7 +56,7 @@ pub(crate) struct SharedSession {
     metrics: Arc<Metrics>,
     wake: Arc<WakeSlot>,
     timeout: Timeout,
-    /// A busy timeout that the next call has to set, or BUSY_IS_SET.
+    /// The busy timeout in milliseconds that the next call must apply, or `BUSY_IS_SET` if none is pending.
     busy_ms: AtomicU64,
     /// The largest result that one statement may return, in bytes.
     max_result: AtomicU64,
@@ -65,11 +66,11 @@ pub(crate) struct SharedSession {
     in_transaction: AtomicBool,
     closed: AtomicBool,
     reads: Arc<Reads>,
-    /// The read index of the local node on which the session was opened, or else `remote`.
+    /// The read index of the local node on which the session was opened. Without a local node, it points to `remote`.
     local: Weak<ReadIndex>,
     /// The session's own read index, if it has no local node.
     remote: Option<Arc<ReadIndex>>,
-    /// The number of open statement handles. The cache of prepared statements grows by as many.
+    /// The number of open statement handles. It is added to the capacity of the prepared statement cache.
     statements: AtomicUsize,
     last_error: Mutex<Option<Error>>,
 }
@@ -158,7 +159,7 @@ impl SharedSession {
         Ok(())
     }
 
-    /// Sets where later reads are answered. With `local_only`, a read fails if this node's copy cannot answer it.
+    /// Sets the read mode of later reads. With `local_only`, a read fails if this node's copy cannot answer it.
     pub(crate) fn set_read_mode(&self, mode: ReadMode, local_only: bool) -> Result<()> {
         self.check_open()?;
         self.reads.set(mode, local_only);
@@ -264,7 +265,7 @@ impl SharedSession {
         self.exec(sql).map(|_| ())
     }
 
-    /// Remembers why a call failed.
+    /// Stores `error` as the session's last error.
     pub(crate) fn note(&self, error: &Error) {
         *self.last_error.lock() = Some(error.clone());
     }
@@ -285,7 +286,7 @@ impl SharedSession {
         self.statements.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Runs `body` with the session locked, under the call's deadline, and so that another thread can interrupt it.
+    /// Locks the session and runs `body` with the call's deadline. Another thread can interrupt the call.
     pub(crate) fn call<T>(&self, body: impl FnOnce(&mut Session, Instant) -> Result<T>) -> Result<T> {
         self.check_free()?;
         let deadline = self.deadline();
@@ -328,8 +329,8 @@ impl SharedSession {
         }
     }
 
-    /// Starts the result number `rows`. If `start` returns the connection, more parts follow and the session is marked
-    /// as streaming.
+    /// Runs `start` to begin the result with the id `rows`. If `start` returns the connection, more parts follow and the session
+    /// is marked as streaming.
     pub(super) fn lend(
         &self,
         rows: u64,
@@ -379,7 +380,7 @@ impl SharedSession {
         self.streaming.load(Ordering::Acquire) != 0
     }
 
-    /// Wakes the thread that waits for the next part of the result number `rows`. Does nothing if that result is
+    /// Interrupts the thread that waits for the next part of the result with the id `rows`. Does nothing if that result is
     /// complete.
     pub(super) fn interrupt_rows(&self, rows: u64) {
         if self.streaming.load(Ordering::Acquire) != rows {

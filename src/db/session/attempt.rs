@@ -217,8 +217,8 @@ impl Session {
         Ok(prepared)
     }
 
-    /// Asks for the rowid and the changed rows of a write that was sent as a query and has `returned` so many rows. Only EXEC
-    /// reports them by itself.
+    /// Queries the last rowid and the number of changed rows after a write that was sent as a query. Only EXEC responses include
+    /// these values. `returned` is the number of rows that the write returned.
     fn changes_of(&mut self, statement: &Statement<'_>, returned: i64, deadline: Instant) -> Attempt<Changes> {
         if !matches!(statement.kind, Sql::Insert | Sql::Change) {
             return Ok(Changes::default());
@@ -245,7 +245,7 @@ impl Session {
     }
 }
 
-/// Receives a part of a result, the first one as the answer to `request`.
+/// Receives the next part of a result into `part`. For the first part, pass the `request` to send.
 pub(crate) fn receive_part(
     conn: &mut Conn,
     request: Option<&Request<'_>>,
@@ -300,7 +300,7 @@ fn fetch(
     take_rows(conn, statement, sink, deadline)
 }
 
-/// Passes the parts of the next answer to `sink`, up to the end word. Only that word confirms a write. [protocol 5.1]
+/// Passes each part of the next response to `sink`. A write is confirmed only by the end marker of the last part. [protocol 5.1]
 pub(crate) fn take_rows(conn: &mut Conn, statement: &Statement<'_>, sink: Sink<'_>, deadline: Instant) -> Attempt<()> {
     loop {
         match conn.next_part(deadline).map_err(|broken| ended(statement, broken))? {
@@ -316,7 +316,7 @@ pub(crate) fn take_rows(conn: &mut Conn, statement: &Statement<'_>, sink: Sink<'
     }
 }
 
-/// Reads a part to its end without looking at it, and counts its rows.
+/// Skips the remaining rows of a part, and returns their number.
 fn drain(rows: &mut Rows<'_>) -> Result<i64> {
     let mut count = 0;
     while rows.next_row().map_err(|fault| Error::internal(fault.to_string()))? {
@@ -325,8 +325,8 @@ fn drain(rows: &mut Rows<'_>) -> Result<i64> {
     Ok(count)
 }
 
-/// Returns the changes of this statement. The engine reports those of the connection's last write, which may be an earlier
-/// statement.
+/// Derives this statement's changes from the engine's counters. The counters describe the connection's last write, which may be
+/// an earlier statement.
 pub(crate) fn numbers(statement: &Statement<'_>, last_insert_id: i64, rows_affected: u64) -> Changes {
     let rows_affected = i64::try_from(rows_affected).unwrap_or(i64::MAX);
     match statement.kind {

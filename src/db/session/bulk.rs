@@ -16,7 +16,7 @@ use crate::memory;
 use crate::metrics::{Call, Count};
 use crate::wire::{Params, Request, Response, Value, When};
 
-/// The code of a FAILURE has this many bits. The bits above count the statements that were started.
+/// The number of low bits in a bulk FAILURE code that hold the error code. The higher bits count the started statements.
 const CODE_BITS: u32 = 32;
 
 /// Whether the statement may be part of a bulk request.
@@ -33,7 +33,8 @@ pub(super) fn size_of_set(set: &[Value<'_>]) -> usize {
 }
 
 impl Session {
-    /// Whether the leader knows bulk requests; other leaders would run only the first statement. Call it inside a transaction.
+    /// Whether the leader supports bulk requests. A leader without support would run only the first statement. Call it inside a
+    /// transaction.
     pub(super) fn knows_bulk(&mut self, deadline: Instant) -> Attempt<bool> {
         if let Some(known) = self.bulk {
             return Ok(known);
@@ -45,7 +46,8 @@ impl Session {
         Ok(known)
     }
 
-    /// Runs a prepared statement once for each set; it must have a parameter. Returns the sum of the changed rows.
+    /// Runs a prepared statement once per parameter set, and returns the total number of changed rows. The statement must have at
+    /// least one parameter.
     pub(super) fn bulk_sets(
         &mut self,
         statement: &Statement<'_>,
@@ -106,7 +108,8 @@ impl Session {
         (done, result)
     }
 
-    /// Returns the changed rows. `done` receives how many of the `sent` statements succeeded, also after an error.
+    /// Sends a bulk request of `sent` statements, and returns the number of changed rows. `done` receives the number of
+    /// successful statements, even after an error.
     fn send_bulk(
         &mut self,
         first: &Statement<'_>,

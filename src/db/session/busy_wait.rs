@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use crate::net::fork;
 
-/// The pause before the second attempt; it doubles up to the cap.
+/// The pause before the first retry. Later pauses double up to `LONGEST`.
 const FIRST: Duration = Duration::from_millis(1);
 const LONGEST: Duration = Duration::from_millis(100);
 
-/// The pauses between the attempts of a statement that found the database locked.
+/// Exponential backoff for a statement that found the database locked.
 pub(super) struct BusyWait {
     until: Instant,
     pause: Duration,
@@ -23,8 +23,8 @@ impl BusyWait {
         }
     }
 
-    /// Returns the pause before the next attempt, or None if the time is up. The pause doubles each time, and a random part of up
-    /// to half is subtracted, so that waiting sessions do not retry together.
+    /// Returns the pause before the next attempt, or None if the time is up. The pause doubles each time. Random jitter shortens
+    /// it by up to half, so that waiting sessions do not retry together.
     pub(crate) fn next(&mut self) -> Option<Duration> {
         let random = fork::random() as u32;
         let half = self.pause / 2;

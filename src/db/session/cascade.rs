@@ -1,7 +1,7 @@
 //! Warns when DROP TABLE deletes or changes rows of other tables.
 //!
-//! With foreign keys enforced, SQLite first deletes the rows of the table, and with them those that refer to them. Migrations
-//! that were written for plain SQLite, where nothing is enforced, lose them without any error.
+//! With foreign keys enforced, DROP TABLE first deletes the table's rows, which cascades to their child rows. Plain SQLite
+//! enforces no foreign keys by default, so migrations written for it can silently lose the child rows here.
 
 use std::time::Instant;
 

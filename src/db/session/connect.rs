@@ -1,4 +1,4 @@
-//! Connects a session when a statement needs it, and drops a connection that has become useless.
+//! Connects a session on demand, and closes connections that are no longer usable.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,15 +10,15 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::wire::{Params, Request, Response};
 
-/// Bit of OPEN's flags: the connection reads the node's own copy, also where the node does not lead. [protocol 5]
+/// The OPEN flag for a connection that reads the node's own copy, even on a follower. [protocol 5]
 const OPEN_LOCAL: u64 = 1;
-/// The bit that asks for receipts. [protocol 5.6]
+/// The OPEN flag that asks the leader to write receipts. [protocol 5.6]
 const OPEN_WRITER: u64 = 2;
-/// The longest pause between two attempts to open a database. A leader that holds its clients may refuse them for minutes.
+/// The maximum pause between attempts to open a database. A leader that is holding back its clients may refuse them for minutes.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
-/// Marks a connection as a spare. Our leaders then refuse views that use last_insert_rowid() or changes(), which belong
-/// to the handle's main connection (src/statements/authorizer.rs). Other leaders ignore the PRAGMA.
+/// The PRAGMA that marks a connection as a spare. Our leaders then refuse views that use last_insert_rowid() or changes(),
+/// because only the handle's main connection has the right values (src/statements/authorizer.rs). Other leaders ignore it.
 const SPARE: &[u8] = b"PRAGMA dqlitepy_spare = 1";
 
 impl Session {

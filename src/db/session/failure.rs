@@ -7,12 +7,13 @@ use crate::error::{Error, Kind};
 use crate::net::Cause;
 use crate::wire::Response;
 
-/// FAILURE codes with a meaning of their own. [protocol 8]
+/// The FAILURE codes that the session handles specially. [protocol 8]
 pub(crate) mod code {
     pub(in crate::db) const NOT_LEADER: u64 = 10250;
     pub(in crate::db) const LEADERSHIP_LOST: u64 = 10506;
-    /// The two above, from servers older than 2020.
+    /// The code that servers older than 2020 use for `NOT_LEADER`.
     pub(in crate::db) const OLD_NOT_LEADER: u64 = 8202;
+    /// The code that servers older than 2020 use for `LEADERSHIP_LOST`.
     pub(in crate::db) const OLD_LEADERSHIP_LOST: u64 = 8458;
     /// The database or statement id is unknown, because the node has lost and regained the leadership.
     pub(in crate::db) const NOT_OPEN: u64 = 12;
@@ -25,7 +26,7 @@ pub(crate) mod code {
 
 /// The engine's message for every QUERY_SQL that fails before its first step, whatever the cause. [protocol 11.3]
 const MISREPORTED: &[u8] = b"nonempty statement tail";
-/// The engine's message for code 10 when SQLite has none. The other members may still commit the statement.
+/// The engine's fallback message for code 10 (SQLITE_IOERR). After this error, the other members may still commit the statement.
 const NO_REASON: &[u8] = b"leader exec failed";
 const LIKELY_REASONS: &str =
     "leader exec failed (its disk may be full, read-only or failing, its memory or descriptors short)";
@@ -33,7 +34,8 @@ const LIKELY_REASONS: &str =
 /// The error of every statement on a connection after a restore has changed the database's text encoding. A new connection works.
 const OTHER_ENCODING: &[u8] = b"attached databases must use the same text encoding as main database";
 
-/// How old versions of dqlite refuse, before its first step, a query without columns: most PRAGMAs that set something.
+/// The error message of old dqlite versions for a query without columns, such as most PRAGMAs that set a value. The query has not
+/// run.
 const NO_COLUMNS: &str = "not an error";
 
 /// The advice that is added when the leader's authorizer refuses a statement.
@@ -50,9 +52,10 @@ pub(crate) enum Failed {
     Misreported,
     /// The connection is no longer usable.
     Ended(Error),
-    /// The connection is no longer usable, and the statement may have been committed. Its receipt can tell.
+    /// The connection is no longer usable, and the statement may have been committed. Its receipt can reveal the outcome.
     Undecided { error: Error, is_disk_failure: bool },
-    /// Another thread has ended the call and its connection. `unknown`: the statement may have been applied.
+    /// Another thread has interrupted the call and closed its connection. `unknown` is true if the statement may have been
+    /// applied.
     Woken { unknown: bool },
 }
 
@@ -133,10 +136,10 @@ pub(crate) fn refused(statement: &Statement<'_>, code: u64, message: &[u8]) -> F
     }
 }
 
-/// How the message of `undecided` begins.
+/// The prefix of the error messages that `undecided` creates.
 const ANSWER: &str = "the leader says: ";
 
-/// Returns true if the leader itself has reported this failure, and so has survived the statement.
+/// Returns true if the leader itself reported this error, which proves that the statement did not crash it.
 pub(super) fn is_answer(error: &Error) -> bool {
     error.message().starts_with(ANSWER)
 }
@@ -174,7 +177,8 @@ pub(crate) fn senseless(statement: &Statement<'_>, request: &str, response: &Res
     Failed::Ended(unread(statement, Error::internal(answer)))
 }
 
-/// Returns the error for an unreadable answer. A write's outcome is unknown then, because only the answer's end confirms it.
+/// Returns the error for an unreadable response. For a write the outcome is unknown, because only a complete response confirms
+/// it.
 pub(crate) fn unread(statement: &Statement<'_>, error: Error) -> Error {
     if !may_change(statement) {
         return error;
@@ -194,8 +198,8 @@ pub(super) fn behind_rows(statement: &Statement<'_>, failed: Failed) -> Failed {
     }
 }
 
-/// Returns the error for a completed statement whose rows are unavailable. If it `changes` data, the error must not invite a
-/// retry.
+/// Returns the error for a completed statement whose rows are unavailable. If `changes` is true, the error kind becomes
+/// `Kind::Unknown`, so that the caller does not retry the write.
 pub(crate) fn without_rows(changes: bool, error: Error) -> Error {
     if changes {
         return Error::new(Kind::Unknown, error.message()).with("what the statement did stays done");
@@ -213,8 +217,8 @@ const KEPT: &str = "the statements before it in the text were applied";
 const SETTINGS_LOST_AMID: &str = "the connection was lost amid the text, and with it what the session had made on it: the statements before were \
      applied, this one and those behind it were not run";
 
-/// Returns the error for a statement that failed after earlier ones of its text were committed. It must not say that nothing was
-/// changed, or the caller would run those again.
+/// Returns the error for a statement that failed after earlier statements of the same SQL text were committed. The error must not
+/// claim that nothing was changed, or the caller would repeat the committed statements.
 pub(crate) fn behind_kept(error: Error) -> Error {
     match error.kind() {
         Kind::SettingsLost => Error::new(Kind::Unknown, SETTINGS_LOST_AMID),
@@ -222,7 +226,7 @@ pub(crate) fn behind_kept(error: Error) -> Error {
     }
 }
 
-/// Replaces an error kind that promises that nothing was changed by `Kind::Unknown`.
+/// Changes the error's kind to `Kind::Unknown` if the kind would imply that nothing was changed.
 pub(crate) fn promising_nothing(error: Error) -> Error {
     match error.kind() {
         // These speak of the statement alone, and promise nothing of the others.

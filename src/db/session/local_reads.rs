@@ -17,23 +17,24 @@ use crate::wire::Params;
 
 const VARIABLE: &str = "DQLITEPY_READ_MODE";
 
-/// How often a local read is tried. It may find the WAL index locked while a transaction is applied.
+/// The maximum number of attempts at a local read. An attempt can fail because applying a transaction locks the WAL index.
 const TRIES: usize = 5;
 
-/// The place that answers the reads of a handle.
+/// Selects whether the leader or the local copy answers a handle's reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadMode {
     Leader,
-    /// The local copy answers, with every write that was acknowledged before the read.
+    /// The local copy answers once it contains every write that was acknowledged before the read began.
     Linearizable,
-    /// The local copy answers if its data is no older than this.
+    /// The local copy answers if its data is at most this stale.
     Bounded(Duration),
 }
 
 /// The read mode of a handle, which its connections share.
 #[derive(Default)]
 pub(crate) struct Reads {
-    /// 0: Leader. Otherwise the mode and LOCAL_ONLY, and in the upper half the age in ms.
+    /// The packed read mode; 0 means `Leader`. The lower half holds the mode and `LOCAL_ONLY`. The upper half holds the maximum
+    /// staleness in milliseconds.
     setting: AtomicU64,
     /// When the leader last answered the handle. Local reads must include what the handle has read and written there.
     leader_at: LatestBootTime,
@@ -97,7 +98,7 @@ impl ReadMode {
         env::var(VARIABLE).ok().map(|setting| Self::parse(&setting, VARIABLE))
     }
 
-    /// Parses a read mode. `name` names the setting in the error.
+    /// Parses a read mode. `name` identifies the setting in error messages.
     pub(crate) fn parse(setting: &str, name: &str) -> Result<Self> {
         let age = |text: &str| text.parse::<u32>().ok().map(|ms| Duration::from_millis(ms.into()));
         match setting.trim() {
@@ -164,7 +165,8 @@ impl Session {
         }
     }
 
-    /// Runs a read that names its own state on this node's own copy, however old that is. Returns whether it has succeeded.
+    /// Runs a read on this node's own copy without checking that the copy is up to date. The request must specify the version to
+    /// read. Returns whether the read succeeded.
     pub(crate) fn try_own_copy(
         &mut self,
         statement: &Statement<'_>,
@@ -181,15 +183,15 @@ impl Session {
     }
 }
 
-/// Begins a transaction and pins its snapshot, which BEGIN alone leaves to the first read. The two statements are sent
-/// separately, because only single statements run on the caller's thread.
+/// The statements that begin a transaction and pin its snapshot. BEGIN alone would defer the snapshot to the first read. They are
+/// sent separately, because the engine runs only single statements on the caller's thread.
 const BEGIN_SNAPSHOT: &str = "BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1";
 
 /// SQLite's code for a write where only reads are allowed.
 const READ_ONLY: i32 = 8;
 
 impl Session {
-    /// Begins a transaction that only reads: on this node's own copy, if the handle reads there and the copy is new enough.
+    /// Begins a read-only transaction. It runs on this node's own copy if the read mode allows that and the copy is new enough.
     pub(super) fn begin_read_only(&mut self, deadline: Instant) -> Result<Changes> {
         let mut both = statements(BEGIN_SNAPSHOT);
         let (Some(begin), Some(read)) = (both.next(), both.next()) else {
@@ -237,7 +239,7 @@ impl Session {
 }
 
 impl LocalCopy {
-    /// Returns a connection to this node's copy of the session's database; None: this process has no node.
+    /// Returns a connection to this node's copy of the session's database, or None if this process has no node.
     pub(crate) fn of(session: &Session) -> Option<Self> {
         Some(Self {
             index: session.connector().read_index()?,
@@ -253,7 +255,7 @@ impl LocalCopy {
         &mut self.session
     }
 
-    /// Waits until the copy is new enough for this mode. An error says why it is not.
+    /// Waits until the copy is new enough for `mode`. Fails with the reason if the copy does not catch up.
     fn reach(&self, mode: ReadMode, reads: &Reads, deadline: Instant) -> Result<()> {
         let (since, age) = match mode {
             ReadMode::Bounded(age) => (BootTime::now().before(age).max(reads.leader_at.get()), Some(age)),
@@ -262,7 +264,8 @@ impl LocalCopy {
         self.index.reach(since, age, deadline)
     }
 
-    /// Runs a read on the copy. Returns its result, or the reason to send it to the leader instead.
+    /// Runs a read on the copy. The inner result is the read's own. An outer error is the reason to redirect the read to the
+    /// leader.
     fn read<T>(
         &mut self,
         mode: ReadMode,

@@ -60,7 +60,7 @@ impl Session {
         why.with("nothing was changed")
     }
 
-    /// Closes the connection when the caller abandons a result whose rest is too long to read.
+    /// Closes the connection when the caller abandons a result with too many rows left to drain.
     pub(in crate::db) fn drop_rows(&mut self) {
         self.answering().drop_connection("its rows were closed in the middle");
     }
@@ -74,8 +74,7 @@ impl Session {
         self.transaction.lose(reason, false);
     }
 
-    /// Marks the transaction as lost when it has ended without the caller's request, so that later statements do not commit
-    /// singly.
+    /// Marks a transaction that ended unexpectedly as lost, so that its later statements do not run in autocommit mode.
     pub(in crate::db) fn lose_silently(&mut self, error: &Error) -> Error {
         self.transaction = Transaction::Lost {
             reason: error.message().to_owned(),
@@ -102,8 +101,9 @@ impl Session {
         )
     }
 
-    /// Finds out whether the transaction is still open after an error. The protocol cannot report that, so this sends BEGIN,
-    /// which fails inside a transaction and is rolled back outside. Without an answer the transaction counts as lost.
+    /// Finds out whether the transaction is still open after an error. The protocol cannot report that, so this sends BEGIN as a
+    /// probe. A failure means that the transaction is open. A successful BEGIN is rolled back. Without an answer, the transaction
+    /// counts as lost.
     pub(in crate::db) fn ask_transaction(&mut self, deadline: Instant) {
         match self.is_outside(deadline) {
             Ok(true) => self.transaction = Transaction::None,

@@ -1,23 +1,24 @@
-//! Stops the retries of a statement that may be what kills the leaders, before it reaches the third one.
+//! Stops retrying a statement after two leaders have failed while running it, because the statement may be crashing them.
 
 use super::failure;
 use crate::error::{Error, Kind, Result};
 
-/// The leaders that one call has sent its statement to, and that were replaced without having answered.
+/// Tracks the leaders that received one call's statement and were replaced before they answered.
 #[derive(Default)]
 pub(super) struct LostLeaders {
-    /// The address and the term of the leader that did not answer the last attempt. It may still lead: connections break, too.
+    /// The address and term of the leader that did not answer the last attempt. It may still be the leader if only the connection
+    /// broke.
     silent: Option<(String, Option<u64>)>,
     first: Option<String>,
 }
 
 impl LostLeaders {
-    /// Notes an attempt that failed and will be repeated. `term` is None for a leader that does not report it.
+    /// Records a failed attempt that will be retried. `term` is None if the leader does not report its term.
     pub(super) fn note(&mut self, error: &Error, address: &str, term: Option<u64>) {
         self.silent = (!failure::is_answer(error)).then(|| (address.to_owned(), term));
     }
 
-    /// Fails if the statement must not be sent to this leader.
+    /// Fails if two earlier leaders were lost while running the statement. `address` and `term` identify the current leader.
     #[inline]
     pub(super) fn check(&mut self, address: &str, term: Option<u64>) -> Result<()> {
         let Some((lost, _)) = self.silent.take().filter(|it| it.0 != address || it.1 != term) else {

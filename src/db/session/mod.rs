@@ -1,7 +1,7 @@
 //! Runs statements on one connection to the leader, with one database open.
 //!
-//! Only this module decides what may be sent twice. Once a byte of a request was written it is not sent again, unless
-//! it changes nothing or is known not to have been applied: from the failure codes 10250, 12 and 5, or from `outcome`.
+//! Only this module decides on retries. A request that was sent, even in part, is retried only if it changes nothing or is known
+//! not to have been applied. The failure codes 10250, 12 and 5 prove the latter, and so can `outcome`.
 
 pub(super) mod attempt;
 pub(super) mod bulk;
@@ -71,15 +71,15 @@ pub(crate) struct Session {
     address: String,
     /// The prepared statements of the connection.
     pub(super) cache: Cache,
-    /// Whether the leader supports requests that run only inside or outside a transaction; None until it was asked.
+    /// Whether the leader supports conditional requests (see `When`). None until the leader has been probed.
     pub(super) conditional: Option<bool>,
-    /// Whether the leader supports bulk requests; None until it was asked.
+    /// Whether the leader supports bulk requests. None until the leader has been probed.
     pub(super) bulk: Option<bool>,
-    /// None: the leader writes no receipts.
+    /// The connection's id for receipts, or None if the leader writes no receipts.
     token: Option<Token>,
     pub(super) state: ConnectionState,
     transaction: Transaction,
-    /// A statement of the last batch failed, and later ones still ran in the same transaction.
+    /// Whether later statements of the last batch still ran in the transaction after one statement had failed.
     pub(super) outlived: bool,
     wake: Arc<WakeSlot>,
     /// How long a statement waits for another session's transaction.
@@ -108,7 +108,7 @@ enum Role {
     Copy,
 }
 
-/// Whether a query is prepared and cached, or sent as a text that is used once.
+/// Whether a query is prepared and cached, or sent as one-off SQL text.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Keep {
     No,
@@ -141,7 +141,7 @@ impl Session {
         }
     }
 
-    /// Returns a session that reads while the handle's main session is busy.
+    /// Creates a spare session, which serves reads while the handle's main session is busy.
     pub(super) fn spare(connector: Arc<Connector>, database: String, wake: Arc<WakeSlot>, reads: &Arc<Reads>) -> Self {
         let mut spare = Self::new(connector, database, wake);
         spare.role = Role::Spare;
@@ -170,7 +170,8 @@ impl Session {
         &self.connector
     }
 
-    /// Takes the connection to this node's own copy, and gives it the session's current limits. None: this process has no node.
+    /// Takes the connection to this node's own copy, and applies the session's current limits to it. Returns None if this process
+    /// has no node.
     pub(super) fn take_copy(&mut self) -> Option<Box<LocalCopy>> {
         let mut copy = match self.copy.take() {
             Some(copy) => copy,
@@ -208,7 +209,8 @@ impl Session {
         sibling
     }
 
-    /// Returns a sibling that the interrupts of this session do not reach, for cleaning up after one.
+    /// Returns a new session on the same database that ignores this session's interrupts. It is used to clean up after an
+    /// interrupt.
     pub(super) fn uninterrupted_sibling(&self) -> Self {
         let wake = Arc::default();
         Self::new(Arc::new(self.connector.for_call(&wake)), self.database.clone(), wake)
@@ -271,7 +273,7 @@ impl Session {
         Ok(self.address.clone())
     }
 
-    /// Runs a statement for its changes; rows that it yields are dropped.
+    /// Runs a statement and returns its changes. Any result rows are discarded.
     pub(crate) fn exec(&mut self, statement: &Statement<'_>, deadline: Instant) -> Result<Changes> {
         if statement.kind == Sql::BeginReadOnly {
             return self.counted(Call::Transaction, |session| session.begin_read_only(deadline));
@@ -285,7 +287,7 @@ impl Session {
         })
     }
 
-    /// Runs all statements of a text, and calls `ran` after each. Returns the changes of the last one that can change rows.
+    /// Runs all statements of `sql`, and calls `ran` after each. Returns the changes of the last INSERT, UPDATE or DELETE.
     pub(super) fn exec_all(
         &mut self,
         sql: &str,
@@ -311,7 +313,7 @@ impl Session {
         failure::behind_kept(error)
     }
 
-    /// Runs a statement with parameters for its changes, and caches it.
+    /// Runs a statement with parameters and returns its changes. The prepared statement is cached.
     pub(super) fn exec_with(
         &mut self,
         statement: &Statement<'_>,
@@ -327,7 +329,7 @@ impl Session {
         })
     }
 
-    /// Runs a statement for its rows.
+    /// Runs a statement and passes its rows to `sink`.
     pub(crate) fn query(&mut self, statement: &Statement<'_>, sink: Sink<'_>, deadline: Instant) -> Result<()> {
         if statement.kind == Sql::BeginReadOnly {
             return self.exec(statement, deadline).map(drop);
@@ -354,7 +356,8 @@ impl Session {
         })
     }
 
-    /// Runs a statement up to the first part of its rows. If more follow, the connection is lent out for them.
+    /// Runs a statement and receives the first part of its rows. If more parts follow, returns the connection so that the caller
+    /// can read them.
     pub(super) fn start(
         &mut self,
         statement: &Statement<'_>,
@@ -384,7 +387,7 @@ impl Session {
         started.map(|()| None)
     }
 
-    /// Takes back a connection that was lent out: its rows ended, or failed.
+    /// Takes back the connection that `start` returned, after the result has ended or failed.
     pub(super) fn give_back(&mut self, mut conn: Conn) {
         conn.take_at_most(u64::MAX);
         self.answering().conn = Some(conn);
@@ -439,7 +442,8 @@ impl Session {
         self.run_until_taken(statement, deadline, &Cell::new(false), attempt)
     }
 
-    /// Like `run`, for a statement whose rows reach the caller while it runs. Once some are `taken`, it is not retried.
+    /// Like `run`, for a statement that streams rows to the caller. Once `taken` is set, rows were delivered and the statement is
+    /// not retried.
     fn run_until_taken<T: Default>(
         &mut self,
         statement: &Statement<'_>,

@@ -14,12 +14,13 @@ use crate::metrics::Count;
 use crate::receipts::{Outcome, Question};
 use crate::wire::{Request, Response, Writer};
 
-/// A writer renews its `since` after this time, so that members need not remember far back to answer "not applied".
+/// The interval at which a connection renews its token. A recent `since` index limits how much history a member needs to answer
+/// "not applied".
 const RENEW: Duration = Duration::from_secs(5);
 /// The pause between two OUTCOME requests.
 const PAUSE: Duration = Duration::from_millis(5);
-/// After this many undecided answers the leader is searched again. A deposed leader that is cut off would answer "not
-/// yet" forever.
+/// The number of undecided answers after which the session searches for the leader again. A deposed leader in a network partition
+/// would answer "not yet" forever.
 const QUESTIONS: u32 = 20;
 
 /// The id under which the leader writes receipts for this connection.
@@ -61,14 +62,14 @@ impl Applied {
         numbers(statement, self.last_rowid, self.changes)
     }
 
-    /// The body of the ROWS message that was lost, without its last word.
+    /// Returns the body of the lost ROWS message, without its end marker.
     pub(in crate::db) fn rows(self) -> Attempt<Vec<u8>> {
         self.payload.ok_or_else(|| Failed::Ended(rows_are_lost()))
     }
 }
 
 impl Session {
-    /// Whether the connection's leader is of this release: it writes receipts, and has the page interface.
+    /// Whether the connected leader runs this release, and therefore supports receipts and page requests.
     pub(in crate::db) fn has_current_leader(&self) -> bool {
         self.token.is_some()
     }
@@ -94,8 +95,9 @@ impl Session {
         }
     }
 
-    /// Takes the failure of the connection's last request. If that request may have committed, this ends the connection and
-    /// returns the request's result, or a failure that says what is known.
+    /// Determines the outcome of the connection's last request after it failed. If the request may have committed, this closes
+    /// the connection and looks up the receipt. Returns the request's result if it was applied, or else a failure that states
+    /// what is known.
     pub(in crate::db) fn resolve(
         &mut self,
         statement: &Statement<'_>,
@@ -148,7 +150,7 @@ impl Session {
         }
     }
 
-    /// Returns None if the request was not applied and never will be.
+    /// Polls the cluster for the request's outcome. Returns None if the request was not applied and never will be.
     fn ask_cluster(&mut self, question: &mut Question, deadline: Instant) -> Result<Option<Applied>> {
         let (mut silent, mut asked) = (Vec::new(), 0_u32);
         loop {
@@ -175,7 +177,8 @@ impl Session {
         }
     }
 
-    /// Asks the leader, and the other members if it cannot tell. `silent` collects those that are not worth asking again.
+    /// Asks the leader for the outcome, then the other members if the leader does not know it. `silent` collects the ids of
+    /// members that need not be asked again.
     fn ask_once(&mut self, question: &mut Question, silent: &mut Vec<u64>, deadline: Instant) -> Answer {
         let is_current = self.has_current_leader();
         let Some(conn) = &mut self.conn else {
@@ -214,8 +217,8 @@ impl Session {
         best
     }
 
-    /// Commits an empty change. Members can decide an outcome only after an entry of the new leader's term, and an idle
-    /// leader of go-dqlite appends none.
+    /// Commits a no-op write. Members can decide an outcome only after applying an entry of the new leader's term, and an idle
+    /// go-dqlite leader appends no entry by itself.
     fn commit_nothing(&mut self, deadline: Instant) {
         let run =
             |session: &mut Self, sql: &str| statements(sql).try_for_each(|it| session.exec(&it, deadline).map(drop));

@@ -13,17 +13,17 @@ pub(crate) struct Part {
     body: Body,
     names: Vec<CString>,
     columns: usize,
-    /// Where in the body the next row starts.
+    /// The offset of the next row in the body.
     next: usize,
     /// The values of the row that was read last; empty if there is none.
     row: Vec<Cell>,
     /// No other part follows this one.
     last: bool,
-    /// All its rows were read.
+    /// Whether all rows of this part have been read.
     finished: bool,
 }
 
-/// A value: its type and number, or where in the body its bytes lie.
+/// A decoded value. Numbers are stored inline, and texts and blobs as ranges of the body.
 enum Cell {
     Null,
     Integer(i64),
@@ -58,7 +58,7 @@ impl Part {
         (self.last, self.finished) = (true, true);
     }
 
-    /// Copies the column names of a part. The caller then moves the part's body in.
+    /// Initializes the part from `rows`, and copies the column names. The caller must then move the message body into the part.
     pub(super) fn describe(&mut self, rows: &Rows<'_>) -> Result<(), Error> {
         self.columns = rows.columns();
         self.next = rows.position();
@@ -96,7 +96,7 @@ impl Part {
         self.row.get(column).map(|cell| cell.value(self.body.as_slice()))
     }
 
-    /// Bytes of the body.
+    /// Returns the size of the body in bytes.
     pub(crate) fn size(&self) -> usize {
         self.body.as_slice().len()
     }
@@ -151,7 +151,7 @@ impl Part {
         Ok(most)
     }
 
-    /// Checks that the rows end as the body's last word has announced.
+    /// Checks that the end marker after the rows matches the last word of the body.
     fn check_end(&self, end: Option<End>) -> Result<(), Malformed> {
         if (end == Some(End::Complete)) == self.last {
             return Ok(());

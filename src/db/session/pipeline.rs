@@ -1,7 +1,7 @@
-//! Sends requests without waiting for earlier answers, because a round trip is most of a statement's cost inside a transaction.
+//! Pipelines requests, because the round trip is most of a statement's cost inside a transaction.
 //!
-//! A statement may end the transaction (ON CONFLICT ROLLBACK, a full disk, an interrupt), and the later ones would then commit
-//! singly. So each request tells the leader to run it only inside a transaction.
+//! A statement may end the transaction (ON CONFLICT ROLLBACK, a full disk, an interrupt). The statements already sent after it
+//! would then run in autocommit mode. To prevent that, each request tells the leader to run it only inside a transaction.
 
 use std::time::Instant;
 
@@ -17,7 +17,7 @@ use crate::limits;
 use crate::metrics::{Call, Count};
 use crate::wire::{Malformed, Params, Request, Response, Rows, Value, When};
 
-/// Asks whether any foreign key is checked only at the commit.
+/// The query that detects whether the schema may have deferred foreign keys.
 const DEFERS: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE sql LIKE '%DEFERRED%')";
 
 /// The results of statements that ran in a new transaction, which is still open.
@@ -25,7 +25,7 @@ const DEFERS: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE sql LIKE 
 pub(crate) struct Begun {
     /// The result of each statement; None if it did not run.
     pub(crate) answers: Vec<Option<Result<Changes>>>,
-    /// Foreign keys are checked only at the commit, so one statement could hide another one's violation.
+    /// Whether the schema may have deferred foreign keys. If so, one statement could hide another statement's violation.
     pub(crate) defers_checks: bool,
 }
 
@@ -52,8 +52,8 @@ impl Session {
         })
     }
 
-    /// Begins a transaction and runs statements in it that return no rows. Returns None, and does nothing, if the leader does not
-    /// support conditional requests.
+    /// Begins a transaction and runs `all` in it. The statements must return no rows. Returns None without running anything if
+    /// the leader does not support conditional requests.
     pub(crate) fn begin_with(&mut self, all: &[Statement<'_>], deadline: Instant) -> Result<Option<Begun>> {
         let Some(begin) = statements("BEGIN IMMEDIATE").next() else {
             return Ok(None);
@@ -190,8 +190,8 @@ impl Session {
         failed.map_or(Ok(total), Err)
     }
 
-    /// Returns true if the leader supports conditional requests. Each connection asks once, with a failing statement and a false
-    /// condition; such a leader answers "not found" instead of running it.
+    /// Returns true if the leader supports conditional requests. Each connection probes once, by sending a failing statement with
+    /// a false condition. A leader with support answers "not found" instead of running the statement.
     fn is_conditional(&mut self, deadline: Instant) -> Attempt<bool> {
         if let Some(known) = self.conditional {
             return Ok(known);

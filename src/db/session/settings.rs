@@ -1,6 +1,6 @@
-//! Answers the PRAGMAs that the engine refuses: journal_mode, synchronous and busy_timeout.
+//! Emulates the PRAGMAs that the engine refuses: journal_mode, synchronous and busy_timeout.
 //!
-//! The leader runs a statement that returns the true value in their place, so they work with leaders of any release.
+//! Each one is replaced by a statement that returns the effective value, so the emulation works with leaders of any release.
 
 use std::borrow::Cow;
 use std::time::{Duration, Instant};
@@ -13,9 +13,9 @@ use crate::wire::{Params, Request, Response};
 /// How long a statement waits for the transactions of other sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Busy {
-    /// The session retries for this time. In each attempt the leader waits for its own busy timeout.
+    /// The session retries for this duration. In each attempt, the leader also waits up to its own busy timeout.
     Retries(Duration),
-    /// The busy timeout of this process's node, which the leader probably has too.
+    /// The busy timeout of this process's node. The leader is assumed to use the same value.
     OfNode(Duration),
     /// The total wait that PRAGMA busy_timeout has set. It is sent to the leader.
     Limit(Duration),
@@ -55,15 +55,15 @@ impl Session {
         }
     }
 
-    /// Keeps the setting of a statement that has succeeded. It holds on later connections too.
+    /// Stores the busy timeout that a successful PRAGMA has set. The timeout persists across reconnects.
     pub(super) fn note_setting(&mut self, statement: &Statement<'_>) {
         if let Some(Setting::BusyTimeout(Some(time))) = statement.setting() {
             self.busy = Busy::Limit(time);
         }
     }
 
-    /// Tells the leader how long this connection waits, unless it knows (src/statements/authorizer.rs). Leaders of other
-    /// releases ignore the PRAGMA.
+    /// Sends the busy timeout to the leader if it has changed (src/statements/authorizer.rs). Leaders of other releases ignore
+    /// the PRAGMA.
     pub(super) fn send_busy_limit(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
         let limit = match self.busy {
             Busy::Limit(time) => Some(time),

@@ -1,4 +1,4 @@
-//! Remembers what a session has set on its connection, and sets it again on the next one.
+//! Tracks a session's connection state, and restores it after a reconnect.
 
 use std::time::Instant;
 
@@ -8,22 +8,23 @@ use crate::db::sql::{Kind as Sql, Lifetime, Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::wire::{Params, Request, Response};
 
-/// A statement without columns: SQLite ignores an unknown PRAGMA.
+/// A no-op statement that returns no columns, because SQLite ignores an unknown PRAGMA.
 const WITHOUT_COLUMNS: &str = "PRAGMA dqlitepy_no_columns";
 
 #[derive(Default)]
 pub(in crate::db) struct ConnectionState {
-    /// The last text for each PRAGMA, by its name, in their order.
+    /// The PRAGMAs to replay after a reconnect, in order. Each entry is a name and the latest SQL that set it.
     pragmas: Vec<(String, String)>,
-    /// The connection has something that cannot be made again: temporary objects, attached databases, other PRAGMAs.
+    /// Whether the connection has state that cannot be restored: temporary objects, attached databases or other PRAGMAs.
     pub(super) has_objects: bool,
     rowid: Rowid,
     /// The rowid that the leader has reported for the statement that is running.
     reported_rowid: Option<i64>,
     /// Rows were changed on the present connection.
     has_changed: bool,
-    /// changes() or total_changes() would count from 0, because the connection is a new one.
+    /// Whether a reconnect has reset the value of changes().
     lost_changes: bool,
+    /// Whether a reconnect has reset the value of total_changes().
     lost_total: bool,
     /// The current connection has not received the PRAGMAs and the rowid yet.
     is_new: bool,
@@ -35,7 +36,7 @@ enum Rowid {
     #[default]
     Zero,
     Known(i64),
-    /// Only the connection knows it, because the answer to a query does not report it.
+    /// The value is known only on the server, because the insert ran as a query and query responses carry no rowid.
     Unreported,
     Lost,
 }
@@ -49,7 +50,7 @@ impl ConnectionState {
         self.reported_rowid = Some(rowid);
     }
 
-    /// Notes a statement that has succeeded.
+    /// Updates the tracked state after a successful statement.
     pub(super) fn note(&mut self, statement: &Statement<'_>, in_transaction: bool) {
         let changes_rows = matches!(statement.kind, Sql::Insert | Sql::Change);
         match self.reported_rowid.take() {
@@ -80,7 +81,7 @@ impl ConnectionState {
         self.note(statement, true);
     }
 
-    /// Notes that a new connection replaces the earlier one.
+    /// Records a reconnect, and marks the counters that it has reset as lost.
     pub(super) fn move_on(&mut self) {
         self.is_new = true;
         if self.rowid == Rowid::Unreported {
@@ -91,7 +92,8 @@ impl ConnectionState {
         }
     }
 
-    /// Refuses a statement that would silently get 0 from a counter of the lost connection. It does so once for each counter.
+    /// Refuses a statement that reads a counter such as changes() after a reconnect has reset it to 0. Each lost counter causes
+    /// only one error.
     fn check_counters(&mut self, statement: &Statement<'_>) -> Result<()> {
         let lost_rowid = self.rowid == Rowid::Lost;
         if !(lost_rowid || self.lost_changes || self.lost_total) {
@@ -120,7 +122,7 @@ impl ConnectionState {
 }
 
 impl Session {
-    /// Gives a new connection the state of the earlier one. Call it before each statement.
+    /// Restores the session's state on the connection after a reconnect. Call it before each statement.
     pub(super) fn prepare_connection(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
         if self.state.is_new {
             self.repeat_pragmas(deadline)?;
@@ -142,8 +144,8 @@ impl Session {
         }
     }
 
-    /// Refuses a write with RETURNING outside a transaction on old versions of dqlite, which would acknowledge it
-    /// without replicating it. They are recognised by their refusal of a query without columns.
+    /// Refuses a write with RETURNING outside a transaction if the leader runs an old dqlite version. That leader would
+    /// acknowledge the write without replicating it. Old versions are detected by their refusal of a query without columns.
     fn check_returning(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
         let commits_in_query =
             statement.rows && matches!(statement.kind, Sql::Insert | Sql::Change) && !self.is_inside();

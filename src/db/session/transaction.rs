@@ -1,15 +1,15 @@
-//! Tracks from its successful statements whether a connection is inside a transaction.
+//! Tracks whether a connection is inside a transaction, based on the statements that succeeded.
 
 use crate::db::sql::Kind;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Transaction {
-    /// Each statement commits by itself.
+    /// No transaction is open (autocommit mode).
     None,
     /// Opened by BEGIN (`explicit`) or by the outermost savepoint.
     Open { explicit: bool, savepoints: Vec<String> },
-    /// The connection was lost inside a transaction. Statements fail until ROLLBACK, so that they do not commit singly.
-    /// `unknown`: it was lost during the commit, whose outcome is unknown.
+    /// The connection was lost inside a transaction. Statements fail until ROLLBACK, so that they do not run in autocommit mode.
+    /// `unknown` is true if the connection was lost during the commit, which may have succeeded.
     Lost { reason: String, unknown: bool },
 }
 
@@ -61,7 +61,7 @@ impl Transaction {
         after == Self::None
     }
 
-    /// Marks an open transaction as lost. `unknown`: it was being committed.
+    /// Marks an open transaction as lost. Pass `unknown` as true if its commit was in progress.
     pub(crate) fn lose(&mut self, reason: &str, unknown: bool) {
         if self.is_open() {
             *self = Self::Lost {
@@ -78,7 +78,7 @@ impl Transaction {
         }
     }
 
-    /// Returns the open savepoints. RELEASE and ROLLBACK TO succeed only inside a transaction, so this marks one as open.
+    /// Returns the open savepoints, and marks the transaction as open. A successful RELEASE or ROLLBACK TO proves that it is.
     fn savepoints(&mut self) -> &mut Vec<String> {
         if !self.is_open() {
             *self = Self::open(true);

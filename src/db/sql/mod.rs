@@ -1,8 +1,9 @@
 //! Splits and classifies SQL text with SQLite's lexical rules, without a parser.
 //!
-//! The client must classify what it sends: a write that returns rows hangs the server when sent as EXEC, several
-//! statements must be sent one by one, and a text of only comments must not be sent. Text that SQLite will refuse is
-//! classified as returning rows, so that it is prepared and fails with SQLite's own syntax error.
+//! The client must classify what it sends, for three reasons. A write that returns rows hangs the server when sent as EXEC.
+//! Several statements must be sent one by one. A text of only comments must not be sent.
+//!
+//! Invalid SQL is classified as returning rows, so that it is prepared and fails with SQLite's own syntax error.
 
 mod pragma;
 mod token;
@@ -35,12 +36,12 @@ impl Statement<'_> {
         self.taints
     }
 
-    /// Returns the request of a PRAGMA that the session answers itself.
+    /// Returns the parsed setting if the statement is a PRAGMA that the session emulates.
     pub(super) fn setting(&self) -> Option<Setting> {
         (self.kind == Kind::Pragma).then(|| pragma::setting(Tokens::new(self.text).skip(1)))?
     }
 
-    /// Returns how long the connection state lasts that this statement creates.
+    /// Returns the lifetime of the connection state that this statement creates.
     pub(super) fn lifetime(&self, in_transaction: bool) -> Lifetime {
         match self.kind {
             Kind::Pragma => pragma::lifetime(Tokens::new(self.text).skip(1), in_transaction),
@@ -152,11 +153,10 @@ const NOTHING: Statement<'static> = Statement {
     taints: false,
 };
 
-/// Returns the names of a statement's parameters in the order of their index; None for those that are numbers or a bare
-/// `?`.
+/// Returns the names of a statement's parameters in index order. Numbered parameters and a bare `?` have no name.
 ///
-/// SQLite's rules: a bare `?` takes the index after the largest one so far, `?7` is the seventh, a name takes the next
-/// index the first time and the same one afterwards.
+/// Indexes follow SQLite's rules. A bare `?` takes the index after the largest one so far. `?7` has index 7. A name takes the
+/// next index at its first use and keeps it afterwards.
 pub(super) fn parameters(sql: &str) -> Vec<Option<String>> {
     let mut names: Vec<Option<String>> = Vec::new();
     for token in Tokens::new(sql).filter(|token| token.class == Class::Other) {
@@ -372,8 +372,8 @@ fn verb_of(token: &Token<'_>) -> Verb {
         .map_or(Verb::Unknown, |(_, verb)| *verb)
 }
 
-/// Returns the statement's verb: its first word, or the word after the common table expressions of WITH. Their names
-/// may look like verbs (`WITH replace AS ...`), so the verb is the first word other than AS that follows an outermost
+/// Returns the statement's verb: its first word, or the word after the common table expressions of WITH. A table expression may
+/// be named like a verb (`WITH replace AS ...`). The verb is therefore the first word other than AS that follows an outermost
 /// closing parenthesis.
 fn main_verb(first: Token<'_>, rest: Tokens<'_>) -> Verb {
     let verb = verb_of(&first);
@@ -460,13 +460,13 @@ struct Seen {
     returning: bool,
     /// The statement uses one of `OWN_TO_CONNECTION`.
     own_to_connection: bool,
-    /// The schema `temp.` is named.
+    /// Whether the statement refers to the `temp` schema.
     temp_schema: bool,
     temp_before: bool,
 }
 
-/// Names whose meaning depends on the connection. A column with such a name only keeps its statement from using a spare
-/// connection.
+/// Names whose meaning depends on the connection. A column of the same name is a harmless false match: the statement merely
+/// cannot use a spare connection.
 const OWN_TO_CONNECTION: [&str; 7] = [
     "last_insert_rowid",
     "changes",

@@ -38,7 +38,7 @@ pub(super) fn sets_connection<'a>(rest: impl Iterator<Item = Token<'a>>) -> bool
     false
 }
 
-/// Connection settings without side effects, which the session can repeat on a new connection.
+/// The PRAGMAs that have no side effects and can be replayed after a reconnect.
 const REPEATABLE: &str = "analysis_limit automatic_index cache_size cache_spill case_sensitive_like cell_size_check \
     checkpoint_fullfsync count_changes empty_result_callbacks foreign_keys full_column_names fullfsync \
     ignore_check_constraints journal_size_limit legacy_alter_table max_page_count mmap_size query_only recursive_triggers \
@@ -51,7 +51,7 @@ pub(in crate::db) enum Lifetime {
     Transaction,
     /// The effect ends with the connection.
     Connection,
-    /// The session repeats the setting of this name on each new connection.
+    /// The effect lasts for the session, which replays the named PRAGMA after each reconnect.
     Session(String),
 }
 
@@ -77,10 +77,11 @@ pub(in crate::db) enum Setting {
     BusyTimeout(Option<Duration>),
 }
 
-/// The number of tokens in the longest such PRAGMA: `main . busy_timeout ( - 1 )`.
+/// The number of tokens in the longest emulated PRAGMA: `main . busy_timeout ( - 1 )`.
 const MOST_TOKENS: usize = 7;
 
-/// Reads `[main.]name`, alone or with `= value` or `(value)`. Any other text is left to the leader.
+/// Parses an emulated PRAGMA: `[main.]name`, optionally followed by `= value` or `(value)`. Returns None for any other text,
+/// which is sent to the leader unchanged.
 pub(super) fn setting<'a>(rest: impl Iterator<Item = Token<'a>>) -> Option<Setting> {
     let words: Vec<&str> = rest.take(MOST_TOKENS + 1).map(|token| token.text).collect();
     let (name, rest) = match words.as_slice() {

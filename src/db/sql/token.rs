@@ -9,7 +9,7 @@ use memchr::{memchr, memmem};
 pub(super) enum Class {
     /// A keyword or a bare name.
     Word,
-    /// `'..'`, `".."`, `` `..` `` or `[..]`, possibly without its end.
+    /// A quoted string or name: `'..'`, `".."`, `` `..` `` or `[..]`. The closing quote may be missing.
     Quoted,
     Open,
     Close,
@@ -114,7 +114,7 @@ fn quoted(z: &[u8], quote: u8) -> usize {
     z.len()
 }
 
-/// Returns the length of a number, including any name attached to it. SQLite reports that error.
+/// Returns the length of a number token. Like SQLite, it includes any name characters that follow, which SQLite later rejects.
 fn number(z: &[u8]) -> usize {
     let digits = |i: usize| i + run(&z[i..], |b| b.is_ascii_digit() || b == b'_');
     let mut i = digits(0);
@@ -154,7 +154,8 @@ fn run(z: &[u8], belongs: impl Fn(u8) -> bool) -> usize {
     z.iter().position(|&b| !belongs(b)).unwrap_or(z.len())
 }
 
-/// Returns true for bytes that continue whitespace in SQLite. A vertical tab continues it but cannot begin it.
+/// Returns true for bytes that SQLite accepts within a run of whitespace. A vertical tab is accepted there, but cannot start the
+/// run.
 fn is_space(b: u8) -> bool {
     b.is_ascii_whitespace() || b == b'\x0b'
 }

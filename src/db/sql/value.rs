@@ -60,7 +60,7 @@ impl Owned {
         })
     }
 
-    /// A point in time, in the form that go-dqlite stores: "2024-01-02 03:04:05.5+00:00".
+    /// Creates a timestamp in the format that go-dqlite stores: "2024-01-02 03:04:05.5+00:00".
     pub(crate) fn time(seconds: i64, nanoseconds: u32, index: usize) -> Result<Self> {
         match render::sql_time(seconds, nanoseconds) {
             Some(text) => Ok(Self::Time(text.into_boxed_slice())),
@@ -104,7 +104,7 @@ pub(crate) fn check_total(values: &[Owned], sql: &str) -> Result<()> {
     ))
 }
 
-/// Refuses a text that is too long for SQLite. One of 2 GiB would hang the engine, whose buffer counts in 32 bits.
+/// Refuses SQL that is too long for SQLite. A statement of 2 GiB would hang the engine, whose buffer sizes have 32 bits.
 /// [protocol 11]
 pub(crate) fn check_text(sql: &str) -> Result<()> {
     let size = sql.len() as u64;

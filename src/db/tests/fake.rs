@@ -101,7 +101,7 @@ pub(crate) fn result(rows_affected: u64) -> Vec<u8> {
     })
 }
 
-/// A part of rows with columns `a`, `b`, ... of integers.
+/// Encodes a ROWS message with integer columns named `a`, `b` and `c`.
 pub(crate) fn rows(columns: usize, values: &[u64], end: u64) -> Vec<u8> {
     message(7, |out| {
         number(columns as u64, out);
@@ -262,7 +262,7 @@ fn a_group_that_meets_another_leader_asks_it_again_whether_it_heeds_conditions()
     assert_eq!(foreign.lock().kept, inserts);
 }
 
-/// After a text was applied in part and the connection's settings were lost, the next call must report that loss.
+/// If a reconnect loses the settings in the middle of a multi-statement text, the next call reports that loss.
 #[test]
 fn settings_that_are_lost_amid_a_text_are_missed_by_the_next_call() {
     let address = leader(|connection, request| {
@@ -358,8 +358,8 @@ fn what_nobody_asked_for_is_no_answer() {
     assert_eq!(one(&session, "SELECT 2"), 42);
 }
 
-/// An unrequested message must not count as an answer in a pipeline either. It would shift all answers by one, so that
-/// the last statement's would be taken for the COMMIT's.
+/// An unsolicited message does not count as a response in a pipeline. Otherwise all responses would shift by one, and the last
+/// statement's response would be mistaken for that of the COMMIT.
 #[test]
 fn what_nobody_asked_for_is_no_answer_to_a_batch() {
     let attempts = Arc::new(AtomicU32::new(0));
@@ -391,7 +391,7 @@ fn what_nobody_asked_for_is_no_answer_to_a_batch() {
     assert_eq!(attempts.load(Ordering::Relaxed), 3, "the second batch ran again");
 }
 
-/// Such a leader would run only the first statement of a bulk request.
+/// A leader without bulk support gets one request per statement, because it would run only the first statement of a bulk request.
 #[test]
 fn a_leader_without_bulk_requests_gets_each_statement() {
     let inserts = Arc::new(AtomicU32::new(0));
@@ -419,7 +419,7 @@ fn a_leader_without_bulk_requests_gets_each_statement() {
     assert_eq!(inserts.load(Ordering::Relaxed), 150);
 }
 
-/// The transaction of a batch breaks between two of its sets: those that are left must not be committed each by itself.
+/// If the connection breaks in the middle of a batch, the remaining parameter sets do not run in autocommit mode.
 #[test]
 fn what_is_left_of_a_batch_that_breaks_does_not_run_alone() {
     let inserted = Arc::new(Mutex::new(Vec::new()));
@@ -451,7 +451,7 @@ fn what_is_left_of_a_batch_that_breaks_does_not_run_alone() {
     );
 }
 
-/// One waiting statement changes too much, so the whole group's transaction is too large.
+/// If one statement makes a group's transaction too large to commit, the group's statements are retried individually.
 #[test]
 fn a_group_whose_commit_is_refused_is_run_one_by_one() {
     let large = "INSERT INTO t VALUES (1)";
@@ -589,7 +589,7 @@ fn a_statement_without_an_answer_has_an_unknown_outcome_only_where_it_may_have_b
     }
 }
 
-/// While a call waits, it asks other nodes whether the leader was replaced. They may never answer.
+/// A waiting call probes other nodes for a new leader. Nodes that never answer delay neither the result nor an interrupt.
 #[test]
 fn neither_an_answer_nor_an_interrupt_waits_for_those_who_are_silent() {
     let silent: Vec<TcpListener> = (0..12).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();

@@ -1,4 +1,4 @@
-//! Tests against leaders that fail at random that a session reports the true outcome of each write.
+//! Tests that a session reports the true outcome of each write when leaders fail at random.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ impl Dice {
     }
 }
 
-/// The leader's state of one connection.
+/// The fake leader's state for one connection.
 #[derive(Default)]
 struct Side {
     /// Whether the leader checks `When` conditions, as our engine does.
@@ -35,7 +35,7 @@ struct Side {
     dead: bool,
     inside: bool,
     open: Vec<u64>,
-    /// Where in `open` the batch's savepoint is.
+    /// The position of the batch's savepoint in `open`.
     savepoint: Option<usize>,
     prepared: Vec<String>,
 }
@@ -51,7 +51,7 @@ struct World {
 }
 
 impl Side {
-    /// The statement that a request is about, and the rows that it writes.
+    /// Returns the SQL of a request, and the ids of the rows that it writes.
     fn read(&self, request: &Request<'_>) -> (String, Vec<u64>) {
         let (text, values) = match *request {
             Request::Exec { stmt, params, .. } | Request::Query { stmt, params, .. } => {
@@ -101,7 +101,7 @@ fn apply(side: &mut Side, kept: &mut HashMap<u64, u32>, sql: &str, ids: &[u64]) 
     result(ids.len() as u64)
 }
 
-/// The kinds of the messages in an answer, and the codes of failures.
+/// Describes a response for the log, by listing its message types and failure codes.
 fn in_words(mut answer: &[u8]) -> String {
     let mut words = Vec::new();
     while let Some((header, rest)) = answer.split_first_chunk() {
@@ -366,7 +366,7 @@ fn transaction(session: &Arc<SharedSession>, dice: &mut Dice, record: &Record) {
     }
 }
 
-/// Ends the thread that interrupts, also where the test fails.
+/// A guard that stops the interrupting thread, even if the test panics.
 struct End<'a>(&'a AtomicBool);
 
 impl Drop for End<'_> {

@@ -51,7 +51,7 @@ fn render(parts: &[Vec<u8>]) -> String {
     String::from_utf8(array.finish().expect("memory")).expect("the output is UTF-8")
 }
 
-/// One value as it stands in the array.
+/// Returns the JSON of a single value.
 fn one(value: Value<'_>) -> String {
     let text = render(&[body(&["v"], &[&[value]], true)]);
     text.strip_prefix("[{\"v\":")
@@ -61,7 +61,7 @@ fn one(value: Value<'_>) -> String {
         .to_owned()
 }
 
-/// What Python's `json.loads(text).encode("utf-8", "surrogateescape")` gives.
+/// Decodes a JSON string like Python's `json.loads(text).encode("utf-8", "surrogateescape")`.
 fn python_bytes(text: &str) -> Vec<u8> {
     let inner = text.strip_prefix('"').unwrap().strip_suffix('"').unwrap();
     let mut out = Vec::new();
@@ -193,7 +193,8 @@ fn strings() {
     }
 }
 
-/// Tries every length and position, because texts are scanned and copied in overlapping blocks.
+/// Special characters are escaped at every position in texts of every length. This covers the overlapping blocks in which texts
+/// are scanned and copied.
 #[test]
 fn what_is_special_is_found_anywhere() {
     for len in 1..70 {
@@ -236,7 +237,7 @@ fn members_of_a_cluster() {
     );
 }
 
-/// Bytes with enough of everything that is special, in runs that cross the blocks of 16.
+/// Generates bytes that mix plain text with many special characters, in runs that cross the 16-byte block boundaries.
 fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
         proptest::collection::vec(b' '..0x7f, 0..40),

@@ -40,7 +40,7 @@ fn years_without_four_digits_are_refused() {
     }
 }
 
-/// Walks through the calendar day by day, with a rule for leap years that the code does not use.
+/// Checks every day of the calendar against an independent implementation of the leap year rule.
 #[test]
 fn every_day_follows_the_one_before() {
     let (mut year, mut month, mut day) = (0, 1, 1);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Numbers of raft's messages, as their preamble has them, and kinds of entries.
+/// Raft's message types as encoded in the preamble, followed by the types of log entries.
 pub(crate) const APPEND_ENTRIES: u64 = 1;
 pub(crate) const APPEND_ENTRIES_RESULT: u64 = 2;
 pub(crate) const REQUEST_VOTE: u64 = 3;
@@ -72,7 +72,8 @@ pub(crate) fn snapshot(term: u64, last: (u64, u64), configured: (u64, &[u8]), da
     [message(INSTALL_SNAPSHOT, &header), data.to_vec()].concat()
 }
 
-/// Encodes a snapshot of one database, with the announced lengths of its file and WAL, and `rest` actual bytes.
+/// Encodes a snapshot of one database. `length` and `wal` are the declared sizes of its file and WAL. `rest` is the number of
+/// bytes that actually follow.
 pub(crate) fn database(length: u64, wal: u64, rest: usize) -> Vec<u8> {
     let mut bytes = words(&[1, 1]);
     bytes.extend(b"test.db\0");

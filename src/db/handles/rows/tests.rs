@@ -105,7 +105,7 @@ fn an_error_behind_the_first_rows_is_reported_once_they_are_read() {
     assert_eq!(one(&session, "SELECT 6"), 6);
 }
 
-/// The caller may still use fetched values while the next part is loaded.
+/// Fetched values stay valid while the next part is loaded.
 #[test]
 fn values_stay_until_the_next_fetch() {
     let fixture = Fixture::new("stay");

@@ -33,7 +33,7 @@ impl Fixture {
         Arc::new(self.node.open_session("test.db", Arc::default()).unwrap())
     }
 
-    /// A session that comes through the listener, like one from another process.
+    /// Opens a session through the node's network listener, as another process would.
     pub(crate) fn remote(&self) -> Arc<SharedSession> {
         let addresses = crate::net::parse_csv(&self.address).unwrap();
         let connector = Arc::new(Connector::new(None, addresses));
@@ -214,7 +214,7 @@ fn writers_wait_for_each_other_instead_of_failing() {
     assert_eq!(one(&other, "SELECT count(*) FROM t"), 2);
 }
 
-/// Runs `body` on another thread, and interrupts it once `bytes` were sent, so that its endless statement is running.
+/// Runs `body`, which starts an endless statement, on another thread. Interrupts the session once `bytes` were sent.
 fn interrupted<T: Send>(session: &Arc<SharedSession>, bytes: usize, body: impl FnOnce() -> Result<T> + Send) -> Error {
     let sent = sent(session);
     std::thread::scope(|scope| {
@@ -325,7 +325,8 @@ fn nothing_of_a_batch_is_kept_when_one_of_it_ends_the_transaction() {
     }
 }
 
-/// The sets after a failed one are already sent. If one of them ends the transaction, the session must report that.
+/// A batch is pipelined, so parameter sets still run after one has failed. If a later set ends the transaction, the session must
+/// report the transaction as lost.
 #[test]
 fn a_batch_whose_later_set_ends_the_transaction_loses_it() {
     let fixture = Fixture::new("outlived");
@@ -349,8 +350,8 @@ fn a_batch_whose_later_set_ends_the_transaction_loses_it() {
     assert_eq!(one(&session, "SELECT count(*) FROM t"), 1);
 }
 
-/// Neither side may wait for the other to read: the answers are long texts here, and the last request is larger than what the
-/// socket takes.
+/// A pipelined batch does not deadlock when both socket buffers are full. The test uses long error messages and a last request
+/// that exceeds the socket buffer.
 #[test]
 fn a_large_set_behind_many_that_fail_is_no_deadlock() {
     let fixture = Fixture::new("deadlock");
@@ -369,7 +370,8 @@ fn a_large_set_behind_many_that_fail_is_no_deadlock() {
     assert_eq!(error.sqlite_code() & 0xff, 19, "{error}");
 }
 
-/// A statement of 2 GiB would hang the engine's loop. The test never writes the bytes, so they take no memory.
+/// The client refuses a statement of 2 GiB, which would hang the engine's loop. The test never writes to most of its buffer, so
+/// the buffer takes almost no memory.
 #[test]
 fn a_statement_that_is_too_long_is_refused_here() {
     let fixture = Fixture::new("long");

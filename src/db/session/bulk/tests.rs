@@ -42,7 +42,8 @@ fn check_rows(session: &Arc<SharedSession>, count: i64) {
     );
 }
 
-/// Asserts that `fill` uses bulk requests: it receives far less than the 24 bytes per row of single answers.
+/// Asserts that `fill` uses bulk requests. Individual responses would take 24 bytes per row, so the session must receive far
+/// less.
 fn check_few_answers(name: &str, fill: impl Fn(&Arc<SharedSession>)) {
     let fixture = Fixture::new(name);
     for session in [fixture.session(), fixture.remote()] {
