@@ -47,7 +47,8 @@ pub(crate) enum Tail {
 }
 
 pub(crate) fn is_blank(bytes: &[u8]) -> bool {
-    bytes.chunks(SECTOR).all(|part| *part == [0; SECTOR][..part.len()])
+    static ZEROS: [u8; SECTOR] = [0; SECTOR];
+    bytes.chunks(SECTOR).all(|part| *part == ZEROS[..part.len()])
 }
 
 /// Counts the non-zero sectors that lie entirely within the data of the batch at `at`. `bytes` must start at a sector boundary.

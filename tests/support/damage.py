@@ -66,7 +66,7 @@ def inspect(directory: Path) -> Any:
 def is_recorded(directory: Path) -> bool:
     """Whether the manifest has caught up with the log, which takes a moment after a write."""
     last = inspect(directory)["last_index"]
-    return f"end {last} " in (directory / "manifest").read_text()
+    return bool(re.search(rf"(?m)^(end|log \d+) {last} ", (directory / "manifest").read_text()))
 
 
 def unrecord_last_write(directory: Path) -> None:

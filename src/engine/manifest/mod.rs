@@ -106,8 +106,11 @@ impl Fact {
             Self::Vote(vote) => format!("vote {} {} {}", vote.version, vote.term, vote.voted_for),
             Self::Log(run) => format!("log {} {} {} {}", run.first, run.last, run.digest, run.open),
         };
-        let text = format!("{text:<0$}", LINE - 9);
-        format!("{text}{:08x}\n", checksum(text.as_bytes(), token))
+        // The formatter would pad one character at a time.
+        let mut line = text + &" ".repeat(LINE);
+        line.truncate(LINE - 9);
+        let sum = checksum(line.as_bytes(), token);
+        line + &format!("{sum:08x}\n")
     }
 
     fn parse(line: &[u8], token: u32) -> Option<Self> {

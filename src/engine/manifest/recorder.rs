@@ -252,7 +252,10 @@ impl Shared {
             let facts = self.facts.lock();
             let votes = facts.votes.iter().copied().map(Fact::Vote);
             let runs = facts.runs.iter().copied().map(Fact::Log);
-            [Fact::End(facts.end)].into_iter().chain(votes).chain(runs).collect()
+            // While the last run says the same, a write of the log changes only that line.
+            let is_implied = facts.runs.last().is_some_and(|run| run.last == facts.end);
+            let end = Fact::End(if is_implied { 0 } else { facts.end });
+            [end].into_iter().chain(votes).chain(runs).collect()
         };
         let mut options = OpenOptions::new();
         options.write(true).mode(0o600);
