@@ -173,7 +173,8 @@ class Round:
         """Runs an operation on both sides, and returns whether it has succeeded."""
         if pair.is_exclusive:
             (ours,) = self.run_on([REPLICATED], pair, *operation)
-            if ours[0].startswith("SQLITE_IOERR") and "locking_mode" in self.call(pair, "cause"):
+            # If SQLite cannot check whether its schema is current, it reports the error that the old schema gives.
+            if ours[0] != "ok" and "locking_mode" in self.call(pair, "cause"):
                 self.reconnect(pair)
                 return False
             (files,) = self.run_on([PLAIN], pair, *operation)
