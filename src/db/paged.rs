@@ -160,8 +160,9 @@ impl PagedSession {
         fetched.map_err(|error| match error.sqlite_code() {
             FORGOTTEN => Error::new(
                 Kind::Stale,
-                "the state that this transaction reads is gone: more than 64 MiB of pages have changed since, another node \
-                 leads and the database has changed, or the cluster was replaced. Close its cursors and begin again",
+                "the state that this transaction reads is gone: more than 64 MiB of pages have changed since (less under \
+                 a memory limit), another node leads and the database has changed, or the cluster was replaced. Close \
+                 its cursors and begin again",
             ),
             _ => error,
         })

@@ -73,7 +73,10 @@ unsafe extern "C" fn keep(
         };
         let first = numbers.iter().rposition(|number| *number == 1);
         let first = first.and_then(|at| (*pages.add(at)).cast::<Page>().as_ref());
+        let budget = &callbacks((*database).data).budget;
         with(database, |undo, name, current| {
+            undo.get(name)?;
+            undo.set_allowance(budget.undo_allowance());
             undo.keep(name, index, numbers, first, current);
             Some(())
         });

@@ -145,6 +145,11 @@ impl Budget {
         self.usage().refuse_statement()
     }
 
+    /// Returns the bytes of earlier pages that the node may keep for the extension; None: there is no limit.
+    pub(crate) fn undo_allowance(&self) -> Option<u64> {
+        self.usage().undo_allowance()
+    }
+
     /// Returns false, and logs a warning, if readers may not keep so many bytes of replaced pages.
     pub(crate) fn admits_readers(&self, kept: u64) -> bool {
         let Err(refusal) = self.usage().admit_readers(kept) else {

@@ -123,6 +123,11 @@ impl Usage {
         }
     }
 
+    /// Returns the bytes of earlier pages that the node may keep for the extension, which are as many as for other readers.
+    pub(super) fn undo_allowance(&self) -> Option<u64> {
+        self.room().map(|room| (room / 3).max(4 * MIB))
+    }
+
     /// Returns the bytes between the databases and the ceiling.
     fn room(&self) -> Option<u64> {
         let others = if self.set.is_some() { 0 } else { self.others };

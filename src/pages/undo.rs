@@ -7,7 +7,7 @@ use super::{Field, PAGE_SIZE, Page};
 use crate::limits::tunable;
 use crate::net::fork;
 
-/// Pages that one node keeps for all its databases together: 64 MiB.
+/// Pages that one node keeps for all its databases together: 64 MiB, or less under a memory limit.
 const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
 
 /// Returns the present content of pages, whose numbers rise. A page that does not exist is None.
@@ -81,9 +81,21 @@ pub(crate) struct Undo {
     /// The database of each kept page, in the order of the log. The oldest pages go first, so that idle databases do not shorten the
     /// record of a busy one.
     order: VecDeque<Arc<[u8]>>,
+    /// The bytes that the memory limit leaves for the pages; None: there is no limit.
+    allowance: Option<u64>,
 }
 
 impl Undo {
+    /// Sets the bytes that the memory limit leaves. The next change drops the pages beyond them.
+    pub(crate) fn set_allowance(&mut self, bytes: Option<u64>) {
+        self.allowance = bytes;
+    }
+
+    fn most_pages(&self) -> usize {
+        let allowed = self.allowance.and_then(|bytes| usize::try_from(bytes).ok());
+        tunable(MOST_KEPT).min(allowed.unwrap_or(usize::MAX) / PAGE_SIZE)
+    }
+
     /// Returns a database's record, which begins after the entry `applied` if there is none yet.
     pub(crate) fn open(&mut self, database: &[u8], applied: u64) -> Option<&Record> {
         if !self.records.contains_key(database) {
@@ -141,7 +153,7 @@ impl Undo {
         }
         numbers.sort_unstable();
         numbers.dedup();
-        if numbers.len() > tunable(MOST_KEPT) || self.add(database, index, &numbers, &current(&numbers)).is_none() {
+        if numbers.len() > self.most_pages() || self.add(database, index, &numbers, &current(&numbers)).is_none() {
             self.restart(database, index);
         }
     }
@@ -149,7 +161,7 @@ impl Undo {
     /// Adds copies of `pages` to the record and drops the oldest copies beyond the limit. Returns None if memory is short.
     fn add(&mut self, database: &[u8], index: u64, numbers: &[u32], pages: &[Option<&Page>]) -> Option<()> {
         let mut unused = Vec::new();
-        for _ in tunable(MOST_KEPT)..self.order.len() + numbers.len() {
+        for _ in self.most_pages()..self.order.len() + numbers.len() {
             let oldest = self.order.pop_front()?;
             unused.push(self.records.get_mut(&oldest)?.drop_oldest()?);
         }
