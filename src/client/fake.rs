@@ -38,6 +38,8 @@ pub(super) struct World {
     pub(super) busy: u32,
     /// Nodes for which role changes and leadership transfers never succeed.
     pub(super) stubborn: Vec<u64>,
+    /// Nodes that take a role by themselves just before it is assigned.
+    pub(super) quick: Vec<u64>,
     pub(super) domains: HashMap<u64, u64>,
     pub(super) weights: HashMap<u64, u64>,
     /// The number of LEADER requests that each node has received, even while it hangs.
@@ -300,6 +302,10 @@ impl World {
                     return Some("no connection to remote server available");
                 }
                 match self.members.iter_mut().find(|member| member.id == id) {
+                    Some(member) if self.quick.contains(&id) => {
+                        member.role = role;
+                        return Some("server role is not valid");
+                    }
                     Some(member) if member.role != role => member.role = role,
                     _ => return Some("server role is not valid"),
                 }

@@ -54,7 +54,8 @@ pub(crate) fn is_adjusted(targets: Targets, members: usize) -> bool {
     members > 2 || targets.voters < 3
 }
 
-/// Makes one change of roles if `me` leads and the cluster needs one. Returns true if it did; call it again then. [protocol 9.2]
+/// Makes one change of roles if `me` leads and the cluster needs one. Returns true if the members have changed; call it again
+/// then. [protocol 9.2]
 pub(crate) fn adjust_once(
     connector: &Connector,
     me: u64,
@@ -88,6 +89,8 @@ pub(crate) fn adjust_once(
         // Only here and only now: another leader decides for itself.
         match change::send(&mut conn, address, &change::assignment(id, role), &doing, deadline) {
             Outcome::Done => return Ok(true),
+            // A member that joins takes its role by itself, and the engine refuses to assign a role twice.
+            Outcome::Refused(_) if members(&mut conn, deadline).is_ok_and(|now| now != present) => return Ok(true),
             Outcome::Refused(error) => failures.push(error.message().to_owned()),
             // A member that is to vote may catch up for minutes, and other changes wait for that.
             Outcome::Later(_) => return Ok(false),

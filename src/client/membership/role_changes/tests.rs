@@ -45,6 +45,16 @@ fn the_leader_deals_roles_until_all_is_well() {
     assert_eq!(fake.roles(), "VPVVS");
 }
 
+#[test]
+fn a_member_that_takes_its_role_first_is_no_failure() {
+    for (before, after) in [("VP", "VS"), ("VPP", "VVV")] {
+        let fake = Fake::new(before);
+        fake.world().quick.push(2);
+        while adjust(&fake, 1).unwrap() {}
+        assert_eq!(fake.roles(), after);
+    }
+}
+
 /// The third member may be removed after the leader has decided to adjust the roles.
 #[test]
 fn two_remaining_voters_keep_their_votes() {
