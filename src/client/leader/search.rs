@@ -270,13 +270,11 @@ impl<'a> Search<'a> {
                 format!("{}: {why}", candidate.address)
             })
             .collect();
-        let votes = match self.voters.len() {
+        let votes = |candidate: &&Candidate| candidate.answered && self.voters.contains(&candidate.address);
+        let (answered, all) = (self.candidates.iter().filter(votes).count(), self.voters.len());
+        let votes = match all {
             0 => String::new(),
-            all => {
-                let votes = |candidate: &&Candidate| candidate.answered && self.voters.contains(&candidate.address);
-                let answered = self.candidates.iter().filter(votes).count();
-                format!(" ({answered} of {all} voters answered; {} needed)", all / 2 + 1)
-            }
+            _ => format!(" ({answered} of {all} voters answered; {} needed)", all / 2 + 1),
         };
         if kind == Kind::Invalid {
             return Error::invalid(format!(
@@ -285,9 +283,18 @@ impl<'a> Search<'a> {
                 tried.join("; ")
             ));
         }
+        let hint = match answered > all / 2 {
+            true => {
+                ". Enough voters answer, but one may be in doubt after damage and wait for another: see `dqlitepy status`"
+            }
+            false => "",
+        };
         Error::new(
             kind,
-            format!("no leader found before the deadline{votes}; tried {}", tried.join("; ")),
+            format!(
+                "no leader found before the deadline{votes}; tried {}{hint}",
+                tried.join("; ")
+            ),
         )
     }
 }

@@ -106,7 +106,7 @@ fn replace_in_cluster(config: &Config, me: &Entry) -> Result<Plan> {
         match error.kind() {
             Kind::NoLeader => error.with(
                 "without a leader nothing was changed. If a majority of the members is lost for good, or has other addresses \
-                 too, one of them has to go on alone: see dqlitepy_node_recover",
+                 too, one of them has to go on alone: see `dqlitepy recover` or dqlitepy_node_recover",
             ),
             _ => error,
         }

@@ -245,6 +245,7 @@ fn one_that_names_another_which_denies_it_is_no_way() {
     );
     assert!(error.message().contains(&denied), "{error}");
     assert!(error.message().contains("2 of 2 voters answered; 2 needed"), "{error}");
+    assert!(error.message().contains("in doubt"), "{error}");
 }
 
 #[test]
