@@ -1,6 +1,7 @@
 //! Reads and writes the files by which a member knows that it may have lost acknowledged entries.
 //!
-//! The first line of the mark `in-doubt` says what may be lost, and the rest says why. `consensus::starts` defines the content of
+//! The first line of the mark `in-doubt` says what may be lost, and the second says why. A third may say how far the log
+//! reached. `consensus::starts` defines the content of
 //! `starts`. go-dqlite and 0.2 ignore both files. vendor/glue/raft/doubt_files.h declares and documents the C functions.
 
 use std::ffi::{CStr, OsStr, c_char};
@@ -12,6 +13,7 @@ use std::panic::catch_unwind;
 use std::path::Path;
 use std::slice;
 
+use crate::engine::segment_tail::UNREADABLE;
 use crate::error::{Error, Result};
 use crate::log;
 use crate::net::fork;
@@ -21,6 +23,7 @@ const STARTS: &str = "starts";
 
 const LOST_LOG: &str = "may have lost: entries\n";
 const LOST_TERM: &str = "may have lost: entries, term and vote\n";
+const KNOWN_END: &str = "\nhad entries up to: ";
 
 /// The content of the mark.
 #[derive(Debug, PartialEq, Eq)]
@@ -28,6 +31,8 @@ pub(crate) struct Mark {
     pub(crate) reason: String,
     /// The stored term and vote may be lost too.
     pub(crate) lost_term: bool,
+    /// The last entry that the member is known to have stored; 0: unknown.
+    pub(crate) known_end: u64,
 }
 
 /// Returns the directory's mark, if it has one. A mark that is damaged or unreadable counts as the worst case.
@@ -42,7 +47,9 @@ pub(crate) fn read(dir: &Path) -> Option<Mark> {
         (_, Some(reason)) => (reason, true),
         _ => ("the file in-doubt is damaged", true),
     };
+    let (reason, known_end) = reason.rsplit_once(KNOWN_END).unwrap_or((reason, ""));
     Some(Mark {
+        known_end: known_end.trim_end().parse().unwrap_or(0),
         reason: reason.trim_end().replace(char::is_control, " "),
         lost_term,
     })
@@ -50,12 +57,45 @@ pub(crate) fn read(dir: &Path) -> Option<Mark> {
 
 /// Stores the mark durably. Call it before anything is dropped. An existing mark keeps its reason and its `lost_term`.
 pub(crate) fn mark(dir: &Path, reason: &str, lost_term: bool) -> Result<()> {
+    mark_with_end(dir, reason, lost_term, 0)
+}
+
+/// Like `mark`, and records the last entry that the member is known to have stored.
+pub(crate) fn mark_with_end(dir: &Path, reason: &str, lost_term: bool, known_end: u64) -> Result<()> {
     let earlier = read(dir);
+    let end = match earlier.as_ref().map_or(0, |mark| mark.known_end).max(known_end) {
+        0 => String::new(),
+        end => format!("{KNOWN_END}{end}"),
+    };
     let lost_term = lost_term || earlier.as_ref().is_some_and(|mark| mark.lost_term);
     let reason = earlier.as_ref().map_or(reason, |mark| &mark.reason);
-    let text = format!("{}{reason}\n", if lost_term { LOST_TERM } else { LOST_LOG });
+    let text = format!("{}{reason}{end}\n", if lost_term { LOST_TERM } else { LOST_LOG });
     replace(dir, MARK, text.as_bytes())
         .map_err(|error| Error::internal(format!("writing {}: {error}", dir.join(MARK).display())))
+}
+
+/// Logs an error if the doubt ends with fewer entries than the member had.
+fn report_loss(dir: &Path, last_index: u64) {
+    let Some(mark) = read(dir).filter(|mark| mark.known_end > last_index) else {
+        return;
+    };
+    let files = fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut aside: Vec<String> = files.filter_map(|file| file.file_name().into_string().ok()).collect();
+    aside.retain(|name| name.starts_with("corrupt-") || name.starts_with(UNREADABLE));
+    aside.sort();
+    log::error(format_args!(
+        "{}: the log reached entry {} before it was damaged ({}), but no voter has more than {last_index} entries. The \
+         writes in the others are lost, and may have been acknowledged: check the databases, and restore a backup if they lack \
+         any. Files that were set aside: {}",
+        dir.display(),
+        mark.known_end,
+        mark.reason,
+        if aside.is_empty() {
+            "none".to_owned()
+        } else {
+            aside.join(", ")
+        }
+    ));
 }
 
 /// Replaces a file atomically and durably. The caller holds the directory's lock, so one name for the draft suffices.
@@ -120,6 +160,16 @@ unsafe extern "C" fn glue_doubt_read(dir: *const c_char, reason: *mut u8, size: 
 /// `dir` is NUL-terminated.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
+unsafe extern "C" fn glue_doubt_report_loss(dir: *const c_char, last_index: u64) {
+    // SAFETY: the caller's promise.
+    let dir = unsafe { path_of(dir) };
+    let _ = catch_unwind(|| report_loss(dir, last_index));
+}
+
+/// # Safety
+/// `dir` is NUL-terminated.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
 unsafe extern "C" fn glue_doubt_unmark(dir: *const c_char) {
     // SAFETY: the caller's promise.
     let dir = unsafe { path_of(dir) };
@@ -144,7 +194,7 @@ unsafe extern "C" fn glue_doubt_log(id: u64, address: *const c_char, reason: *co
             Some(reason) => log::warn(format_args!(
                 "node {id} at {address} is in doubt, because it may have lost acknowledged writes: {reason}. It does not vote \
                  until it has caught up with a leader or has heard all other voters. If one of them is lost for good, see \
-                 dqlitepy_node_recover"
+                 `dqlitepy recover` or dqlitepy_node_recover"
             )),
             None => log::info(format_args!("node {id} at {address} is no longer in doubt")),
         }

@@ -95,6 +95,35 @@ fn batch(bytes: &[u8]) -> Option<(Vec<LogEntry<'_>>, usize)> {
     Some((entries, batch.size))
 }
 
+/// What can be read behind damage.
+pub(crate) enum Remnant<'a> {
+    /// An entry of a batch whose header is intact. `data` is None if the batch's data is damaged.
+    Entry { kind: u8, data: Option<&'a [u8]> },
+    /// Bytes that may have held any number of entries.
+    Unreadable,
+}
+
+/// Searches the rest of a damaged segment for batches, which begin at multiples of 8 bytes.
+pub(crate) fn remnants(mut rest: &[u8]) -> Vec<Remnant<'_>> {
+    let mut found = Vec::new();
+    let whole_header = |bytes: &[u8]| header(bytes).filter(|outline| outline.size <= bytes.len());
+    while rest.iter().any(|byte| *byte != 0) {
+        let mut places = (0..rest.len()).step_by(8);
+        let next = places.find_map(|at| Some((at, whole_header(&rest[at..])?)));
+        if !matches!(next, Some((0, _))) {
+            found.push(Remnant::Unreadable);
+        }
+        let Some((at, outline)) = next else { break };
+        let entries = batch(&rest[at..]).map(|(entries, _)| entries).unwrap_or_default();
+        found.extend((0..outline.count).map(|n| Remnant::Entry {
+            kind: rest[at + 24 + 16 * n],
+            data: entries.get(n).map(|entry| entry.data),
+        }));
+        rest = &rest[at + outline.size..];
+    }
+    found
+}
+
 /// Returns true if two segments with the same first index hold different entries at some index. Their batches may differ.
 pub(crate) fn differ(one: &[u8], other: &[u8]) -> bool {
     read(one).0.iter().zip(&read(other).0).any(|(one, other)| one != other)

@@ -280,6 +280,12 @@ bool glue_doubt_read(const char *dir, char *reason, size_t size, bool *lost_term
 	return directories[here->id].is_marked;
 }
 
+void glue_doubt_report_loss(const char *dir, uint64_t last_index)
+{
+	(void)dir;
+	(void)last_index;
+}
+
 void glue_doubt_unmark(const char *dir)
 {
 	directories[here->id].is_marked = directories[here->id].has_lost_term = false;

@@ -228,6 +228,16 @@ fn is_in_doubt(directory: &Value) -> bool {
     problems.any(|problem| problem["file"] == "in-doubt")
 }
 
+/// Returns the names of the segments and snapshots that a start has set aside, and of the unreadable writes that it has kept.
+fn files_set_aside(directory: &Value) -> Vec<&str> {
+    let problems = directory["problems"].as_array().into_iter().flatten();
+    let names = problems.filter_map(|problem| problem["file"].as_str());
+    names
+        .filter(|name| name.starts_with("corrupt-") || name.starts_with("unreadable-"))
+        .filter(|name| name.ends_with(|last: char| last.is_ascii_digit()) && !name.contains("metadata"))
+        .collect()
+}
+
 /// Returns the position that decides which directory has the newest log.
 fn place(directory: &Value) -> (Option<u64>, Option<u64>) {
     (directory["last_term"].as_u64(), directory["last_index"].as_u64())
@@ -312,6 +322,14 @@ impl Plan {
                 "{} is in doubt: it may lack acknowledged writes that another member has.",
                 self.base.display()
             ));
+            let files = files_set_aside(&self.found);
+            if !files.is_empty() {
+                lines.push(format!(
+                    "Damaged parts of its log were set aside in {}. The recovery loses every entry after entry {} for good.",
+                    files.join(", "),
+                    self.found["last_index"]
+                ));
+            }
         }
         if self.before != self.address {
             lines.push(format!(

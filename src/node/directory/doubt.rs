@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::files::{self, Entry};
 use crate::client::Role;
-pub(crate) use crate::engine::doubt_files::{MARK, mark, read};
+pub(crate) use crate::engine::doubt_files::{MARK, mark_with_end, read};
 
 pub(crate) const ADVICE: &str = "Start this node and the members that it waits for; `dqlitepy status` shows its progress. If they are \
     lost for good, use `dqlitepy recover`. Do not delete the file";

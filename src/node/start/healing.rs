@@ -65,7 +65,7 @@ pub(crate) fn heal(config: &Config) -> Result<Option<String>> {
     let may_lack_entries = salvage.is_lossy || salvage.drops_unclear_write;
     let is_in_doubt = damage.has_other_voters && (may_lack_entries || damage.of_votes);
     if is_in_doubt {
-        doubt::mark(dir, &damage.description, damage.of_votes)?;
+        doubt::mark_with_end(dir, &damage.description, damage.of_votes, salvage.known_end)?;
         // The log that remains may not name the other members.
         if files::load_cluster(dir).len() < 2 {
             files::store_cluster(dir, &damage.members)?;

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use super::last_members::LastMembers;
 use super::{configuration, content};
 use crate::engine::manifest::Manifest;
 use crate::engine::segment_tail::{self, Tail};
@@ -13,7 +14,7 @@ use crate::error::Result;
 use crate::node::directory::files::{self, Entry};
 
 /// The type of an entry that holds the cluster's members.
-const CHANGE: u8 = 3;
+pub(super) const CHANGE: u8 = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct Log {
@@ -22,6 +23,10 @@ pub(crate) struct Log {
     pub(crate) last_term: u64,
     /// The members, if an entry names them.
     pub(crate) members: Option<Vec<Entry>>,
+    /// The members of the last change, also behind damage. None if a later change may be lost.
+    pub(super) last_members: Option<Vec<Entry>>,
+    /// The highest index that a batch behind damage proves, or 0.
+    pub(super) end_behind_damage: u64,
 }
 
 #[derive(Debug)]
@@ -88,6 +93,7 @@ pub(crate) fn read(
     let mut places: Vec<_> = names.iter().filter_map(|name| Some((place(name)?, name))).collect();
     places.sort_unstable();
     let mut log = Log::default();
+    let mut last_members = LastMembers::default();
     let mut before = reach;
     // The open segment that ends in an incomplete write, which is damage if another one with content follows.
     let mut torn: Option<usize> = None;
@@ -144,6 +150,13 @@ pub(crate) fn read(
                 "holds other entries than the node wrote; the directory mixes files of different times".to_owned(),
             );
             found = Batches::default();
+            last_members = LastMembers::default();
+        } else if !is_unused && expected_index.is_none_or(|expected| last_index >= expected) {
+            let first = if first_index > 0 { first_index } else { before + 1 };
+            last_members.take_entries(first, found.entries, found.members.as_ref());
+            if damage.is_some() {
+                last_members.take_rest(&bytes[found.end..]);
+            }
         }
         let is_outdated = expected_index.is_some_and(|expected| last_index < expected);
         if !is_unused && !is_outdated {
@@ -170,6 +183,8 @@ pub(crate) fn read(
             is_unused,
         });
     }
+    log.end_behind_damage = last_members.proven_end;
+    log.last_members = last_members.finish(manifest.end().max(before));
     Ok(Some(log))
 }
 

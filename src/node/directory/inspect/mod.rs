@@ -3,6 +3,7 @@
 
 mod content;
 mod damage;
+mod last_members;
 mod log;
 mod problems;
 mod repair;
@@ -59,6 +60,7 @@ pub(crate) struct Damage {
     /// The term and the vote cannot be trusted.
     pub(crate) of_votes: bool,
     pub(crate) salvage: Salvage,
+    /// Another member votes, and did so when the entries that do not remain were acknowledged.
     pub(crate) has_other_voters: bool,
     pub(crate) members: Vec<Entry>,
 }

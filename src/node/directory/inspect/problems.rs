@@ -13,7 +13,7 @@ use crate::engine::segment_tail::UNREADABLE;
 use crate::error::Error;
 use crate::net::Address;
 use crate::node::directory::files::{self, Entry};
-use crate::node::directory::tls_settings;
+use crate::node::directory::{doubt, tls_settings};
 
 /// What was read of a directory besides the content of `Directory`.
 pub(super) struct Findings<'a> {
@@ -52,11 +52,15 @@ pub(super) fn find(dir: &Path, directory: &mut Directory, findings: Findings<'_>
     let described: Vec<String> = severe
         .map(|problem| format!("{} {}", problem.file, problem.what))
         .collect();
+    let mut salvage = salvage::plan(findings.snapshots, segments, findings.manifest);
+    salvage.known_end = salvage.known_end.max(directory.log.end_behind_damage);
+    let has_only_copy = |me| salvage.is_lossy && was_only_voter(dir, me, &noted, directory.log.last_members.as_deref());
     let damage = Damage {
         description: described.join("; "),
         of_votes: findings.votes.iter().any(|problem| problem.severe),
-        salvage: salvage::plan(findings.snapshots, segments, findings.manifest),
-        has_other_voters: me.is_some_and(|me| has_other_voters(dir, me, &noted, &directory.members)),
+        has_other_voters: me
+            .is_some_and(|me| has_other_voters(dir, me, &noted, &directory.members) && !has_only_copy(me)),
+        salvage,
         members: members.clone(),
     };
 
@@ -104,8 +108,28 @@ fn has_other_voters(dir: &Path, me: &Entry, noted: &[Entry], in_log: &[Entry]) -
     let is_incomplete = noted.is_empty() || matches!(files::load_join(dir), Ok(Some(_)));
     let is_current = |member: &&Entry| is_incomplete || noted.iter().any(|other| other.id == member.id);
     let mut members = noted.iter().chain(in_log.iter().filter(is_current));
+    members.any(|member| is_other_voter(member, me))
+}
+
+/// Returns true if the node was the only voter at the end of its log, so that it has acknowledged entries alone. Earlier times as
+/// the only voter do not count, because a member gets the log before it gets a vote.
+///
+/// The last change in the log decides, because cluster.yaml (`noted`) is written a moment later. That file decides if the change
+/// may be lost.
+fn was_only_voter(dir: &Path, me: &Entry, noted: &[Entry], last_in_log: Option<&[Entry]>) -> bool {
+    // Neither list is complete while the node joins.
+    if matches!(files::load_join(dir), Ok(Some(_))) {
+        return false;
+    }
+    // The log of a member in doubt may have lost its end before.
+    let members = last_in_log.filter(|_| doubt::read(dir).is_none()).unwrap_or(noted);
+    let is_own_vote = |member: &Entry| member.id == me.id && member.role == u64::from(Role::Voter);
+    members.iter().any(is_own_vote) && !members.iter().any(|member| is_other_voter(member, me))
+}
+
+fn is_other_voter(member: &Entry, me: &Entry) -> bool {
     // go-dqlite's first cluster.yaml has no ids.
-    members.any(|it| it.id != me.id && it.address != me.address && it.role == u64::from(Role::Voter))
+    member.id != me.id && member.address != me.address && member.role == u64::from(Role::Voter)
 }
 
 fn info_damage(dir: &Path, directory: &Directory, members: &[Entry], error: Option<Error>) -> Option<Problem> {

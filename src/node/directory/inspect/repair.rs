@@ -116,9 +116,12 @@ impl<'a> Repair<'a> {
         match addresses.is_empty() {
             true => advice,
             false => format!(
-                "No other member votes, as far as this directory knows. If dqlitepy status {addresses} shows a leader, start \
-                 this node with an empty directory. If a stand-by has the data, follow dqlitepy recover on its directory. \
-                 Otherwise: {advice}"
+                "No other member votes, as far as this directory knows, so it may hold the only copy of the newest writes. If \
+                 dqlitepy status {addresses} shows a leader, start this node with an empty directory. A stand-by or a former \
+                 voter may have more than the {} entries that remain here: dqlitepy doctor shows its last entry, and dqlitepy \
+                 recover continues from its directory. Otherwise: {advice}. If the node then finds no leader, use dqlitepy \
+                 recover",
+                salvage.reach
             ),
         }
     }

@@ -13,6 +13,8 @@ pub(crate) struct Salvage {
     pub(crate) prefixes: Vec<Prefix>,
     /// The last entry that remains.
     pub(crate) reach: u64,
+    /// The last entry that the files prove the node to have stored; 0 if they are sound.
+    pub(crate) known_end: u64,
     /// Entries that the node has stored do not remain.
     pub(crate) is_lossy: bool,
     /// A last write does not remain, which a crash has probably interrupted.
@@ -62,10 +64,10 @@ pub(super) fn plan(snapshots: &[Snapshot], segments: &[Segment], manifest: &Mani
     let newest = snapshots.iter().rfind(|snapshot| snapshot.bytes > 0);
     salvage.keep_log(&segments, newest.is_none_or(|newest| end >= newest.index));
     let newer = snapshots[base.map_or(0, |base| base + 1)..].iter();
-    let known = newer
+    salvage.known_end = newer
         .map(|snapshot| snapshot.index)
         .fold(end.max(manifest.end()), u64::max);
-    salvage.is_lossy |= salvage.reach < known || salvage.reach == 0;
+    salvage.is_lossy |= salvage.reach < salvage.known_end || salvage.reach == 0;
     salvage
 }
 
