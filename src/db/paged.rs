@@ -16,7 +16,7 @@ use crate::wire::{Request, Response, Update};
 
 /// The flag of COMMIT_PAGES that asks for the new version.
 const WANTS_VERSION: u64 = 2;
-/// Pages in one request: a megabyte.
+/// The maximum number of pages per request (1 MiB).
 const PAGES_OF_REQUEST: usize = 256;
 /// The code with which FETCH fails if the node no longer has the pages of the requested state.
 const FORGOTTEN: i32 = 4;
@@ -28,10 +28,10 @@ pub(crate) enum Source {
     OwnCopy,
 }
 
-/// One step of a wait for the write lock.
+/// The timing of one attempt to take the write lock.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Wait {
-    /// The time of the earlier steps, which decides the place in the leader's queue.
+    /// The time already waited in earlier attempts. It determines the position in the leader's queue.
     pub(crate) so_far: Duration,
     pub(crate) more: Duration,
 }
@@ -41,14 +41,14 @@ pub(crate) type Learn<'a> = &'a mut dyn FnMut(Source, &Update<'_>);
 
 pub(crate) struct PagedSession {
     session: Session,
-    /// The statements that the requests stand for. They decide what a session repeats, and track its transaction.
+    /// Placeholder statements for the page requests. The session uses them to decide on retries and to track the transaction.
     read: Statement<'static>,
     begin: Statement<'static>,
     commit: Statement<'static>,
 }
 
 impl PagedSession {
-    /// Connects at the first request.
+    /// Creates the client without connecting. The first request opens the connection.
     pub(crate) fn new(connector: Arc<Connector>, database: &str, reads: &Arc<Reads>) -> Result<Self> {
         let statement = |sql| {
             statements(sql)
@@ -69,8 +69,8 @@ impl PagedSession {
         self.session.is_inside()
     }
 
-    /// Asks for a state that is as new as the read mode demands, and for its differences from `known`. `learn` is not called if
-    /// the node runs in this process and `known` is as new as its answer would be.
+    /// Requests a database version that satisfies the read mode, and passes its differences from `known` to `learn`. `learn` is
+    /// not called if the node runs in this process and `known` is already up to date.
     pub(crate) fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let read = &self.read;
         // An earlier user may have lost the write lock with the connection.
@@ -116,7 +116,7 @@ impl PagedSession {
         self.session.take_back(deadline);
     }
 
-    /// Reads `count` pages from `first` on as they were at `position`. The write lock may be lost on the way.
+    /// Reads `count` pages starting at `first`, as of `position`. The write lock may be lost during the call.
     pub(crate) fn fetch(
         &mut self,
         position: Position,
@@ -168,8 +168,8 @@ impl PagedSession {
         })
     }
 
-    /// Commits pages, whose numbers rise, and releases the write lock. `learn` is not called if the answer was lost.
-    /// `Kind::TransactionLost` means that nothing was committed, and `Kind::Unknown` that nobody can tell.
+    /// Commits `pages`, which must be in ascending order, and releases the write lock. `learn` is not called if the answer was
+    /// lost. `Kind::TransactionLost` means that nothing was committed. `Kind::Unknown` means that the outcome is unknown.
     pub(crate) fn commit(&mut self, pages: &[(u32, &Page)], learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let commit = &self.commit;
         let committed = self.session.run(commit, deadline, |session| {
@@ -202,8 +202,8 @@ impl PagedSession {
         committed
     }
 
-    /// Ends a transaction that has changed no page, and releases the write lock. No entry proves that the lock was still valid, so
-    /// the leader has to answer a read. `Kind::TransactionLost` means that it has not.
+    /// Ends a transaction that has changed no page, and releases the write lock. Without a log entry to commit, a read on the
+    /// leader verifies that the lock was still held. Fails with `Kind::TransactionLost` if that read fails.
     pub(crate) fn commit_nothing(&mut self, known: Position, deadline: Instant) -> Result<()> {
         let read = &self.read;
         let proven = self.session.attempts(read, deadline, |session| {
