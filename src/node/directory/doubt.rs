@@ -11,8 +11,8 @@ pub(crate) use crate::engine::doubt_files::{MARK, mark_with_end, read};
 pub(crate) const ADVICE: &str = "Start this node and the members that it waits for; `dqlitepy status` shows its progress. If they are \
     lost for good, use `dqlitepy recover`. Do not delete the file";
 
-/// Returns the members of cluster.yaml if the member is in doubt. The engine needs them, because its log may have lost changes of
-/// members, and it waits for a list that is not empty.
+/// Returns the members in cluster.yaml if this member is in doubt. The engine needs them because its log may have lost membership
+/// changes. The engine waits until it has a non-empty list.
 pub(crate) fn stored_members(dir: &Path, me: &Entry) -> Option<Vec<Entry>> {
     read(dir)?;
     let mut members: Vec<Entry> = Vec::new();
@@ -32,13 +32,14 @@ pub(crate) fn stored_members(dir: &Path, me: &Entry) -> Option<Vec<Entry>> {
     Some(members)
 }
 
-/// Returns true if the member is in doubt and cluster.yaml lists that node. Its log may have lost the entry that added the node.
+/// Returns true if this member is in doubt and cluster.yaml lists the given node. The log may have lost the entry that added that
+/// node.
 pub(crate) fn is_stored_member(dir: &Path, id: u64, address: &str) -> bool {
     let is_it = |member: &Entry| member.id == id && member.address == address;
     read(dir).is_some() && files::load_cluster(dir).iter().any(is_it)
 }
 
-/// Says why the member is in doubt and whom it waits for, if it is. `in_log`: the members that its log names.
+/// If this member is in doubt, describes the reason and the members that it waits for. `in_log` lists the members in its log.
 pub(crate) fn describe(dir: &Path, own_id: u64, in_log: &[Entry]) -> Option<String> {
     let mark = read(dir)?;
     let stored = files::load_cluster(dir);

@@ -26,7 +26,7 @@ pub(super) struct Outage {
     told: Option<Instant>,
 }
 
-/// The message that is due.
+/// A log message about an outage that is due to be written.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum News {
     NoLeader(Duration),

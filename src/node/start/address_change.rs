@@ -19,7 +19,7 @@ use crate::node::directory::files::{self, Entry, Join};
 use crate::node::directory::inspect::inspect;
 use crate::node::start::Plan;
 
-/// How long a node may take to say who the members of its cluster are.
+/// The timeout for asking a node for its member list.
 const ANSWER: Duration = Duration::from_secs(1);
 
 /// Returns the node's previous entry if its address has changed. `known` is the content of info.yaml.
@@ -71,8 +71,8 @@ pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option
     )))
 }
 
-/// Returns true if a listed node counts this one as a member. Fails if a listed node belongs to a cluster without it,
-/// because this node would run beside that cluster.
+/// Returns true if a node of the cluster list has this node as a member. Fails if a listed node belongs to a cluster without this
+/// node, because two clusters would then run side by side.
 fn is_listed_elsewhere(config: &Config, me: &Entry) -> Result<bool> {
     let others = config.cluster.iter().filter(|listed| listed.to_string() != me.address);
     for other in others {
@@ -162,7 +162,7 @@ fn others(config: &Config, me: &Entry) -> Result<Vec<Address>> {
     Ok(others)
 }
 
-/// Refuses to take the place of a node that still runs.
+/// Fails if the node is still running at its former address.
 fn check_gone(config: &Config, former: &Entry) -> Result<()> {
     let runs = Address::parse_peer(&former.address, "address")
         .map(|address| client::members_of(&address, config.tls.as_deref(), ANSWER))

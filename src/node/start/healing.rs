@@ -1,8 +1,8 @@
 //! Repairs a damaged data directory so that its node can start, or refuses the start and names the damage.
 //!
-//! The engine checks the log and the snapshot while it loads them, and fails without a change. Only then is the directory
-//! inspected, so a start without damage reads everything once. A repair renames files and deletes none. It drops entries only
-//! if another voter can supply them, and first puts the member in doubt.
+//! The engine checks the log and the snapshot while it loads them, and fails without changing any file. The directory is
+//! inspected only after such a failure, so a normal start reads everything only once. A repair renames files and deletes none. It
+//! drops entries only if another voter can supply them, and first puts the member in doubt.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -45,7 +45,7 @@ pub(crate) fn before_start(config: &Config) -> Result<Option<String>> {
     }
 }
 
-/// Returns a warning if it has repaired something, and None if it has found no damage to raft's files.
+/// Repairs raft's files. Returns a warning after a repair, or None if no damage was found.
 pub(crate) fn heal(config: &Config) -> Result<Option<String>> {
     let dir = &config.dir;
     let Some(_lock) = DirectoryLock::take(dir) else {
@@ -93,7 +93,8 @@ fn refusal(damage: &Damage, auto_recovery: bool) -> Option<&'static str> {
     }
 }
 
-/// The manifest goes last, so that a start after a crash in between still knows how long the log was.
+/// Applies the planned repair. The manifest is handled last, so that the log's former length is still known after a crash during
+/// the repair.
 fn repair(damage: &Damage, aside: &mut Aside<'_>) -> io::Result<()> {
     let (dir, salvage) = (aside.dir, &damage.salvage);
     for prefix in &salvage.prefixes {
@@ -144,7 +145,7 @@ impl<'a> Aside<'a> {
         Self { dir, prefix, names }
     }
 
-    /// Does nothing if the file does not exist.
+    /// Sets a file aside. Does nothing if the file does not exist.
     fn rename(&mut self, name: &str) -> io::Result<()> {
         let to = format!("{}{name}", self.prefix);
         if self.dir.join(&to).exists() {

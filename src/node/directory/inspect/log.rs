@@ -1,7 +1,7 @@
 //! Reads the segments of raft's log, and finds their places in it.
 //!
-//! A closed segment is named by its first and its last entry. An open one is numbered, is filled with zeros behind its last
-//! entry, and goes on where the one before it ends.
+//! A closed segment is named by its first and its last entry. An open segment is named by a counter and continues the previous
+//! segment. It is padded with zeros after its last entry.
 
 use std::path::Path;
 
@@ -33,24 +33,26 @@ pub(crate) struct Log {
 pub(crate) struct Segment {
     pub(crate) name: String,
     pub(crate) open: bool,
-    /// 0 in an open segment without entries.
+    /// The index of the first entry; 0 for an open segment without entries.
     pub(crate) first_index: u64,
     /// The number of readable entries.
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
-    /// The last entry. For a closed segment it comes from the name, also if the segment is damaged.
+    /// The index of the last entry. For a closed segment it comes from the file name, even if the segment is damaged.
     pub(crate) last_index: u64,
     /// The bytes up to the end of the last entry that can be read.
     pub(crate) readable: usize,
     pub(crate) damage: Option<String>,
-    /// The index that follows the previous files, if this segment is open and stores a different first index.
+    /// The expected first index, based on the previous files. Set only if this segment is open and stores a different first
+    /// index.
     pub(super) expected_index: Option<u64>,
-    /// A closed segment with the same first index has all of its entries.
+    /// Whether this segment is a duplicate: a closed segment with the same first index holds all its entries.
     pub(super) is_copy: bool,
-    /// Its last write cannot be read, and may have been acknowledged.
+    /// Whether the segment's last write is unreadable and may have been acknowledged.
     pub(super) has_unclear_tail: bool,
     pub(super) begins_with_members: bool,
-    /// A start removes it unread: it was only prepared, or a crash has interrupted the truncation that wrote it.
+    /// Whether a start removes the segment without reading it. This applies to preallocated segments and to leftovers of an
+    /// interrupted truncation.
     pub(super) is_unused: bool,
 }
 
@@ -82,7 +84,7 @@ fn place(name: &str) -> Option<Place> {
     )
 }
 
-/// Returns None if a segment vanished meanwhile. `reach` is the last entry that the snapshot holds.
+/// Reads the log. `reach` is the index of the snapshot. Returns None if a segment vanished during the read.
 pub(crate) fn read(
     dir: &Path,
     names: &[String],

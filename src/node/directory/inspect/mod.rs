@@ -26,13 +26,13 @@ pub(crate) use salvage::Prefix;
 use salvage::Salvage;
 use snapshots::{Snapshot, State};
 
-/// How often a directory is read if its running node renames or removes files meanwhile.
+/// The maximum number of attempts to read a directory while its running node renames or removes files.
 const ATTEMPTS: usize = 5;
 
 /// The contents of a data directory.
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
-    /// Some process holds the lock on it.
+    /// Whether a process holds the directory's lock.
     pub(crate) running: bool,
     /// The node's id, address and role in info.yaml.
     pub(crate) node: Option<Entry>,
@@ -57,7 +57,7 @@ pub(crate) struct Directory {
 pub(crate) struct Damage {
     /// Names each damaged file and its fault.
     pub(crate) description: String,
-    /// The term and the vote cannot be trusted.
+    /// Whether the damage affects the stored term and vote.
     pub(crate) of_votes: bool,
     pub(crate) salvage: Salvage,
     /// Another member votes, and did so when the entries that do not remain were acknowledged.
@@ -68,7 +68,7 @@ pub(crate) struct Damage {
 /// A fault of a file, or a note about it, for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
-    /// The node does not start with it, or only by setting damaged files aside.
+    /// Whether the problem prevents a start, unless the damaged files are set aside.
     pub(crate) severe: bool,
     pub(crate) file: String,
     pub(crate) what: String,
@@ -139,7 +139,7 @@ pub(crate) fn damage_of_locked(dir: &Path) -> Result<Option<Damage>> {
     Ok(read(dir, false)?.and_then(|directory| directory.damage))
 }
 
-/// Returns true if the term or the vote is damaged, or the whole log is missing. Reads only small files.
+/// Returns true if the stored term or vote is damaged, or the whole log is missing. Reads only small files.
 pub(crate) fn is_suspicious(dir: &Path) -> Result<bool> {
     let (manifest, has_log) = (Manifest::read(dir), files::has_raft_log(dir)?);
     let votes = votes::read(dir, has_log, &manifest);
@@ -176,7 +176,7 @@ pub(crate) fn addresses(path: &Path) -> Result<Vec<String>> {
     Ok(addresses)
 }
 
-/// Returns None if a file vanished meanwhile.
+/// Reads the directory once. Returns None if a file vanished during the read.
 fn read(dir: &Path, running: bool) -> Result<Option<Directory>> {
     // First, because a running node records only what its files already hold.
     let manifest = Manifest::read(dir);

@@ -15,7 +15,7 @@ use crate::net::Address;
 use crate::node::directory::files::{self, Entry};
 use crate::node::directory::{doubt, tls_settings};
 
-/// What was read of a directory besides the content of `Directory`.
+/// The inspection results that are not stored in `Directory`.
 pub(super) struct Findings<'a> {
     pub(super) names: &'a [String],
     /// Why info.yaml cannot be read.
@@ -147,7 +147,7 @@ fn info_damage(dir: &Path, directory: &Directory, members: &[Entry], error: Opti
     Some(Problem::damage("info.yaml", &what))
 }
 
-/// A node without a log and without a list of members does not know whether it may found a cluster (`Plan::make`).
+/// Reports a node that has neither a log nor a member list. That node cannot tell whether it may found a cluster (`Plan::make`).
 fn lost_log(dir: &Path, directory: &Directory, noted: &[Entry]) -> Option<Problem> {
     let is_lost = noted.is_empty()
         && directory.node.is_some()

@@ -9,7 +9,7 @@ use crate::node::directory::files::{self, Entry};
 /// The files of raft, as patterns of the shell.
 const RAFT_FILES: [&str; 5] = ["[0-9]*-[0-9]*", "open-*", "snapshot-*", "metadata[12]", MANIFEST];
 
-/// Collects the commands. Each method returns the advice that goes with those that it adds.
+/// Collects repair commands. Each method adds commands and returns the matching advice.
 pub(super) struct Repair<'a> {
     dir: &'a Path,
     /// The directory's node, if it is known.
@@ -37,7 +37,7 @@ impl<'a> Repair<'a> {
         self.steps.iter().map(in_dir).collect()
     }
 
-    /// `names` are names or patterns without special characters of the shell.
+    /// Adds a command that sets files aside. `names` are file names or glob patterns that need no shell quoting.
     fn set_aside(&mut self, names: &[impl AsRef<str>]) {
         if !names.is_empty() {
             let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
@@ -126,7 +126,7 @@ impl<'a> Repair<'a> {
         }
     }
 
-    /// Lets a node start with what remains, although no other member can supply the rest.
+    /// Adds commands that start the node with its remaining data. Used when no other member can supply the lost entries.
     fn accept_loss(&mut self, me: &Entry, salvage: &Salvage) -> String {
         if salvage.has_two_histories {
             return "The files may hold different writes under the same numbers, as after putting back an old file when the \

@@ -11,19 +11,19 @@ pub(crate) struct Salvage {
     /// The files to set aside. Some may not exist.
     pub(crate) aside: Vec<String>,
     pub(crate) prefixes: Vec<Prefix>,
-    /// The last entry that remains.
+    /// The index of the last entry that is kept.
     pub(crate) reach: u64,
     /// The last entry that the files prove the node to have stored; 0 if they are sound.
     pub(crate) known_end: u64,
-    /// Entries that the node has stored do not remain.
+    /// Whether the repair drops entries that the node had stored.
     pub(crate) is_lossy: bool,
-    /// A last write does not remain, which a crash has probably interrupted.
+    /// Whether the repair drops the last write, which a crash has probably interrupted.
     pub(crate) drops_unclear_write: bool,
-    /// Segments hold different entries at the same index. None of them remains.
+    /// Whether segments hold different entries at the same index. None of the conflicting segments is kept.
     pub(crate) has_two_histories: bool,
 }
 
-/// The readable beginning of a segment that is set aside, which becomes a closed segment.
+/// The readable prefix of a damaged segment. The repair keeps it as a closed segment.
 #[derive(Debug)]
 pub(crate) struct Prefix {
     pub(crate) from: String,
