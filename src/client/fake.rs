@@ -54,11 +54,11 @@ pub(super) struct World {
 pub(super) enum Fault {
     /// Accepts connections and never answers.
     Hangs,
-    /// Never answers ASSIGN, as a leader whose member needs long to catch up.
+    /// Never answers ASSIGN, like a leader waiting for a slow member to catch up.
     PromotesSlowly,
     /// Closes every connection at once.
     Closes,
-    /// Names another leader than the others do.
+    /// Reports this node id as the leader, regardless of the real one.
     Names(u64),
     /// Knows no leader.
     Ignorant,
@@ -93,7 +93,7 @@ pub(super) fn parsed(addresses: &[String]) -> Vec<Address> {
 }
 
 impl Fake {
-    /// Nodes 1, 2, ... with these roles: `VSP` are a voter, a stand-by and a spare. Node 1 leads.
+    /// Creates nodes 1, 2, ... with one letter of `roles` each: V (voter), S (stand-by) or P (spare). Node 1 is the leader.
     pub(super) fn new(roles: &str) -> Self {
         let listeners: Vec<TcpListener> = roles
             .chars()
@@ -150,7 +150,7 @@ impl Fake {
         &self.addresses[id as usize - 1]
     }
 
-    /// The roles in the letters of `new`, one for each member left.
+    /// Returns the current members' roles, one letter each, as in `new`.
     pub(super) fn roles(&self) -> String {
         let letter = |member: &Member| match member.role {
             Role::Voter => 'V',

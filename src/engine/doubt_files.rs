@@ -1,4 +1,4 @@
-//! Reads and writes the files by which a member knows that it may have lost acknowledged entries.
+//! Reads and writes the files that tell a member that it may have lost acknowledged entries.
 //!
 //! The first line of the mark `in-doubt` says what may be lost, and the second says why. A third may say how far the log
 //! reached. `consensus::starts` defines the content of
@@ -55,7 +55,7 @@ pub(crate) fn read(dir: &Path) -> Option<Mark> {
     })
 }
 
-/// Stores the mark durably. Call it before anything is dropped. An existing mark keeps its reason and its `lost_term`.
+/// Writes the `in-doubt` file durably. Call this before dropping any data. An existing file keeps its reason and its `lost_term`.
 pub(crate) fn mark(dir: &Path, reason: &str, lost_term: bool) -> Result<()> {
     mark_with_end(dir, reason, lost_term, 0)
 }

@@ -36,7 +36,7 @@ pub(crate) fn read(segment: &[u8]) -> (Vec<LogEntry<'_>>, usize) {
     (entries, end)
 }
 
-/// What the header of a batch says.
+/// The parsed header of a batch.
 pub(super) struct Outline {
     /// The checksum of the header in the lower half, and that of the data in the upper one.
     pub(super) checksums: u64,
@@ -129,8 +129,8 @@ pub(crate) fn differ(one: &[u8], other: &[u8]) -> bool {
     read(one).0.iter().zip(&read(other).0).any(|(one, other)| one != other)
 }
 
-/// Also returns true if a file cannot be read, because the caller would remove one of them. vendor/glue/storage/storage_glue.h
-/// declares this function as hidden.
+/// Returns true if two segment files differ. An unreadable file counts as different, because the caller would otherwise remove
+/// one of them. vendor/glue/storage/storage_glue.h declares this function as hidden.
 ///
 /// # Safety
 /// All three are NUL-terminated.

@@ -18,7 +18,7 @@ pub(super) static FUNCTIONS: sys::glue_undo_functions = sys::glue_undo_functions
     fetch: Some(fetch),
 };
 
-/// Runs `body` with the node's records, the database's name and its present pages. After a panic no record is trusted.
+/// Calls `body` with the node's undo records, the database's name and its current pages. A panic invalidates all records.
 ///
 /// # Safety
 /// `database` comes from the glue, which holds the loop lock during the call.

@@ -1,4 +1,4 @@
-//! Counts the bytes of a node's databases, and holds them against its memory limit.
+//! Tracks the size of a node's databases and checks it against the node's memory limit.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -10,10 +10,10 @@ use super::limit::{Refusal, SMALL_TRANSACTION, Usage};
 use crate::log;
 use crate::net::fork::PerProcess;
 
-/// A cgroup's limit can change while the process runs.
+/// The interval at which the cgroup's limit is reread, because it can change while the process runs.
 const READ_AGAIN: Duration = Duration::from_secs(1);
 
-/// Percent of the capacity at which the node warns, and below which it will warn again.
+/// Warning thresholds in percent of the capacity: the node warns at the first, and re-arms the warning below the second.
 const NEAR: u64 = 80;
 const FAR: u64 = 70;
 
@@ -28,7 +28,7 @@ pub(crate) struct Budget {
     cgroup: Mutex<(Option<u64>, Instant)>,
     data: AtomicU64,
     all_data: &'static AtomicU64,
-    /// The last entry of the log that the start has found; all count as such until it is known.
+    /// The last log index found on disk at startup. It is `u64::MAX` until known, so that all entries count as stored.
     last_stored: AtomicU64,
     warned: AtomicBool,
     refused_writes: AtomicU64,
@@ -44,7 +44,7 @@ pub(crate) struct Figures {
 }
 
 impl Budget {
-    /// `set` is the user's limit in bytes; None: the cgroup's.
+    /// Creates a node's budget. `set` is the user's limit in bytes; None selects the cgroup's limit.
     pub(crate) fn new(address: &str, set: Option<u64>) -> Self {
         let group = Group::of_process();
         let limit = group.as_ref().and_then(|group| group.limit().ok()).flatten();
@@ -97,7 +97,7 @@ impl Budget {
         self.set.or(cgroup).map(|limit| limit / 16)
     }
 
-    /// A database has changed its size.
+    /// Records that a database's size has changed from `before` to `after` bytes.
     pub(crate) fn resized(&self, before: u64, after: u64) {
         for sum in [&self.data, self.all_data] {
             sum.fetch_add(after.wrapping_sub(before), Relaxed);
@@ -120,7 +120,7 @@ impl Budget {
         }
     }
 
-    /// The start has read the log up to this entry.
+    /// Records the last log index that was loaded at startup.
     pub(crate) fn started(&self, last_index: u64) {
         self.last_stored.store(last_index, Relaxed);
     }
@@ -140,7 +140,7 @@ impl Budget {
         self.usage().statement_allowance()
     }
 
-    /// Returns the error of a statement that needs more than that.
+    /// Returns the error for a statement that exceeds `statement_allowance`.
     pub(crate) fn refuse_statement(&self) -> Refusal {
         self.usage().refuse_statement()
     }
@@ -150,7 +150,7 @@ impl Budget {
         self.usage().undo_allowance()
     }
 
-    /// Returns false, and logs a warning, if readers may not keep so many bytes of replaced pages.
+    /// Checks whether readers may retain `kept` bytes of replaced pages. Logs a warning and returns false if not.
     pub(crate) fn admits_readers(&self, kept: u64) -> bool {
         let Err(refusal) = self.usage().admit_readers(kept) else {
             return true;
@@ -162,7 +162,7 @@ impl Budget {
         false
     }
 
-    /// Checks an entry that another leader has written, or this node before its start.
+    /// Checks whether a log entry fits into memory. The entry is from another leader, or was stored before this node started.
     pub(crate) fn admit_entry(&self, index: u64, growth: u64) -> Result<(), Refusal> {
         let usage = self.usage();
         let after = usage.data + growth;
@@ -179,7 +179,8 @@ impl Budget {
         usage.admit_received(size, usage.data.saturating_add(size))
     }
 
-    /// The bytes that snapshots in progress may keep beside the databases, and the log for members that are behind; None: any.
+    /// Returns the extra bytes allowed for snapshots in progress, and likewise for log retained for lagging members. None means
+    /// unlimited.
     pub(crate) fn spare(&self) -> Option<u64> {
         self.usage().spare()
     }

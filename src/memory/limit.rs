@@ -13,10 +13,11 @@ pub(super) const LOWEST: u64 = 16 * MIB;
 /// The setting that turns all checks off.
 const NONE: u64 = u64::MAX;
 
-/// A transaction is in memory as frames of the WAL, as an entry of the log, and in the buffer of the log's writer.
+/// The number of copies of a transaction in memory: the WAL frames, the log entry, and the log writer's buffer.
 const COPIES: u64 = 3;
 
-/// A transaction of this size that adds nothing is always accepted, so that data can be deleted in steps.
+/// The maximum size of a transaction that is always accepted if it does not grow the database. This lets users delete data in
+/// steps.
 pub(super) const SMALL_TRANSACTION: u64 = MIB;
 
 fn capacity(limit: u64) -> u64 {
@@ -39,7 +40,7 @@ pub(super) struct Usage {
     pub(super) others: u64,
 }
 
-/// Why something does not fit. Its text says what to do.
+/// An error for exceeding the memory limit. Its message tells the user what to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     what: Excess,
@@ -84,7 +85,8 @@ impl Usage {
         self.within_cgroup(after + COPIES * written, Excess::Transaction(after + self.others))
     }
 
-    /// Checks data from the leader: the node has `after` bytes in the end, and `peak` bytes on the way.
+    /// Checks whether data received from the leader fits. `after` is the node's final data size, and `peak` its maximum during
+    /// the transfer.
     pub(super) fn admit_received(&self, after: u64, peak: u64) -> Result<(), Refusal> {
         if self.set.is_some_and(|limit| after > ceiling(limit)) {
             return Err(self.beyond_limit(Excess::Received(after)));
@@ -92,13 +94,14 @@ impl Usage {
         self.within_cgroup(peak, Excess::Received(peak))
     }
 
-    /// Checks data from the node's own files. A limit that is only set does not prevent the start, so that data can be deleted.
+    /// Checks whether data loaded from the node's own files fits into the cgroup. A user-set limit does not prevent the start, so
+    /// that the user can still delete data.
     pub(super) fn admit_stored(&self, after: u64) -> Result<(), Refusal> {
         self.within_cgroup(after, Excess::Stored)
     }
 
-    /// The bytes that the node may keep beside its databases for each of two purposes: the old versions of pages for snapshots in
-    /// progress, and log for members that are behind. None: without a cgroup nothing would kill the process.
+    /// Returns the extra bytes allowed for each of two uses: old page versions for snapshots in progress, and log for lagging
+    /// members. Returns None (unlimited) without a cgroup, because nothing would then kill the process.
     pub(super) fn spare(&self) -> Option<u64> {
         let limit = self.cgroup.and(self.limit())?;
         Some((self.capacity()? + limit / 16).saturating_sub(self.data) / 2)
@@ -143,7 +146,7 @@ impl Usage {
         }
     }
 
-    /// Refuses what the kernel would answer by killing the process.
+    /// Fails if `needed` bytes would exceed the cgroup's limit, at which the kernel would kill the process.
     fn within_cgroup(&self, needed: u64, what: Excess) -> Result<(), Refusal> {
         let Some(cgroup) = self.cgroup else { return Ok(()) };
         let limit = cgroup.max(self.set.unwrap_or(0));

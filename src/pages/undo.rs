@@ -1,4 +1,4 @@
-//! Keeps the earlier content of changed pages, so that a reader's snapshot is only an index of the log and holds no lock.
+//! Keeps old versions of changed pages, so that a reader's snapshot is just a log index and needs no lock.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::net::fork;
 /// Pages that one node keeps for all its databases together: 64 MiB, or less under a memory limit.
 const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
 
-/// Returns the present content of pages, whose numbers rise. A page that does not exist is None.
+/// A callback that returns the current content of the given pages, which must be in ascending order. A missing page is None.
 pub(crate) type Current<'a, 'b> = &'b dyn Fn(&[u32]) -> Vec<Option<&'a Page>>;
 
 /// The changes of one database after the entry `oldest`.
@@ -96,7 +96,7 @@ impl Undo {
         tunable(MOST_KEPT).min(allowed.unwrap_or(usize::MAX) / PAGE_SIZE)
     }
 
-    /// Returns a database's record, which begins after the entry `applied` if there is none yet.
+    /// Returns a database's undo record. If there is none, creates one that starts after index `applied`.
     pub(crate) fn open(&mut self, database: &[u8], applied: u64) -> Option<&Record> {
         if !self.records.contains_key(database) {
             let record = Record::new(fork::random().max(1), applied);
@@ -109,7 +109,7 @@ impl Undo {
         self.records.get(database)
     }
 
-    /// Ends the record of one database, or of all.
+    /// Discards the undo record of one database, or of all databases if `database` is None.
     pub(crate) fn forget(&mut self, database: Option<&[u8]>) {
         match database {
             Some(database) => drop(self.remove(database)),

@@ -14,7 +14,7 @@ const LONGEST_TEXT: usize = 4000;
 pub(crate) struct ClusterId(u128);
 
 impl ClusterId {
-    /// Stands for a replaced cluster that had no id.
+    /// Placeholder id for a replaced cluster that had no id.
     const UNKNOWN: Self = Self(0);
 
     fn random() -> Self {
@@ -49,7 +49,7 @@ impl fmt::Display for ClusterId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) id: ClusterId,
-    /// The members of the clusters that this one was recovered from, newest first: the cluster's id and the address.
+    /// The (cluster id, address) of each member of the clusters that this one was recovered from, newest first.
     replaced: Vec<(ClusterId, String)>,
 }
 
@@ -64,7 +64,7 @@ impl Identity {
         Self { id, replaced }
     }
 
-    /// The identity of a cluster that is recovered from `former`, whose members had these addresses.
+    /// Creates the identity of a cluster recovered from `former`. `addresses` are the former cluster's members.
     pub(crate) fn recovered(former: Option<Self>, addresses: Vec<String>) -> Self {
         let former = former.unwrap_or_else(|| Self::of(ClusterId::UNKNOWN));
         let mut identity = Self::random();
@@ -88,8 +88,8 @@ impl Identity {
         ids
     }
 
-    /// Returns true if the node with this identity at `address` has replaced a member of the cluster `other`. A copy
-    /// that was recovered at another address has not.
+    /// Returns true if this node, at `address`, took the place of a member of cluster `other` in a recovery. Returns false for a
+    /// copy that was recovered at another address.
     pub(crate) fn replaces(&self, other: ClusterId, address: &str) -> bool {
         self.replaced.iter().any(|(id, place)| *id == other && place == address)
     }

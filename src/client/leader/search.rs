@@ -19,8 +19,8 @@ use crate::net::fork;
 use crate::net::sys;
 use crate::wire::Role;
 
-/// The bounds of the pause between two requests to one node. The pause is a quarter of the search's duration so far, so
-/// a quick election is noticed quickly and a long one causes little traffic.
+/// The bounds of the pause between two requests to one node. The pause is a quarter of the time searched so far. A quick election
+/// is thus noticed quickly, and a long one causes little traffic.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
@@ -32,10 +32,9 @@ pub(super) struct Search<'a> {
     began: Instant,
     deadline: Instant,
     candidates: Vec<Candidate>,
-    /// The addresses of the cluster's voters, as the last node that knew them said.
+    /// The addresses of the cluster's voters, from the most recent member list received.
     voters: Vec<String>,
-    /// The members of the wanted cluster: those listed by the caller's nodes, and by further nodes found to belong to
-    /// it.
+    /// The known members of the target cluster, as listed by the caller's nodes and by other nodes verified to belong to it.
     cluster: Vec<Member>,
     asked: usize,
     replies: Receiver<News>,
@@ -78,7 +77,7 @@ struct Reply {
     said: std::result::Result<Conn, Denial>,
 }
 
-/// Why a node is not the leader, and what it knows of others.
+/// The answer of a node that is not the leader: the reason, and what the node knows about other members.
 struct Denial {
     why: Error,
     /// Retrying would give the same answer.
@@ -145,7 +144,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Asks the nodes that are due, the longest overdue first, so that a long list starves no address.
+    /// Queries the nodes whose next request is due, most overdue first, so that no address of a long list starves.
     fn ask_those_due(&mut self) {
         while self.asked < limits::PROBES {
             let waiting = self.candidates.iter().enumerate();
@@ -335,8 +334,8 @@ impl Denial {
     }
 }
 
-/// Asks one node for the leader and, unless it leads itself, for its members. With `listed_with`, the node must belong
-/// to the cluster of those members.
+/// Asks one node for the leader. A node that is not the leader is also asked for its member list. If `listed_with` is given, the
+/// node must be in the same cluster as those members.
 fn question(
     inquirer: &Inquirer,
     address: &str,

@@ -1,5 +1,5 @@
-//! Changes roles for a local node: it takes a role when it joins, assigns roles while it leads, and hands its role over when it
-//! leaves. Every function ends by its deadline.
+//! Manages roles for a local node: taking one on joining, assigning them as leader, and handing one over on leaving. Every
+//! function returns by its deadline.
 
 use std::time::Instant;
 
@@ -33,7 +33,8 @@ pub(crate) fn take_role(connector: &Connector, me: u64, targets: Targets, deadli
     }
 }
 
-/// Makes `me` a stand-by if it is the spare of a cluster of two. Leaders of go-dqlite and of 0.2 do not do that.
+/// Promotes `me` to stand-by if it is the spare in a two-member cluster. Leaders that run go-dqlite or 0.2 do not make this
+/// promotion.
 pub(crate) fn stand_by(connector: &Connector, me: u64, deadline: Instant) -> Result<()> {
     let (mut conn, leader) = connector.leader(deadline)?;
     let present = members(&mut conn, deadline)?;
@@ -48,8 +49,8 @@ pub(crate) fn stand_by(connector: &Connector, me: u64, deadline: Instant) -> Res
     }
 }
 
-/// Returns true if the leader assigns votes in a cluster of this size. With two members the operator decides who votes, unless the
-/// number of voters is set to 1 or 2.
+/// Returns true if the leader chooses the voters automatically in a cluster of this size. With two members the operator chooses,
+/// unless the target number of voters is 1 or 2.
 pub(crate) fn is_adjusted(targets: Targets, members: usize) -> bool {
     members > 2 || targets.voters < 3
 }
@@ -100,8 +101,8 @@ pub(crate) fn adjust_once(
     Err(Error::internal(failures.join("; ")))
 }
 
-/// Gives the role and the leadership of `me` to other members, as far as there are any, before the node leaves. Succeeds also if
-/// the node is alone or a spare. [protocol 9.4]
+/// Hands the role and leadership of `me` over to other members, if possible, before the node leaves. Also succeeds if the node is
+/// the only member or a spare. [protocol 9.4]
 pub(crate) fn handover(connector: &Connector, me: u64, deadline: Instant) -> Result<()> {
     let (mut conn, leader) = connector.leader(deadline)?;
     let present = members(&mut conn, deadline)?;
@@ -185,7 +186,7 @@ pub(super) fn step_down(
     change::move_lead(connector, leader, &roles::next_leaders(peers, me), deadline)
 }
 
-/// Gives another member the role that `me` has, and updates `peers`. Returns false if no such member is online.
+/// Promotes another member to the role of `me`, and updates `peers`. Returns false if no candidate is online.
 fn give_role(connector: &Connector, peers: &mut [Peer], me: u64, deadline: Instant) -> Result<bool> {
     let Some(change) = roles::successors(peers, me) else {
         return Ok(false);

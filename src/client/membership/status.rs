@@ -36,7 +36,7 @@ pub(crate) struct More {
     pub(crate) version: String,
     /// The name of each database and its size in bytes.
     pub(crate) databases: Vec<(String, u64)>,
-    /// For each database, an entry of the log after which it has not changed. Empty from nodes of 0.2.
+    /// For each database, a log index after which the database has not changed. Nodes that run 0.2 send an empty list.
     pub(crate) database_versions: Vec<u64>,
     pub(crate) doubt: Option<Doubt>,
 }
@@ -45,7 +45,7 @@ pub(crate) struct More {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Doubt {
     pub(crate) reason: String,
-    /// True: it waits for the entries of one of these members. False: for an answer from each.
+    /// If true, the node waits for the entries of one of the listed members. If false, it waits for an answer from each of them.
     pub(crate) awaits_entries: bool,
     pub(crate) addresses: Vec<String>,
 }

@@ -8,10 +8,10 @@ use crate::client::{Member, Role};
 use crate::net::Stream;
 use crate::testing::quickly;
 
-/// What a busy machine may add. Waiting for a node that hangs would take two seconds.
+/// The extra delay tolerated on a busy machine. It is less than the two seconds that waiting for a hung node would take.
 const SLACK: Duration = Duration::from_millis(1500);
 
-/// Time for every node to be asked, on a machine that stands still for some of it.
+/// A timeout in ms that is long enough to ask every node, even if the machine stalls.
 const LONG: u64 = 4000;
 
 fn found(connector: &Connector, deadline: Instant) -> String {
@@ -46,7 +46,7 @@ fn a_spare_names_the_members_and_one_of_them_leads() {
     assert_eq!(found(&connector(&fake.addresses[1..]), soon()), fake.address(1));
 }
 
-/// Makes node 1 a removed member that still believes in `roles`, while the other nodes have the roles `now`.
+/// Makes node 1 a removed member with the outdated member list `roles`. The other nodes have the current list `now`.
 fn removed(fake: &Fake, roles: &str, now: &str) {
     let mut world = fake.world();
     let all = world.members.clone();
@@ -81,7 +81,7 @@ fn one_that_was_removed_knows_those_who_lead_now() {
     assert_eq!(found(&client, soon()), fake.address(4));
 }
 
-/// The first member list names no remaining member, only a node whose own list names them.
+/// The search follows a chain of outdated member lists until it reaches a current member.
 #[test]
 fn one_list_leads_to_the_next() {
     let fake = Fake::new("VVVVV");
@@ -93,8 +93,8 @@ fn one_list_leads_to_the_next() {
     assert_eq!(found(&connector(&fake.addresses[..1]), soon()), fake.address(5));
 }
 
-/// A member has lost its data and founded a new cluster. A client that is given its address accepts it; one that finds
-/// it in another node's member list does not.
+/// A wiped member that founded a new cluster is accepted if the client was given its address. It is rejected if the client found
+/// it in another node's member list.
 #[test]
 fn no_list_leads_into_another_cluster() {
     let fake = Fake::new("VVP");
@@ -153,7 +153,7 @@ fn an_election_is_noticed_soon_after_it_was_decided() {
     });
 }
 
-/// The followers name the vanished leader until they notice its absence and elect a new one.
+/// A hung leader does not delay the search, although the followers keep naming it until they elect a new one.
 #[test]
 fn a_leader_that_vanished_delays_nobody() {
     let fake = Fake::new("VVV");
@@ -347,7 +347,7 @@ impl Local for Here {
     }
 }
 
-/// A connector that knows no other address than that of node `id`, which knows the others.
+/// Creates a connector whose only address is its local node `id`. That node knows the other members.
 fn at(fake: &Fake, id: u64, closed: bool) -> Connector {
     knowing(fake, id, &fake.addresses, None, closed)
 }
@@ -380,7 +380,7 @@ fn the_node_of_this_process_is_asked_before_all_others() {
     assert!((0..6).any(are_spared), "asked were {:?}", fake.world().asked);
 }
 
-/// The leader is a member that has lost its data and founded a new cluster.
+/// A leader is rejected if it is a wiped member that has founded a new cluster.
 #[test]
 fn a_leader_of_another_cluster_is_none() {
     let fake = Fake::new("VVV");
@@ -401,7 +401,7 @@ fn a_leader_of_another_cluster_is_none() {
     });
 }
 
-/// The local node has lost its data and founded a new cluster, but its former cluster still lists it.
+/// A wiped local node that founded a new cluster rejects the leader of its former cluster, which still lists the node.
 #[test]
 fn a_leader_of_the_cluster_before_is_none() {
     let fake = Fake::new("VVV");

@@ -55,7 +55,8 @@ fn a_member_that_takes_its_role_first_is_no_failure() {
     }
 }
 
-/// The third member may be removed after the leader has decided to adjust the roles.
+/// Role adjustment demotes neither of two remaining voters. This case arises if the third member is removed just before an
+/// adjustment.
 #[test]
 fn two_remaining_voters_keep_their_votes() {
     let fake = Fake::new("VV");
