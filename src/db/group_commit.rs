@@ -14,7 +14,7 @@ use crate::db::sql::{Kind as Sql, Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 
-/// A waiting thread's statement, with a slot for the thread's `Assignment`.
+/// The queue entry of a waiting thread: its SQL statement, and a slot for the `Assignment` that wakes it.
 pub(super) struct Ticket {
     sql: Box<str>,
     turn: Mutex<Option<Assignment>>,
@@ -29,7 +29,7 @@ pub(super) enum Assignment {
     Done(Result<Changes>),
 }
 
-/// The tickets of the threads that wait for one session.
+/// The queue of threads whose writes wait for the same session.
 #[derive(Default)]
 pub(super) struct Group(Mutex<Queue>);
 
@@ -70,7 +70,8 @@ impl Group {
         ticket
     }
 
-    /// Waits for the ticket's assignment. Returns None if the deadline passed before the statement was taken.
+    /// Waits until the ticket's thread must lead a group or its statement has run. Returns None if the statement was still queued
+    /// at the deadline.
     pub(super) fn wait(&self, ticket: &Arc<Ticket>, deadline: Instant) -> Option<Assignment> {
         let turn = ticket.wait(deadline);
         if turn.is_some() || self.leave(ticket) {
@@ -85,7 +86,7 @@ impl Group {
         }))
     }
 
-    /// Takes the tickets for one transaction, beginning with `own`. The remaining tickets wait for the next group.
+    /// Dequeues the tickets for one transaction, starting with the caller's ticket `own`. The others wait for the next group.
     pub(super) fn take(&self, own: &Arc<Ticket>, deadline: Instant) -> Vec<Arc<Ticket>> {
         let mut queue = self.0.lock();
         // In the order in which they came, behind the one that has to be among them.
@@ -107,13 +108,13 @@ impl Group {
         taken
     }
 
-    /// Withdraws the leading ticket, and lets the next waiting thread lead.
+    /// Removes the ticket of a thread that was chosen to lead but cannot, and makes the next waiting thread lead.
     pub(super) fn resign(&self, ticket: &Arc<Ticket>) {
         *ticket.turn.lock() = Some(Assignment::Lead);
         self.leave(ticket);
     }
 
-    /// Withdraws a ticket. Returns false if a group has already taken it.
+    /// Removes a ticket from the queue. Returns false if it was already dequeued to be run.
     fn leave(&self, ticket: &Arc<Ticket>) -> bool {
         let mut queue = self.0.lock();
         let Some(at) = queue.waiting.iter().position(|other| Arc::ptr_eq(other, ticket)) else {
@@ -143,7 +144,7 @@ impl Ticket {
     }
 }
 
-/// Runs the tickets' statements and gives each ticket its result. Returns the result of `own`.
+/// Runs the tickets' statements and delivers each result to its waiting thread. Returns the result of the caller's ticket `own`.
 pub(super) fn serve(
     session: &mut Session,
     tickets: &[Arc<Ticket>],

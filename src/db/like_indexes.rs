@@ -44,7 +44,7 @@ pub(crate) struct LikeIndexes {
     connector: Arc<Connector>,
     wake: Arc<WakeSlot>,
     note: PathBuf,
-    /// The databases that were opened since the node's start.
+    /// The databases opened since this node started. Each is checked only when it is first opened.
     opened: Mutex<HashSet<String>>,
 }
 
@@ -146,7 +146,8 @@ impl LikeIndexes {
         fs::read_to_string(&self.note).is_ok_and(|noted| noted.lines().any(|line| line == database))
     }
 
-    /// Records that the database was checked. If that fails, the next start only repeats the check.
+    /// Records in the `NOTE` file that the database was checked. Write errors are ignored, because they only cause another check
+    /// after a restart.
     fn note(&self, database: &str) {
         let noted = fs::read_to_string(&self.note).unwrap_or_default();
         let _ = fs::write(&self.note, format!("{noted}{database}\n"));

@@ -1,7 +1,7 @@
-//! Runs SQL on a database through the leader or the local copy.
+//! Runs SQL on a database, through the leader or this node's replica.
 //!
-//! The layers are, from top to bottom: `backup`, `handles`, `session`, `sql`. This file defines `Database`, which node handles
-//! use.
+//! The layers are, from top to bottom: `backup`, `handles`, `session`, `sql`. This file defines `Database`, which serves the SQL
+//! calls made directly on a node handle.
 
 mod backup;
 #[cfg(any(test, fuzzing))]
@@ -53,8 +53,8 @@ const SQLITE_ERROR: i32 = 1;
 
 const NOT_AUTHORIZED: i32 = 23;
 
-/// One database of a node handle. Threads share its session, one at a time. If the session is busy and not in a transaction, a
-/// plain read may use a spare session instead.
+/// A database opened through a node handle. Threads take turns on its main session. If that session is busy and not in a
+/// transaction, a read may use an extra connection (a spare session) instead.
 pub(crate) struct Database {
     name: String,
     connector: Arc<Connector>,
@@ -96,7 +96,7 @@ impl Database {
         })
     }
 
-    /// Runs all statements of `sql`, and returns the changes of the last one that changes rows.
+    /// Runs all statements of `sql`. Returns the rowid and row count of the last INSERT, UPDATE or DELETE.
     pub(crate) fn exec(&self, sql: &str, deadline: Instant) -> Result<Changes> {
         let interrupts = self.wake.interrupts();
         // Not past those who wait already.
@@ -215,7 +215,7 @@ impl Database {
         }
     }
 
-    /// Locks the session. Fails if the handle's interrupt counter no longer equals `interrupts`.
+    /// Locks the main session. Fails if the handle was interrupted since the caller read the interrupt counter `interrupts`.
     fn lock(&self, interrupts: u64, deadline: Instant) -> Result<MutexGuard<'_, Session>> {
         let session = self.session.try_lock_until(deadline).ok_or_else(|| self.too_busy())?;
         self.wake.check()?;
@@ -252,7 +252,7 @@ fn is_own_to_connection(error: &Error) -> bool {
     error.sqlite_code() == NOT_AUTHORIZED || error.message().starts_with("not authorized to use function")
 }
 
-/// Whether a text may change the database.
+/// Whether any statement in `sql` may change the database.
 pub(crate) fn may_change(sql: &str) -> bool {
     statements(sql).any(|statement| session::failure::may_change(&statement))
 }

@@ -14,11 +14,11 @@ use crate::memory;
 use crate::pages::{PAGE_SIZE, Page, Position};
 use crate::wire::{Request, Response, Update};
 
-/// The flag of COMMIT_PAGES that asks for the new version.
+/// The COMMIT_PAGES flag that asks the leader to return the database's version after the commit.
 const WANTS_VERSION: u64 = 2;
 /// The maximum number of pages per request (1 MiB).
 const PAGES_OF_REQUEST: usize = 256;
-/// The code with which FETCH fails if the node no longer has the pages of the requested state.
+/// The error code of a FETCH request for a database version whose pages the node no longer has.
 const FORGOTTEN: i32 = 4;
 
 /// Which node has answered: the leader, or the follower in this process.
@@ -31,17 +31,19 @@ pub(crate) enum Source {
 /// The timing of one attempt to take the write lock.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Wait {
-    /// The time already waited in earlier attempts. It determines the position in the leader's queue.
+    /// The time already spent waiting in earlier attempts. It determines the writer's position in the leader's queue for the
+    /// lock.
     pub(crate) so_far: Duration,
     pub(crate) more: Duration,
 }
 
-/// A callback that receives a node's description of the newest state.
+/// A callback that receives the database's newest version and changed pages, and which node reported them.
 pub(crate) type Learn<'a> = &'a mut dyn FnMut(Source, &Update<'_>);
 
 pub(crate) struct PagedSession {
     session: Session,
-    /// Placeholder statements for the page requests. The session uses them to decide on retries and to track the transaction.
+    /// Placeholder SQL statements (this field and the next two) that stand for the page requests. The session uses them to decide
+    /// on retries and to track the transaction.
     read: Statement<'static>,
     begin: Statement<'static>,
     commit: Statement<'static>,
@@ -69,8 +71,8 @@ impl PagedSession {
         self.session.is_inside()
     }
 
-    /// Requests a database version that satisfies the read mode, and passes its differences from `known` to `learn`. `learn` is
-    /// not called if the node runs in this process and `known` is already up to date.
+    /// Requests a database version that is recent enough for the read mode, and passes the pages changed since the caller's
+    /// version `known` to `learn`. `learn` is not called if the node runs in this process and `known` is up to date.
     pub(crate) fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let read = &self.read;
         // An earlier user may have lost the write lock with the connection.
@@ -91,8 +93,8 @@ impl PagedSession {
         })
     }
 
-    /// Takes the write lock, and asks for the newest state and its differences from `known`. Fails with SQLITE_BUSY if another
-    /// writer keeps the lock for too long.
+    /// Takes the write lock, and passes the newest version and the pages changed since `known` to `learn`. Fails with SQLITE_BUSY
+    /// if another writer keeps the lock for too long.
     pub(crate) fn lock(&mut self, known: Position, wait: Wait, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let [wait_ms, waited_ms] =
             [wait.more, wait.so_far].map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
@@ -168,8 +170,9 @@ impl PagedSession {
         })
     }
 
-    /// Commits `pages`, which must be in ascending order, and releases the write lock. `learn` is not called if the answer was
-    /// lost. `Kind::TransactionLost` means that nothing was committed. `Kind::Unknown` means that the outcome is unknown.
+    /// Commits `pages`, which must be in ascending order, and releases the write lock. Passes the new version to `learn`, unless
+    /// the leader's response was lost. `Kind::TransactionLost` means that nothing was committed. `Kind::Unknown` means that the
+    /// commit may have succeeded.
     pub(crate) fn commit(&mut self, pages: &[(u32, &Page)], learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let commit = &self.commit;
         let committed = self.session.run(commit, deadline, |session| {
@@ -221,7 +224,7 @@ impl PagedSession {
         proven
     }
 
-    /// Returns the address of a member that runs go-dqlite or an earlier release.
+    /// Returns the address of a reachable member that runs go-dqlite or an earlier release of this library, if there is one.
     pub(crate) fn older_member(&self, deadline: Instant) -> Result<Option<String>> {
         older_member(self.session.connector(), deadline)
     }
@@ -255,7 +258,8 @@ fn version_request(known: &Position, cluster: u64) -> Request<'static> {
     Request::Version { lineage, index, term }
 }
 
-/// Sends a request whose answer is a version to a node of `cluster`, and passes the answer to `learn`.
+/// Sends `request` and passes the database version in the response to `learn`. `cluster` is the id of the connected node's
+/// cluster, which the response does not include.
 fn ask(
     session: &mut Session,
     request: &Request<'_>,

@@ -1,5 +1,5 @@
-//! Encodes and decodes receipts, which are stored after the pages of a log entry. Other releases copy these bytes without reading
-//! them.
+//! Encodes and decodes receipts, which record the results of writes. They form a trailer after the database pages in a Raft log
+//! entry. Other releases copy these bytes without reading them.
 
 const MARK: u32 = u32::from_le_bytes(*b"rcpt");
 const WORD: usize = 8;
@@ -52,7 +52,7 @@ impl<'a> Receipt<'a> {
         padding.fill(0);
     }
 
-    /// Takes a receipt from the beginning of `bytes`.
+    /// Decodes a receipt from the start of `bytes`, and advances `bytes` past it. Returns None if the input is truncated.
     pub(crate) fn read(bytes: &mut &'a [u8]) -> Option<Self> {
         let (writer, request, last_rowid, changes) = (word(bytes)?, word(bytes)?, word(bytes)?, word(bytes)?);
         let last = word(bytes)?;
@@ -74,8 +74,8 @@ pub(crate) fn trailer_size<'a>(receipts: impl Iterator<Item = Receipt<'a>>) -> u
     WORD + receipts.map(|receipt| receipt.size()).sum::<usize>()
 }
 
-/// Encodes the trailer into `out`, which must be `trailer_size` bytes long. The first word holds `MARK` and the number of
-/// receipts. The receipts follow.
+/// Encodes the receipts that follow a log entry's pages into `out`, which must be `trailer_size` bytes long. The first 8 bytes
+/// hold the magic number `MARK` and the number of receipts.
 pub(crate) fn write_trailer<'a>(receipts: impl ExactSizeIterator<Item = Receipt<'a>>, out: &mut [u8]) {
     let (head, mut out) = out.split_at_mut(WORD);
     head.copy_from_slice(&(u64::from(MARK) | (receipts.len() as u64) << 32).to_le_bytes());
@@ -86,7 +86,7 @@ pub(crate) fn write_trailer<'a>(receipts: impl ExactSizeIterator<Item = Receipt<
     }
 }
 
-/// Hands the receipts of a command to `take`. Returns None if some cannot be read.
+/// Calls `take` with each receipt in `command`, the payload of a Raft log entry. Returns None if the entry is malformed.
 pub(super) fn read_command<'a>(command: &'a [u8], mut take: impl FnMut(Receipt<'a>)) -> Option<()> {
     let mut rest = trailer(command)?;
     if rest.is_empty() {
@@ -99,7 +99,8 @@ pub(super) fn read_command<'a>(command: &'a [u8], mut take: impl FnMut(Receipt<'
     Some(())
 }
 
-/// Returns the bytes after a command's last page. It parses from the start, because a page may end with any bytes.
+/// Returns the bytes after the last database page in a log entry's payload, or None if the payload is malformed. It parses from
+/// the start, because page content could imitate a trailer.
 fn trailer(command: &[u8]) -> Option<&[u8]> {
     const FRAMES: u8 = 2;
     let (header, rest) = command.split_first_chunk::<WORD>()?;

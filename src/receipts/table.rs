@@ -1,4 +1,4 @@
-//! Remembers the last receipt of each writer, and answers the question whether a request was committed.
+//! Remembers the last receipt (write result) of each writer (client connection), and decides whether a request was committed.
 
 use std::collections::HashMap;
 
@@ -20,7 +20,7 @@ pub(crate) struct Question {
     pub(crate) request: u64,
     /// The index of a log entry that was committed before the request was sent.
     pub(crate) since: u64,
-    /// The fence from an earlier `Outcome::NotYet`, or 0. A fence is the last log index that could hold the receipt.
+    /// The last log index that could hold the request's receipt, as reported by an earlier `Outcome::NotYet`. 0 if unknown.
     pub(crate) fence: u64,
 }
 
@@ -33,13 +33,13 @@ pub(crate) struct Standing {
     pub(crate) last_index: u64,
     /// The term in which the node is the leader, or 0.
     pub(crate) leads_in: u64,
-    /// The writer's connection still exists, so the request may yet arrive or be running.
+    /// Whether the client's original connection is still open on this node, so that the request may yet arrive or be running.
     pub(crate) is_connected: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome<'a> {
-    /// The outcome is not decided yet. The client must ask again, with this fence.
+    /// The outcome is not decided yet. The client must ask again, and pass this value as `Question::fence`.
     NotYet {
         fence: u64,
     },
@@ -163,8 +163,8 @@ impl Table {
     }
 }
 
-/// Returns the fence for `Outcome::NotYet`, or None if the node has applied every entry that could ever hold the
-/// receipt.
+/// Returns None if the node has applied every log entry that could ever hold the request's receipt. Otherwise returns the last
+/// log index that could hold it, or 0 if that index is not known yet.
 fn pending_fence(question: &Question, node: &Standing) -> Option<u64> {
     // Terms rise along the log. Merely knowing a later leader is not enough: if it commits nothing, the old one may return.
     if node.applied_term > question.term {

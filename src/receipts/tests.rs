@@ -15,7 +15,7 @@ fn receipt(writer: u64, request: u64, payload: Option<&[u8]>) -> Receipt<'_> {
     }
 }
 
-/// A FRAMES command with one page of 64 bytes.
+/// Builds the payload of a log entry (a FRAMES command) with one 64-byte page, followed by `receipts`.
 fn command(page: &[u8; 64], receipts: &[Receipt<'_>]) -> Vec<u8> {
     let words = [
         0x0201,

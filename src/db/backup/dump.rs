@@ -12,8 +12,8 @@ use crate::engine::sqlite::{Access, SqliteFile};
 use crate::error::{Error, Result};
 use crate::pages::{PAGE_SIZE, Version, for_file};
 
-/// The file is synced after this many bytes. A single sync at the end would stall a node's log on the same disk by a
-/// second per GB.
+/// The number of bytes written between two syncs of the file. A single sync at the end would stall the Raft log of a node on the
+/// same disk by a second per GB.
 const SYNC_STEP: u64 = 8 << 20;
 
 /// Dumps the database and replaces `target` with the dump. The dump must first pass the integrity check that a restore runs.
@@ -73,7 +73,7 @@ fn receive(task: &mut Task<'_>, path: &Path, mut file: File) -> Result<()> {
     Ok(())
 }
 
-/// Fails if a WAL or journal lies beside `target`, because SQLite would apply it to the new file.
+/// Fails if a non-empty WAL or journal file exists for `target`, because SQLite would apply it to the new database file.
 fn check_beside(target: &Path) -> Result<()> {
     for ending in ["-wal", "-journal"] {
         let path = with_ending(target, ending);

@@ -39,8 +39,9 @@ pub(super) fn load(task: &mut Task<'_>, source: &Path) -> Result<()> {
     load.run().map_err(|error| load.explain(error).at(source.display()))
 }
 
-/// Drops everything in the database and loads the file in the same transaction. This is the fallback for leaders that cannot
-/// commit pages. `prepare` runs first, under the write lock, and returns whether the load may use several commits.
+/// Drops everything in the database, then loads the file. This is the fallback for leaders that do not support page-level
+/// restores. `prepare` runs first, under the write lock. If it returns false, the drops and the load form one transaction;
+/// otherwise the load may use several commits.
 pub(super) fn replace(
     task: &mut Task<'_>,
     file: &SqliteFile,
@@ -65,7 +66,7 @@ pub(super) fn replace(
     replaced.map_err(|error| load.explain(error))
 }
 
-/// Fails if the database already has an object with a name from the file.
+/// Fails if the database already has an object with a name from the file, or a conflicting user_version or application_id.
 fn refuse_what_is_there(task: &mut Task<'_>, plan: &Plan) -> Result<()> {
     let there = task.texts("SELECT name FROM sqlite_schema")?;
     let twice: Vec<&str> = plan
@@ -91,7 +92,7 @@ fn refuse_what_is_there(task: &mut Task<'_>, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// The progress of a load.
+/// The progress of a load: the number of rows inserted, tables created, and other schema objects created (`rest`).
 #[derive(Clone, Default)]
 struct Position {
     rows: u64,
@@ -114,7 +115,7 @@ struct Load<'t, 'a> {
     is_atomic: bool,
 }
 
-/// Rows that are sent together. `as_blob` marks the text columns that must be sent as blobs.
+/// Rows that are sent together. `as_blob` marks the columns whose text contains a NUL and must therefore be sent as a blob.
 #[derive(Default)]
 struct Batch {
     rows: Vec<Vec<Owned>>,
@@ -299,7 +300,7 @@ impl<'t, 'a> Load<'t, 'a> {
         Ok(())
     }
 
-    /// Adds to the error how much of the file was loaded.
+    /// Extends the error message with how much of the file was committed.
     fn explain(&self, error: Error) -> Error {
         let error = match error.kind() {
             // The transaction was not the caller's, and it is over.
@@ -328,7 +329,7 @@ impl Batch {
     }
 }
 
-/// Reads the current row. Also marks the texts that contain a NUL, which must be sent as blobs.
+/// Reads the current row. Also returns a flag per column that marks text containing a NUL, which must be sent as a blob.
 fn read(found: &mut Cursor<'_>, columns: usize) -> Result<(Vec<Owned>, Vec<bool>)> {
     let mut as_blob = vec![false; columns];
     let mut row = Vec::with_capacity(columns);

@@ -1,7 +1,7 @@
 //! Exports whole databases as SQLite files or pages, and imports them from SQLite files and scripts.
 //!
-//! Each operation uses its own connection, so that its settings and the leader's large buffer are released when it ends. The
-//! session's timeout applies to each step, not to the whole operation.
+//! Each operation uses its own connection. Closing it discards the operation's PRAGMA settings and frees the leader's buffers.
+//! The session's timeout applies to each step, not to the whole operation.
 
 mod check;
 mod dump;
@@ -42,8 +42,8 @@ impl SharedSession {
         self.aside(report, |task| dump::dump(task, target))
     }
 
-    /// Passes the pages changed after `since` to `take`. Each call gets a run of consecutive pages and the number of the first
-    /// one. If no page has changed, `take` is called once with an empty run.
+    /// Passes the pages changed after version `since` to `take`. Each call gets the first page number and the bytes of a range of
+    /// consecutive pages. If no page has changed, `take` is called once with no bytes.
     pub(crate) fn read_pages(&self, since: Version, take: &mut dyn FnMut(&Snapshot, u32, &[u8]) -> bool) -> Result<()> {
         self.aside(&mut |_, _| true, |task| {
             let Some(mut reader) = snapshot::Reader::open(task, since)? else {
@@ -82,7 +82,7 @@ impl SharedSession {
         })
     }
 
-    /// Runs a script.
+    /// Loads an SQL script into the database, batching its statements into transactions.
     pub(crate) fn load_script(&self, sql: &str, report: Report<'_>) -> Result<()> {
         self.aside(report, |task| {
             task.check_alone()?;
@@ -123,7 +123,8 @@ impl Task<'_> {
         self.session.deadline()
     }
 
-    /// Fails inside a transaction: a load needs the write lock, and would wait for its own session to release it.
+    /// Fails if the caller's session is in a transaction. A load uses a second connection, which would wait for any write lock
+    /// that this transaction holds.
     fn check_alone(&self) -> Result<()> {
         if self.inside {
             return Err(Error::misuse(
@@ -166,7 +167,7 @@ impl Task<'_> {
         }
     }
 
-    /// Takes the connection away from the session, for requests other than SQL. The next statement gets a new one.
+    /// Takes the connection out of the task's session, for requests other than SQL. The next statement opens a new connection.
     fn take_connection(&mut self) -> Result<Conn> {
         let conn = self.own.conn.take().ok_or_else(|| Error::internal("not connected"))?;
         self.own = self.own.sibling();

@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 /// SQLite's aliases for the rowid. A declared column of the same name shadows the alias.
 const ROWIDS: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
-/// The content of a file, in the order in which it is loaded: tables, their rows, the rest.
+/// The objects of a SQLite file in load order: the tables, then their rows, then indexes, views and triggers.
 #[derive(Default)]
 pub(super) struct Plan {
     pub(super) tables: Vec<Table>,
@@ -26,7 +26,7 @@ pub(super) struct Object {
 
 pub(super) struct Table {
     pub(super) object: Object,
-    /// The columns to copy: all but generated ones, and the rowid if the table has one.
+    /// The columns to copy. They exclude generated columns, and include the rowid unless an INTEGER PRIMARY KEY aliases it.
     pub(super) columns: Vec<String>,
     pub(super) rows: u64,
 }

@@ -1,8 +1,8 @@
 //! Replaces the database with the pages of a SQLite file.
 //!
-//! A database with tables is replaced in one commit. An empty database receives the pages in several commits (parts). They count
-//! as free pages until the last commit activates them (`EmptyDatabase`). Either way, other sessions see only the old database or
-//! the new one.
+//! A database with tables is replaced in one commit, unless the file is too large and the caller allows emptying the database
+//! first. An empty database receives the pages in several commits (parts). The pages stay on the freelist until the last commit
+//! activates them (`EmptyDatabase`). Other sessions therefore never see a partly restored database.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -25,12 +25,12 @@ use crate::wire::{Request, Response};
 const PART: u32 = 8192;
 /// The maximum number of pages per request.
 const REQUEST: u32 = 240;
-/// The maximum number of attempts at a commit that leader changes interrupt.
+/// The maximum number of attempts per commit. A commit is retried if a leader change interrupts it.
 const ATTEMPTS: u32 = 5;
 /// The amount by which each commit of a restore raises the schema version. SQL statements raise it by only 1. If a commit's
 /// answer is lost, the version therefore shows whether the commit succeeded.
 const VERSION_STEP: u32 = 1000;
-/// How long a failed restore may take to free its pages.
+/// The timeout for freeing the pages that a failed restore has already committed.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Restore<'a> {
@@ -52,7 +52,7 @@ struct Target {
     application_id: u32,
 }
 
-/// A commit of the file's pages up to `filled`.
+/// One commit of a restore. Afterwards the database holds the file's first `filled` pages and has this schema version.
 #[derive(Clone, Copy)]
 struct Part {
     filled: u32,
@@ -98,8 +98,8 @@ impl Restore<'_> {
         }
     }
 
-    /// Checks that the database may be replaced, and writes the safety copy. Call it under the write lock. `pages` is the size of
-    /// the restore as a single commit. Returns whether the restore may use several commits.
+    /// Checks that the database may be replaced, and backs it up to `safety_copy`. Call it under the write lock. `pages` is the
+    /// number of pages that a single commit would need. Returns whether the restore may use several commits.
     fn prepare(&self, task: &mut Task<'_>, target: Target, pages: u32) -> Result<bool> {
         let is_large = pages > LARGEST_COMMIT;
         if !target.has_tables {
@@ -264,7 +264,8 @@ impl Target {
     }
 }
 
-/// Frees the memory of the parts that were committed. They are the free pages of an otherwise empty database.
+/// Frees the pages that a failed restore has committed, by deleting the otherwise empty database. `part` is the restore's last
+/// commit. Fails if the schema has changed since then.
 fn discard_parts(session: &Session, part: Part) -> Result<()> {
     // A session of its own, because the restore's session may have been interrupted.
     let mut session = session.uninterrupted_sibling();
@@ -298,7 +299,8 @@ fn bytes(pages: u32) -> u64 {
     u64::from(pages) * PAGE_SIZE as u64
 }
 
-/// Sends the file's pages from `next` to the end of `part`, together with a matching page 1.
+/// Sends the file's pages `next..=part.filled` and page 1 to the leader without committing. Until the last part, page 1 describes
+/// an empty database.
 fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, part: Part) -> Result<Staging> {
     let empty = (part.filled < source.pages).then(|| EmptyDatabase::new(part.filled));
     let mut first_page = [0; PAGE_SIZE];
@@ -333,8 +335,9 @@ fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, pa
     Ok(staging)
 }
 
-/// Returns whether the leader supports page requests. Fails if the file could not be fully checked and a member runs an older
-/// release. That member would reject every snapshot with this database, and could never start again.
+/// Returns whether the leader supports page requests. Fails if it does, but only the file's page structure could be checked and
+/// another member runs an older release. That member would reject every Raft snapshot containing this database, and could never
+/// start again.
 fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     task.catch_up()?;
     let (true, Checked::PagesOnly(reason)) = (task.own.has_current_leader(), checked) else {
@@ -349,7 +352,7 @@ fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     }
 }
 
-/// Returns the address of a member that runs go-dqlite or an earlier release.
+/// Returns the address of a reachable member that runs go-dqlite or an earlier release of this library, if there is one.
 pub(in crate::db) fn older_member(connector: &Connector, deadline: Instant) -> Result<Option<String>> {
     let listed = members(&mut connector.leader(deadline)?.0, deadline)?;
     let mut addresses = listed.into_iter().map(|member| member.address);

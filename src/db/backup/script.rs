@@ -42,7 +42,7 @@ pub(super) fn load(task: &mut Task<'_>, sql: &str) -> Result<()> {
 struct Script<'t, 'a> {
     task: &'t mut Task<'a>,
     sql: &'t str,
-    /// Whether the load, not the script, began the open transaction.
+    /// Whether the open transaction was begun by the loader rather than by a BEGIN in the script.
     ours: bool,
     /// Whether the script has changed connection settings or created temporary tables.
     has_settings: bool,
@@ -55,7 +55,7 @@ struct Script<'t, 'a> {
 }
 
 impl Script<'_, '_> {
-    /// Runs a single statement, or several that fit into a bulk request.
+    /// Runs a single statement, or a group of statements that can be sent together in one request.
     fn run(&mut self, mut group: &[Statement<'_>]) -> Result<()> {
         while let [first, others @ ..] = group {
             self.prepare_transaction(first)
@@ -76,7 +76,7 @@ impl Script<'_, '_> {
         Ok(())
     }
 
-    /// Commits or begins the load's own transaction as needed before `statement` runs.
+    /// Commits or begins the loader's implicit transaction as needed before `statement` runs.
     fn prepare_transaction(&mut self, statement: &Statement<'_>) -> Result<()> {
         if self.ours && (stands_alone(statement) || self.bytes >= limits::LOAD_TRANSACTION) {
             self.commit()?;
@@ -134,7 +134,7 @@ impl Script<'_, '_> {
         statement.text.as_ptr() as usize - self.sql.as_ptr() as usize
     }
 
-    /// Adds the failing line and the number of kept statements to the error.
+    /// Adds the failing line and the number of committed statements to the error message.
     fn explain(&self, error: Error, at: Option<&Statement<'_>>) -> Error {
         let error = match error.kind() {
             // The transaction was not the caller's, and it is over.
@@ -161,8 +161,8 @@ impl Script<'_, '_> {
     }
 }
 
-/// Returns true if the statement must run outside the load's transactions: it controls transactions, or is ignored or
-/// refused inside one.
+/// Returns true if the statement must run outside the loader's implicit transactions. That applies to transaction control, and to
+/// statements that SQLite may ignore or refuse inside a transaction.
 fn stands_alone(statement: &Statement<'_>) -> bool {
     let word = statement.text.split_whitespace().next().unwrap_or_default();
     statement.controls_transaction()

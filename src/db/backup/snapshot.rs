@@ -12,7 +12,8 @@ pub(crate) struct Snapshot {
     pub(crate) version: Version,
     /// The size of the database in pages.
     pub(crate) size: u32,
-    /// Whether all pages are sent. This happens if the leader does not know the base version that was requested.
+    /// Whether the leader sends all pages rather than only the changed ones. It does so if it does not know the version `since`
+    /// passed to `Reader::open`.
     pub(crate) is_complete: bool,
 }
 
@@ -58,7 +59,7 @@ impl Reader {
         self.left == 0
     }
 
-    /// Receives up to a megabyte, and hands each run of consecutive pages to `take` with the number of its first page.
+    /// Receives up to a megabyte of pages. Calls `take` with the first page number and the bytes of each consecutive range.
     pub(super) fn next(&mut self, task: &Task<'_>, take: &mut dyn FnMut(u32, &[u8]) -> Result<()>) -> Result<()> {
         let (numbers, mut bytes) = match self.conn.call(&Request::Pages, task.deadline()) {
             Ok(Response::Pages { numbers, bytes }) => (numbers, bytes),

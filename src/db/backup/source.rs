@@ -1,4 +1,4 @@
-//! Opens the file of a restore: checks it, and makes it readable as pages of 4096 bytes.
+//! Opens the SQLite file to restore from, checks it for corruption, and converts it to 4096-byte pages if necessary.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, absolute};
@@ -45,7 +45,7 @@ impl Source {
         Self::new(copy, pages, checked, Some(scratch))
     }
 
-    /// Rebuilds the database with our page size. Unlike VACUUM, VACUUM INTO keeps all rowids.
+    /// Copies the database into a temporary file with 4096-byte pages. It uses VACUUM INTO, which unlike VACUUM keeps all rowids.
     fn converted(path: &Path, file: &SqliteFile, checked: Checked, watch: &mut Watch<'_>) -> Result<Self> {
         let scratch = scratch_for(path)?;
         // An absolute name is never taken for a URI, and a literal of doubled quotes stays text.
@@ -79,7 +79,7 @@ impl Source {
         Ok(source)
     }
 
-    /// Reads consecutive pages.
+    /// Fills `into` with consecutive pages, starting at the 1-based page number `first`.
     pub(super) fn read(&self, first: u32, into: &mut [u8]) -> Result<()> {
         self.file.read_at(u64::from(first - 1) * PAGE_SIZE as u64, into)
     }

@@ -7,7 +7,7 @@ use crate::error::{Error, Kind, Result};
 use crate::pages::PAGE_SIZE;
 use crate::wire::{Request, Response, When};
 
-/// The COMMIT_PAGES flag that marks the pages as a replacement of the database rather than a continuation of its history.
+/// The COMMIT_PAGES flag that tells the leader that the pages replace the whole database instead of updating it.
 const REPLACES: u64 = 1;
 
 /// A transaction of uncommitted pages that the leader buffers for one connection. Dropping this value rolls it back.
@@ -19,7 +19,7 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// Takes over the task's connection, which has the write lock.
+    /// Starts a page transaction on the task's connection, which must hold the write lock. Takes ownership of the connection.
     pub(super) fn begin(task: &mut Task<'_>) -> Result<Self> {
         Ok(Self {
             conn: task.take_connection()?,

@@ -1,4 +1,5 @@
-//! Receives a database in one answer, from leaders that cannot send pages: go-dqlite and earlier releases.
+//! Downloads a whole database with one DUMP request. This is the fallback for go-dqlite and earlier releases of this library,
+//! which do not support page requests.
 
 use std::fs::File;
 use std::io::Write;
@@ -15,10 +16,10 @@ use crate::wire::{Files, Malformed, Piece, Request, Response};
 /// The error code that our engine returns if the database is too large to send.
 const TOO_BIG: u64 = 18;
 
-/// The maximum number of bytes that are read of an error response.
+/// The maximum number of bytes to read from an error response.
 const MESSAGE: u64 = 1 << 20;
 
-/// Writes the database to `file`, which is open at `path`.
+/// Downloads the database into `file`, which is the open file at `path`.
 pub(super) fn receive(task: &mut Task<'_>, path: &Path, file: File) -> Result<()> {
     let mut copy = Copy {
         path,
@@ -56,7 +57,7 @@ fn garbled(fault: &Malformed) -> Error {
     Error::internal(format!("the answer to DUMP makes no sense: {fault}"))
 }
 
-/// Reads a response other than FILES, and converts it to an error.
+/// Reads a response to DUMP that does not contain the database's files, and converts it to an error.
 fn refusal(task: &Task<'_>, incoming: &mut Incoming<'_>, name: &str) -> Error {
     let header = incoming.header();
     let mut body = Vec::new();
@@ -77,7 +78,7 @@ fn refusal(task: &Task<'_>, incoming: &mut Incoming<'_>, name: &str) -> Error {
     }
 }
 
-/// Checkpoints the WAL that older engines send beside the database.
+/// Merges the WAL file into the database at `path`. Older dqlite versions send a WAL along with the database.
 fn merge_wal(path: &Path) -> Result<()> {
     // Nobody else uses the file, and it is synced as a whole at the end. Its schema need not be readable.
     SqliteFile::open(path, Access::Own)?.run(

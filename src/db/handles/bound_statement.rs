@@ -16,7 +16,7 @@ use crate::memory;
 use crate::metrics::Count;
 use crate::wire::{Params, Value};
 
-/// The savepoint around a batch inside a transaction.
+/// The statement that sets a savepoint before a batch, so that a failed batch can be undone inside the caller's transaction.
 const SAVEPOINT: &str = "SAVEPOINT dqlitepy_batch";
 const RELEASE: &str = "RELEASE dqlitepy_batch";
 const ROLLBACK_TO: &str = "ROLLBACK TO dqlitepy_batch";
@@ -164,7 +164,7 @@ fn run_batch(core: &mut Session, statement: &Statement<'_>, sets: &[Vec<Owned>],
     Err(failure)
 }
 
-/// Returns the error for a batch whose own transaction was lost. Nothing was applied, so the caller may retry.
+/// Returns the error for a batch whose implicit transaction was lost. Nothing was committed, so the caller may retry.
 fn not_kept(failure: &Error, wake: &WakeSlot) -> Error {
     let kind = wake.check().err().map_or(Kind::Retry, |why| why.kind());
     Error::new(

@@ -1,4 +1,4 @@
-//! Holds the SQL of a statement handle, its bound values and its pending batch.
+//! Holds a prepared statement's SQL, its bound values, and the parameter sets queued for batch execution.
 //!
 //! The server-side statement id lives in the session's cache, because it is valid for one connection only. After a reconnect, the
 //! next run prepares the text again.
@@ -18,14 +18,14 @@ use crate::error::{Error, Kind, Result};
 use crate::memory;
 use crate::wire::Value;
 
-/// The object behind a statement handle.
+/// A prepared statement with its bound values. A statement handle of the C API refers to one.
 pub(crate) struct PreparedStatement {
     session: Arc<SharedSession>,
     sql: Arc<OwnedStatement>,
     /// The name of each parameter. Empty if the names cannot be determined from the text.
     names: Vec<Option<String>>,
     parameters: usize,
-    /// Locked during a run, so that concurrent use by two threads is detected.
+    /// The bound values and the pending batch. The mutex is held during execution to detect concurrent use by two threads.
     bound: Mutex<Bound>,
 }
 
@@ -35,7 +35,7 @@ struct Bound {
 }
 
 impl SharedSession {
-    /// Prepares the first statement of `sql`, if there is one. Also returns the byte offset of the rest.
+    /// Prepares the first statement of `sql`, if there is one. Also returns the byte offset at which the remaining SQL starts.
     pub(crate) fn prepare(self: &Arc<Self>, sql: &str) -> Result<(Option<PreparedStatement>, usize)> {
         let Some(statement) = statements(sql).next() else {
             self.check_open()?;
@@ -170,7 +170,7 @@ impl PreparedStatement {
         BoundStatement::new(Arc::clone(&self.session), Arc::clone(&self.sql), sets)
     }
 
-    /// Adds the bound values to the pending batch as one set.
+    /// Appends a copy of the currently bound values to the pending batch.
     pub(crate) fn add_batch(&self) -> Result<()> {
         let mut bound = self.lock()?;
         check_total(&bound.values, self.sql.text())?;

@@ -1,4 +1,5 @@
-//! Streams the rows of a query result. The result holds the session's connection until its last part has arrived.
+//! Streams the rows of a query result. The server sends them in several messages, called parts. The result holds the session's
+//! connection until its last part has arrived.
 
 use std::ffi::CString;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::wire::{Malformed, Params, Value};
 
 const SQLITE_ERROR: i32 = 1;
 
-/// A callback that receives each fetched value with its row number in this fetch and its column.
+/// A callback that receives (row, column, value) for each fetched value. Rows count from 0 in each `fetch` call.
 pub(crate) type TakeValue<'a> = &'a mut dyn FnMut(usize, usize, Value<'_>);
 
 /// The position of the cursor after a step.
@@ -35,12 +36,12 @@ pub(crate) enum Next {
     Later,
 }
 
-/// The object behind a rows handle.
+/// A cursor over a query's result rows. A rows handle of the C API refers to one.
 pub(crate) struct ResultRows {
-    /// Distinguishes this result from others of the same session.
+    /// A unique id, by which the session knows which result holds its connection.
     number: u64,
     session: Arc<SharedSession>,
-    /// Locked during a step, so that concurrent use by two threads is detected.
+    /// The cursor's state. The mutex is held during a step to detect concurrent use by two threads.
     stream: Mutex<Stream>,
     closing: AtomicBool,
     /// Whether steps are non-blocking. If so, the caller requests further parts with `load`.
@@ -55,7 +56,7 @@ struct Stream {
     failed: Option<Error>,
     /// The total size of the received parts, in bytes.
     size: u64,
-    /// The result is being closed, so further parts are discarded.
+    /// Whether the result is being closed. Further parts are then discarded and exempt from the size limit.
     closing: bool,
     /// The number of returned rows that are not yet added to the metrics.
     read: u64,
@@ -66,7 +67,7 @@ fn next_number() -> u64 {
     GIVEN.fetch_add(1, Ordering::Relaxed) + 1
 }
 
-/// Runs a statement and receives the first part of its result.
+/// Runs a statement and returns a cursor over its result, once the first rows have arrived.
 pub(crate) fn start(
     session: &Arc<SharedSession>,
     sql: Arc<OwnedStatement>,
@@ -113,7 +114,7 @@ impl SharedSession {
 }
 
 impl ResultRows {
-    /// Creates the empty result of a text without a statement.
+    /// Creates an empty result, for SQL text that contains no statement.
     pub(crate) fn empty(session: Arc<SharedSession>) -> Self {
         Self {
             number: next_number(),
@@ -175,7 +176,7 @@ impl ResultRows {
         }
     }
 
-    /// Handles the end of the buffered rows. Returns None if another part was received.
+    /// Handles the end of the buffered rows. Returns None after receiving more rows, or else the status to report to the caller.
     fn follow(&self, stream: &mut Stream) -> Result<Option<Next>> {
         if stream.conn.is_some() && self.loaded.load(Ordering::Relaxed) {
             return Ok(Some(Next::Later));
@@ -184,8 +185,8 @@ impl ResultRows {
         Ok((!more).then_some(Next::Done))
     }
 
-    /// Passes up to `most` rows to `take`, and waits only if no row is buffered. The values stay valid until the next
-    /// call.
+    /// Passes up to `most` rows to `take`, and returns their number and the cursor's status. Blocks only if no row is buffered.
+    /// The values stay valid until the next call.
     pub(crate) fn fetch(&self, most: usize, take: TakeValue<'_>) -> Result<(usize, Next)> {
         let mut stream = self.lock()?;
         loop {
@@ -204,12 +205,12 @@ impl ResultRows {
         }
     }
 
-    /// Calls `look` with the current part of the result. The part holds the column names and the current row.
+    /// Calls `look` with the buffered part of the result, which holds the column names and the current row.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Part) -> Result<T>) -> Result<T> {
         look(&self.lock()?.part)
     }
 
-    /// Checks a caller's 0-based column index.
+    /// Converts a caller's 0-based column index to `usize`. Fails if it is out of range.
     pub(crate) fn column(part: &Part, index: i64) -> Result<usize> {
         let columns = part.names().len();
         usize::try_from(index).ok().filter(|at| *at < columns).ok_or_else(|| {
@@ -270,7 +271,7 @@ impl Drop for ResultRows {
 }
 
 impl Stream {
-    /// Receives the next part; false if there is none.
+    /// Receives the next message of rows into `self.part`. Returns false if the result is complete.
     fn advance(&mut self, session: &SharedSession, deadline: Instant) -> Result<bool> {
         self.count(session);
         if let Some(error) = &self.failed {
@@ -305,8 +306,8 @@ impl Stream {
         error
     }
 
-    /// Passes `read` through if it succeeded. If the rows were malformed, fails the result and drops the connection, which may be
-    /// out of sync.
+    /// Returns the value in `read`, the outcome of decoding rows. If the rows were malformed, marks the result as failed and
+    /// drops the connection, which may be out of sync.
     fn intact<T>(&mut self, session: &SharedSession, read: std::result::Result<T, Malformed>) -> Result<T> {
         read.map_err(|fault| {
             let mut error = Error::internal(format!("the rows make no sense: {fault}"));
@@ -331,8 +332,8 @@ impl Stream {
         error
     }
 
-    /// Adds the returned rows to the metrics. This happens once per part, because counting costs more than reading a
-    /// row.
+    /// Adds the number of rows read to the metrics. This is done once per received message, because updating the metric costs
+    /// more than reading a row.
     fn count(&mut self, session: &SharedSession) {
         session.metrics().add(Count::RowsRead, std::mem::take(&mut self.read));
     }

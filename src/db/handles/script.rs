@@ -1,4 +1,4 @@
-//! Runs a script on the session's own connection, with bulk requests inside the script's transactions.
+//! Runs an SQL script on the caller's session. Inside the script's transactions, several statements are sent per request.
 
 use std::time::{Duration, Instant};
 

@@ -49,7 +49,7 @@ impl Subscription {
     }
 }
 
-/// The object behind a session handle.
+/// A thread-safe session on one database. A session handle of the C API refers to one.
 pub(crate) struct SharedSession {
     database: String,
     core: Mutex<Session>,
@@ -60,15 +60,16 @@ pub(crate) struct SharedSession {
     busy_ms: AtomicU64,
     /// The largest result that one statement may return, in bytes.
     max_result: AtomicU64,
-    /// The number of the unfinished result that holds the connection, or 0. No other statement can run meanwhile.
+    /// The id of the unfinished query result that holds the connection, or 0. No other statement can run meanwhile.
     streaming: AtomicU64,
     /// A copy of the transaction state of `core`, readable without its lock.
     in_transaction: AtomicBool,
     closed: AtomicBool,
     reads: Arc<Reads>,
-    /// The read index of the local node on which the session was opened. Without a local node, it points to `remote`.
+    /// The source of database versions and change notifications. It belongs to the in-process node on which the session was
+    /// opened. Without such a node, this points to `remote`.
     local: Weak<ReadIndex>,
-    /// The session's own read index, if it has no local node.
+    /// Owns the `ReadIndex` that `local` points to if the session has no in-process node.
     remote: Option<Arc<ReadIndex>>,
     /// The number of open statement handles. It is added to the capacity of the prepared statement cache.
     statements: AtomicUsize,
@@ -124,7 +125,7 @@ impl SharedSession {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Returns true if other sessions may be waiting for this one: it is in a transaction or streams rows.
+    /// Returns true if the session is in a transaction or is streaming rows, and so may be blocking other sessions.
     pub(crate) fn is_engaged(&self) -> bool {
         self.in_transaction.load(Ordering::Acquire) || self.is_streaming()
     }
@@ -151,7 +152,7 @@ impl SharedSession {
         Ok(())
     }
 
-    /// Sets the largest result of later statements, in bytes. Zero means no limit.
+    /// Sets the maximum result size of later statements, in bytes. Zero means no limit.
     pub(crate) fn set_max_result(&self, bytes: u64) -> Result<()> {
         self.check_open()?;
         let bytes = if bytes == 0 { u64::MAX } else { bytes };
@@ -159,7 +160,8 @@ impl SharedSession {
         Ok(())
     }
 
-    /// Sets the read mode of later reads. With `local_only`, a read fails if this node's copy cannot answer it.
+    /// Selects whether the leader or the local replica answers later reads. With `local_only`, a read that the replica cannot
+    /// answer fails instead of going to the leader.
     pub(crate) fn set_read_mode(&self, mode: ReadMode, local_only: bool) -> Result<()> {
         self.check_open()?;
         self.reads.set(mode, local_only);
@@ -183,12 +185,13 @@ impl SharedSession {
             })
     }
 
-    /// Returns the version of the database, as the leader confirms it.
+    /// Returns the database's current version, confirmed with the leader.
     pub(crate) fn database_version(&self) -> Result<u64> {
         self.changes()?.confirmed_version(&self.database)
     }
 
-    /// Returns the database's version if it is above `since`. Otherwise subscribes the callback that `changed` creates.
+    /// Returns the database's version if it is above `since`. Otherwise registers the callback that `changed` creates for the
+    /// next change, and returns the subscription as the inner `Err`.
     pub(crate) fn on_change(
         &self,
         since: u64,
@@ -217,7 +220,7 @@ impl SharedSession {
         self.max_result.load(Ordering::Relaxed)
     }
 
-    /// Returns true inside a transaction, including a lost one that waits for its ROLLBACK.
+    /// Returns true inside a transaction. A transaction lost with its connection counts until the caller runs ROLLBACK.
     pub(crate) fn in_transaction(&self) -> Result<bool> {
         self.check_open()?;
         Ok(self.in_transaction.load(Ordering::Acquire))
@@ -227,7 +230,7 @@ impl SharedSession {
         self.call(|core, deadline| core.leader(deadline))
     }
 
-    /// Runs all statements of `sql`, and returns the changes of the last one that changes rows.
+    /// Runs all statements of `sql`. Returns the rowid and row count of the last INSERT, UPDATE or DELETE.
     pub(crate) fn exec(&self, sql: &str) -> Result<Changes> {
         self.call(|core, deadline| core.exec_all(sql, deadline, |_, _| ()))
     }
@@ -329,8 +332,8 @@ impl SharedSession {
         }
     }
 
-    /// Runs `start` to begin the result with the id `rows`. If `start` returns the connection, more parts follow and the session
-    /// is marked as streaming.
+    /// Runs the query `start` and lends the connection to its result, whose id is `rows`. `start` returns the connection only if
+    /// more rows follow. Other calls on the session then fail until the connection is given back.
     pub(super) fn lend(
         &self,
         rows: u64,
@@ -349,7 +352,7 @@ impl SharedSession {
         self.take_back(|core| core.give_back(conn));
     }
 
-    /// Takes the connection back from a result that failed or was abandoned, and returns the caller's error.
+    /// Takes the connection back from a result that failed or was abandoned. Returns the error to report to the caller.
     pub(crate) fn rows_failed(&self, conn: Conn, statement: &Statement<'_>, failed: Failed) -> Error {
         let deadline = self.deadline();
         self.take_back(|core| {

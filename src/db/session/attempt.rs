@@ -1,4 +1,4 @@
-//! Sends a statement to the engine once and reads its answer. The session decides what follows a failed attempt.
+//! Sends a statement to the server once and reads the response. Retries are decided in the parent module.
 
 use std::time::Instant;
 
@@ -26,7 +26,8 @@ impl Session {
         self.exec_request(&request, statement, deadline)
     }
 
-    /// Sends EXEC or EXEC_SQL.
+    /// Sends an EXEC or EXEC_SQL request, and returns the statement's rowid and row count. If the response is lost, asks the
+    /// cluster whether the statement was committed.
     fn exec_request(
         &mut self,
         request: &Request<'_>,
@@ -134,8 +135,8 @@ impl Session {
         fetch(self.conn()?, &request, statement, sink, deadline)
     }
 
-    /// Runs a statement with PREPARE and QUERY. This is safe for a write that returns rows, and reports the cause of every
-    /// failure.
+    /// Runs a statement with a PREPARE and a QUERY request. Unlike `fetch_direct`, this is safe for a write that returns rows,
+    /// and always reports the real cause of a failure.
     pub(super) fn fetch_prepared(
         &mut self,
         statement: &Statement<'_>,
@@ -172,7 +173,7 @@ impl Session {
         taken.map_err(|error| Failed::Ended(without_rows(true, error)))
     }
 
-    /// Refuses a wrong number of parameters.
+    /// Prepares the statement, and fails if the number of `params` differs from its parameter count.
     pub(crate) fn check_count(
         &mut self,
         statement: &Statement<'_>,
@@ -245,7 +246,7 @@ impl Session {
     }
 }
 
-/// Receives the next part of a result into `part`. For the first part, pass the `request` to send.
+/// Receives the next message of result rows into `part`. For the first message, pass the `request` to send.
 pub(crate) fn receive_part(
     conn: &mut Conn,
     request: Option<&Request<'_>>,
@@ -268,14 +269,14 @@ pub(crate) fn receive_part(
         .map_err(|broken| ended(statement, broken))
 }
 
-/// Reads the rows of a receipt as a complete result.
+/// Parses the rows stored in a receipt (a write's result, kept in the Raft log), after appending the end marker that they lack.
 fn whole_rows(body: &mut Vec<u8>) -> Result<Rows<'_>> {
     memory::reserve(body, 8, "rows")?;
     body.extend_from_slice(&[0xff; 8]);
     Rows::parse(body).map_err(|fault| Error::internal(format!("the rows of the receipt make no sense: {fault}")))
 }
 
-/// Reads the changes from the answer to EXEC or EXEC_SQL.
+/// Extracts the rowid and row count from the response to EXEC or EXEC_SQL.
 pub(crate) fn changes(response: &Response<'_>, statement: &Statement<'_>, request: &str) -> Attempt<Changes> {
     match response {
         Response::Result {
@@ -287,7 +288,7 @@ pub(crate) fn changes(response: &Response<'_>, statement: &Statement<'_>, reques
     }
 }
 
-/// Sends a query and hands its parts to `sink`.
+/// Sends a query and passes each message of result rows to `sink`.
 fn fetch(
     conn: &mut Conn,
     request: &Request<'_>,
@@ -300,7 +301,8 @@ fn fetch(
     take_rows(conn, statement, sink, deadline)
 }
 
-/// Passes each part of the next response to `sink`. A write is confirmed only by the end marker of the last part. [protocol 5.1]
+/// Passes each message of the pending query result to `sink`. A write is confirmed only by the end marker of the last message.
+/// [protocol 5.1]
 pub(crate) fn take_rows(conn: &mut Conn, statement: &Statement<'_>, sink: Sink<'_>, deadline: Instant) -> Attempt<()> {
     loop {
         match conn.next_part(deadline).map_err(|broken| ended(statement, broken))? {
@@ -316,7 +318,7 @@ pub(crate) fn take_rows(conn: &mut Conn, statement: &Statement<'_>, sink: Sink<'
     }
 }
 
-/// Skips the remaining rows of a part, and returns their number.
+/// Skips the remaining rows of one message, and returns their number.
 fn drain(rows: &mut Rows<'_>) -> Result<i64> {
     let mut count = 0;
     while rows.next_row().map_err(|fault| Error::internal(fault.to_string()))? {
@@ -325,8 +327,8 @@ fn drain(rows: &mut Rows<'_>) -> Result<i64> {
     Ok(count)
 }
 
-/// Derives this statement's changes from the engine's counters. The counters describe the connection's last write, which may be
-/// an earlier statement.
+/// Returns the rowid and row count to report for `statement`. The server's counters describe the connection's last write, so
+/// values that may come from an earlier statement are replaced with 0.
 pub(crate) fn numbers(statement: &Statement<'_>, last_insert_id: i64, rows_affected: u64) -> Changes {
     let rows_affected = i64::try_from(rows_affected).unwrap_or(i64::MAX);
     match statement.kind {

@@ -16,7 +16,8 @@ use crate::memory;
 use crate::metrics::{Call, Count};
 use crate::wire::{Params, Request, Response, Value, When};
 
-/// The number of low bits in a bulk FAILURE code that hold the error code. The higher bits count the started statements.
+/// The number of low bits that hold the error code in the FAILURE response to a bulk request. The higher bits count the
+/// statements that the leader started.
 const CODE_BITS: u32 = 32;
 
 /// Whether the statement may be part of a bulk request.
@@ -33,8 +34,8 @@ pub(super) fn size_of_set(set: &[Value<'_>]) -> usize {
 }
 
 impl Session {
-    /// Whether the leader supports bulk requests. A leader without support would run only the first statement. Call it inside a
-    /// transaction.
+    /// Whether the leader supports bulk requests. Probes the leader once per connection, and must be called inside a transaction.
+    /// A leader without support would run only the first statement of such a request.
     pub(super) fn knows_bulk(&mut self, deadline: Instant) -> Attempt<bool> {
         if let Some(known) = self.bulk {
             return Ok(known);
@@ -80,8 +81,8 @@ impl Session {
         }
     }
 
-    /// Runs `first` and some of the `others` inside the open transaction; all must pass `fits`. Returns how many
-    /// statements succeeded, and the error of the next one if it failed.
+    /// Runs `first` and a prefix of `others` in one request inside the open transaction. All statements must satisfy `fits`.
+    /// Returns how many succeeded, and the error of the next one if it failed.
     pub(crate) fn exec_some(
         &mut self,
         first: &Statement<'_>,

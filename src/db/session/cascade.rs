@@ -11,7 +11,7 @@ use crate::db::sql::Statement;
 use crate::log;
 use crate::wire::{Params, Request, Rows, Value};
 
-/// The length of the statement's excerpt in the log message.
+/// The maximum number of characters of the statement that the warning quotes.
 const EXCERPT: usize = 60;
 
 /// The connection's total_changes() before a DROP TABLE.

@@ -10,15 +10,16 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::wire::{Params, Request, Response};
 
-/// The OPEN flag for a connection that reads the node's own copy, even on a follower. [protocol 5]
+/// The OPEN flag for a connection that reads the node's local replica, even on a follower. [protocol 5]
 const OPEN_LOCAL: u64 = 1;
-/// The OPEN flag that asks the leader to write receipts. [protocol 5.6]
+/// The OPEN flag that asks the leader to store each write's result (its receipt) in the Raft log. [protocol 5.6]
 const OPEN_WRITER: u64 = 2;
-/// The maximum pause between attempts to open a database. A leader that is holding back its clients may refuse them for minutes.
+/// The maximum pause between attempts to open a database. Attempts may go on for minutes while a leader refuses clients.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
-/// The PRAGMA that marks a connection as a spare. Our leaders then refuse views that use last_insert_rowid() or changes(),
-/// because only the handle's main connection has the right values (src/statements/authorizer.rs). Other leaders ignore it.
+/// The PRAGMA that marks a connection as a spare: an extra one that serves reads while the main connection is busy. Leaders of
+/// this library then refuse views that use last_insert_rowid() or changes(), because only the main connection has the right
+/// values (src/statements/authorizer.rs). Other leaders ignore the PRAGMA.
 const SPARE: &[u8] = b"PRAGMA dqlitepy_spare = 1";
 
 impl Session {

@@ -31,7 +31,8 @@ const NO_REASON: &[u8] = b"leader exec failed";
 const LIKELY_REASONS: &str =
     "leader exec failed (its disk may be full, read-only or failing, its memory or descriptors short)";
 
-/// The error of every statement on a connection after a restore has changed the database's text encoding. A new connection works.
+/// The error message that every statement gets on an existing connection after a restore has changed the database's text
+/// encoding. Reconnecting fixes it.
 const OTHER_ENCODING: &[u8] = b"attached databases must use the same text encoding as main database";
 
 /// The error message of old dqlite versions for a query without columns, such as most PRAGMAs that set a value. The query has not
@@ -48,11 +49,11 @@ pub(crate) enum Failed {
     NotRun(Error),
     /// SQLite has refused the statement. The connection remains usable.
     Refused(Error),
-    /// QUERY_SQL has failed with a message that hides the cause.
+    /// A QUERY_SQL request failed with the generic message `MISREPORTED`, which hides the real cause.
     Misreported,
     /// The connection is no longer usable.
     Ended(Error),
-    /// The connection is no longer usable, and the statement may have been committed. Its receipt can reveal the outcome.
+    /// The connection is no longer usable, and the statement may have been committed. `Session::resolve` can ask the cluster.
     Undecided { error: Error, is_disk_failure: bool },
     /// Another thread has interrupted the call and closed its connection. `unknown` is true if the statement may have been
     /// applied.
@@ -60,7 +61,7 @@ pub(crate) enum Failed {
 }
 
 impl Failed {
-    /// Returns true if the statement was sent as a query and must be sent with EXEC instead.
+    /// Returns true if an old server refused the statement as a query because it has no columns. Resend it with EXEC_SQL.
     pub(super) fn wants_exec(&self) -> bool {
         matches!(self, Self::Refused(error) if error.message() == NO_COLUMNS)
     }
@@ -111,7 +112,7 @@ pub(crate) fn ended(statement: &Statement<'_>, broken: Broken) -> Failed {
     Failed::Ended(Error::new(kind, format!("{}; {outcome}", broken.reason)))
 }
 
-/// Classifies a statement that still runs at the caller's deadline.
+/// Classifies a statement that is still running when the caller's deadline passes.
 pub(crate) fn overdue(statement: &Statement<'_>, reason: &str) -> Failed {
     ended(
         statement,
@@ -139,7 +140,7 @@ pub(crate) fn refused(statement: &Statement<'_>, code: u64, message: &[u8]) -> F
 /// The prefix of the error messages that `undecided` creates.
 const ANSWER: &str = "the leader says: ";
 
-/// Returns true if the leader itself reported this error, which proves that the statement did not crash it.
+/// Returns true if the leader itself reported this error, which proves that the statement did not crash the leader.
 pub(super) fn is_answer(error: &Error) -> bool {
     error.message().starts_with(ANSWER)
 }
@@ -158,7 +159,7 @@ fn unknown(reason: &str, is_disk_failure: bool) -> Failed {
     Failed::Undecided { error, is_disk_failure }
 }
 
-/// Returns the error's message without the part about the statement's outcome.
+/// Returns the error's message without a suffix about the outcome, such as "; nothing was changed".
 pub(super) fn cause_of(error: &Error) -> &str {
     let outcomes = ["; it is not known whether", "; nothing was changed"];
     let end = outcomes
@@ -177,8 +178,8 @@ pub(crate) fn senseless(statement: &Statement<'_>, request: &str, response: &Res
     Failed::Ended(unread(statement, Error::internal(answer)))
 }
 
-/// Returns the error for an unreadable response. For a write the outcome is unknown, because only a complete response confirms
-/// it.
+/// Returns the error to report for an unreadable response. For a write, the kind becomes `Kind::Unknown`, because only a complete
+/// response confirms the commit.
 pub(crate) fn unread(statement: &Statement<'_>, error: Error) -> Error {
     if !may_change(statement) {
         return error;
@@ -198,8 +199,8 @@ pub(super) fn behind_rows(statement: &Statement<'_>, failed: Failed) -> Failed {
     }
 }
 
-/// Returns the error for a completed statement whose rows are unavailable. If `changes` is true, the error kind becomes
-/// `Kind::Unknown`, so that the caller does not retry the write.
+/// Returns the error for a completed statement whose rows are unavailable. If the statement may have written (`changes`), the
+/// error kind becomes `Kind::Unknown`, so that the caller does not retry the write.
 pub(crate) fn without_rows(changes: bool, error: Error) -> Error {
     if changes {
         return Error::new(Kind::Unknown, error.message()).with("what the statement did stays done");

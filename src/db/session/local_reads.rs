@@ -1,4 +1,4 @@
-//! Answers reads from this node's own copy of a database instead of the leader.
+//! Answers reads from this node's replica of a database (the local copy) instead of the leader.
 
 use std::cell::Cell;
 use std::env;
@@ -30,13 +30,14 @@ pub(crate) enum ReadMode {
     Bounded(Duration),
 }
 
-/// The read mode of a handle, which its connections share.
+/// The read mode and read-your-writes state that all connections of one handle share.
 #[derive(Default)]
 pub(crate) struct Reads {
-    /// The packed read mode; 0 means `Leader`. The lower half holds the mode and `LOCAL_ONLY`. The upper half holds the maximum
-    /// staleness in milliseconds.
+    /// The packed read mode; 0 means `Leader`. The low 32 bits hold the mode and the `LOCAL_ONLY` flag. The high 32 bits hold the
+    /// maximum staleness in milliseconds.
     setting: AtomicU64,
-    /// When the leader last answered the handle. Local reads must include what the handle has read and written there.
+    /// When the leader last answered a request of this handle. Local reads must be at least this fresh, so that the handle sees
+    /// its own earlier reads and writes.
     leader_at: LatestBootTime,
 }
 
@@ -46,7 +47,7 @@ const LOCAL_ONLY: u64 = 4;
 const AGE_AT: u32 = 32;
 
 impl Reads {
-    /// Sets the mode. With `local_only`, a read fails if this node's copy cannot answer it.
+    /// Sets the mode. With `local_only`, a read that the local copy cannot answer fails instead of going to the leader.
     pub(crate) fn set(&self, mode: ReadMode, local_only: bool) {
         let mode = match mode {
             ReadMode::Leader => 0,
@@ -68,7 +69,7 @@ impl Reads {
         (mode, setting & LOCAL_ONLY != 0)
     }
 
-    /// Returns the mode that the environment sets: `leader`, `linearizable` or `bounded:MS`.
+    /// Creates the state with the mode in DQLITEPY_READ_MODE: `leader` (the default), `linearizable` or `bounded:MS`.
     pub(crate) fn of_environment() -> Result<Self> {
         let reads = Self::default();
         if let Some(mode) = ReadMode::of_environment() {
@@ -134,8 +135,8 @@ pub(super) enum Answer<T> {
 }
 
 impl Session {
-    /// Runs a read on the local copy, if the read mode allows it and the copy is new enough. Once `taken` is set, rows
-    /// were returned and the read must not be repeated.
+    /// Runs a read on the local copy, if the read mode allows it and the copy is fresh enough. `attempt` sets the flag `taken`
+    /// once it has delivered rows to the caller; the read must not be retried after that.
     pub(super) fn read_locally<T>(
         &mut self,
         statement: &Statement<'_>,
@@ -165,8 +166,8 @@ impl Session {
         }
     }
 
-    /// Runs a read on this node's own copy without checking that the copy is up to date. The request must specify the version to
-    /// read. Returns whether the read succeeded.
+    /// Runs a read on the local copy without checking its freshness, so the request that `attempt` sends must name the database
+    /// version to read. Returns whether the read succeeded.
     pub(crate) fn try_own_copy(
         &mut self,
         statement: &Statement<'_>,
@@ -184,7 +185,7 @@ impl Session {
 }
 
 /// The statements that begin a transaction and pin its snapshot. BEGIN alone would defer the snapshot to the first read. They are
-/// sent separately, because the engine runs only single statements on the caller's thread.
+/// sent separately, because only single statements can run directly on the caller's thread.
 const BEGIN_SNAPSHOT: &str = "BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1";
 
 /// SQLite's code for a write where only reads are allowed.
@@ -264,8 +265,8 @@ impl LocalCopy {
         self.index.reach(since, age, deadline)
     }
 
-    /// Runs a read on the copy. The inner result is the read's own. An outer error is the reason to redirect the read to the
-    /// leader.
+    /// Runs a read on the local copy. An outer `Err` says why the copy cannot answer, so the leader may be tried. The inner
+    /// result is final.
     fn read<T>(
         &mut self,
         mode: ReadMode,

@@ -1,4 +1,4 @@
-//! Tells the caller of a failed statement whether the connection and the transaction were lost.
+//! Updates the session after a failed statement, and builds the error that says whether the transaction was lost.
 
 use std::time::Instant;
 
@@ -50,7 +50,8 @@ impl Session {
         self.lose(&error)
     }
 
-    /// Returns the error of a call that was interrupted, whose session was closed, or whose node has failed.
+    /// Returns the error for a call that ended because of an interrupt, a closed session or a failed node. `unknown` is true if
+    /// the statement may have been applied.
     pub(in crate::db) fn woken(&self, unknown: bool) -> Error {
         let ended = || Error::new(Kind::Shutdown, "the call was ended by another thread");
         let why = self.wake.check().err().unwrap_or_else(ended);

@@ -3,7 +3,7 @@
 use super::failure;
 use crate::error::{Error, Kind, Result};
 
-/// Tracks the leaders that received one call's statement and were replaced before they answered.
+/// Tracks the leaders that received a statement but were replaced before they answered. Each call has its own instance.
 #[derive(Default)]
 pub(super) struct LostLeaders {
     /// The address and term of the leader that did not answer the last attempt. It may still be the leader if only the connection

@@ -1,7 +1,8 @@
 //! Runs statements on one connection to the leader, with one database open.
 //!
 //! Only this module decides on retries. A request that was sent, even in part, is retried only if it changes nothing or is known
-//! not to have been applied. The failure codes 10250, 12 and 5 prove the latter, and so can `outcome`.
+//! not to have been applied. The error codes `NOT_LEADER`, `NOT_OPEN` and `BUSY` prove that it was not applied. After a lost
+//! response, the `outcome` module asks the cluster.
 
 pub(super) mod attempt;
 pub(super) mod bulk;
@@ -53,10 +54,10 @@ pub(crate) struct Changes {
     pub(crate) rows_affected: i64,
 }
 
-/// A callback that receives the parts of a result as they arrive.
+/// A callback that receives each message of result rows as it arrives.
 pub(crate) type Sink<'a> = &'a mut dyn FnMut(&mut Rows<'_>) -> Result<()>;
 
-/// The parameter sets of a batch, one after the other.
+/// An iterator over a batch's parameter sets, one per execution of the statement.
 pub(super) type Sets<'a, 'b> = &'a mut dyn Iterator<Item = Vec<Value<'b>>>;
 
 /// The result of one attempt to run a statement.
@@ -71,27 +72,27 @@ pub(crate) struct Session {
     address: String,
     /// The prepared statements of the connection.
     pub(super) cache: Cache,
-    /// Whether the leader supports conditional requests (see `When`). None until the leader has been probed.
+    /// Whether the leader supports requests that run only in a given transaction state (`When`). None until it is probed.
     pub(super) conditional: Option<bool>,
-    /// Whether the leader supports bulk requests. None until the leader has been probed.
+    /// Whether the leader supports bulk requests, which carry many statements. None until it is probed.
     pub(super) bulk: Option<bool>,
-    /// The connection's id for receipts, or None if the leader writes no receipts.
+    /// The id under which the leader logs the results of this connection's writes, or None if the leader does not log them.
     token: Option<Token>,
     pub(super) state: ConnectionState,
     transaction: Transaction,
-    /// Whether later statements of the last batch still ran in the transaction after one statement had failed.
+    /// Whether statements of the last pipelined batch still ran after an earlier one had failed.
     pub(super) outlived: bool,
     wake: Arc<WakeSlot>,
     /// How long a statement waits for another session's transaction.
     pub(super) busy: Busy,
     /// The busy timeout that was last sent to the leader on this connection.
     pub(super) sent_busy_limit: Option<Duration>,
-    /// The largest result of one statement, in bytes.
+    /// The maximum result size of one statement, in bytes.
     most: u64,
     reads: Arc<Reads>,
-    /// The connection to this node's own copy, for reads that do not need the leader.
+    /// The connection to this node's replica, for reads that do not need the leader.
     copy: Option<Box<LocalCopy>>,
-    /// The last statement ran on this node's own copy.
+    /// Whether the last statement ran on this node's replica.
     copy_answered: bool,
     /// The open transaction on the leader is read-only.
     pub(super) read_only: bool,
@@ -100,11 +101,11 @@ pub(crate) struct Session {
 /// The purpose of a session's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
-    /// All statements, on the leader.
+    /// Runs any statement on the leader.
     Main,
-    /// Reads on the leader while the handle's main session is busy.
+    /// Runs reads on the leader while the handle's main session is busy.
     Spare,
-    /// Reads of this node's own copy.
+    /// Runs reads on this node's replica.
     Copy,
 }
 
@@ -149,7 +150,7 @@ impl Session {
         spare
     }
 
-    /// Returns a session that reads this node's own copy of the database.
+    /// Returns a new session that reads this node's replica of the database.
     pub(super) fn on_copy(&self) -> Self {
         let mut copy = self.sibling();
         copy.role = Role::Copy;
@@ -170,8 +171,8 @@ impl Session {
         &self.connector
     }
 
-    /// Takes the connection to this node's own copy, and applies the session's current limits to it. Returns None if this process
-    /// has no node.
+    /// Takes the connection to this node's replica out of the session, creating it if needed. Applies the session's limits on
+    /// result size and cached statements to it. Returns None if the session has no in-process node.
     pub(super) fn take_copy(&mut self) -> Option<Box<LocalCopy>> {
         let mut copy = match self.copy.take() {
             Some(copy) => copy,
@@ -187,7 +188,7 @@ impl Session {
         self.copy = Some(copy);
     }
 
-    /// The session that the last statement ran on.
+    /// Returns the session that ran the last statement: this one, or the one on the local replica.
     fn answering(&mut self) -> &mut Self {
         if !self.copy_answered || self.copy.is_none() {
             return self;
@@ -233,7 +234,7 @@ impl Session {
         self.busy = Busy::Retries(busy);
     }
 
-    /// Sets the largest result of one statement, in bytes.
+    /// Sets the maximum result size of one statement, in bytes.
     pub(super) fn set_most(&mut self, bytes: u64) {
         self.most = bytes;
     }
@@ -252,12 +253,13 @@ impl Session {
         self.transaction != Transaction::None || self.reads_snapshot()
     }
 
-    /// Returns true inside a transaction that reads this node's own copy, even if that transaction is lost.
+    /// Returns true inside a read-only transaction on this node's replica, even if that transaction was lost.
     pub(super) fn reads_snapshot(&self) -> bool {
         self.copy.as_ref().is_some_and(|copy| copy.in_transaction())
     }
 
-    /// Returns true inside a transaction on this connection that is not lost.
+    /// Returns true if this connection has an open transaction. Unlike `in_transaction`, it ignores a lost transaction and one on
+    /// the local replica.
     pub(super) fn is_inside(&self) -> bool {
         self.transaction.is_open()
     }
@@ -356,8 +358,8 @@ impl Session {
         })
     }
 
-    /// Runs a statement and receives the first part of its rows. If more parts follow, returns the connection so that the caller
-    /// can read them.
+    /// Runs a statement and receives the first message of result rows into `part`. If more messages follow, returns the
+    /// connection so that the caller can read them.
     pub(super) fn start(
         &mut self,
         statement: &Statement<'_>,
@@ -393,7 +395,7 @@ impl Session {
         self.answering().conn = Some(conn);
     }
 
-    /// Handles a failure after the first part of a result, and returns the caller's error.
+    /// Handles a failure that occurs after some rows of a result were received. Returns the error to report to the caller.
     pub(super) fn rows_failed(&mut self, statement: &Statement<'_>, failed: Failed, deadline: Instant) -> Error {
         let session = self.answering();
         let failed = match session.resolve(statement, failure::behind_rows(statement, failed), deadline) {
@@ -442,8 +444,8 @@ impl Session {
         self.run_until_taken(statement, deadline, &Cell::new(false), attempt)
     }
 
-    /// Like `run`, for a statement that streams rows to the caller. Once `taken` is set, rows were delivered and the statement is
-    /// not retried.
+    /// Like `run`, for a statement that streams rows to the caller. `attempt` sets the flag `taken` once it has delivered rows;
+    /// the statement is not retried after that.
     fn run_until_taken<T: Default>(
         &mut self,
         statement: &Statement<'_>,

@@ -1,4 +1,5 @@
-//! Finds out whether a write whose answer was lost has been committed (docs/internals/adr/0017).
+//! Finds out whether a write whose response was lost has been committed (docs/internals/adr/0017). It asks the cluster for the
+//! write's receipt: the result that the leader stores in the write's Raft log entry.
 
 use std::time::{Duration, Instant};
 
@@ -14,13 +15,13 @@ use crate::metrics::Count;
 use crate::receipts::{Outcome, Question};
 use crate::wire::{Request, Response, Writer};
 
-/// The interval at which a connection renews its token. A recent `since` index limits how much history a member needs to answer
-/// "not applied".
+/// The interval at which a connection renews its `Token`. The token holds a log index from which members search for a receipt, so
+/// a recent one limits how much history they need to answer "not applied".
 const RENEW: Duration = Duration::from_secs(5);
 /// The pause between two OUTCOME requests.
 const PAUSE: Duration = Duration::from_millis(5);
-/// The number of undecided answers after which the session searches for the leader again. A deposed leader in a network partition
-/// would answer "not yet" forever.
+/// The number of "not decided yet" answers after which the session looks for the leader again. A deposed leader in a network
+/// partition would give that answer forever.
 const QUESTIONS: u32 = 20;
 
 /// The id under which the leader writes receipts for this connection.
@@ -53,7 +54,7 @@ enum Answer {
     Applied(Applied),
     NotApplied,
     NotYet,
-    /// The node has forgotten the receipt, does not support receipts, or does not answer.
+    /// No usable answer: the node no longer has the receipt, does not support receipts, or does not respond.
     None,
 }
 
@@ -74,7 +75,7 @@ impl Session {
         self.token.is_some()
     }
 
-    /// Renews the token if it is old. Call it before a write.
+    /// Renews the connection's `Token` if it is older than `RENEW`. Call it before a write.
     pub(super) fn renew_token(&mut self, deadline: Instant) -> Attempt<()> {
         match &self.token {
             Some(token) if token.renewed.elapsed() > RENEW => self.send_writer(0, deadline),
@@ -82,7 +83,7 @@ impl Session {
         }
     }
 
-    /// Renews the token, and sets the connection's last_insert_rowid() unless `last_rowid` is 0.
+    /// Sends a WRITER request, which renews the `Token` and sets the connection's last_insert_rowid() unless `last_rowid` is 0.
     pub(super) fn send_writer(&mut self, last_rowid: i64, deadline: Instant) -> Attempt<()> {
         let last_rowid = last_rowid.cast_unsigned();
         match self.conn()?.call(&Request::Writer { last_rowid }, deadline) {

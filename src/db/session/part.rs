@@ -1,4 +1,4 @@
-//! Copies one part of a result, so that its rows outlive the connection's next message.
+//! Buffers one part (one ROWS message) of a query result, so that its rows stay valid when the connection reads on.
 
 use std::ffi::CString;
 
@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::memory;
 use crate::wire::{End, Malformed, Rows, Value};
 
-/// One part of a result. Its values borrow from it until the next part is loaded.
+/// One message of result rows, with a cursor. Returned values borrow from it until the next message is loaded.
 #[derive(Default)]
 pub(crate) struct Part {
     body: Body,
@@ -122,7 +122,7 @@ impl Part {
         Ok(true)
     }
 
-    /// Passes up to `most` rows of this part to `take`, value by value. Returns their number.
+    /// Passes up to `most` rows to `take`, as (row, column, value) for each value. Returns the number of rows.
     pub(crate) fn take_rows(
         &mut self,
         most: usize,
@@ -151,7 +151,7 @@ impl Part {
         Ok(most)
     }
 
-    /// Checks that the end marker after the rows matches the last word of the body.
+    /// Checks that the end marker found after the rows agrees with `self.last`, which was read from the body's last 8 bytes.
     fn check_end(&self, end: Option<End>) -> Result<(), Malformed> {
         if (end == Some(End::Complete)) == self.last {
             return Ok(());

@@ -25,7 +25,8 @@ const DEFERS: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE sql LIKE 
 pub(crate) struct Begun {
     /// The result of each statement; None if it did not run.
     pub(crate) answers: Vec<Option<Result<Changes>>>,
-    /// Whether the schema may have deferred foreign keys. If so, one statement could hide another statement's violation.
+    /// Whether the schema may have deferred foreign keys. They are checked only at COMMIT, so in a shared transaction one
+    /// statement could hide another statement's violation.
     pub(crate) defers_checks: bool,
 }
 
@@ -52,8 +53,8 @@ impl Session {
         })
     }
 
-    /// Begins a transaction and runs `all` in it. The statements must return no rows. Returns None without running anything if
-    /// the leader does not support conditional requests.
+    /// Begins a transaction and pipelines the statements `all` in it. They must return no rows. Returns None without running
+    /// anything if the leader does not support conditional requests (`When`).
     pub(crate) fn begin_with(&mut self, all: &[Statement<'_>], deadline: Instant) -> Result<Option<Begun>> {
         let Some(begin) = statements("BEGIN IMMEDIATE").next() else {
             return Ok(None);
@@ -190,8 +191,8 @@ impl Session {
         failed.map_or(Ok(total), Err)
     }
 
-    /// Returns true if the leader supports conditional requests. Each connection probes once, by sending a failing statement with
-    /// a false condition. A leader with support answers "not found" instead of running the statement.
+    /// Returns true if the leader supports conditional requests (`When`). Each connection probes once, by sending a harmless
+    /// statement with a false condition. A leader with support answers `NOT_OPEN` instead of running the statement.
     fn is_conditional(&mut self, deadline: Instant) -> Attempt<bool> {
         if let Some(known) = self.conditional {
             return Ok(known);
@@ -206,7 +207,8 @@ impl Session {
         Ok(heeded)
     }
 
-    /// Sends a statement that always fails and changes nothing. Returns the code of the failure.
+    /// Tests the leader's support for `when`, by sending a statement that always fails and changes nothing. Returns the error
+    /// code.
     pub(super) fn probe(&mut self, when: When, deadline: Instant) -> Attempt<Option<u64>> {
         let answer = self
             .conn()?

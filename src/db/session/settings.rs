@@ -15,7 +15,7 @@ use crate::wire::{Params, Request, Response};
 pub(crate) enum Busy {
     /// The session retries for this duration. In each attempt, the leader also waits up to its own busy timeout.
     Retries(Duration),
-    /// The busy timeout of this process's node. The leader is assumed to use the same value.
+    /// The busy timeout configured on the in-process node. The leader is assumed to wait equally long.
     OfNode(Duration),
     /// The total wait that PRAGMA busy_timeout has set. It is sent to the leader.
     Limit(Duration),
@@ -39,7 +39,7 @@ impl Busy {
 }
 
 impl Session {
-    /// Returns the text that the leader runs for a statement.
+    /// Returns the SQL to send to the leader: the statement's own text, or the replacement for an emulated PRAGMA.
     pub(super) fn text_for_leader<'a>(&self, statement: &Statement<'a>) -> Cow<'a, str> {
         match statement.setting() {
             None => statement.text.into(),

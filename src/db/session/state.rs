@@ -15,7 +15,8 @@ const WITHOUT_COLUMNS: &str = "PRAGMA dqlitepy_no_columns";
 pub(in crate::db) struct ConnectionState {
     /// The PRAGMAs to replay after a reconnect, in order. Each entry is a name and the latest SQL that set it.
     pragmas: Vec<(String, String)>,
-    /// Whether the connection has state that cannot be restored: temporary objects, attached databases or other PRAGMAs.
+    /// Whether the connection has state that cannot be restored: temporary objects, attached databases, or PRAGMAs that are not
+    /// safe to replay.
     pub(super) has_objects: bool,
     rowid: Rowid,
     /// The rowid that the leader has reported for the statement that is running.
@@ -26,7 +27,7 @@ pub(in crate::db) struct ConnectionState {
     lost_changes: bool,
     /// Whether a reconnect has reset the value of total_changes().
     lost_total: bool,
-    /// The current connection has not received the PRAGMAs and the rowid yet.
+    /// Whether `pragmas` and `rowid` still have to be restored on the current connection.
     is_new: bool,
 }
 
@@ -92,8 +93,8 @@ impl ConnectionState {
         }
     }
 
-    /// Refuses a statement that reads a counter such as changes() after a reconnect has reset it to 0. Each lost counter causes
-    /// only one error.
+    /// Refuses a statement that calls last_insert_rowid(), changes() or total_changes() after a reconnect has reset that value to
+    /// 0. Each lost value causes only one error.
     fn check_counters(&mut self, statement: &Statement<'_>) -> Result<()> {
         let lost_rowid = self.rowid == Rowid::Lost;
         if !(lost_rowid || self.lost_changes || self.lost_total) {

@@ -1,4 +1,4 @@
-//! Runs the library's own queries, whose answers are short texts.
+//! Runs the library's internal queries and returns their results as strings.
 
 use std::time::Instant;
 
@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::wire::{Rows, Value};
 
 impl Session {
-    /// Returns the first column of a query's rows as texts.
+    /// Runs a query and returns the first column of each row as a string.
     pub(crate) fn texts(&mut self, sql: &str, deadline: Instant) -> Result<Vec<String>> {
         let mut texts = Vec::new();
         let mut take = |rows: &mut Rows<'_>| take_texts(rows, &mut texts);

@@ -6,7 +6,7 @@ use crate::db::sql::Kind;
 pub(crate) enum Transaction {
     /// No transaction is open (autocommit mode).
     None,
-    /// Opened by BEGIN (`explicit`) or by the outermost savepoint.
+    /// A transaction is open. `explicit` is true if BEGIN opened it, and false if a SAVEPOINT did.
     Open { explicit: bool, savepoints: Vec<String> },
     /// The connection was lost inside a transaction. Statements fail until ROLLBACK, so that they do not run in autocommit mode.
     /// `unknown` is true if the connection was lost during the commit, which may have succeeded.
@@ -78,7 +78,8 @@ impl Transaction {
         }
     }
 
-    /// Returns the open savepoints, and marks the transaction as open. A successful RELEASE or ROLLBACK TO proves that it is.
+    /// Returns the stack of open savepoints. Marks the transaction as open first, because this is called only after a savepoint
+    /// statement has succeeded.
     fn savepoints(&mut self) -> &mut Vec<String> {
         if !self.is_open() {
             *self = Self::open(true);

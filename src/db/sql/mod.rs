@@ -15,7 +15,7 @@ use crate::memory;
 pub(super) use pragma::{Lifetime, Setting};
 use token::{Class, Token, Tokens};
 
-/// One statement of a text.
+/// One SQL statement and its classification.
 #[derive(Clone, Debug)]
 pub(crate) struct Statement<'a> {
     /// The unchanged text, from the first token to the last.
@@ -24,7 +24,7 @@ pub(crate) struct Statement<'a> {
     /// Whether the statement may return rows. It can be true for a statement without rows, but is never false for one
     /// with rows.
     pub(crate) rows: bool,
-    /// Whether the statement reads no connection state, so that a spare connection may run it.
+    /// Whether the statement is a SELECT that uses no per-connection state, so that any connection to the database may run it.
     pub(crate) spare: bool,
     taints: bool,
 }
@@ -458,15 +458,15 @@ fn savepoint<'a>(mut rest: impl Iterator<Item = Token<'a>>) -> Name<'a> {
 #[derive(Default)]
 struct Seen {
     returning: bool,
-    /// The statement uses one of `OWN_TO_CONNECTION`.
+    /// Whether the statement uses a name whose meaning depends on the connection: one of `OWN_TO_CONNECTION`, or `pragma_*`.
     own_to_connection: bool,
     /// Whether the statement refers to the `temp` schema.
     temp_schema: bool,
     temp_before: bool,
 }
 
-/// Names whose meaning depends on the connection. A column of the same name is a harmless false match: the statement merely
-/// cannot use a spare connection.
+/// Names whose meaning depends on the connection. A column of the same name is a harmless false match: the statement merely has
+/// to run on the session's main connection.
 const OWN_TO_CONNECTION: [&str; 7] = [
     "last_insert_rowid",
     "changes",

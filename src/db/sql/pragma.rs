@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::db::sql::Name;
 use crate::db::sql::token::{Class, Token};
 
-/// PRAGMAs that change no connection state: their value is an argument, or is stored in the database.
+/// PRAGMAs that change no connection state even when given a value. The value is either just an argument, such as a table name,
+/// or is stored in the database.
 const HARMLESS: [&str; 15] = [
     "application_id",
     "foreign_key_check",
@@ -38,7 +39,7 @@ pub(super) fn sets_connection<'a>(rest: impl Iterator<Item = Token<'a>>) -> bool
     false
 }
 
-/// The PRAGMAs that have no side effects and can be replayed after a reconnect.
+/// The space-separated names of the PRAGMAs that only change a setting, and so can be replayed after a reconnect.
 const REPEATABLE: &str = "analysis_limit automatic_index cache_size cache_spill case_sensitive_like cell_size_check \
     checkpoint_fullfsync count_changes empty_result_callbacks foreign_keys full_column_names fullfsync \
     ignore_check_constraints journal_size_limit legacy_alter_table max_page_count mmap_size query_only recursive_triggers \
@@ -55,7 +56,7 @@ pub(in crate::db) enum Lifetime {
     Session(String),
 }
 
-/// The lifetime of a PRAGMA that sets something.
+/// Returns how long the setting made by a PRAGMA lasts. `rest` holds the tokens after the PRAGMA keyword.
 pub(super) fn lifetime<'a>(rest: impl Iterator<Item = Token<'a>>, in_transaction: bool) -> Lifetime {
     let words = rest.take_while(|token| token.class != Class::Open && token.text != "=");
     let words: Vec<String> = words.map(|token| Name(token.text).key()).collect();
@@ -67,13 +68,13 @@ pub(super) fn lifetime<'a>(rest: impl Iterator<Item = Token<'a>>, in_transaction
     }
 }
 
-/// A PRAGMA that the session answers itself.
+/// A PRAGMA that the session emulates, because the server refuses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Setting {
     SetJournalMode,
     GetSynchronous,
     SetSynchronous,
-    /// Reads the busy timeout, or sets it to this value.
+    /// `PRAGMA busy_timeout`: None reads the timeout, and Some sets it.
     BusyTimeout(Option<Duration>),
 }
 

@@ -1,4 +1,4 @@
-//! Stores and checks the values of a statement until it runs.
+//! Stores a statement's parameter values until it runs, and checks their size and number.
 
 use crate::error::{Error, Result};
 use crate::limits;

@@ -24,11 +24,11 @@ pub(super) const MORE: u64 = 0xeeee_eeee_eeee_eeee;
 pub(super) const NUMBERS: &str = "SELECT last_insert_rowid(), changes()";
 pub(super) const QUESTION: &str = "RELEASE dqlitepy_nowhere";
 
-/// Returns a fake leader's answer, given the connection's number, the request and its `When` condition. None closes the
-/// connection.
+/// A callback that returns a fake leader's response, given the connection's number, the request and its `When` condition. None
+/// closes the connection.
 type Script = dyn Fn(usize, &Request<'_>, u8) -> Option<Vec<u8>> + Send + Sync;
 
-/// Starts a fake leader that ignores `When` conditions.
+/// Starts a fake leader that ignores the transaction-state conditions (`When`) of requests, and returns its address.
 fn leader(script: impl Fn(usize, &Request<'_>) -> Option<Vec<u8>> + Send + Sync + 'static) -> String {
     leader_when(move |connection, request, _| script(connection, request))
 }
@@ -128,7 +128,7 @@ pub(crate) fn statement(id: u64, parameters: u64) -> Vec<u8> {
     })
 }
 
-/// Returns a sender, and a function that blocks a script until the test sends on it.
+/// Returns a sender, and a function that blocks until the test sends on it. Tests use the pair to delay a fake leader's response.
 fn gate() -> (Sender<()>, impl Fn()) {
     let (open, opened) = channel();
     let opened = Mutex::new(opened);
@@ -200,7 +200,8 @@ fn rows_of_an_attempt_that_failed_are_not_among_those_of_the_next() {
     }
 }
 
-/// The state of a fake leader of upstream dqlite, which ignores `When` conditions.
+/// The state of a fake leader that behaves like upstream dqlite: it ignores the transaction-state conditions (`When`) of
+/// requests.
 #[derive(Default)]
 struct Foreign {
     inside: bool,
@@ -262,7 +263,7 @@ fn a_group_that_meets_another_leader_asks_it_again_whether_it_heeds_conditions()
     assert_eq!(foreign.lock().kept, inserts);
 }
 
-/// If a reconnect loses the settings in the middle of a multi-statement text, the next call reports that loss.
+/// If a reconnect loses temporary tables between two statements of one `exec` call, the next call fails with `SettingsLost`.
 #[test]
 fn settings_that_are_lost_amid_a_text_are_missed_by_the_next_call() {
     let address = leader(|connection, request| {
@@ -451,7 +452,7 @@ fn what_is_left_of_a_batch_that_breaks_does_not_run_alone() {
     );
 }
 
-/// If one statement makes a group's transaction too large to commit, the group's statements are retried individually.
+/// If one statement makes a group commit too large, the group's statements are retried individually.
 #[test]
 fn a_group_whose_commit_is_refused_is_run_one_by_one() {
     let large = "INSERT INTO t VALUES (1)";
@@ -513,7 +514,7 @@ fn who_closes_rows_of_a_write_that_another_thread_waits_for_hears_what_became_of
     drop(open);
 }
 
-/// The ways in which a call without an answer can end.
+/// The ways in which a call can end while the leader does not respond.
 #[derive(Clone, Copy, Debug)]
 enum End {
     Closed,
@@ -521,7 +522,7 @@ enum End {
     TimedOut,
 }
 
-/// Checks the error for a missing answer outside a transaction, inside one, and at its COMMIT.
+/// A statement that gets no response fails with `Kind::Unknown` only if it may have committed something.
 #[test]
 fn a_statement_without_an_answer_has_an_unknown_outcome_only_where_it_may_have_been_kept() {
     let lost = [Kind::Shutdown, Kind::TransactionLost, Kind::TransactionLost];
@@ -589,7 +590,7 @@ fn a_statement_without_an_answer_has_an_unknown_outcome_only_where_it_may_have_b
     }
 }
 
-/// A waiting call probes other nodes for a new leader. Nodes that never answer delay neither the result nor an interrupt.
+/// While a call waits, it probes other nodes for a new leader. Unresponsive nodes delay neither its result nor an interrupt.
 #[test]
 fn neither_an_answer_nor_an_interrupt_waits_for_those_who_are_silent() {
     let silent: Vec<TcpListener> = (0..12).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();

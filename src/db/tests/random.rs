@@ -29,13 +29,13 @@ impl Dice {
 /// The fake leader's state for one connection.
 #[derive(Default)]
 struct Side {
-    /// Whether the leader checks `When` conditions, as our engine does.
+    /// Whether the leader checks the transaction-state conditions (`When`) of requests, as this library's engine does.
     heeds: bool,
     /// Whether leadership was lost, and with it the connection's state.
     dead: bool,
     inside: bool,
     open: Vec<u64>,
-    /// The position of the batch's savepoint in `open`.
+    /// The length of `open` (the uncommitted row ids) when the batch's savepoint was set.
     savepoint: Option<usize>,
     prepared: Vec<String>,
 }
@@ -46,7 +46,7 @@ struct World {
     kept: HashMap<u64, u32>,
     /// The percentage of requests that fail.
     faults: u64,
-    /// Requests and answers, each with its connection and the rows that it writes.
+    /// (connection number, ids of the rows written, description of request and response) for each request.
     log: Vec<(usize, Vec<u64>, String)>,
 }
 
@@ -74,7 +74,8 @@ impl Side {
     }
 }
 
-/// Applies a request without a fault, and returns the answer.
+/// Simulates the successful path of `sql`, which writes the rows `ids`, and returns the response. `kept` counts how often each
+/// row was committed.
 fn apply(side: &mut Side, kept: &mut HashMap<u64, u32>, sql: &str, ids: &[u64]) -> Vec<u8> {
     let keep = |kept: &mut HashMap<u64, u32>, ids: &[u64]| ids.iter().for_each(|id| *kept.entry(*id).or_default() += 1);
     match sql {

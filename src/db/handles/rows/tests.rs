@@ -105,7 +105,7 @@ fn an_error_behind_the_first_rows_is_reported_once_they_are_read() {
     assert_eq!(one(&session, "SELECT 6"), 6);
 }
 
-/// Fetched values stay valid while the next part is loaded.
+/// `load` does not replace the buffered rows while values from the last `fetch` may still be in use.
 #[test]
 fn values_stay_until_the_next_fetch() {
     let fixture = Fixture::new("stay");
@@ -165,7 +165,7 @@ fn closing_rows_that_somebody_looks_at_leaves_the_next_ones_alone() {
     }
 }
 
-/// Closing an unfinished read reports no error about the unread rows.
+/// Closing a partly read SELECT result succeeds even after its session was closed.
 #[test]
 fn a_read_is_closed_in_silence() {
     let fixture = Fixture::new("silence");

@@ -85,7 +85,7 @@ fn sent(session: &SharedSession) -> u64 {
     session.metrics().count(Count::BytesSent)
 }
 
-/// Waits until `more` bytes have been sent since the count `before`.
+/// Waits until the counter of sent bytes reaches `before + more`.
 fn until_sent(session: &SharedSession, before: u64, more: usize) {
     let until = Instant::now() + Duration::from_secs(20);
     while sent(session) < before + more as u64 {

@@ -7,7 +7,7 @@ use crate::db::handles::session::SharedSession;
 use crate::db::handles::session::tests::{Fixture, one, prepare};
 
 const ROWS: i64 = 20_000;
-/// A subquery that takes longer than the leader spends on one bulk request.
+/// A subquery that runs longer than the leader's time budget for one bulk request.
 const SLOW: &str =
     "(WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200000) SELECT count(*) FROM n)";
 
