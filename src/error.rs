@@ -1,8 +1,8 @@
-//! Defines the error type: a kind, which `ffi::ret` turns into a code, and a message.
+//! Defines the error type: an error kind and a message. `ffi::ret` maps the kind to a C return code.
 
 use std::fmt;
 
-/// The kinds of failure a caller can tell apart. `ffi::ret` gives each its number.
+/// The kinds of failure a caller can tell apart. `ffi::ret` maps each to a C return code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// An argument, a file or a configuration is not acceptable.
@@ -13,11 +13,11 @@ pub(crate) enum Kind {
     Misuse,
     /// No leader was found before the deadline.
     NoLeader,
-    /// The object was closed before the call was done; nothing was changed.
+    /// The session, queue or node was closed before the call finished; nothing was changed.
     Shutdown,
     /// The node is stopped; nothing was changed.
     Stopped,
-    /// An internal failure of the operating system, the engine or this library.
+    /// An internal failure of the operating system, the dqlite engine or this library.
     Internal,
     /// The deadline passed; nothing was changed, a retry is safe.
     Timeout,
@@ -29,15 +29,15 @@ pub(crate) enum Kind {
     Interrupted,
     /// Connection state, such as a PRAGMA setting, was lost with the connection; nothing was changed.
     SettingsLost,
-    /// The queue takes no more requests.
+    /// The request queue is at capacity.
     Full,
-    /// The transaction was lost. Every call fails until ROLLBACK.
+    /// The transaction was rolled back, for example by a lost connection. Every call fails until ROLLBACK.
     TransactionLost,
     /// An allocation failed; nothing was changed.
     NoMemory,
     /// The node's replica is too stale, and falling back to the leader is not allowed; nothing was changed.
     Stale,
-    /// SQLite returned an error, which the extended code identifies.
+    /// SQLite returned an error. `Error::sqlite_code` has the extended result code.
     Sql,
 }
 

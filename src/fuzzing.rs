@@ -4,7 +4,7 @@
 
 type Target = fn(&[u8]);
 
-/// Every target with its name, which is also that of its binary and of its folder in fuzz/corpus.
+/// Every fuzz target with its name. The target's binary and its folder in fuzz/corpus have the same name.
 const TARGETS: &[(&str, Target)] = &[
     ("reply", crate::wire::fuzz::reply),
     ("rows", crate::wire::fuzz::rows),
@@ -19,7 +19,7 @@ const TARGETS: &[(&str, Target)] = &[
     ("link", crate::node::fuzz::link),
 ];
 
-/// Runs the target of that name.
+/// Runs the fuzz target `name` on `data`.
 pub fn run(name: &str, data: &[u8]) {
     for (target, run) in TARGETS {
         if *target == name {

@@ -3,16 +3,16 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// Returns `limit` unchanged. The simulator replaces this function with random lower limits, so that its small databases reach
-/// them.
+/// Returns `limit` unchanged. The simulation tests replace this function with one that lowers limits at random, so that small
+/// test databases reach them.
 pub(crate) const fn tunable(limit: usize) -> usize {
     limit
 }
 
-/// A process-wide timeout that the host can change.
+/// A process-wide timeout that the host application can override.
 pub(crate) struct Settable {
     usual_ms: u32,
-    /// The host's value, or 0 for the default.
+    /// The overriding value, or 0 to use the default `usual_ms`.
     set_ms: AtomicU32,
 }
 
@@ -73,29 +73,30 @@ impl Clone for Timeout {
     }
 }
 
-/// The timeout of a call on a node or a session. It is long enough for a large transaction on a slow disk. It still unblocks a
-/// caller that has no other thread to interrupt it.
+/// The timeout of a call on a node or a session. It is long enough for a large transaction on a slow disk, and finite so that a
+/// single-threaded caller cannot hang forever.
 pub(crate) static NODE_CALL: Settable = Settable::new(30_000);
 
 /// The timeout of a call on a client, including the search for the leader.
 pub(crate) static CLIENT_CALL: Settable = Settable::new(10_000);
 
-/// The timeout of a start, including loading the log and waiting for the cluster. After it the start continues in the
-/// background.
+/// The timeout for starting a node, including loading the Raft log and waiting for the cluster. After a timeout, startup
+/// continues in the background.
 pub(crate) static START: Settable = Settable::new(30_000);
 
-/// How long one node may take to name the leader. An unreachable host must not use up the whole call.
+/// The timeout for asking one node who the leader is. It keeps an unreachable host from using up the whole call's timeout.
 pub(crate) const PROBE: Duration = Duration::from_secs(2);
 
-/// How long to wait for a node that is likely to know the leader before all other nodes are asked too.
+/// A short timeout for a node that should answer at once. For example, a leader search waits this long for the likeliest node
+/// before it asks all others.
 pub(crate) const QUICK: Duration = Duration::from_millis(300);
 
-/// The interval at which a session that waits for a response checks whether the leader was replaced. A leader whose
-/// host disappears is replaced after 0.9 s, and a check costs a few round trips.
+/// The interval at which a session that waits for a response checks whether the leader was replaced. It is well below the 0.9 s
+/// needed to replace a leader whose machine has vanished. Each check costs a few round trips.
 pub(crate) const LEADER_LOOK: Duration = Duration::from_millis(100);
 
-/// How long a local read waits until this node's copy is new enough, before it goes to the leader: several round trips, and
-/// less than an election.
+/// How long a local read waits for this node's replica to catch up before the read is sent to the leader. This allows several
+/// round trips but is shorter than an election.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
 
 /// How long after the last local read a node keeps polling the leader for its commit index.
@@ -104,31 +105,31 @@ pub(crate) const READS_IDLE: Duration = Duration::from_secs(10);
 /// The maximum number of nodes that a leader search queries concurrently.
 pub(crate) const PROBES: usize = 10;
 
-/// The timeout of one attempt at a membership change that needs no catching up. A change takes two round trips to the
-/// majority, so a slower leader has lost its followers and may have been replaced.
+/// The timeout of one attempt at a membership change in which no member has to catch up with the log. The change takes two round
+/// trips to a majority, so a leader that needs longer has lost its followers and may have been replaced.
 pub(crate) const CHANGE: Duration = Duration::from_secs(5);
 
-/// How long a stopping node may take to transfer leadership. Writes are blocked meanwhile, and an election would take
-/// no longer.
+/// How long a stopping node may take to transfer leadership. Writes are blocked during the transfer, so waiting longer would be
+/// worse than an election.
 pub(crate) const GIVE_LEAD: Duration = Duration::from_millis(500);
 
 /// The maximum replication lag, in bytes, of the voter to which a stopping leader transfers leadership. Writes are blocked while
 /// that voter catches up, whereas an election without the unacknowledged entries takes about 0.1 s.
 pub(crate) const HEIR_LACKS: u64 = 1 << 20;
 
-/// How long a caller waits for the engine to stop.
+/// The timeout for stopping a node.
 pub(crate) static STOP: Settable = Settable::new(30_000);
 
-/// How long a statement may wait in the engine's queue of writers.
+/// The default time that a statement waits on the leader for another connection's write lock.
 pub(crate) const BUSY_TIMEOUT_MS: u32 = 5_000;
 
-/// Latencies that the engine accepts, in milliseconds.
+/// The valid range of the network latency setting, in milliseconds.
 pub(crate) const LATENCY_MS: std::ops::RangeInclusive<u32> = 1..=3_600_000;
 
-/// The block sizes with which the engine can write the log, in bytes.
+/// The valid range of the block size for Raft log writes, in bytes.
 pub(crate) const BLOCK_SIZE: std::ops::RangeInclusive<u32> = 512..=262_144;
 
-/// The minimum number of log entries that the engine retains before a snapshot's index.
+/// The minimum number of Raft log entries that must be retained after a snapshot has covered them.
 pub(crate) const TRAILING: u32 = 4;
 
 /// The longest database name, in bytes. The engine copies the name into a fixed buffer, and closes the connection
@@ -138,19 +139,20 @@ pub(crate) const DATABASE_NAME: usize = 200;
 /// Suffixes that a database name must not have. The engine would treat `a.db-wal` as the WAL of the database `a.db`.
 pub(crate) const NO_DATABASE: [&str; 2] = ["-wal", "-journal"];
 
-/// The largest response, in bytes. A header could announce 32 GiB; this is enough for two of SQLite's largest values.
+/// The maximum size of a response, in bytes. It fits two values of SQLite's maximum size. Without a limit, a message header could
+/// announce 32 GiB.
 pub(crate) const RESPONSE: u64 = 2 << 30;
 
-/// The number of extra sessions that a handle keeps for reads while its main session is busy.
+/// The maximum number of idle sessions kept for reuse, per database. They serve concurrent reads and the SQLite extension.
 pub(crate) const SPARES: usize = 16;
 
-/// The most messages that wait for the log callback. Further ones are dropped, and the callback is told how many.
+/// The maximum number of messages queued for the log callback. Further messages are dropped, and their count is logged.
 pub(crate) const LOG_QUEUE: usize = 1000;
 
 /// The longest log message, in bytes. Longer ones, such as long address lists, are truncated.
 pub(crate) const LOG_MESSAGE: usize = 4096;
 
-/// How long metrics wait for a data directory to be read; a disk may not answer at all.
+/// The timeout for reading a data directory while collecting metrics, in case the disk hangs.
 pub(crate) const DIRECTORY_LOOK: Duration = Duration::from_secs(1);
 
 /// How long removing the log callback waits for queued messages to be delivered.
@@ -159,16 +161,16 @@ pub(crate) const LOG_DRAIN: Duration = Duration::from_secs(1);
 /// The largest SQL value, in bytes. This is SQLite's default limit, which the engine keeps.
 pub(crate) const VALUE: u64 = 1_000_000_000;
 
-/// The most bytes of SQL and parameters in one request. The engine doubles its read buffer in 32 bits, which must not
-/// overflow.
+/// The maximum bytes of SQL and parameters in one request. The engine doubles its read buffer's size with 32-bit arithmetic,
+/// which must not overflow.
 pub(crate) const REQUEST: u64 = (1 << 31) - (1 << 20);
 
-/// The number of prepared statements that a session caches in addition to the open ones. It covers a program's inner
-/// loop; each costs the leader a few kilobytes.
+/// The number of unused prepared statements that a session caches. This is enough for a program's inner loop. Each statement
+/// costs the leader a few kilobytes.
 pub(crate) const CACHED_STATEMENTS: usize = 16;
 
-/// The most statements, and bytes of their text, in one group commit. Larger groups would delay their callers and would
-/// not fit into the pipeline (see `PIPELINE`).
+/// The maximum number of statements in one group commit; `GROUP_BYTES` limits their total SQL text. Larger groups would delay
+/// their callers and exceed the pipelining limits (see `PIPELINE`).
 pub(crate) const GROUP: usize = 64;
 pub(crate) const GROUP_BYTES: usize = PIPELINE_BYTES;
 
@@ -178,33 +180,34 @@ pub(crate) const GROUP_TIME: Duration = Duration::from_secs(2);
 /// How long past its deadline a call waits for a group commit that already contains its statement.
 pub(crate) const GROUP_GRACE: Duration = Duration::from_millis(100);
 
-/// The default time that a session waits for another session's transaction. It exceeds `BUSY_TIMEOUT_MS`.
+/// The default time that a session retries while another session holds the write lock. It exceeds `BUSY_TIMEOUT_MS`.
 pub(crate) const SESSION_BUSY: Duration = Duration::from_secs(10);
 
-/// The maximum bytes of unread rows that are drained on closing a result, in order to reuse the connection. Beyond that,
-/// reconnecting is cheaper.
+/// The maximum bytes of unread rows that are drained when a result is closed, so that the connection can be reused. Beyond this
+/// size or `DRAIN_TIME`, reconnecting is cheaper.
 pub(crate) const DRAIN_BYTES: usize = 256 << 10;
 pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(20);
 
-/// The most requests of a batch that are sent ahead of their responses. The responses, 24 bytes each, fit into any
-/// socket buffer, so the two sides cannot deadlock.
+/// The maximum number of pipelined requests (sent without waiting for a response); `PIPELINE_BYTES` limits their total size. The
+/// responses, 24 bytes each, fit into any socket buffer, so the two sides cannot deadlock.
 pub(crate) const PIPELINE: usize = 128;
 pub(crate) const PIPELINE_BYTES: usize = 64 << 10;
 
-/// The maximum bytes of values or SQL in one bulk request. That is a few milliseconds of work for the leader.
+/// The maximum bytes of values or SQL in one bulk request, which carries many statements or parameter sets. That is a few
+/// milliseconds of work for the leader.
 pub(crate) const BULK_BYTES: usize = 64 << 10;
-/// The minimum batch size for a bulk request. Smaller batches are faster without one, because it always goes through the leader's
-/// thread pool.
+/// The minimum number of parameter sets for which a batch is sent as a bulk request. Smaller batches are faster as individual
+/// requests, because a bulk request always goes through the leader's thread pool.
 pub(crate) const BULK_SETS: usize = 16;
 
 /// The highest parameter number that the engine's SQLite allows.
 pub(crate) const PARAMETERS: usize = 250_000;
 
-/// The size of one transaction of a load, in bytes. It is large enough to amortise the commit, and too small to delay
-/// heartbeats.
+/// The size of each transaction when importing a file or script, in bytes. It is large enough to amortise the commit, and small
+/// enough not to delay heartbeats.
 pub(crate) const LOAD_TRANSACTION: usize = 4 << 20;
 
-/// The maximum bytes and rows that a load holds in memory at a time.
+/// The maximum bytes that a file import buffers in memory. `LOAD_ROWS` limits the number of buffered rows.
 pub(crate) const LOAD_BATCH: usize = 512 << 10;
 pub(crate) const LOAD_ROWS: usize = 4096;
 
@@ -214,16 +217,16 @@ pub(crate) const REPEATS: u32 = 5;
 /// The shortest interval between two progress reports.
 pub(crate) const REPORT: Duration = Duration::from_millis(20);
 
-/// The default capacity of a queue; a request counts until its result is polled. It keeps every thread busy, and stops
-/// a caller that never polls before memory runs out.
+/// The default capacity of a request queue. A request occupies a slot until its result is polled. The capacity is enough to keep
+/// every worker thread busy, and keeps a caller that never polls from exhausting memory.
 pub(crate) const QUEUE: usize = 4096;
 pub(crate) const QUEUE_MOST: usize = 1 << 20;
 
-/// The most threads that run the requests of all queues. Each busy session needs one.
+/// The maximum number of worker threads, shared by all request queues. Each busy session needs one.
 pub(crate) const QUEUE_THREADS: usize = 64;
 
-/// The higher thread limit for sessions inside a transaction, because all other threads may be waiting for that
-/// transaction.
+/// The higher worker thread limit that applies to sessions inside a transaction. All other threads may be waiting for that
+/// transaction, so it must still get a thread.
 pub(crate) const QUEUE_THREADS_URGENT: usize = 256;
 
 /// The idle time after which a queue's thread exits.
@@ -233,8 +236,8 @@ pub(crate) const QUEUE_IDLE: Duration = Duration::from_secs(5);
 mod tests {
     use super::*;
 
-    /// The default timeouts match the C header. The test reads `usual_ms`, because another test may have changed the current
-    /// values.
+    /// The default timeouts match those documented in the C header. The test reads the defaults (`usual_ms`), because another
+    /// test may have overridden the current values.
     #[test]
     fn the_defaults_are_those_of_the_header() {
         let header = include_str!("../include/dqlitepy.h");

@@ -1,4 +1,4 @@
-//! Sends log messages to the host's callback, and nowhere else.
+//! Sends log messages to the host application's callback (the "sink"), and nowhere else.
 //!
 //! A separate thread delivers queued messages. Code may therefore log while it holds a lock, and the callback may be
 //! slow or call this library. Without a callback a message costs one atomic load.
@@ -19,7 +19,7 @@ use crate::limits;
 use crate::net::fork::PerProcess;
 use crate::secret;
 
-/// The severity of a message. `ffi::log` gives each its number.
+/// The severity of a message. `ffi::log` maps it to a C constant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Level {
     Debug,
@@ -37,8 +37,8 @@ static WANTED: AtomicBool = AtomicBool::new(false);
 static STATE: PerProcess<Mutex<State>> = PerProcess::new();
 
 thread_local! {
-    /// True on the thread that calls the sink. It is a flag because exiting threads also check it and cannot use
-    /// `thread::current`.
+    /// True on the thread that delivers messages to the sink. Comparing thread ids would not work, because `thread::current` is
+    /// unavailable while a thread exits.
     static HANDS_OVER: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -53,7 +53,7 @@ struct State {
     dropped: u64,
     /// The sink is being called right now.
     calling: bool,
-    /// How many callers of `set` wait for the sink's last call.
+    /// The number of `set` calls that are waiting for the old sink to finish. New messages are discarded meanwhile.
     ending: usize,
     /// Whether the delivering thread is running. It exits when there is no sink.
     has_thread: bool,
@@ -83,8 +83,8 @@ fn write(level: Level, message: fmt::Arguments<'_>) {
     }
 }
 
-/// Replaces the sink. The old sink receives the queued messages, and is never called after this returns. Called from
-/// inside the sink, this drops the queued messages and returns at once. `spawn` starts a named thread.
+/// Replaces the sink. The old sink receives the queued messages for up to `LOG_DRAIN`, and is never called after this returns.
+/// Called from inside the sink, this drops the queued messages and returns at once. `spawn` starts a named thread.
 pub(crate) fn set(sink: Option<Sink>, spawn: fn(&str, fn()) -> io::Result<()>) -> Result<()> {
     let mut state = STATE.get().lock();
     if HANDS_OVER.get() {
@@ -201,7 +201,7 @@ mod tests {
         set(None, spawn).unwrap();
     }
 
-    /// Returns true for messages of these tests. Tests of nodes run concurrently and log too.
+    /// Returns true if the message was logged by a test in this module. Other tests run concurrently and log too.
     fn mine(text: &str) -> bool {
         text.starts_with("test ")
     }

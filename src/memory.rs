@@ -14,7 +14,7 @@ use std::ffi::CString;
 
 use crate::error::{Error, Kind, Result};
 
-/// Reserves room for `more` items. `what` names them in the error.
+/// Reserves capacity for `more` items. `what` describes the items in the error message.
 pub(crate) fn reserve<T>(vec: &mut Vec<T>, more: usize, what: &str) -> Result<()> {
     vec.try_reserve(more).map_err(|_| none_for(more * size_of::<T>(), what))
 }
@@ -74,7 +74,7 @@ pub(crate) fn none_for(bytes: usize, what: &str) -> Error {
     )
 }
 
-/// Checks a memory limit that a user has set, in bytes. Returns None for 0, which stands for the limit of the cgroup.
+/// Validates a memory limit that a user has set, in bytes. Returns None for 0, which means "use the cgroup's limit".
 pub(crate) fn parse_limit(bytes: u64) -> Result<Option<u64>> {
     if (1..limit::LOWEST).contains(&bytes) {
         return Err(Error::invalid(format!(

@@ -1,7 +1,7 @@
-//! Keeps secret keys out of messages.
+//! Keeps secret keys out of error and log messages.
 //!
-//! A setting that may hold a key has the type [`Secret`]. A key that a user has put into another setting is removed from finished
-//! messages by [`redact`]. The program `dqlitepy` compiles this file too, so it uses only the standard library.
+//! A setting that may hold a key has the type [`Secret`]. If a user puts a key into another setting by mistake, [`redact`]
+//! removes it from the formatted message. The `dqlitepy` CLI also compiles this file, so it uses only the standard library.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,7 +10,7 @@ use std::path::Path;
 /// The placeholder that replaces a key in a message.
 const HIDDEN: &str = "(not shown: it looks like a secret key)";
 
-/// The prefixes of secret keys of age and its plugins.
+/// The prefixes of secret keys of the `age` encryption tool and its plugins.
 const AGE_PREFIXES: [&str; 2] = ["AGE-SECRET-KEY-", "AGE-PLUGIN-"];
 
 /// The prefixes of base64-encoded keys.
@@ -30,15 +30,15 @@ const ENCODED_PREFIXES: [&str; 11] = [
     "IyBjcmVhdGVk",
 ];
 
-/// The minimum length of a key, in characters.
+/// The minimum length, in characters, at which an encoded string is treated as a possible key.
 const SHORTEST_KEY: usize = 40;
 
-/// A key, or the path of the file that holds it. It has no `Display`, and its `Debug` shows nothing of it.
+/// A secret key, or the path of a key file. The type has no `Display`, and its `Debug` output hides the content.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Secret(String);
 
 impl Secret {
-    /// Returns the text, which must not become part of a message.
+    /// Returns the secret text. Never put it into an error or log message.
     pub(crate) fn expose(&self) -> &str {
         &self.0
     }
@@ -56,8 +56,8 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Returns a key file's path in a form that is safe for messages. The "path" of a missing file may be the key itself, in any
-/// encoding.
+/// Returns a key file's path for use in messages, or a placeholder if the file does not exist and the path looks like a key. A
+/// user may have passed the key itself, in any encoding, instead of a path.
 pub(crate) fn file_name(path: &Path) -> Cow<'_, str> {
     let text = path.to_string_lossy();
     let is_random = |word: &str| {
@@ -98,7 +98,7 @@ pub(crate) fn redact(message: &str) -> Cow<'_, str> {
     }
 }
 
-/// Returns the length of the key with which `text` begins, if it begins with one.
+/// If `text` starts with a secret key, returns that key's length in bytes.
 fn key_length(text: &str) -> Option<usize> {
     if AGE_PREFIXES.iter().any(|prefix| text.starts_with(prefix)) {
         return Some(span(text, |c| c.is_ascii_alphanumeric() || c == '-'));
@@ -119,7 +119,8 @@ fn key_length(text: &str) -> Option<usize> {
     (is_encoded && span(text, is_base64) >= SHORTEST_KEY).then(|| base64_length(text))
 }
 
-/// Returns the length of base64 that may be broken into lines. Only its last line is short.
+/// Returns the length of the base64 data at the start of `text`. The data may span several lines, and ends with the first line
+/// shorter than `SHORTEST_KEY`.
 fn base64_length(text: &str) -> usize {
     let mut end = 0;
     let mut rest = text;

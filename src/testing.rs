@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 #[cfg(test)]
 use std::time::{Duration, Instant};
 
-/// Returns a unique address in 127.128.0.0/10, chosen by process id. Asking the kernel for a free port and binding it
-/// later would race with other processes.
+/// Returns an unused `ip:port` whose loopback IP (in 127.128.0.0/10) is derived from the process id. Asking the kernel for a free
+/// port and binding it later would race with other processes.
 pub(crate) fn free_address() -> String {
     static NEXT: AtomicU16 = AtomicU16::new(9001);
     let [_, high, middle, low] = std::process::id().to_be_bytes();
@@ -81,8 +81,8 @@ impl Drop for Dir {
     }
 }
 
-/// Repeats `body`, which returns its duration, until one run takes less than `most`. A busy machine may delay some of
-/// the six attempts, but a bug delays all.
+/// Asserts that `body`, which returns its own duration, takes less than `most` in at least one of six attempts. A busy machine
+/// may delay some attempts, but a bug delays all.
 #[cfg(test)]
 pub(crate) fn quickly(most: Duration, mut body: impl FnMut() -> Duration) {
     let mut taken = Vec::new();
@@ -92,7 +92,7 @@ pub(crate) fn quickly(most: Duration, mut body: impl FnMut() -> Duration) {
     }
 }
 
-/// Runs `body` in a child process, for tests of process-wide state. `test` is the path of the calling test.
+/// Runs `body` in a child process, for tests of process-wide state. `test` is the calling test's full name, with its modules.
 #[cfg(test)]
 pub(crate) fn alone(test: &str, body: impl FnOnce()) {
     const MARK: &str = "DQLITEPY_TEST_ALONE";

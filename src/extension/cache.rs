@@ -8,24 +8,25 @@ use crate::wire::Update;
 /// The cache's capacity: 64 MiB.
 const MOST_PAGES: usize = (64 << 20) / PAGE_SIZE;
 
-/// Identifies a version of the database in the cache.
+/// Identifies one version of the database, to decide which cached pages are valid for it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct State {
     pub(super) position: Position,
-    /// A log index from which the database is unchanged up to `position`.
+    /// The Raft log index of the last entry that may have changed the database, as of `position`.
     last_change: u64,
-    /// Incremented whenever the cache is reset. Indexes from different epochs may belong to different logs.
+    /// Incremented when the cache is reset because the Raft log may be a different one. Log indexes are comparable only within
+    /// one epoch.
     epoch: u64,
 }
 
 impl State {
-    /// Returns true if both states are known to belong to one database, which was not deleted or replaced in between.
+    /// Returns true if both states are known to be versions of the same database, with no deletion or replacement in between.
     pub(super) fn has_history_of(&self, other: &Self) -> bool {
         self.epoch == other.epoch
     }
 
-    /// Returns the state that `update` describes, in the epoch of `self`. `self` is the cache's state after applying `update`,
-    /// and may be newer.
+    /// Returns the state that `update` describes, with the epoch of `self`. Call it on the result of `Cache::learn`, which may be
+    /// newer than `update`.
     pub(super) fn back_at(self, update: &Update<'_>) -> Self {
         Self {
             position: update.position,
@@ -43,7 +44,7 @@ impl State {
 }
 
 struct Entry {
-    /// The log index from which this content is valid.
+    /// The Raft log index from which this content is valid.
     since: u64,
     page: Box<Page>,
 }
@@ -51,14 +52,14 @@ struct Entry {
 #[derive(Default)]
 pub(super) struct Cache {
     state: State,
-    /// The lineage last reported by the leader and by the local replica. A changed lineage may mean a different log, so it starts
-    /// a new epoch.
+    /// The change-history id (`Position::lineage`) last reported by each `Source`: the leader and the local replica. A new id may
+    /// mean a different Raft log, so it starts a new epoch.
     lineages: [u64; 2],
-    /// The cached pages, indexed by page number. Pages beyond the database's size are never kept, because nodes report no change
-    /// when the database grows back over them.
+    /// The cached pages, indexed by page number. Pages beyond the database's end are never kept: if the database grew again,
+    /// nodes would not report these pages as changed.
     pages: Vec<Option<Entry>>,
     count: usize,
-    /// The clock hand: the page number at which the next eviction scan starts.
+    /// The page number of the last eviction. The next round-robin scan starts after it.
     hand: usize,
 }
 
@@ -67,8 +68,8 @@ impl Cache {
         self.state
     }
 
-    /// Applies a node's list of the changes since `asked`. Returns the newest known state, which is newer than the answer if
-    /// another thread has learned more meanwhile.
+    /// Applies `update`, a node's list of the pages changed since the state `asked`. Returns the newest known state, which is
+    /// newer than `update` if another thread has applied a later update meanwhile.
     pub(super) fn learn(&mut self, asked: &State, source: Source, update: &Update<'_>) -> State {
         let (now, known) = (update.position, self.state);
         let lineage = std::mem::replace(&mut self.lineages[source as usize], now.lineage);
@@ -124,7 +125,7 @@ impl Cache {
         self.state
     }
 
-    /// Returns a page if the cache has the content that it had in `state`.
+    /// Returns page `number` as of `state`, if that version of the page is cached.
     pub(super) fn get(&self, number: u32, state: &State) -> Option<&Page> {
         let entry = self.pages.get(number as usize)?.as_ref()?;
         let is_valid = state.epoch == self.state.epoch
@@ -147,7 +148,7 @@ impl Cache {
         (self.pages, self.count) = (Vec::new(), 0);
     }
 
-    /// Drops a page, and stores its new `content` if there is any and memory allows it.
+    /// Replaces the cached page `number` with `content`. Only removes the page if `content` is None or memory is short.
     fn replace(&mut self, number: u32, content: Option<&Page>) {
         let at = number as usize;
         let old = self.take(at);
@@ -172,8 +173,8 @@ impl Cache {
         Some(entry.page)
     }
 
-    /// Evicts one page if the cache is full. Eviction goes by page number, because the host's own cache already keeps the most
-    /// used pages.
+    /// If the cache is full, evicts one page and returns its buffer. Eviction is round-robin rather than LRU, because SQLite's
+    /// own cache already keeps the most used pages.
     fn evict(&mut self) -> Option<Box<Page>> {
         if self.count < tunable(MOST_PAGES) {
             return None;

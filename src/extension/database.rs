@@ -15,8 +15,8 @@ use crate::error::Result;
 use crate::limits::{self, Timeout};
 use crate::net::fork::PerProcess;
 
-/// The maximum number of databases that stay open without a connection. Keeping them helps web frameworks, which connect for each
-/// request.
+/// The maximum number of databases that stay open after their last connection has closed. This keeps the cache warm for web
+/// frameworks that connect once per request.
 const MOST_UNUSED: usize = 8;
 
 /// The open databases of this process, with the most recently opened one last.
@@ -32,8 +32,8 @@ pub(super) struct Database {
     pub(super) cache: Mutex<Cache>,
 }
 
-/// A session with the value of `Keeper::changes` at its creation. A different current value means that the route to the cluster
-/// has changed.
+/// A session and the route change counter (`Keeper::changes`) at its creation. If the counter has advanced since, the session
+/// uses an outdated route to the cluster.
 pub(super) struct Session(Box<PagedSession>, u64);
 
 impl Deref for Session {
@@ -101,7 +101,8 @@ impl Database {
         Ok(Session(Box::new(session), route))
     }
 
-    /// Replaces the session if its node has stopped. The new session does not hold the write lock.
+    /// Replaces `session` if this process's node has stopped since the session was created. The new session does not hold the
+    /// write lock.
     pub(super) fn renew(&self, session: &mut Session) -> Result<()> {
         if self.keeper.has_ended(session.1) {
             *session = self.take_session(self.deadline())?;
@@ -116,7 +117,7 @@ impl Database {
         }
     }
 
-    /// Returns true at the first call only, so that the process warns once about members of earlier releases.
+    /// Returns true on the first call only, so that the warning about members running older software is logged once per database.
     pub(super) fn should_look_for_older_members(&self) -> bool {
         !self.has_looked_for_older.swap(true, Ordering::Relaxed)
     }

@@ -1,5 +1,5 @@
-//! Implements the database file that the host's SQLite sees. The file appears to use a rollback journal, and buffers writes until
-//! the commit.
+//! Implements the database file seen by the host (the application's own SQLite). The file appears to use a rollback journal, and
+//! buffers writes until the commit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::pages::{self, Field, HEADER_SIZE, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZ
 
 const FULL: i32 = 13;
 
-/// SQLite's locks: SHARED, RESERVED and EXCLUSIVE.
+/// SQLite's lock levels: NONE, SHARED (`Read`), RESERVED (`Write`) and EXCLUSIVE.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
     None,
@@ -31,9 +31,9 @@ pub(crate) enum Level {
 enum Phase {
     Open,
     Committed,
-    /// A write or the commit has failed, and the host's cache still has the changes.
+    /// A write or the commit has failed, and SQLite's page cache still holds the uncommitted changes.
     Failed,
-    /// The host is rolling back after a failed write or commit.
+    /// SQLite is rolling back after a failed write or commit.
     Undoing,
     Undone,
 }
@@ -45,19 +45,21 @@ pub(crate) struct File {
     snapshot: Option<Snapshot>,
     phase: Phase,
     written: BTreeMap<u32, Box<Page>>,
-    /// Committed pages that are missing from the snapshot because the commit's response was lost. Open cursors still need them.
+    /// Pages of a successful commit whose response was lost, so that `snapshot` could not advance to include them. Open cursors
+    /// read them from here.
     unplaced: BTreeMap<u32, Box<Page>>,
-    /// The file's size in pages, first without and then with the uncommitted writes.
+    /// The file's size in pages, excluding uncommitted writes. `size` includes them.
     stored_size: u32,
     size: u32,
-    /// The file change counter shown to the host. Changing it makes the host drop its page cache.
+    /// The file change counter in the header that SQLite reads. Changing it makes SQLite drop its page cache.
     counter: u32,
     cookie: Cookie,
-    /// The database state that the host's page cache reflects.
+    /// The database version that SQLite's page cache holds, or None if that cache must be invalidated.
     cached: Option<State>,
-    /// Whether VACUUM INTO has opened the file; None before the first lock.
+    /// Whether this file is the destination of a VACUUM INTO. None until the first lock.
     is_vacuum_target: Option<bool>,
-    /// True if the write lock was reported to the host but not taken. The host wants it only to change its journal mode.
+    /// True if SQLite was granted its write lock without taking the cluster's write lock. This is done when SQLite only changes
+    /// the journal mode.
     feigns_lock: bool,
 }
 
@@ -124,7 +126,7 @@ impl File {
         Ok(())
     }
 
-    /// Updates the file size and header shown to the host to match a new snapshot.
+    /// Updates the file size and header fields that SQLite sees to match a new snapshot.
     fn show(&mut self, snapshot: &mut Snapshot) -> Result<()> {
         let (database, state) = (&self.database, snapshot.state);
         let mut size = snapshot.size(database)?;
@@ -165,7 +167,8 @@ impl File {
             .inspect_err(|error| self.locking.note_refusal(error))
     }
 
-    /// Lowers the lock to `level`. Fails if the host has written a commit's pages but never signalled the commit.
+    /// Lowers the lock to `level` and discards buffered writes. Fails if SQLite wrote a commit's pages but `sync` was never
+    /// called.
     pub(crate) fn unlock(&mut self, level: Level) -> Result<()> {
         let drops_commit = self.first_page_of_commit().is_some();
         if drops_commit || matches!(self.phase, Phase::Failed | Phase::Undoing) {
@@ -290,7 +293,8 @@ impl File {
         (Field::ChangeCounter.get(first) != self.counter).then_some(first)
     }
 
-    /// Commits the written pages, unless the host is rolling back or they are committed already.
+    /// Commits the buffered pages, unless SQLite is rolling back or they are already committed. Fails after a failed write or
+    /// commit until SQLite begins its rollback.
     pub(crate) fn sync(&mut self, host: &dyn Host) -> Result<()> {
         match (self.phase, self.first_page_of_commit().copied()) {
             (Phase::Open, Some(first)) => {

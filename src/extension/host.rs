@@ -1,11 +1,12 @@
-//! Describes what a replicated file needs to know about the host's connection, and what the running statement intends.
+//! Describes what a replicated file needs to know about the host (the application's own SQLite connection), and classifies the
+//! running statement.
 
 use std::time::Duration;
 
 use crate::db::words;
 use crate::engine::checksum::checksum;
 
-/// The host's connection.
+/// The application's SQLite connection that has opened the replicated file.
 pub(crate) trait Host {
     /// Returns a running statement, preferably one that can write.
     fn running(&self) -> Option<Running<'_>>;
@@ -18,7 +19,8 @@ pub(crate) trait Host {
     fn warn(&self, message: &str);
 }
 
-/// How a connection reaches a file. SQLite reports a PRAGMA without a schema name only to the main database's topmost VFS.
+/// How the file is opened in its connection. This matters because SQLite passes a PRAGMA without a schema name only to the main
+/// database's topmost VFS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     Main,

@@ -1,4 +1,4 @@
-//! Elects one process per host to run the node. The other processes connect as clients, and one takes over when the elected
+//! Elects one process per machine to run the node. The other processes connect as clients, and one takes over when the elected
 //! process exits.
 
 use std::fs::{DirBuilder, File, TryLockError};
@@ -25,20 +25,20 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 static KEEPERS: PerProcess<Mutex<Vec<Arc<Keeper>>>> = PerProcess::new();
 
-/// This process's route to one cluster: its own node or a client. It lasts as long as the process.
+/// Manages this process's route to one cluster: through an in-process node, or as a network client. A keeper is never dropped.
 pub(super) struct Keeper {
     cluster: Cluster,
-    /// The connector to use, or None while the node starts for the first time.
+    /// The current connector or the node's startup error. None while the node starts for the first time.
     route: Mutex<Option<Result<Arc<Connector>>>>,
     decided: Condvar,
     /// The number of changes of `route`. Sessions are recreated after each change.
     changes: AtomicU64,
-    /// The value of `changes` when this process's node last ended.
+    /// The value of the route change counter `changes` right after this process's node last stopped.
     ended: AtomicU64,
 }
 
 impl Keeper {
-    /// Returns the cluster's keeper, creating it if necessary. Does not wait for the node's start.
+    /// Returns the keeper for `cluster`, creating it if necessary. Does not wait for the node to start.
     pub(super) fn of(cluster: &Cluster) -> Result<Arc<Self>> {
         let mut all = KEEPERS.get().lock();
         if let Some(known) = all.iter().find(|known| known.cluster == *cluster) {
@@ -69,7 +69,7 @@ impl Keeper {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Returns true if this process's node has stopped since the `changes` counter had the value `route`.
+    /// Returns true if this process's node has stopped since the caller read `route` from the route change counter `changes`.
     pub(super) fn has_ended(&self, route: u64) -> bool {
         route < self.ended.load(Ordering::Acquire)
     }
@@ -125,8 +125,8 @@ impl Keeper {
             .map_err(|error| Error::internal(format!("no thread for the node: {error}")))
     }
 
-    /// Competes for the directory lock, and runs the node once this process holds it. The engine's own lock cannot elect the
-    /// process, because it is taken only after the port is bound.
+    /// Waits for a file lock on the data directory, then keeps the node running. Never returns. The engine's own directory lock
+    /// cannot elect the process, because the engine takes it only after binding the port.
     fn keep(self: &Arc<Self>, node: &Node, directory: &File, client: &Arc<Connector>) {
         // Where directories cannot be locked, the processes compete for the engine's lock.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {
@@ -169,8 +169,8 @@ impl Keeper {
     }
 }
 
-/// Switches the process to the client route as soon as its node stops. Another handle may start a new node before the keeper's
-/// next check, and the old node's connector would never find the new node.
+/// A callback that switches the keeper to a network connector as soon as the in-process node stops. Polling would not do: other
+/// code in the process may start a new node between two polls, and the old node's connector would never find it.
 struct Fallback(Arc<Keeper>, Arc<Connector>);
 
 impl Wake for Fallback {

@@ -1,7 +1,8 @@
 //! Decides whether a transaction takes the cluster's write lock together with its snapshot, and waits for that lock.
 //!
-//! SQLite asks for a read lock before the write lock, even for BEGIN IMMEDIATE. A writer that took its snapshot before it waited for
-//! the write lock would find it outdated every time. But a statement that only reads must neither wait for the lock nor hold it.
+//! SQLite asks for a read lock before the write lock, even for BEGIN IMMEDIATE. If a writer took its snapshot first, the snapshot
+//! would be outdated after every wait for the write lock. But a statement that only reads must neither wait for the lock nor hold
+//! it.
 
 use super::database::Database;
 use super::host::{Host, Intent, Running};
@@ -15,9 +16,10 @@ const BUSY: i32 = 5;
 pub(super) struct Locking {
     is_read_only: bool,
     reads_may_be_stale: bool,
-    /// The fingerprint of the statement that began the current transaction, if that statement may write.
+    /// The SQL checksum of the statement that began the current transaction. None for a read-only statement in autocommit mode.
     opener: Option<u32>,
-    /// The `opener` of the last transaction whose snapshot became outdated before it got the write lock.
+    /// The SQL checksum (see `opener`) of the last transaction that failed with BUSY_SNAPSHOT. A retry of that statement takes
+    /// the write lock up front.
     outrun: Option<u32>,
 }
 
@@ -63,14 +65,14 @@ impl Locking {
         }
     }
 
-    /// Records the error with which the write lock was refused to the current transaction.
+    /// Records that the current transaction failed to get the write lock. After BUSY_SNAPSHOT, its retry takes the lock up front.
     pub(super) fn note_refusal(&mut self, error: &Error) {
         self.outrun = self.opener.filter(|_| error.sqlite_code() == BUSY_SNAPSHOT);
     }
 }
 
-/// Retries `attempt` while the write lock is busy. Each sleep of the host's busy handler becomes a wait in the leader's queue.
-/// The host's timeout thus applies, and writers get the lock in arrival order.
+/// Retries `attempt` while the write lock is busy. Each sleep requested by SQLite's busy handler is spent waiting in the leader's
+/// lock queue instead. The application's busy timeout thus applies, and writers get the lock in arrival order.
 pub(super) fn patiently<T>(host: &dyn Host, mut attempt: impl FnMut(Wait) -> Result<T>) -> Result<T> {
     let mut wait = Wait::default();
     loop {

@@ -1,6 +1,7 @@
-//! Parses the settings of a marker file into key-value pairs.
+//! Parses a marker file into key-value pairs. A marker is a text file that stands in for a SQLite file and names a replicated
+//! database.
 //!
-//! The program `dqlitepy` compiles this file too (shell/src/connect), so it uses only the standard library.
+//! The `dqlitepy` CLI also compiles this file (shell/src/connect), so it uses only the standard library.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Presents a replicated database to the host's own SQLite as a file of pages (docs/using/extension.md). `ffi::extension` builds
-//! the VFS on this module.
+//! Presents a replicated database as a file of pages to the host, which is the application's own SQLite
+//! (docs/using/extension.md). `ffi::extension` builds the VFS on this module.
 
 mod cache;
 mod database;

@@ -1,4 +1,4 @@
-//! Intercepts the PRAGMAs that the host's SQLite would handle incorrectly for a replicated database.
+//! Intercepts the PRAGMAs that the application's SQLite would handle incorrectly for a replicated database.
 
 use super::host::Place;
 
@@ -7,17 +7,18 @@ const JOURNAL_MODES: [&str; 6] = ["delete", "persist", "off", "truncate", "memor
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Answer<'a> {
-    /// The host runs the PRAGMA.
+    /// Lets SQLite run the PRAGMA unchanged.
     Pass,
-    /// The host runs the PRAGMA with the value 0, which changes nothing. Unlike `Text` this returns no row.
+    /// Lets SQLite run the PRAGMA with its value replaced by 0, which changes nothing. Unlike `Text`, this returns no row.
     PassZero,
-    /// The PRAGMA only returns this text.
+    /// Skips the PRAGMA and returns this text as its result.
     Text(&'a str),
 }
 
 /// The state of one connection's PRAGMAs.
 pub(crate) struct Pragmas {
-    /// The journal mode that the program requested and is shown, if the host's SQLite really uses a different one.
+    /// The mode that `PRAGMA journal_mode` reports while SQLite really uses another: "wal" (the default) or "off". None reports
+    /// the real mode.
     shown_mode: Option<&'static str>,
 }
 

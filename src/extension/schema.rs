@@ -1,7 +1,7 @@
-//! Forces the host to reload the schema when a database is replaced by one with a different schema but the same schema cookie.
+//! Forces SQLite to reload the schema when a database is replaced by one with a different schema but the same schema cookie.
 //!
-//! The host keeps a parsed schema for as long as the cookie in page 1 stays the same. Within one history of a database the cookie
-//! only grows. After a deletion, a recovery or a new cluster it can repeat, and then the connection is shown a higher one.
+//! SQLite keeps a parsed schema for as long as the cookie in page 1 stays the same. Normally the cookie only grows. It can repeat
+//! after the database is deleted or the cluster is recovered or recreated. The connection is then shown a higher cookie.
 
 use super::cache::State;
 use crate::engine::checksum::checksum;
@@ -14,12 +14,12 @@ pub(super) type ReadPage<'a> = &'a mut dyn FnMut(u32, &mut Page) -> Result<()>;
 /// The schema cookie that one connection sees.
 #[derive(Default)]
 pub(super) struct Cookie {
-    /// The cookie stored in the database. The host sees this value plus `offset`.
+    /// The cookie stored in the database. SQLite sees this value plus `offset`.
     stored: u32,
     offset: u32,
-    /// The last state of the database that the host has seen.
+    /// The last database version that the connection has seen.
     state: Option<State>,
-    /// The checksum of that state's schema table, unless it could not be read.
+    /// The checksum of the schema table as of `state`, or None if the table could not be read.
     checksum: Option<u32>,
 }
 
@@ -33,7 +33,8 @@ impl Cookie {
         shown.wrapping_sub(self.offset)
     }
 
-    /// Advances to a state produced by another writer. That state has the cookie `stored` and `size` pages.
+    /// Advances to the database version `state`, written by another connection, which has the cookie `stored` and `size` pages.
+    /// Raises the cookie that SQLite sees if the database may have been replaced and its schema or cookie differs.
     pub(super) fn follow(&mut self, state: State, stored: u32, size: u32, read: ReadPage<'_>) -> Result<()> {
         let may_repeat = self.state.is_some_and(|seen| !seen.has_history_of(&state));
         if may_repeat || stored != self.stored || self.checksum.is_none() {
@@ -48,7 +49,8 @@ impl Cookie {
         Ok(())
     }
 
-    /// Moves to the state after the connection's own commit. The host has that schema already.
+    /// Advances to the version `state` created by this connection's own commit. SQLite already has that schema, so no reload is
+    /// forced.
     pub(super) fn follow_own(&mut self, state: State, stored: u32, size: u32, read: ReadPage<'_>) {
         if stored != self.stored {
             (self.stored, self.checksum) = (stored, schema_checksum(size, read).ok());
@@ -57,11 +59,11 @@ impl Cookie {
     }
 }
 
-/// The first byte of a page of a table's b-tree (sqlite.org/fileformat2.html, section 1.6).
+/// The page type (first header byte) of interior and leaf pages of a table b-tree (sqlite.org/fileformat2.html, section 1.6).
 const INTERIOR: u8 = 5;
 const LEAF: u8 = 13;
 
-/// Returns a checksum of the schema table's pages. A corrupt table is not an error here, because the host reports the corruption.
+/// Returns a checksum of the schema table's pages. A corrupt table is not an error here, because SQLite itself reports it.
 fn schema_checksum(size: u32, read: ReadPage<'_>) -> Result<u32> {
     let (mut sum, mut page, mut usable) = (0, [0; PAGE_SIZE], PAGE_SIZE);
     // The numbers of pages to visit, and whether each is an overflow page.

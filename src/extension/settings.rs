@@ -23,10 +23,10 @@ const KEYS: [&str; 12] = [
     "tls_key",
     "tls_ca",
 ];
-/// Keys of a URI that SQLite reads itself. Drivers' own keys begin with an underscore.
+/// URI parameters that SQLite handles itself. They are ignored here, as are drivers' parameters, which begin with an underscore.
 const SQLITE_KEYS: [&str; 7] = ["vfs", "mode", "cache", "psow", "modeof", "nolock", "immutable"];
 
-/// The node that one process of the host runs.
+/// The settings of the local node, which one of this machine's processes runs.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct NodeSettings {
     pub(super) address: String,

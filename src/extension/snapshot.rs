@@ -11,7 +11,7 @@ use crate::memory;
 use crate::pages::{Field, MOST_FETCHED, PAGE_SIZE, Page};
 use crate::wire::Update;
 
-/// SQLite's code for a writer whose snapshot is not the newest state.
+/// SQLITE_BUSY_SNAPSHOT: a transaction tried to write from an outdated snapshot.
 pub(super) const BUSY_SNAPSHOT: i32 = 5 | 2 << 8;
 /// How long a commit waits to reacquire the write lock after the leader was lost.
 const RELOCK_WAIT: Wait = Wait {
@@ -32,7 +32,8 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Takes a snapshot that is as new as the read mode demands. With `lock_wait` it takes the write lock and the newest state.
+    /// Takes a snapshot that is as fresh as the configured read mode requires. If `lock_wait` is Some, also takes the write lock,
+    /// and the snapshot is of the latest version.
     pub(super) fn take(database: &Database, lock_wait: Option<Wait>) -> Result<Self> {
         let deadline = database.deadline();
         let mut session = database.take_session(deadline)?;
@@ -93,7 +94,7 @@ impl Snapshot {
         }
     }
 
-    /// Copies bytes of a page from `offset` on.
+    /// Fills `into` from page `number`, starting at `offset`. Fetches the page from a node if it is not cached.
     pub(super) fn read(&mut self, database: &Database, number: u32, offset: usize, into: &mut [u8]) -> Result<()> {
         let mut copy = |page: &Page| into.copy_from_slice(&page[offset..offset + into.len()]);
         if database.cache.lock().get(number, &self.state).map(&mut copy).is_some() {
@@ -182,7 +183,7 @@ impl Snapshot {
         }
     }
 
-    /// Returns the address of a member that runs go-dqlite or an earlier release.
+    /// Returns the address of a cluster member that runs go-dqlite or an older release of this library, if one is found.
     pub(super) fn older_member(&self, database: &Database) -> Option<String> {
         self.session.older_member(database.deadline()).ok().flatten()
     }

@@ -1,4 +1,4 @@
-//! Allocates memory that callers own.
+//! Defines the global allocator, and hands memory over to C callers.
 //!
 //! The library allocates with libc's malloc, so a finished `Vec` can be handed over without a copy and freed with
 //! `dqlitepy_free` or `free`. Only a block from the emergency reserve has to be copied first.
@@ -19,15 +19,16 @@ static MALLOC: Malloc = Malloc;
 /// The alignment that malloc guarantees. Larger alignments use an aligned allocation.
 const NATURAL: usize = 16;
 
-/// The size at which a growing buffer is enlarged straight to `ROOM` bytes (`render::text` relies on this). Untouched pages use
-/// no memory unless the host has called mlockall.
+/// The size from which a growing buffer is enlarged straight to at least `ROOM` bytes (`render::text` relies on this). Untouched
+/// pages use no memory unless the application has called mlockall.
 const LARGE: usize = 1 << 20;
 
 /// The minimum capacity of a large buffer. It exceeds glibc's DEFAULT_MMAP_THRESHOLD_MAX, so the block is memory-mapped. A
 /// mapping grows without a copy, whereas each resize on the heap would leave a hole.
 const ROOM: usize = (32 << 20) + HUGE;
 
-/// The size of a huge page. Faulting one in costs as much as 25 small pages; 10 MB of small pages take 5 ms.
+/// The size of a huge page. One huge-page fault costs as much as 25 normal page faults. Faulting in 10 MB of normal pages takes 5
+/// ms.
 const HUGE: usize = 2 << 20;
 
 // SAFETY: malloc, calloc, realloc and free keep the promises of GlobalAlloc for alignments up to NATURAL; beyond that
@@ -119,8 +120,8 @@ unsafe fn resize(block: *mut c_void, had: usize, size: usize) -> *mut c_void {
     unsafe { libc::realloc(block, size) }
 }
 
-/// Allocates at least `ROOM` bytes and asks for huge pages. Returns NULL if memory is short. The block is aligned so
-/// that malloc's header lies outside its first huge page, which touching the header would split.
+/// Allocates at least `size` and at least `ROOM` bytes, and requests huge pages. Returns NULL if memory is short. The block is
+/// aligned to a huge page to keep malloc's header outside the first one; writing the header would otherwise split that page.
 fn roomy(size: usize) -> *mut c_void {
     let size = size.max(ROOM).next_multiple_of(HUGE);
     // SAFETY: the alignment is a power of two and divides the size.
@@ -176,7 +177,8 @@ pub(super) fn handed_over(bytes: Vec<u8>) -> Result<*mut c_char> {
     Ok(text)
 }
 
-/// Copies bytes from the reserve into a block that the caller can free. Returns NULL if memory runs out.
+/// Copies bytes that lie in the emergency memory reserve into a malloc block that the caller can free. Returns NULL if memory
+/// runs out.
 #[cold]
 fn from_reserve(bytes: &[u8]) -> *mut c_char {
     let block = reserve::host_malloc(bytes.len());
@@ -187,8 +189,8 @@ fn from_reserve(bytes: &[u8]) -> *mut c_char {
     block.cast()
 }
 
-/// Returns the capacity that a finished text of this size may keep. Shrinking it further is not worth the cost of
-/// splitting a huge page.
+/// Returns the capacity to which a string of `size` bytes is shrunk before the caller gets it. Large strings are rounded up to
+/// whole huge pages, because splitting one costs more than it saves.
 fn worth(size: usize) -> usize {
     const SHORT: usize = 128;
     if size < HUGE / 4 {

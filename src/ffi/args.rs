@@ -22,7 +22,7 @@ pub(super) unsafe fn text<'a>(pointer: *const c_char, name: &str) -> Result<&'a 
         .map_err(|error| Error::invalid(format!("{name} is not valid UTF-8 (at byte {})", error.valid_up_to())))
 }
 
-/// Parses a read mode and its age. Also returns whether DQLITEPY_READ_LOCAL_ONLY is set.
+/// Converts a C read mode and maximum staleness to a `ReadMode`. Also returns whether DQLITEPY_READ_LOCAL_ONLY is set.
 pub(super) fn read_mode(mode: c_int, max_age_ms: c_uint) -> Result<(ReadMode, bool)> {
     let local_only = mode & ret::DQLITEPY_READ_LOCAL_ONLY != 0;
     let where_to = match mode & !ret::DQLITEPY_READ_LOCAL_ONLY {
@@ -102,13 +102,15 @@ pub(super) fn set<T>(place: Option<&mut T>, value: T) {
     }
 }
 
-/// The optional output parameters for the changes of a statement.
+/// The optional output parameters for a statement's last insert id and affected row count.
 pub(super) struct Numbers<'a> {
     last_insert_id: Option<&'a mut i64>,
     rows_affected: Option<&'a mut i64>,
 }
 
 impl Numbers<'_> {
+    /// Borrows and clears both output parameters. Either may be NULL, and both may be the same pointer.
+    ///
     /// # Safety
     /// As for `optional_out`.
     pub(super) unsafe fn new(mut last_insert_id: *mut i64, rows_affected: *mut i64) -> Self {
@@ -166,7 +168,7 @@ pub(super) unsafe fn bytes<'a>(pointer: *const c_void, size: u64, name: &str) ->
     Ok(unsafe { std::slice::from_raw_parts(pointer.cast(), length.unsigned_abs()) })
 }
 
-/// Borrows the bytes of parameter `index`. A size that SQLite would refuse is refused before a byte is read.
+/// Borrows the bytes of the SQL parameter `index`. A size above SQLite's limit is rejected before any byte is read.
 ///
 /// # Safety
 /// As for `bytes`.
@@ -176,7 +178,7 @@ pub(super) unsafe fn parameter<'a>(pointer: *const c_void, size: u64, index: c_i
     unsafe { bytes(pointer, size, &format!("the value of parameter {index}")) }
 }
 
-/// Borrows a caller's value for parameter `index`.
+/// Converts a caller's `dqlitepy_value` for the SQL parameter `index` to a borrowed `Value`.
 ///
 /// # Safety
 /// `value.data` meets the requirements of `bytes`, if the type has bytes.

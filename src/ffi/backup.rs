@@ -21,6 +21,8 @@ use crate::ffi::{args, dqlitepy_handle, object};
 /// @since 0.2.0
 pub type dqlitepy_progress_callback = Option<unsafe extern "C" fn(data: *mut c_void, done: u64, total: u64) -> c_int>;
 
+/// Runs `call` on the session with `progress` wrapped in a closure, and records any error in the session.
+///
 /// # Safety
 /// `progress` is NULL or safe to call with `data` until this returns.
 unsafe fn watched(

@@ -11,7 +11,7 @@ use crate::net::Address;
 use crate::render;
 use crate::tls;
 
-/// Makes a call on a client, and counts it.
+/// Runs `call` on the client behind `handle`, and records the call in the client's metrics.
 fn client<T>(handle: dqlitepy_handle, call: impl FnOnce(&Client) -> Result<T>) -> Result<T> {
     object::<Client>(handle)?.counted(call)
 }

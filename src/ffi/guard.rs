@@ -1,4 +1,4 @@
-//! Guards every exported function: it stops panics and stores the error for `dqlitepy_last_error`.
+//! Wraps every exported function: catches panics and stores the error for `dqlitepy_last_error`.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -64,7 +64,7 @@ pub(super) fn guard_value<T>(otherwise: T, body: impl FnOnce() -> Result<T>) -> 
     })
 }
 
-/// Refuses a new call while memory is short, so that the reserve is left to the running calls.
+/// Rejects a new call while memory is short, so that the emergency memory reserve is left for calls already running.
 pub(super) fn check_memory() -> Result<()> {
     if !reserve::is_short() {
         return Ok(());
@@ -76,13 +76,13 @@ pub(super) fn check_memory() -> Result<()> {
     ))
 }
 
-/// Combines a function's outputs with its body, for a guard. The outputs are cleared before the guard runs, so they are
-/// defined even if it refuses the call.
+/// Returns a closure for `guard` that passes the output parameters `outputs` to `body`. The caller thus borrows and clears the
+/// outputs before `guard` runs, so they are defined even if `guard` rejects the call.
 pub(super) fn with<O, T>(outputs: Result<O>, body: impl FnOnce(O) -> Result<T>) -> impl FnOnce() -> Result<T> {
     move || body(outputs?)
 }
 
-/// A fresh copy of this thread's last error, or NULL.
+/// Returns a copy of this thread's last error message for the caller to free, or NULL if there is none.
 pub(super) fn last_error() -> *mut c_char {
     last(|last| alloc::into_c_string(last.text.clone().into_bytes())).unwrap_or(std::ptr::null_mut())
 }
@@ -167,8 +167,8 @@ fn panic_text(payload: &(dyn Any + Send)) -> &str {
     }
 }
 
-/// Installs a panic hook that keeps the host's stderr clean. It affects only this library's private Rust runtime. Other
-/// threads do not wait for the installation, because in a forked child they would wait forever.
+/// Installs a panic hook that prints nothing for panics in API calls or library threads. It affects only this library's private
+/// Rust runtime. Concurrent callers do not wait for the installation, because in a forked child that wait could last forever.
 fn silence_panics() {
     static SILENCED: AtomicBool = AtomicBool::new(false);
     if SILENCED.load(Ordering::Relaxed) || SILENCED.swap(true, Ordering::Relaxed) {

@@ -1,4 +1,4 @@
-//! Exports the functions that temporarily hold back a node's clients.
+//! Exports the functions that temporarily keep other processes from opening a node's databases.
 
 use std::ffi::{c_char, c_int};
 

@@ -23,7 +23,7 @@ pub const DQLITEPY_LOG_ERROR: c_int = 4;
 /// @since 0.2.0
 pub type dqlitepy_log_callback = Option<unsafe extern "C" fn(data: *mut c_void, level: c_int, message: *const c_char)>;
 
-/// The host's opaque pointer for the log callback.
+/// The application's opaque user-data pointer for the log callback.
 struct Data(*mut c_void);
 
 // SAFETY: the pointer is only passed on to the host's callback, and the host promises that it may be used on our thread.

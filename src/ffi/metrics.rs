@@ -14,7 +14,7 @@ use crate::node::{self, Node};
 use crate::queue::Queue;
 use crate::render;
 
-/// Collects metrics and writes them in the caller's format.
+/// Runs `collect`, renders the metrics in `format`, and stores the text in `out` for the caller to free.
 fn write(format: c_int, out: &mut *mut c_char, collect: impl FnOnce(&mut Families) -> Result<()>) -> Result<()> {
     let render = match format {
         ret::DQLITEPY_METRICS_JSON => render::metrics::json,

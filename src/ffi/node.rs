@@ -71,6 +71,8 @@ pub unsafe extern "C" fn dqlitepy_node_create_with_cluster(
     }))
 }
 
+/// Creates a node with the member list `cluster`, and stores its handle in `out`.
+///
 /// # Safety
 /// As for dqlitepy_node_create.
 unsafe fn create(

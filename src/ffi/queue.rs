@@ -1,4 +1,4 @@
-//! Exports the functions of queues, which do not block. They copy the caller's arguments before they return.
+//! Exports the non-blocking request queue API. Each function copies the caller's arguments before it returns.
 
 use std::ffi::{c_char, c_int};
 use std::mem::MaybeUninit;
@@ -572,7 +572,7 @@ unsafe fn text_and_values<'a>(
     BoundStatement::of_text(session, text, sets).map(|bound| (text, Some(bound)))
 }
 
-/// Converts a result to its C struct, and gives a handle to the object that it holds.
+/// Writes `completion` to the caller's C struct. Creates a handle for any session, statement or rows in the result.
 fn write(completion: Completion, place: &mut MaybeUninit<dqlitepy_completion>) {
     let mut c = dqlitepy_completion {
         token: completion.token,

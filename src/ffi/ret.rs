@@ -1,4 +1,4 @@
-//! Defines the return codes of the ABI.
+//! Defines the return codes and other constants of the C ABI.
 
 use std::ffi::c_int;
 
@@ -143,8 +143,8 @@ pub(super) fn code(error: &Error) -> c_int {
     }
 }
 
-/// Converts an extended SQL code to a return code. dqlite's own codes lie above 1000 and have no primary part.
-/// [protocol 8]
+/// Converts an extended SQLite result code to a return code. dqlite's own codes (1001 to 1005) contain no SQLite primary code, so
+/// they map to SQLITE_ERROR. See docs/reference/protocol.md, section 8.
 fn sql_code(extended: c_int) -> c_int {
     match extended {
         0 | 1001..=1005 => DQLITEPY_SQL + 1,

@@ -14,7 +14,7 @@ fn rows<T>(handle: dqlitepy_handle, call: impl FnOnce(&ResultRows) -> Result<T>)
     call(&rows).inspect_err(|error| rows.session().note(error))
 }
 
-/// Calls `look` with a value of the current row.
+/// Calls `look` with the value of `column` in the current row.
 fn value<T>(handle: dqlitepy_handle, column: c_int, look: impl FnOnce(Value<'_>) -> Result<T>) -> Result<T> {
     rows(handle, |rows| {
         rows.look(|part| look(ResultRows::value(part, column.into())?))

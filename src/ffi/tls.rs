@@ -14,6 +14,8 @@ use crate::handle;
 use crate::limits::{self, Timeout};
 use crate::tls::{self, Settings, Tls};
 
+/// Copies the caller's TLS arguments into `Settings`. `pool` and `clients` are optional.
+///
 /// # Safety
 /// The strings are NULL or NUL-terminated.
 pub(super) unsafe fn settings(

@@ -31,7 +31,7 @@ pub(crate) trait Object: Sized {
     fn unwrap(slot: Slot) -> Option<Arc<Self>>;
 }
 
-/// Declares the kinds of object, each with its number in a handle and its name in messages.
+/// Implements `Object` for each listed type, given its tag in handles (`$kind`) and its name in error messages (`$name`).
 macro_rules! objects {
     ($($kind:literal $object:ident $name:literal;)*) => {
         #[derive(Clone)]
@@ -78,7 +78,7 @@ impl Default for Table<Slot> {
     }
 }
 
-/// Gives the object a handle.
+/// Stores the object and returns a new handle for it.
 pub(crate) fn insert<T: Object>(object: T) -> Result<u64> {
     memory::check(TABLE.get().growth(), "handles")?;
     TABLE
@@ -97,7 +97,7 @@ pub(crate) fn get<T: Object>(handle: u64) -> Result<Arc<T>> {
         .ok_or_else(|| unknown::<T>(handle))
 }
 
-/// Returns all objects of one kind.
+/// Returns all objects of type `T` that have a handle.
 pub(crate) fn all<T: Object>() -> Vec<Arc<T>> {
     TABLE.get().all().into_iter().filter_map(T::unwrap).collect()
 }
@@ -112,7 +112,7 @@ pub(crate) fn remove<T: Object>(handle: u64) -> Result<Arc<T>> {
         .ok_or_else(|| unknown::<T>(handle))
 }
 
-/// Refuses a handle of another kind. The kind is encoded in the handle.
+/// Fails if the handle's type tag belongs to an object type other than `T`.
 fn check_kind<T: Object>(handle: u64) -> Result<()> {
     let kind = handle >> KIND_SHIFT;
     if kind != T::KIND && KINDS.contains(&kind) {

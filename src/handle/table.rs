@@ -4,8 +4,8 @@ use slab::Slab;
 
 use super::sync::{AtomicU64, Mutex, Ordering};
 
-/// The width of a handle's index. From the top, a handle has one zero bit (so that it is positive as a signed integer),
-/// the kind, the serial number and the index.
+/// The number of bits of a handle's slab index. From the top, a handle has one zero bit (so that it is positive as a signed
+/// integer), the type tag, the serial number and the slab index.
 const PLACE_BITS: u32 = 22;
 const SERIAL_BITS: u32 = 38;
 pub(crate) const KIND_SHIFT: u32 = PLACE_BITS + SERIAL_BITS;
@@ -27,7 +27,8 @@ impl<T: Clone> Table<T> {
         Self::starting_at(1)
     }
 
-    /// Returns an empty table that repeats none of the handles given out so far. Takes no lock.
+    /// Returns an empty table that continues this table's serial numbers, so that no handle is repeated. Takes no lock, so it is
+    /// safe after a fork.
     pub(crate) fn successor(&self) -> Self {
         Self::starting_at(self.serial.load(Ordering::Relaxed))
     }

@@ -1,4 +1,4 @@
-//! Groups metrics by name, as Prometheus requires, before they become text.
+//! Groups metric samples by name before rendering, as the Prometheus format requires.
 
 /// A label and its value.
 pub(crate) type Label = (&'static str, String);

@@ -1,4 +1,4 @@
-//! Counts the events of a node handle, a client or the process. The counters are lock-free atomics, and are summed when read.
+//! Collects metrics per node handle and per client. The counters are lock-free atomics; process totals are summed on demand.
 
 mod family;
 pub(crate) mod nodes;
@@ -32,13 +32,13 @@ pub(crate) enum Call {
     Transaction,
     /// Opening a database or preparing a statement.
     Prepare,
-    /// Listing or changing the members.
+    /// Listing or changing the cluster's members, and other calls on a management client.
     Members,
 }
 
 const CALLS: [&str; 5] = ["read", "write", "transaction", "prepare", "members"];
 
-/// The counters other than those of calls and errors.
+/// The plain counters. `COUNTS` has the metric name and help text of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Count {
     Retries,
@@ -126,7 +126,7 @@ pub(crate) struct Metrics {
     micros: AtomicU64,
 }
 
-/// The counters of all live scopes, and the sum of the dropped ones.
+/// The live `Metrics` of all node handles and clients, and the total of those already dropped.
 type Scopes = (Vec<Arc<Metrics>>, Option<Snapshot>);
 
 static SCOPES: PerProcess<Mutex<Scopes>> = PerProcess::new();
@@ -142,7 +142,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Metrics {
-    /// Creates the counters of a new scope. The process's sum keeps their counts after they are dropped.
+    /// Creates and registers a new set of counters. Their counts stay in the process totals after the caller drops them.
     pub(crate) fn new() -> Arc<Self> {
         let metrics = Arc::new(Self::default());
         let mut scopes = SCOPES.get().lock();
@@ -204,7 +204,7 @@ impl Metrics {
     }
 }
 
-/// Returns the sum of all scopes that this process has ever had.
+/// Returns the process totals: the sum of all `Metrics`, including dropped ones.
 pub(crate) fn process() -> Snapshot {
     let scopes = SCOPES.get().lock();
     let mut sum = scopes.1.clone().unwrap_or_default();

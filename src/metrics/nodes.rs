@@ -17,7 +17,7 @@ struct Counted {
     id: u64,
     address: String,
     handles: Vec<Arc<Metrics>>,
-    /// The sum over handles that are gone.
+    /// The summed counters of this node's destroyed handles.
     past: Snapshot,
 }
 
@@ -26,8 +26,8 @@ impl Counted {
         self.id == id && self.address == address
     }
 
-    /// Moves the counts of destroyed handles into `past`. A handle counts as destroyed when only this list and the list of all
-    /// scopes refer to its counters.
+    /// Moves the counts of destroyed handles into `past`. A handle is destroyed once its `Arc<Metrics>` is held only by `handles`
+    /// and the process-wide registry `SCOPES`.
     fn settle(&mut self) {
         let past = &mut self.past;
         self.handles.retain(|handle| {
@@ -40,7 +40,7 @@ impl Counted {
     }
 }
 
-/// Adds the counters of `handle` to this node's sum.
+/// Includes the counters `handle` in the total of the node identified by `id` and `address`.
 pub(crate) fn count_for(id: u64, address: &str, handle: &Arc<Metrics>) {
     let mut nodes = NODES.get().lock();
     nodes.iter_mut().for_each(Counted::settle);
@@ -61,7 +61,7 @@ pub(crate) fn count_for(id: u64, address: &str, handle: &Arc<Metrics>) {
     }
 }
 
-/// Returns the sum over all handles that this node has had.
+/// Returns the summed counters of all past and present handles of the node identified by `id` and `address`.
 pub(crate) fn sum(id: u64, address: &str) -> Snapshot {
     let nodes = NODES.get().lock();
     let Some(node) = nodes.iter().find(|node| node.is(id, address)) else {

@@ -1,14 +1,15 @@
-//! Writes a node's answers to VERSION and FETCH (docs/reference/protocol.md, 5.8).
+//! Encodes a node's responses to the VERSION and FETCH requests (docs/reference/protocol.md, 5.8).
 
 use super::undo::{Current, Record};
 use super::{Field, PAGE_SIZE, Position};
 use crate::limits::tunable;
 
-/// The most pages in the answer to one FETCH.
+/// The maximum number of pages in one FETCH response.
 pub(crate) const MOST_FETCHED: u32 = 64;
-/// The maximum number of changes listed in an answer. With more, the client drops its whole cache.
+/// The maximum number of page changes listed in a VERSION response. With more, none are listed and the client drops its cache.
 const MOST_LISTED: usize = 4096;
-/// The maximum number of changed pages whose content is sent along with the list. This saves the client a request for each.
+/// The maximum number of changed pages for which a VERSION response also carries the content. This saves the client a FETCH for
+/// each.
 const MOST_SENT: usize = 8;
 /// The value sent as the number of changed pages if the node does not know which pages have changed.
 pub(crate) const UNKNOWN: u64 = u64::MAX;
@@ -37,8 +38,8 @@ impl Output<'_> {
     }
 }
 
-/// Encodes the position `now` and the pages changed after index `since` into `room`. `since` is 0 if unknown. Returns the
-/// answer's size.
+/// Encodes a VERSION response into `room`: the log position `now` and the pages changed after log index `since` (0 if unknown).
+/// Returns the response's size in bytes.
 pub(crate) fn describe(record: &Record, since: u64, now: Position, current: Current, room: &mut [u8]) -> usize {
     let mut out = Output { room, size: 0 };
     let changed = (since != 0)
@@ -62,8 +63,8 @@ pub(crate) fn describe(record: &Record, since: u64, now: Position, current: Curr
     out.size
 }
 
-/// Returns how many of the changed pages `numbers` are sent with their content. Pages truncated away as of `index` are excluded.
-/// A 0.2 client would keep them cached, because no change is listed when the database grows back.
+/// Returns how many of the changed pages `numbers` are sent with their content. Pages beyond the database's end at log index
+/// `index` are excluded. A version 0.2 client would cache them, and would not be told to drop them when the database grows again.
 fn count_to_send(record: &Record, numbers: &[u32], index: u64, current: Current) -> usize {
     if numbers.len() > tunable(MOST_SENT) {
         return 0;
@@ -77,7 +78,7 @@ fn count_to_send(record: &Record, numbers: &[u32], index: u64, current: Current)
     numbers.partition_point(|number| *number <= size)
 }
 
-/// Encodes `count` pages starting at `first`, as of log index `index`, into `room`. Returns the answer's size.
+/// Encodes a FETCH response into `room`: `count` pages starting at `first`, as of log index `index`. Returns its size in bytes.
 pub(crate) fn fetch(record: &Record, index: u64, first: u32, count: u32, current: Current, room: &mut [u8]) -> usize {
     let mut out = Output { room, size: 0 };
     let numbers: Vec<u32> = (0..count).map(|offset| first + offset).collect();

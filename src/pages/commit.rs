@@ -1,4 +1,4 @@
-//! Checks the pages that a client sends for one commit, so that every member can apply them.
+//! Validates the pages that a client sends for one commit, so that every cluster member can apply them.
 
 use std::ffi::CStr;
 
@@ -9,13 +9,13 @@ use super::{LOCK_PAGE, PAGE_SIZE};
 /// MiB.
 pub(crate) const LARGEST_COMMIT: u32 = (480 << 20) / PAGE_SIZE as u32;
 
-/// The pages of a commit that have arrived so far.
+/// The validation state of a commit whose pages arrive in several parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Commit {
-    /// The database's size in pages before the commit. The next field is the size after it.
+    /// The database's size in pages before the commit. `size` is the size after the commit.
     pub(crate) old_size: u32,
     pub(crate) size: u32,
-    /// The number of the last page; 0: none has arrived.
+    /// The highest page number received so far, or 0 if none.
     pub(crate) last: u32,
     pub(crate) count: u32,
 }
@@ -25,8 +25,8 @@ type Checked = Result<(), &'static CStr>;
 const MISSING: &CStr = c"the commit enlarges the database but lacks one of the new pages";
 
 impl Commit {
-    /// Validates and adds consecutive pages. The engine relies on these checks: it reads the size from page 1, and its
-    /// checkpoints allow no gaps.
+    /// Validates and counts consecutive pages starting at page number `first`. The engine relies on these checks: it reads the
+    /// database size from page 1, and its WAL checkpoints allow no missing pages.
     pub(crate) fn add(&mut self, first: u64, bytes: &[u8]) -> Checked {
         let (pages, rest) = bytes.as_chunks::<PAGE_SIZE>();
         if pages.is_empty() || !rest.is_empty() {
@@ -58,7 +58,7 @@ impl Commit {
         Ok(())
     }
 
-    /// Checks that the pages are a whole commit.
+    /// Checks that the commit is complete: it has at least one page, and every page by which the database grows.
     pub(crate) fn finish(&self) -> Checked {
         match self.count {
             0 => Err(c"the commit has no pages"),
@@ -67,7 +67,7 @@ impl Commit {
         }
     }
 
-    /// The lowest page that neither the database nor this commit has.
+    /// Returns the next page number after both the old end of the database and the last page received, skipping `LOCK_PAGE`.
     fn next_new_page(&self) -> u64 {
         let next = u64::from(self.last.max(self.old_size)) + 1;
         next + u64::from(next == u64::from(LOCK_PAGE))

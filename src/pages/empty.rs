@@ -1,6 +1,6 @@
 //! Builds a valid database without tables whose pages are on the free list, so that their content is irrelevant.
 //!
-//! A large restore fills the free pages in several commits and replaces page 1 with the last one. Until then every reader,
+//! A large restore fills the free pages in several commits, and replaces page 1 in the final commit. Until then every reader,
 //! snapshot and backup sees an empty database that passes `integrity_check`.
 
 use super::header::{BEGINNING, FRACTIONS, Field, for_replication};
@@ -10,11 +10,11 @@ use super::{LOCK_PAGE, PAGE_SIZE, Page};
 const LEAVES: usize = PAGE_SIZE / 4 - 8;
 
 pub(crate) struct EmptyDatabase {
-    /// The last free leaf page; the first is page 2. The trunk pages of the free list follow it.
+    /// The number of the last free-list leaf page. The leaves start at page 2, and the trunk pages come after them.
     filled: u32,
 }
 
-/// The pages from `first` on that can hold data.
+/// Returns the page numbers from `first` on, skipping `LOCK_PAGE`.
 fn usable(first: u32) -> impl Iterator<Item = u32> {
     (first..u32::MAX).filter(|number| *number != LOCK_PAGE)
 }
@@ -33,7 +33,7 @@ impl EmptyDatabase {
     }
 
     pub(crate) fn first_page(&self, schema_version: u32) -> Page {
-        /// The schema table: a leaf without cells, whose content begins at the end of the page.
+        /// The b-tree header of an empty schema table: a leaf page with no cells.
         const NO_TABLES: [u8; 8] = [0x0d, 0, 0, 0, 0, 0x10, 0, 0];
         let mut page = [0; PAGE_SIZE];
         page[..BEGINNING.len()].copy_from_slice(BEGINNING);
@@ -45,7 +45,8 @@ impl EmptyDatabase {
         page
     }
 
-    /// The trunks of the free list with their page numbers: each names the next trunk, its number of leaves, and the leaves.
+    /// Returns (page number, content) of each free-list trunk page. A trunk holds the next trunk's page number, a leaf count, and
+    /// the leaves' page numbers.
     pub(crate) fn trunks(&self) -> impl Iterator<Item = (u32, Page)> {
         let mut leaves = usable(2).take(self.leaf_count());
         let following = self.trunk_numbers().skip(1).chain([0]);

@@ -2,7 +2,7 @@
 
 use super::{LOCK_PAGE, Page};
 
-/// The magic text, pages of 4096 bytes, and WAL mode for writers and readers.
+/// The first 20 header bytes: the magic string, a page size of 4096, and the write and read versions for WAL mode.
 pub(super) const BEGINNING: &[u8; 20] = b"SQLite format 3\0\x10\x00\x02\x02";
 const JOURNAL_MODE: std::ops::Range<usize> = 18..20;
 /// The position and values of the three payload fractions, which are the same in every database.
@@ -48,8 +48,8 @@ pub(super) fn is_usable(page: &Page) -> bool {
         && Field::Encoding.get(page) <= 3
 }
 
-/// Converts a file's page 1 for a replicated database of `size` pages. Open connections reload the schema if `schema_version`
-/// differs from theirs.
+/// Converts page 1 of a standalone file for a replicated database: sets WAL mode, `size` (in pages) and `schema_version`. Open
+/// connections reload the schema if `schema_version` differs from theirs.
 pub(crate) fn for_replication(page: &mut Page, size: u32, schema_version: u32) {
     page[JOURNAL_MODE].fill(2);
     Field::Size.set(page, size);
@@ -95,8 +95,8 @@ pub(crate) fn show_as_file(bytes: &mut [u8], offset: usize, counter: u32, size: 
     }
 }
 
-/// Converts the page 1 that the host wrote into the page to replicate. Returns None if it differs from `stored` only in the
-/// fields that every commit changes. A small commit then stays at one page.
+/// Converts page 1 as `written` by the application's SQLite into the page to replicate. Returns None if it differs from `stored`
+/// only in the journal mode and the fields that every commit changes. Small commits then need not replicate page 1.
 pub(crate) fn to_commit(written: &Page, stored: &Page) -> Option<Page> {
     let mut page = *written;
     for range in [JOURNAL_MODE, 24..28, Field::ValidFor as usize..HEADER_SIZE] {

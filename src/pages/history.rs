@@ -1,32 +1,33 @@
-//! Tracks the log index of each page's last change. Only databases whose pages a client has requested are tracked.
+//! Tracks the Raft log index of each page's last change, for incremental backups. Tracking of a database starts when a client
+//! first requests its pages.
 
 use std::collections::HashMap;
 
 use crate::net::fork;
 
-/// A state of a database.
+/// Identifies a version of a database, as the base of an incremental backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Version {
-    /// The id of one node's continuous record of the database's changes, or 0 for none. An index alone is ambiguous: it could be
-    /// from another cluster or from before a recovery.
+    /// The random id of the change history (`History`) that this version came from, or 0 for none. A log index alone is
+    /// ambiguous: it could be from another cluster or from before a recovery.
     pub(crate) lineage: u64,
-    /// The last entry of the log that was applied.
+    /// The index of the last applied Raft log entry.
     pub(crate) index: u64,
 }
 
 struct History {
     lineage: u64,
-    /// The index of each page's last change, by page number - 1. Pages beyond the end have not changed since the record
-    /// began.
+    /// The Raft log index of each page's last change, at position page number - 1. Pages with 0 or without an element have not
+    /// changed since tracking began.
     changed_at: Vec<u64>,
 }
 
-/// The records of one node, by the names of the databases.
+/// One node's page change histories, keyed by database name.
 #[derive(Default)]
 pub(crate) struct Histories(HashMap<Box<[u8]>, History>);
 
 impl Histories {
-    /// Notes that the entry `index` changes these pages.
+    /// Records that the Raft log entry at `index` changes the pages `numbers`. Does nothing if the database is not tracked.
     pub(crate) fn note(&mut self, database: &[u8], index: u64, numbers: &[u64]) {
         let Some(history) = self.0.get_mut(database) else {
             return;
@@ -52,8 +53,9 @@ impl Histories {
         }
     }
 
-    /// Writes into `numbers` the pages changed after `since`, or all pages if `since` has a different lineage. `numbers` must
-    /// have one slot per database page. Returns the lineage and the number of pages listed.
+    /// Writes into `numbers` the pages changed after `since`, or all pages if `since` is from another history. `numbers` must
+    /// have one slot per database page. Starts tracking if necessary. Returns the history's id (`lineage`) and the number of
+    /// pages listed.
     pub(crate) fn list(&mut self, database: &[u8], since: Version, numbers: &mut [u32]) -> (u64, usize) {
         let history = self.0.entry(database.into()).or_insert_with(|| History {
             lineage: fork::random().max(1),

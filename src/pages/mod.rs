@@ -1,4 +1,4 @@
-//! Decides, without I/O, what a commit of pages may contain and which pages have changed.
+//! Implements page-level database logic without I/O: commit validation, change tracking and old page versions.
 
 mod answers;
 mod commit;
@@ -27,19 +27,19 @@ pub(crate) type Page = [u8; PAGE_SIZE];
 /// A position in the raft log, which identifies a state of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// The short id of the log's cluster, or 0 if the node knew none. It is not sent with the position: a client asks for it once
-    /// per connection.
+    /// The short id of the cluster that owns the log, or 0 if the node did not know it. It is not part of a position on the wire:
+    /// a client requests it once per connection.
     pub(crate) cluster: u64,
-    /// Identifies the undo record that the position came from, which belongs to one database on one node. Other members of the
-    /// cluster recognize the position by its index and term.
+    /// The random id of the page change history (`undo::Record`) that the position came from. Each node has its own per database,
+    /// so other members match the position by index and term instead.
     pub(crate) lineage: u64,
     pub(crate) index: u64,
     pub(crate) term: u64,
 }
 
 impl Position {
-    /// Returns the lineage, index and term to send to a node of `cluster`. For a different cluster the term is 0, which matches
-    /// no entry. That cluster's log could hold an unrelated entry with the same index and term.
+    /// Returns `[lineage, index, term]` to send to a node of `cluster`. If the position is from another cluster, the term is sent
+    /// as 0, which matches no entry. Otherwise an unrelated entry with the same index and term could match.
     pub(crate) fn words_for(&self, cluster: u64) -> [u64; 3] {
         let term = if cluster == self.cluster { self.term } else { 0 };
         [self.lineage, self.index, term]

@@ -7,21 +7,21 @@ use super::{Field, PAGE_SIZE, Page};
 use crate::limits::tunable;
 use crate::net::fork;
 
-/// Pages that one node keeps for all its databases together: 64 MiB, or less under a memory limit.
+/// The maximum number of old page versions that a node keeps across all databases (64 MiB). A memory limit may lower it.
 const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
 
-/// A callback that returns the current content of the given pages, which must be in ascending order. A missing page is None.
+/// A callback that returns the current content of the given page numbers, which must be ascending. A missing page is None.
 pub(crate) type Current<'a, 'b> = &'b dyn Fn(&[u32]) -> Vec<Option<&'a Page>>;
 
-/// The changes of one database after the entry `oldest`.
+/// The undo log of one database: the previous content of each page changed after the Raft log index `oldest`.
 pub(crate) struct Record {
-    /// A random number that identifies this record. All indexes of one lineage belong to the same log.
+    /// The random id of this record. Log indexes reported with the same id belong to the same Raft log.
     pub(crate) lineage: u64,
-    /// The earliest entry whose state the record can reproduce.
+    /// The earliest Raft log index at which the database can still be read.
     pub(crate) oldest: u64,
-    /// The entry and the page of each change, in the order of the log.
+    /// (Raft log index, page number) of each change, oldest first.
     changes: VecDeque<(u64, u32)>,
-    /// For each page: the entries that have changed it, and its content before each.
+    /// Maps a page number to (Raft log index, previous content) of each change to that page, oldest first.
     before: HashMap<u32, VecDeque<(u64, Box<Page>)>>,
 }
 
@@ -35,14 +35,14 @@ impl Record {
         }
     }
 
-    /// Returns the last entry up to `applied` that may have changed the database.
+    /// Returns the highest Raft log index, up to `applied`, whose entry may have changed the database.
     pub(crate) fn last_change(&self, applied: u64) -> u64 {
         let last = self.changes.iter().rev().find(|(index, _)| *index <= applied);
         last.map_or(self.oldest, |(index, _)| *index)
     }
 
-    /// Returns the sorted numbers of the pages that entries after `since` have overwritten or cut off, or None if there were more
-    /// than `most` changes. Pages that an entry has added are not listed.
+    /// Returns the sorted numbers of the pages overwritten or truncated after log index `since`, or None if there were more than
+    /// `most` changes. Newly appended pages are not listed.
     pub(crate) fn changed(&self, since: u64, most: usize) -> Option<Vec<u32>> {
         let first = self.changes.partition_point(|(index, _)| *index <= since);
         if self.changes.len() - first > most {
@@ -54,7 +54,7 @@ impl Record {
         Some(numbers)
     }
 
-    /// Returns the content of a page after the entry `index`, or None if the page has not changed since.
+    /// Returns the content of page `number` as of log index `index`, or None if the page has not changed since.
     pub(crate) fn page_at(&self, number: u32, index: u64) -> Option<&Page> {
         let contents = self.before.get(&number)?;
         let (_, page) = contents.get(contents.partition_point(|(changed, _)| *changed <= index))?;
@@ -76,17 +76,17 @@ impl Record {
 /// The undo records of all databases of one node.
 #[derive(Default)]
 pub(crate) struct Undo {
-    /// Each database's record, by its name.
+    /// The undo records, keyed by database name.
     records: HashMap<Arc<[u8]>, Record>,
-    /// The database of each kept page, in the order of the log. The oldest pages go first, so that idle databases do not shorten the
-    /// record of a busy one.
+    /// The database name of each saved page, oldest first. Eviction follows this order across all databases, so that idle
+    /// databases cannot crowd out a busy one.
     order: VecDeque<Arc<[u8]>>,
-    /// The bytes that the memory limit leaves for the pages; None: there is no limit.
+    /// The byte budget for saved pages under the node's memory limit, or None without a limit.
     allowance: Option<u64>,
 }
 
 impl Undo {
-    /// Sets the bytes that the memory limit leaves. The next change drops the pages beyond them.
+    /// Sets the byte budget for saved pages. Excess pages are evicted when pages are next saved.
     pub(crate) fn set_allowance(&mut self, bytes: Option<u64>) {
         self.allowance = bytes;
     }
@@ -123,8 +123,8 @@ impl Undo {
         Some((name, record))
     }
 
-    /// Saves the present content of the pages that the entry `index` is about to overwrite or cut off. `first` is the new page 1, if
-    /// that is among the `written` ones.
+    /// Saves the current content of the pages that the log entry at `index` is about to overwrite (`written`) or truncate.
+    /// `first` is the new page 1, if the entry writes it.
     pub(crate) fn keep(
         &mut self,
         database: &[u8],
@@ -180,7 +180,7 @@ impl Undo {
         Some(())
     }
 
-    /// Empties the record, so that it begins after the entry `index`.
+    /// Empties a database's record, so that the earliest readable log index becomes `index`.
     fn restart(&mut self, database: &[u8], index: u64) {
         if let Some((name, record)) = self.remove(database) {
             self.records.insert(name, Record::new(record.lineage, index));
@@ -192,7 +192,8 @@ impl Undo {
 mod tests {
     use super::*;
 
-    /// Applies an entry that gives the database `size` pages, and fills those of `written` with the entry's index.
+    /// Simulates the log entry `index`: resizes `pages` to `size`, and fills the pages numbered in `written` with the byte
+    /// `index`.
     fn apply(undo: &mut Undo, pages: &mut Vec<Page>, index: u64, size: usize, mut written: Vec<u64>) {
         written.extend(pages.len() as u64 + 1..=size as u64);
         let mut first = [index as u8; PAGE_SIZE];

@@ -1,4 +1,4 @@
-//! Answers a replicated file's questions about the host's connection, through the host's C interface.
+//! Implements the `Host` trait by querying the application's SQLite connection through its C API.
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
@@ -32,20 +32,20 @@ pub(super) struct BusyHandler {
     argument: *mut c_void,
 }
 
-/// A file's references to its host connection. The pointers are NULL or valid while the file is open. The host holds the
+/// A file's pointers into the SQLite connection that opened it. They are NULL or valid while the file is open. SQLite holds the
 /// connection's mutex during each call of a file method.
 #[derive(Clone, Copy)]
 pub(super) struct Connection {
     pub(super) api: Api,
     pub(super) handle: *const *mut c_void,
     pub(super) busy_handler: *const BusyHandler,
-    /// None until `find_place` has been called.
+    /// Whether the file is the main or an attached database. None until `find_place` has determined it.
     place: Option<Place>,
 }
 
 impl Connection {
-    /// Creates the connection state of a file. With `shares_cache` the file must not call functions that lock the cache, because
-    /// other connections may be using it.
+    /// Creates the connection state of a file. In shared-cache mode (`shares_cache`) the file is assumed to be the main database,
+    /// because checking would lock a cache that other connections may be using.
     pub(super) fn new(api: Api, shares_cache: bool) -> Self {
         Self {
             api,
@@ -62,7 +62,8 @@ impl Connection {
             .filter(|handle| !handle.is_null())
     }
 
-    /// Finds out how the connection reaches `file`, which it has opened at `path`. The connection must have finished opening.
+    /// Determines whether `file`, opened at `path`, is the main database, the main database below another VFS, or an attached
+    /// one. The connection must have finished opening.
     pub(super) fn find_place(&mut self, file: *mut RawFile, path: &Path) {
         const FILE_POINTER: c_int = 7;
         let (None, Some(handle)) = (self.place, self.handle()) else {

@@ -1,5 +1,5 @@
-//! Implements the I/O methods of a replicated database's file. They convert errors to SQLite codes and save the message, which a
-//! PRAGMA can retrieve.
+//! Implements the I/O methods of a replicated database's file. They convert errors to SQLite codes and save the message for
+//! `PRAGMA dqlitepy_error`.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::slice;
@@ -22,7 +22,7 @@ pub(super) struct Database {
 }
 
 struct Inner {
-    /// The file, or the error in its settings. The error is deferred to the first use, because a program can query the cause only
+    /// The file, or the error from opening it. The error is deferred to the first use, because `PRAGMA dqlitepy_error` works only
     /// on an open database.
     file: Result<File>,
     connection: Connection,
@@ -48,8 +48,8 @@ const READ_ONLY: Methods = Methods {
     ..IN_MEMORY
 };
 static READ_ONLY_METHODS: Methods = READ_ONLY;
-/// The I/O methods, declared as version 2 so that the host can try to enter WAL mode, which ends journal_mode=OFF. The host then
-/// finds no WAL and keeps its rollback journal.
+/// The I/O methods of a writable file. They claim version 2 so that SQLite attempts a switch to WAL mode, which turns the journal
+/// back on after journal_mode=OFF. SQLite then finds no WAL and keeps its rollback journal.
 static METHODS: Methods = Methods {
     version: 2,
     ..READ_ONLY
@@ -76,6 +76,8 @@ impl Database {
     }
 }
 
+/// Returns the Rust state behind SQLite's file pointer.
+///
 /// # Safety
 /// `file` is an open `Database`. SQLite calls the methods of one file one after the other.
 unsafe fn inner<'a>(file: *mut RawFile) -> &'a mut Inner {

@@ -1,9 +1,9 @@
-//! Declares the C interface of the host's SQLite. A process may contain several copies of SQLite, including the engine's. Every
-//! call therefore goes through the function table that the host passed to the entry point.
+//! Declares the C API of the host (the application's own SQLite). A process may contain several copies of SQLite, including
+//! dqlite's. Every call therefore goes through the function table that the host passed to the extension's entry point.
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 
-/// Result codes.
+/// SQLite's result codes.
 pub(super) mod code {
     use std::ffi::c_int;
 
@@ -83,9 +83,11 @@ pub(super) struct RawVfs {
 #[derive(Clone, Copy)]
 pub(super) struct Api(*const *const c_void);
 
-/// Defines methods that call the function at a position of the table.
+/// Defines methods that each call the function at index `$position` of `sqlite3_api_routines`.
 macro_rules! functions {
     ($($position:literal $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
+        /// Calls the `sqlite3_` function of the same name.
+        ///
         /// # Safety
         /// As for SQLite's function of this name.
         pub(super) unsafe fn $name(self, $($argument: $type),*) -> $result {
@@ -96,12 +98,16 @@ macro_rules! functions {
 }
 
 impl Api {
+    /// Wraps a pointer to `sqlite3_api_routines`.
+    ///
     /// # Safety
     /// `table` is what a SQLite has passed to an extension. Before 3.37 only `libversion_number` and `copy` may be called.
     pub(super) unsafe fn new(table: *const c_void) -> Self {
         Self(table.cast())
     }
 
+    /// Returns the function pointer at index `position` of the table.
+    ///
     /// # Safety
     /// `F` is the type of the function at that position.
     unsafe fn function<F: Copy>(self, position: usize) -> F {
@@ -134,14 +140,14 @@ impl Api {
         264 db_name(connection: *mut c_void, position: c_int) -> *const c_char;
     }
 
-    /// Copies a text into memory that the host frees.
+    /// Copies `text` into memory from SQLite's allocator, for SQLite to free.
     pub(super) fn copy(self, text: &str) -> *mut c_char {
         type Mprintf = unsafe extern "C" fn(*const c_char, ...) -> *mut c_char;
         // SAFETY: this is sqlite3_mprintf, and the format takes one string.
         unsafe { self.function::<Mprintf>(69)(c"%s".as_ptr(), c_text(text).as_ptr()) }
     }
 
-    /// Writes to the host's error log (SQLITE_CONFIG_LOG).
+    /// Writes to SQLite's error log (SQLITE_CONFIG_LOG).
     pub(super) fn log(self, code: c_int, text: &str) {
         type Log = unsafe extern "C" fn(c_int, *const c_char, ...);
         // SAFETY: this is sqlite3_log, and the format takes one string.
@@ -153,6 +159,8 @@ fn c_text(text: &str) -> CString {
     CString::new(text.replace('\0', " ")).unwrap_or_default()
 }
 
+/// Borrows a C string. Returns None for NULL.
+///
 /// # Safety
 /// `text` is NULL or NUL-terminated, and outlives the result.
 pub(super) unsafe fn text<'a>(text: *const c_char) -> Option<&'a CStr> {

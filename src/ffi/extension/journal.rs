@@ -1,12 +1,12 @@
-//! Keeps the rollback journal of a replicated database in memory. It need not survive a crash, because the uncommitted pages do
-//! not either.
+//! Keeps the rollback journal of a replicated database in memory. The journal need not survive a crash, because uncommitted pages
+//! are also kept only in memory.
 
 use std::ffi::{c_int, c_void};
 use std::{ptr, slice};
 
 use super::host::{Methods, RawFile, code};
 
-/// The last bytes of a record that names a super-journal, which ties the commits of several files together.
+/// SQLite's journal magic, which ends the record that names a super-journal (used for commits across several files).
 const MAGIC: &[u8] = b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7";
 
 #[repr(C)]
@@ -49,6 +49,8 @@ pub(super) const IN_MEMORY: Methods = Methods {
 };
 static METHODS: Methods = IN_MEMORY;
 
+/// Returns the journal content behind SQLite's file pointer.
+///
 /// # Safety
 /// `file` is an open `Journal`. SQLite calls the methods of one file one after the other.
 unsafe fn bytes<'a>(file: *mut RawFile) -> &'a mut Vec<u8> {
@@ -138,7 +140,7 @@ extern "C" fn lock_shared(_: *mut RawFile, _: c_int, _: c_int, _: c_int) -> c_in
 
 extern "C" fn barrier(_: *mut RawFile) {}
 
-/// Maps nothing, so SQLite reads the page instead.
+/// Implements xFetch by returning no memory mapping, so SQLite falls back to xRead.
 unsafe extern "C" fn fetch(_: *mut RawFile, _: i64, _: c_int, mapped: *mut *mut c_void) -> c_int {
     // SAFETY: SQLite passes a place for the answer.
     unsafe { *mapped = ptr::null_mut() };

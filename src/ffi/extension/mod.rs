@@ -1,5 +1,5 @@
-//! Exports the entry point of the SQLite extension, and registers its VFS. Files that are not replicated go to the host's
-//! former default VFS.
+//! Exports the entry point of the SQLite extension, and registers its VFS. Files that are not replicated are passed to the
+//! previous default VFS.
 
 mod connection;
 mod database;
@@ -31,7 +31,7 @@ const MAIN_JOURNAL: c_int = 0x800;
 const SHARED_CACHE: c_int = 0x2_0000;
 const WAL: c_int = 0x8_0000;
 
-/// The VFS of one host. It is never freed.
+/// The extension's VFS, allocated once for each copy of SQLite that loads the extension. It is never freed.
 #[repr(C)]
 struct Vfs {
     base: RawVfs,
@@ -78,6 +78,8 @@ pub unsafe extern "C" fn sqlite3_dqlitepy_init(
     })
 }
 
+/// Registers the extension's VFS as the default. If it is already registered, makes it the default again only in place of "unix".
+///
 /// # Safety
 /// `api` belongs to a SQLite that stays loaded.
 unsafe fn register(api: Api) -> Result<()> {
@@ -181,6 +183,8 @@ unsafe fn check_locks(api: Api, name: *const c_char) -> Result<()> {
     })
 }
 
+/// Returns the VFS that was the default before `vfs` was registered.
+///
 /// # Safety
 /// `vfs` is one that `register` has made.
 unsafe fn former(vfs: *mut RawVfs) -> *mut RawVfs {

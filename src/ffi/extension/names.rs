@@ -1,7 +1,8 @@
-//! Recognizes the names of the journals and WALs of open replicated databases, which must not reach the file system.
+//! Recognizes the journal and WAL file names of open replicated databases, so that these files are never accessed on disk.
 //!
-//! SQLite passes the same pointer for such a name each time, so its address identifies it. A VFS that is stacked above ours may
-//! pass a copy. Then the text decides, unless a plain database has the same path, which is possible with a URI.
+//! SQLite passes the same pointer for a given name each time, so names are matched by pointer address. A VFS stacked above ours
+//! may pass a copy, which is matched by its text instead. Text matching is skipped if an ordinary database exists at the same
+//! path, which can happen when the replicated database is opened by URI.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, OsStr, c_char};
@@ -67,7 +68,7 @@ impl Drop for Names {
     }
 }
 
-/// Returns true if `path` is an ordinary SQLite file. Its size is a multiple of 512, which a marker's size never is.
+/// Returns true if `path` looks like an ordinary SQLite file: its size is a multiple of 512. A marker file's size never is.
 fn is_plain_database(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|found| found.is_file() && found.len().is_multiple_of(512))
 }
@@ -76,6 +77,8 @@ pub(super) fn path_of(name: &CStr) -> &Path {
     Path::new(OsStr::from_bytes(name.to_bytes()))
 }
 
+/// Returns true if `name` is the journal or WAL of an open replicated database. Also records a match by pointer address.
+///
 /// # Safety
 /// `name` is NULL or NUL-terminated.
 pub(super) unsafe fn is_ours(name: *const c_char) -> bool {
