@@ -16,7 +16,7 @@ pub(crate) struct Config {
     pub(crate) id: u64,
     pub(crate) address: Address,
     pub(crate) dir: PathBuf,
-    /// The members of the cluster to start or to join; empty for a node that is its own cluster.
+    /// The cluster list: the addresses of the cluster to found or join. Empty for a standalone node.
     pub(crate) cluster: Vec<Address>,
     /// The address to listen on, if it differs from the node's advertised address.
     pub(crate) bind: Option<Address>,
@@ -26,8 +26,8 @@ pub(crate) struct Config {
     /// Whether connections without TLS are accepted too, or None if that was not set.
     pub(crate) accepts_plain: Option<bool>,
     pub(crate) goal: Goal,
-    /// Blocks the clients of other processes. It is shared with the listener, so that the handle can unblock them while the node
-    /// runs.
+    /// A switch that keeps clients in other processes from opening databases. Shared with the listener, so that it can be turned
+    /// off while the node runs.
     pub(crate) hold: Arc<Hold>,
 }
 
@@ -46,10 +46,10 @@ pub(crate) struct Options {
     pub(crate) memory_limit: Option<u64>,
     pub(crate) snapshots: Option<Snapshots>,
     pub(crate) block_size: Option<u32>,
-    /// Whether statements of this process may run on the calling thread.
+    /// Whether SQL statements from this process may run on the caller's thread instead of an engine thread.
     pub(crate) caller_threads: bool,
     pub(crate) bootstrap: Bootstrap,
-    /// The only cluster that the node may belong to.
+    /// The pinned cluster id. If set, the node refuses to belong to any other cluster.
     pub(crate) cluster_id: Option<ClusterId>,
 }
 
@@ -74,10 +74,10 @@ impl Default for Options {
     }
 }
 
-/// The purpose of a start.
+/// What the caller wants to achieve by starting the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Goal {
-    /// Serve as the same member as before.
+    /// Start normally: found a cluster, join one, or resume as the same member.
     Serve,
     /// Become the only member of the cluster.
     Recover,
@@ -86,7 +86,7 @@ pub(crate) enum Goal {
 }
 
 impl Goal {
-    /// Returns the advice for an error message if the node is already running.
+    /// Returns the advice to append to an "already running" error. Empty for `Serve`.
     pub(crate) fn advice(self) -> &'static str {
         match self {
             Self::Serve => "",

@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to a node as its files, to its port, and as SQL.
+//! Fuzz targets for a node's YAML files, its client port, its raft connections and its SQL calls.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -28,12 +28,13 @@ pub(crate) fn yaml(data: &[u8]) {
     }
 }
 
-/// The time limit of one input. The node is replaced after `INPUTS_EACH` inputs, because their effects accumulate.
+/// The timeout for processing one input.
 const LIMIT_MS: u32 = 500;
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The number of inputs after which a node is replaced, because their effects accumulate.
 const INPUTS_EACH: u64 = 5000;
 
-/// A node that runs, with its address and its directory.
+/// A running node under test, with its address and data directory.
 struct Live {
     node: Node,
     address: String,
@@ -104,7 +105,7 @@ impl Live {
         }
     }
 
-    /// Returns true if an input has changed the members. The node may then rightly stop serving.
+    /// Returns true if the node's member list differs from `members`. The node may then legitimately stop serving.
     fn was_changed(&self, members: &[(u64, Role)]) -> bool {
         let now = self.node.running().map(|running| running.instance.members());
         matches!(now, Ok(Ok(now)) if !now.iter().map(|it| (it.id, it.role)).eq(members.iter().copied()))
@@ -117,7 +118,7 @@ impl Drop for Live {
     }
 }
 
-/// Each fuzz target has its own node, so that all targets can be replayed in one process.
+/// The node of the `port` target. Each target has its own node, so that all targets can be replayed in one process.
 static PORT: Mutex<Option<Live>> = Mutex::new(None);
 static STATEMENT: Mutex<Option<Live>> = Mutex::new(None);
 static LINK: Mutex<Option<Live>> = Mutex::new(None);
@@ -126,7 +127,7 @@ static LINK: Mutex<Option<Live>> = Mutex::new(None);
 const ABSENT: u64 = 2;
 const NOWHERE: &str = "127.0.0.1:1";
 
-/// Ends the nodes and removes what they wrote.
+/// Destroys the nodes of all fuzz targets and deletes their data directories.
 #[cfg(test)]
 pub(crate) fn close() {
     *PORT.lock() = None;
@@ -154,8 +155,8 @@ fn with_node(place: &Mutex<Option<Live>>, new: fn() -> Option<Live>, run: impl F
     }
 }
 
-/// Fuzzes the node's port. The first byte selects whether the input begins the connection, follows the version word, or
-/// follows OPEN.
+/// Fuzzes the node's port. The first byte selects what is sent before the rest of the input: nothing, the protocol version, or
+/// the version and an OPEN request.
 pub(crate) fn port(data: &[u8]) {
     const VERSION: &[u8] = &[1, 0, 0, 0, 0, 0, 0, 0];
     const OPEN: &[u8] = b"\x04\0\0\0\x03\0\0\0test.db\0\0\0\0\0\0\0\0\0volatile\0\0\0\0\0\0\0\0";
@@ -255,7 +256,7 @@ pub(crate) fn link(data: &[u8]) {
     });
 }
 
-/// The unused part of a fuzzer's input.
+/// The fuzzer input that has not been consumed yet.
 struct Input<'a>(&'a [u8]);
 
 impl Input<'_> {
@@ -287,9 +288,9 @@ impl Input<'_> {
         }
     }
 
-    /// Generates an entry, a configuration or a snapshot, sometimes with one byte changed.
+    /// Generates the payload of a log entry, a raft configuration or a snapshot, sometimes with one byte changed.
     fn content(&mut self) -> Vec<u8> {
-        /// A configuration with the node as a voter, and the absent member.
+        /// An encoded raft configuration with node 1 as a voter and node `ABSENT` as a spare.
         const MEMBERS: &[u8] =
             b"\x01\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0a\0\x01\x02\0\0\0\0\0\0\x00127.0.0.1:1\0\x02\0\0\0\0\0";
         const PAGES: &[u8] = b"\x01\x02\0\0\0\0\0\0other.db\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\0\0\0\x01\0\0\0\0\x10\0\0\x02\0\0\0\0\0\0\0";

@@ -1,6 +1,7 @@
 //! Runs a node in this process.
 //!
-//! From the top down: `handle`, `launch`, `membership`, `instance`, `start`, `directory`, `config`. Each uses only those after it.
+//! The modules are layered, from top to bottom: `handle`, `launch`, `membership`, `instance`, `start`, `directory`, `config`.
+//! Each uses only the layers below it.
 
 mod config;
 mod directory;

@@ -1,4 +1,4 @@
-//! Makes a start wait while another start or a stop is under way in the same directory.
+//! Serializes node starts per data directory. A start waits for any other start or stop in the same directory.
 
 use std::path::{Path, PathBuf};
 
@@ -6,8 +6,8 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::net::fork::PerProcess;
 
-/// The directories in which a start or a stop is in progress. A second start in the same directory waits and then
-/// attaches; a hanging disk blocks no start elsewhere.
+/// The data directories in which a node is starting or stopping. Locking is per directory, so that one hanging disk does not
+/// block nodes on other disks.
 static BUSY: PerProcess<Mutex<Vec<PathBuf>>> = PerProcess::new();
 static ENDED: PerProcess<Condvar> = PerProcess::new();
 
@@ -15,7 +15,7 @@ static ENDED: PerProcess<Condvar> = PerProcess::new();
 pub(crate) struct DirectoryGuard(PathBuf);
 
 impl DirectoryGuard {
-    /// Waits until the directory is free, and takes it. Returns None if `unwanted` becomes true first.
+    /// Waits until the directory is free, and locks it. Returns None if the cancellation check `unwanted` returns true first.
     pub(crate) fn wait(dir: &Path, unwanted: impl Fn() -> bool) -> Option<Self> {
         let dir = real(dir);
         let mut busy = BUSY.get().lock();
@@ -29,7 +29,7 @@ impl DirectoryGuard {
         None
     }
 
-    /// Takes the directory for a stop, without waiting and without using the disk. `dir` must be canonical.
+    /// Marks the directory as busy while a node stops. Neither waits nor accesses the disk, so `dir` must be canonical.
     pub(crate) fn take(dir: &Path) -> Self {
         BUSY.get().lock().push(dir.to_owned());
         Self(dir.to_owned())

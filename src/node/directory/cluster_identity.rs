@@ -11,8 +11,9 @@ use crate::client::{ClusterId, Identity};
 use crate::error::Result;
 use crate::node::directory::files::{self, CLUSTER_ID};
 
-/// The last line of the file while the founder is the only member. An older version ignores this file and may have let the empty
-/// node join another cluster. That case is detected because `cluster.yaml` then lists several members.
+/// The last line of `cluster-id` while the founding node is the only member. An older version, which ignores this file, may let
+/// that node join another cluster. The identity is therefore discarded if this line is present and `cluster.yaml` lists several
+/// members.
 const ALONE: &str = "alone\n";
 
 #[derive(Clone)]
@@ -23,7 +24,7 @@ struct Stored {
 
 pub(crate) struct ClusterIdentity {
     dir: PathBuf,
-    /// The cached identity. The lock is never held during a disk write, because the engine's loop takes it too.
+    /// The cached identity. The lock is never held during a disk write, because the engine's event loop takes it too.
     stored: Mutex<Option<Stored>>,
 }
 
@@ -47,7 +48,7 @@ impl ClusterIdentity {
         self.stored.lock().as_ref().map(|stored| stored.identity.id)
     }
 
-    /// Creates the identity of a cluster that has none. `alone`: this node is its only member.
+    /// Generates and stores a random identity for a cluster that has none. `alone` is true if this node is the only member.
     pub(crate) fn create(&self, alone: bool) -> Result<()> {
         self.store(Identity::random(), alone)
     }
@@ -76,8 +77,9 @@ impl ClusterIdentity {
     }
 }
 
-/// The marker file that a node writes when a recovery has replaced its cluster. It holds the cluster's id and the reason. Without
-/// the marker, old members that restart while the recovered cluster is down would accept writes that are later lost.
+/// The name of the marker file that a node writes on learning that a recovered cluster has replaced its own. The file holds the
+/// old cluster's id and the reason. Without it, old members that restart while the recovered cluster is down would accept writes
+/// that are later lost.
 pub(super) const REPLACED: &str = "replaced";
 
 pub(crate) const REPLACED_ADVICE: &str = "to join the recovered cluster, start the node with an empty data directory, and keep this \
@@ -88,8 +90,8 @@ pub(crate) fn note_replacement(dir: &Path, id: ClusterId, reason: &str) -> Resul
     files::replace(dir, REPLACED, &format!("{id}\n{reason}\n"))
 }
 
-/// Returns the reason if the directory's cluster is marked as replaced. Recovering this directory changes its cluster id, which
-/// invalidates the marker.
+/// Returns the reason in the `REPLACED` marker file, if the marker names this directory's cluster. Recovering this directory
+/// changes its cluster id, which invalidates the marker.
 pub(crate) fn replacement(dir: &Path) -> Option<String> {
     let text = files::read(&dir.join(REPLACED)).ok()??;
     let (id, reason) = text.split_once('\n')?;

@@ -1,8 +1,8 @@
-//! Keeps a checksummed copy beside each small file that a start trusts, such as `info.yaml.copy`.
+//! Keeps a checksummed copy, such as `info.yaml.copy`, of each small file that a node relies on during startup.
 //!
-//! The originals have to keep go-dqlite's format. A copy is removed before its original changes and is written afterwards, so a
-//! crash leaves no outdated copy. The checksum includes the manifest's token, so the copy becomes invalid after another engine
-//! has run.
+//! The originals cannot hold a checksum, because they must keep go-dqlite's format. A copy is removed before its original changes
+//! and is written afterwards, so a crash leaves no outdated copy. The checksum is seeded with `manifest::token`, which
+//! invalidates the copy once go-dqlite or version 0.2 has used the directory.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -22,7 +22,7 @@ fn encode(name: &str, content: &[u8], token: u32) -> Vec<u8> {
     [content, format!("{sum:08x}\n").as_bytes()].concat()
 }
 
-/// Returns what the original should hold, or None without a valid copy.
+/// Returns the content of the copy of file `name`, without the checksum. None if the copy is missing or invalid.
 pub(super) fn read(dir: &Path, name: &str) -> Option<String> {
     let copy = fs::read_to_string(path(dir, name)).ok()?;
     let content = copy.get(..copy.len().checked_sub(9)?)?;

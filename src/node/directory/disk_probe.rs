@@ -17,7 +17,7 @@ struct State {
     ended: Condvar,
 }
 
-/// Frees the probe when dropped, even if the disk access panics.
+/// Lets the next disk access begin when dropped, even if the current access panics.
 struct ProbeGuard(DiskProbe);
 
 impl Drop for ProbeGuard {
@@ -28,7 +28,8 @@ impl Drop for ProbeGuard {
 }
 
 impl DiskProbe {
-    /// Runs `look` on another thread. Returns None if this call or a previous one is still running after `timeout`.
+    /// Runs the disk access `look` on another thread, after any previous access has ended. Returns None if there is no result
+    /// within `timeout`.
     pub(crate) fn within<T: Send + 'static>(
         &self,
         timeout: Duration,

@@ -1,6 +1,6 @@
-//! Marks a member that may have lost acknowledged entries, and describes that state for `doctor`.
+//! Handles the marker file of a member "in doubt": a member that may have lost acknowledged log entries and must not vote yet.
 //!
-//! The engine writes and removes the mark too, so `engine::doubt_files` owns its format.
+//! The engine also writes and removes the marker, so `engine::doubt_files` defines its format.
 
 use std::path::Path;
 
@@ -11,8 +11,8 @@ pub(crate) use crate::engine::doubt_files::{MARK, mark_with_end, read};
 pub(crate) const ADVICE: &str = "Start this node and the members that it waits for; `dqlitepy status` shows its progress. If they are \
     lost for good, use `dqlitepy recover`. Do not delete the file";
 
-/// Returns the members in cluster.yaml if this member is in doubt. The engine needs them because its log may have lost membership
-/// changes. The engine waits until it has a non-empty list.
+/// Returns the members in cluster.yaml, including this node, or None unless the node is in doubt. The engine needs this list
+/// because its log may have lost membership changes. The engine waits until it has a non-empty list.
 pub(crate) fn stored_members(dir: &Path, me: &Entry) -> Option<Vec<Entry>> {
     read(dir)?;
     let mut members: Vec<Entry> = Vec::new();
@@ -39,7 +39,8 @@ pub(crate) fn is_stored_member(dir: &Path, id: u64, address: &str) -> bool {
     read(dir).is_some() && files::load_cluster(dir).iter().any(is_it)
 }
 
-/// If this member is in doubt, describes the reason and the members that it waits for. `in_log` lists the members in its log.
+/// Returns a message that says why this member is in doubt and which members it waits for. None if it is not in doubt or knows no
+/// other voter or stand-by. `in_log` is the member list from its raft log.
 pub(crate) fn describe(dir: &Path, own_id: u64, in_log: &[Entry]) -> Option<String> {
     let mark = read(dir)?;
     let stored = files::load_cluster(dir);

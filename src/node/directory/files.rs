@@ -1,4 +1,5 @@
-//! Reads and writes the files that name a node and the other members, in go-dqlite's format. [protocol 10]
+//! Reads and writes the small files of a data directory, such as `info.yaml` (this node) and `cluster.yaml` (all members), in
+//! go-dqlite's format. [protocol 10]
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -21,14 +22,14 @@ const HANDED_OVER: &str = "handed-over";
 pub(super) const CLUSTER_ID: &str = "cluster-id";
 const LOCK: &str = "dqlite-lock";
 
-/// The files that have a checksummed copy. cluster.yaml comes before info.yaml, which is compared with it.
+/// The files that have a checksummed copy, in restore order. cluster.yaml is first because it is used to validate info.yaml.
 const COPIED: [&str; 4] = [CLUSTER, INFO, CLUSTER_ID, JOIN];
 
-/// The content of the file `join` for `Join::Reset` and `Join::New`. go-dqlite's is always empty.
+/// The contents of the file `join` for `Join::Reset` and `Join::New`. go-dqlite always leaves that file empty.
 const RESET: &str = "reset\n";
 const NEW: &str = "new\n";
 
-/// Reads info.yaml; None if there is none.
+/// Reads this node's id, address and role from info.yaml. Returns None if the file does not exist.
 pub(crate) fn load_info(dir: &Path) -> Result<Option<Entry>> {
     let path = dir.join(INFO);
     let Some(text) = read_checked(dir, INFO)? else {
@@ -53,7 +54,7 @@ pub(crate) fn store_new(dir: &Path, me: &Entry) -> Result<()> {
     store_info(dir, me)
 }
 
-/// Writes the node's id, address and role.
+/// Writes the node's id, address and role to info.yaml.
 pub(crate) fn store_info(dir: &Path, me: &Entry) -> Result<()> {
     replace(dir, INFO, &mapping(me, ""))
 }
@@ -66,7 +67,7 @@ pub(crate) fn store_cluster(dir: &Path, entries: &[Entry]) -> Result<()> {
     replace(dir, CLUSTER, &text)
 }
 
-/// Reads cluster.yaml. It can be rebuilt from the engine, so a missing or damaged one is an empty list.
+/// Reads the member list in cluster.yaml. Returns an empty list if the file is missing or damaged, because it can be rebuilt.
 pub(crate) fn load_cluster(dir: &Path) -> Vec<Entry> {
     match read_checked(dir, CLUSTER) {
         Ok(Some(text)) => parse(&text).unwrap_or_default(),
@@ -77,7 +78,7 @@ pub(crate) fn load_cluster(dir: &Path) -> Vec<Entry> {
 /// The content of the file `join`, which exists while a node waits to become a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Join {
-    /// Like `Pending`, but the directory was empty. An existing member with this id is therefore an earlier node that lost its
+    /// Like `Pending`, but the data directory was empty at startup. If the cluster already lists this node, the node has lost its
     /// data.
     New,
     /// The node waits for the leader to add it, and never founds a cluster.
@@ -110,7 +111,7 @@ pub(crate) fn remove_join(dir: &Path) -> Result<()> {
     remove(dir, JOIN)
 }
 
-/// Records that the node has handed its vote over, so that it asks for the vote at its next start.
+/// Records on disk that the node has given up its voter role, so that it can reclaim the role after a restart.
 pub(crate) fn note_handover(dir: &Path) -> Result<()> {
     replace(dir, HANDED_OVER, "")
 }
@@ -134,7 +135,7 @@ pub(crate) fn remove(dir: &Path, name: &str) -> Result<()> {
     }
 }
 
-/// Removes raft's files. Used when an empty node leaves its own cluster.
+/// Removes raft's log, snapshots and metadata, and the manifest that describes them.
 pub(crate) fn remove_raft_state(dir: &Path) -> Result<()> {
     remove(dir, MANIFEST)?;
     for name in list(dir)?.iter().filter(|name| is_raft_file(name)) {
@@ -146,18 +147,19 @@ pub(crate) fn remove_raft_state(dir: &Path) -> Result<()> {
         .map_err(|error| Error::internal(format!("writing to {}: {error}", dir.display())))
 }
 
-/// Returns true if the directory has any file of raft. Founding a cluster there would create a second history.
+/// Returns true if the directory has a raft log, snapshot or metadata file. Founding a cluster there could fork the history.
 pub(crate) fn has_raft_state(dir: &Path) -> Result<bool> {
     Ok(list(dir)?.iter().any(|name| is_raft_file(name)))
 }
 
-/// Returns true if there is a log or a snapshot. A spare and an interrupted founding have only metadata.
+/// Returns true if the directory has a raft log segment or a snapshot. Metadata files do not count: a spare has only those, and
+/// so does a node that crashed while founding a cluster.
 pub(crate) fn has_raft_log(dir: &Path) -> Result<bool> {
     Ok(list(dir)?.iter().any(|name| is_raft_file(name) && !is_metadata(name)))
 }
 
-/// Removes raft's metadata if a founding was interrupted before it wrote the log. Otherwise the engine would refuse to bootstrap
-/// again.
+/// Removes raft's metadata files if there is no log, as after a crash while founding a cluster. Otherwise the engine would refuse
+/// to bootstrap again.
 pub(crate) fn remove_lone_metadata(dir: &Path) -> Result<()> {
     if has_raft_state(dir)? && !has_raft_log(dir)? {
         return remove_raft_state(dir);
@@ -188,7 +190,7 @@ fn is_index(text: &str) -> bool {
     text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Returns the names in a directory.
+/// Returns the names of all entries in a directory.
 pub(crate) fn list(dir: &Path) -> Result<Vec<String>> {
     let failed = |error: std::io::Error| Error::internal(format!("reading the directory {}: {error}", dir.display()));
     fs::read_dir(dir)
@@ -197,7 +199,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<String>> {
         .collect()
 }
 
-/// Returns the prefix for the names of damaged files that are set aside now. dqlite uses similar names.
+/// Returns `corrupt-<current time in microseconds>-`, the prefix for renaming damaged files. dqlite uses similar names.
 pub(crate) fn aside_prefix() -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     format!("corrupt-{}-", now.as_micros())
@@ -271,13 +273,13 @@ fn describe(dir: &Path, error: &std::io::Error) -> Error {
     ))
 }
 
-/// Returns true if an engine that locks its directory has ever run here.
+/// Returns true if the engine's lock file exists. Old dqlite versions do not create one.
 pub(crate) fn has_lock_file(dir: &Path) -> bool {
     dir.join(LOCK).exists()
 }
 
-/// Fails if another node, of this process or another, runs on the directory. The engine takes the lock later; this
-/// check comes before anything is changed.
+/// Fails if another node, in any process, has locked the directory. This is only an early check before files are changed; the
+/// engine takes the lock later.
 pub(crate) fn check_unlocked(dir: &Path) -> Result<()> {
     let Ok(file) = File::open(dir.join(LOCK)) else {
         return Ok(());
@@ -293,7 +295,7 @@ pub(crate) fn check_unlocked(dir: &Path) -> Result<()> {
 pub(crate) struct DirectoryLock(File);
 
 impl DirectoryLock {
-    /// Returns None if another node holds the lock, or it cannot be taken. The engine's start then reports why.
+    /// Locks the directory without waiting. Returns None on any failure, which the engine reports when it tries to start.
     pub(crate) fn take(dir: &Path) -> Option<Self> {
         let mut options = OpenOptions::new();
         let file = options
@@ -337,7 +339,7 @@ pub(crate) fn explain_failed_start(dir: &Path, error: Error) -> Error {
     }
 }
 
-/// Returns true if the disk is full. Without support for O_TMPFILE it returns false.
+/// Returns true if a 64 KiB test write fails for lack of space or quota. Returns false if O_TMPFILE is not supported.
 fn is_full(dir: &Path) -> bool {
     const NEEDED: usize = 64 << 10;
     let file = OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).open(dir);
@@ -395,7 +397,7 @@ fn replacement(dir: &Path, name: &str) -> Option<String> {
     (!is_other_member).then_some(copy)
 }
 
-/// Returns the small files that are missing or differ from their copies, each with the content that it should have.
+/// Returns (file name, correct content) for each file in `COPIED` that is missing or differs from its checksummed copy.
 pub(crate) fn restorable(dir: &Path) -> Vec<(&'static str, String)> {
     COPIED
         .into_iter()
@@ -403,7 +405,8 @@ pub(crate) fn restorable(dir: &Path) -> Vec<(&'static str, String)> {
         .collect()
 }
 
-/// Rewrites missing or invalid copies. Call it after the engine has started, because the engine creates the manifest's token.
+/// Rewrites missing or invalid checksummed copies. Call it after the engine has started, because the checksums need
+/// `manifest::token`, which the engine creates.
 pub(crate) fn renew_copies(dir: &Path) {
     for name in COPIED {
         if read_checked(dir, name).is_ok_and(|text| text != copies::read(dir, name)) {

@@ -1,11 +1,11 @@
-//! Chooses the id of a node. Once info.yaml exists, its id decides.
+//! Chooses the id of a node. The id in an existing info.yaml takes precedence.
 
 use crate::engine;
 use crate::error::{Error, Result};
 use crate::node::config::Config;
 use crate::node::directory::files::Entry;
 
-/// Returns the id that the node runs with. `known` is the content of info.yaml.
+/// Returns the id that the node runs with. `known` is the content of info.yaml. Fails if an explicitly configured id differs.
 pub(crate) fn decide(config: &Config, known: Option<&Entry>) -> Result<u64> {
     let Some(known) = known else {
         return Ok(config.id);

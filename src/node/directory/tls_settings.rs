@@ -1,5 +1,5 @@
-//! Chooses a node's certificate: the one set on the node, else `cluster.crt` and `cluster.key` in its data directory (as
-//! MicroK8s keeps them), else the process's.
+//! Chooses a node's TLS certificate. In order of precedence: the one set on the node, `cluster.crt` and `cluster.key` in its data
+//! directory (as in MicroK8s), the process-wide one.
 
 use std::env;
 use std::fmt::Display;
@@ -22,9 +22,9 @@ const TELL_AGAIN: Duration = Duration::from_secs(10);
 
 pub(super) const CERTIFICATE: &str = "cluster.crt";
 pub(crate) const KEY: &str = "cluster.key";
-/// The file name of the client pool. Used if the node's certificate is in its data directory.
+/// The file with the certificates that are trusted for clients. Used only if the node's own certificate is in its data directory.
 const CLIENTS: &str = "clients.crt";
-/// The pools that any TLS node can have, as (rights, environment variable, fallback file in the data directory).
+/// The optional sets of trusted certificates, as (rights granted, environment variable, fallback file in the data directory).
 const POOLS: [(Rights, &str, &str); 2] = [
     (Rights::Administrator, "DQLITEPY_TLS_ADMIN_CA", "admins.crt"),
     (Rights::Reader, "DQLITEPY_TLS_READER_CA", "readers.crt"),
@@ -99,7 +99,7 @@ fn text(dir: &Path, name: &str) -> String {
     dir.join(name).to_string_lossy().into_owned()
 }
 
-/// The names of the pools in a data directory.
+/// Returns the names of all files in a data directory that may hold trusted certificates.
 pub(super) fn pool_files() -> impl Iterator<Item = &'static str> {
     POOLS.into_iter().map(|(_, _, file)| file).chain([CLIENTS])
 }
@@ -116,7 +116,7 @@ fn pools(dir: &Path) -> Vec<PoolSource> {
     POOLS.map(source).into()
 }
 
-/// Fails if the environment limits who may connect, which a node without a certificate cannot do.
+/// Fails if an environment variable demands TLS. Called for a node without a certificate, which could not enforce it.
 fn check_not_demanded(refuses_plain: bool, dir: &Path) -> Result<()> {
     let mut names = POOLS.iter().map(|(_, name, _)| *name);
     let pool = names.find(|name| variable(name).is_some());
@@ -141,7 +141,7 @@ fn plain_of_environment() -> Result<Option<bool>> {
     }
 }
 
-/// Reads the certificates in a data directory, and changes nothing. None: it has none.
+/// Loads the TLS settings from the certificate files in a data directory. Returns None if it has no certificate and no key.
 pub(super) fn of_directory(dir: &Path) -> Result<Option<Arc<Tls>>> {
     // A link whose target is missing counts: the node must not start without TLS because a mount has failed.
     if [CERTIFICATE, KEY]
@@ -164,8 +164,8 @@ pub(super) fn of_directory(dir: &Path) -> Result<Option<Arc<Tls>>> {
     own.for_node(pools).map(Some)
 }
 
-/// Returns true if a directory with certificates may have been served without TLS. Its clients may then still use plain
-/// connections.
+/// Returns true, with a warning, if the node may have run without TLS before, so that clients may still need plain connections.
+/// Marks a new directory as TLS-only.
 fn is_undecided(dir: &Path) -> Result<bool> {
     if TLS_ONLY.is_in(dir) || TLS_OPTIONAL.is_in(dir) {
         return Ok(false);

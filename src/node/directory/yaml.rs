@@ -37,7 +37,7 @@ fn scalar(text: &str) -> String {
     }
 }
 
-/// Reads a mapping or a sequence of mappings of scalars. Missing keys are zero, and unknown ones are ignored.
+/// Parses one node or a list of nodes. Missing keys get default values, and unknown keys are ignored.
 pub(crate) fn parse(text: &str) -> std::result::Result<Vec<Entry>, String> {
     let mut entries = Vec::new();
     for (number, line) in text.lines().enumerate() {

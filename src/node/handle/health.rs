@@ -30,7 +30,7 @@ pub(crate) struct State {
     pub(crate) name: &'static str,
     /// The error of a failed node.
     pub(crate) error: Option<Error>,
-    /// Whether the node's start has founded the cluster.
+    /// Whether this node founded the cluster when it last started.
     pub(crate) founded: bool,
     pub(crate) cluster_id: Option<ClusterId>,
 }
@@ -134,8 +134,9 @@ fn check_caught_up(node: &Instance, leader: &mut Conn, slot: &WakeSlot, deadline
     Ok(())
 }
 
-/// Returns the role to which the leader is about to promote this member. The member is not ready until then. It may be a spare
-/// that is catching up after a data loss, so stopping another member could cost the majority.
+/// Returns the name of the role that this member should be promoted to, if the cluster has too few members in that role. The
+/// member is not ready until then. It may be a spare that is catching up after a data loss, so stopping another member could cost
+/// the majority.
 fn awaited_role(role: Role, members: &[Member], targets: Targets) -> Option<&'static str> {
     let count = |role: Role| members.iter().filter(|member| member.role == role).count();
     match role {

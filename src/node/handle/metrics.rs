@@ -1,4 +1,4 @@
-//! Collects the metrics of nodes: their calls, raft's state and the sizes on disk.
+//! Collects node metrics: call counters, raft state and disk usage.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::node::handle::{Node, Phase};
 use crate::node::instance::Instance;
 use crate::tls::{Reason, Tls};
 
-/// The roles by their numbers in the protocol.
+/// The role names, indexed by the role's number in the wire protocol.
 const ROLES: [&str; 3] = ["voter", "standby", "spare"];
 
 type Labels = Vec<(&'static str, String)>;
@@ -24,8 +24,8 @@ pub(crate) fn figures(node: &Node, into: &mut Families) {
     node.describe(&labels(id, &address), &node.metrics.snapshot(), into);
 }
 
-/// Adds the metrics of the nodes behind `handles`. Each node appears once, with the sum of all its current and past
-/// handles.
+/// Adds the metrics of the nodes behind `handles` to `into`. Each node appears once, with its counters summed over all its
+/// current and past handles.
 pub(crate) fn metrics_of_all(handles: &[Arc<Node>], into: &mut Families) {
     let mut seen: Vec<(u64, String, &Node)> = Vec::new();
     for node in handles {
@@ -88,7 +88,7 @@ impl Node {
     }
 }
 
-/// Adds the counts of all TLS handshakes, and the certificate's expiry.
+/// Adds the TLS handshake counters and the certificate's expiry time to `into`.
 fn tls(used: &Tls, labels: &Labels, into: &mut Families) {
     let failures = Reason::ALL.map(|reason| (reason.name(), used.failures(reason)));
     for (result, number) in [("ok", used.handshakes())].into_iter().chain(failures) {
@@ -107,7 +107,7 @@ fn tls(used: &Tls, labels: &Labels, into: &mut Families) {
     );
 }
 
-/// Adds the node's raft state, unless the engine does not answer.
+/// Adds the node's raft, memory and database metrics to `into`. Adds nothing if the engine does not answer.
 fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
     let Ok(status) = instance.status() else { return };
     for (role, name) in ROLES.iter().enumerate() {
@@ -223,7 +223,7 @@ fn databases(instance: &Instance, labels: &Labels, into: &mut Families) {
     }
 }
 
-/// The bytes and the number of the files of each kind.
+/// (kind, total bytes, file count) for log segments, snapshots and other files.
 type Sizes = [(&'static str, u64, u64); 3];
 
 /// Sums the files in the data directory by kind. Returns None if it cannot be read.

@@ -1,4 +1,5 @@
-//! Implements a node handle, which is configured, running or stopped. Several handles may stand for one running node.
+//! Implements `Node`, the handle through which a caller configures, starts, uses and stops a node. Several handles may share one
+//! running node.
 
 pub(super) mod health;
 pub(super) mod metrics;
@@ -26,11 +27,11 @@ use crate::node::launch::Launch;
 pub(crate) struct Node {
     pub(super) config: Mutex<Config>,
     phase: Mutex<Phase>,
-    /// Serializes the beginning of a start, stop and destroy.
+    /// Serializes `stop`, `destroy` and the launch of a start. Not held while waiting for a start to finish.
     changing: Mutex<()>,
     start_timeout: Timeout,
     stop_timeout: Timeout,
-    /// The parent `WakeSlot` of all calls that wait for a start. It is used to interrupt them.
+    /// Interrupts all calls that are waiting for the node to start.
     starts: WakeSlot,
     /// The counters of this handle's calls, kept across restarts.
     metrics: Arc<Metrics>,
@@ -44,7 +45,7 @@ pub(crate) struct Node {
 
 enum Phase {
     Configured,
-    /// A start is in progress. If it fails, the handle returns to the phase `Before`.
+    /// The node is starting. If that fails, the handle returns to the phase stored in `Before`.
     Starting(Arc<Launch>, Before),
     Running(Arc<Running>),
     Stopped,
@@ -71,14 +72,15 @@ pub(super) struct Running {
     call_timeout: Timeout,
     busy_timeout: Duration,
     reads: Arc<Reads>,
-    /// Whether a call of `start` has reported this run as started.
+    /// Whether a `start` call has returned success since the node was last launched.
     announced: AtomicBool,
-    /// Read-held by every call, so that stop and destroy can wait for the last one to leave.
+    /// Every call holds a read lock on this, so that `stop` and `destroy` can wait for all calls to return.
     calls: RwLock<()>,
 }
 
 impl Node {
-    /// Creates a configured node. It checks the arguments without using the disk or the network.
+    /// Creates a handle for a node that is not started yet. Validates the arguments and checks that an existing `dir` is
+    /// writable. Creates no files and does not use the network.
     pub(crate) fn new(id: u64, address: &str, dir: &str, cluster: Vec<Address>) -> Result<Self> {
         if id == 0 {
             return Err(Error::invalid(
@@ -115,7 +117,7 @@ impl Node {
         })
     }
 
-    /// Changes the configuration of a node that does not run.
+    /// Applies `change` to the configuration. Fails if the node is starting or running.
     pub(crate) fn configure(&self, change: impl FnOnce(&mut Config) -> Result<()>) -> Result<()> {
         // Held to the end: a start that begins meanwhile would be without it.
         let phase = self.phase();
@@ -144,8 +146,8 @@ impl Node {
         self.stop_timeout.set(ms);
     }
 
-    /// Sets where the handle's later reads are answered; its sessions are not affected. With `local_only`, a read fails
-    /// if the node's copy cannot answer it.
+    /// Sets the read mode for this handle's own queries; its sessions are not affected. With `local_only`, a query fails if the
+    /// node's local replica cannot answer it.
     pub(crate) fn set_read_mode(&self, mode: ReadMode, local_only: bool) {
         self.reads.set(mode, local_only);
     }
@@ -168,7 +170,7 @@ impl Node {
         self.start_to(Goal::Recover)
     }
 
-    /// Starts a member of a cluster at another address than before.
+    /// Starts an existing member at a new address, and has the cluster update its member list.
     pub(crate) fn change_address(&self) -> Result<()> {
         self.start_to(Goal::ChangeAddress)
     }
@@ -195,7 +197,8 @@ impl Node {
         running.instance.warning().map(str::to_owned)
     }
 
-    /// Returns the start in progress, or begins one. Returns None if the node has already started and is waiting to join.
+    /// Returns the start in progress, or begins one. Returns None if the node already runs but the caller still has to wait for
+    /// it to join, or has not been told that it started.
     fn launch(&self, goal: Goal, deadline: Instant) -> Result<Option<Arc<Launch>>> {
         let _changing = self.change(deadline)?;
         let mut phase = self.phase();
@@ -277,7 +280,7 @@ impl Node {
         }
     }
 
-    /// Transfers this node's leadership and vote to other members, if any can take them.
+    /// Transfers this node's leadership and voter role to other members, if any can take them.
     pub(crate) fn handover(&self) -> Result<()> {
         self.call(|running| {
             let instance = &running.instance;
@@ -331,7 +334,7 @@ impl Node {
         }
     }
 
-    /// If a start is in progress, detaches and returns it, and sets the phase to `then`.
+    /// If the node is starting, sets the phase to `then` and returns the pending start, so that the caller can cancel it.
     fn unstarted(&self, then: Phase) -> Option<Arc<Launch>> {
         let mut phase = self.phase();
         let Phase::Starting(launch, _) = &*phase else {
@@ -381,7 +384,7 @@ impl Node {
         self.call(|running| Ok(Arc::clone(&running.connector)))
     }
 
-    /// Calls `wake` when the running node fails or any handle stops it.
+    /// Registers `wake` to be called when the running node fails or any handle stops it.
     pub(crate) fn at_end(&self, wake: Box<dyn client::Wake>) -> Result<()> {
         self.call(|running| running.wake.watch(wake))
     }
@@ -450,7 +453,7 @@ impl Running {
         current.ok_or_else(|| Error::misuse("no database is open on this node: call dqlitepy_node_open_db first"))
     }
 
-    /// Tries to transfer leadership before a stop, which spares the others an election. A failure is only logged.
+    /// Tries to transfer leadership before the node stops, to avoid an election timeout. A failure is only logged.
     fn give_lead_away(&self, deadline: Instant) {
         let (me, deadline) = (self.instance.me(), deadline.min(Instant::now() + limits::GIVE_LEAD));
         let (heir, lacks) = self
@@ -470,7 +473,7 @@ impl Running {
         }
     }
 
-    /// Wakes the calls in flight and waits until they have left.
+    /// Cancels the calls in flight with the error `why`, and waits until they have returned or the deadline has passed.
     fn end_calls(&self, why: Error, deadline: Instant) {
         self.wake.close(why);
         drop(self.calls.try_write_until(deadline));

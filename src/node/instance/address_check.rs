@@ -17,7 +17,7 @@ const LOOK: Duration = Duration::from_millis(500);
 
 /// Recognises the raft connection that the node opens to its own advertised address.
 pub(crate) struct AddressCheck {
-    /// The node id that this test connection announces.
+    /// The random node id that the test connection announces.
     word: u64,
     seen: AtomicBool,
 }
@@ -30,7 +30,7 @@ impl AddressCheck {
         }
     }
 
-    /// Returns true, and records it, if `id` is that of the test connection.
+    /// Returns true if an incoming connection's node `id` is that of the test connection, and records its arrival.
     pub(crate) fn sees(&self, id: u64) -> bool {
         let own = id == self.word;
         self.seen.fetch_or(own, Ordering::AcqRel);
@@ -64,7 +64,8 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
     )))
 }
 
-/// Opens the test connection to `address`, and waits until the other side refuses it.
+/// Opens a raft connection to `address` that claims the node id `word` and the address `name`. Waits until the other side closes
+/// it, for at most `LOOK`.
 fn look(word: u64, name: &str, address: &Address, tls: Option<&Tls>) {
     let deadline = Instant::now() + LOOK;
     let mut bytes = VERSION.to_le_bytes().to_vec();

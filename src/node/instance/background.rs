@@ -14,11 +14,11 @@ use crate::net::{self};
 use crate::node::directory::files::{self};
 use crate::node::instance::Instance;
 
-/// The delay between a membership change and the thread's next check. It lets a client that adds a member assign the role before
-/// the thread does.
+/// The delay between a membership change and the background thread's next check. It gives a client that adds a member time to
+/// assign a role before the thread does.
 const AFTER_NEWS: Duration = Duration::from_millis(500);
 
-/// How long the leader may take to list the members.
+/// The timeout for finding the leader, and for fetching its member list.
 const ASK: Duration = Duration::from_secs(1);
 
 /// The state of a node's background thread, which joins the cluster and maintains the roles.
@@ -27,7 +27,7 @@ pub(crate) struct Background {
     changed: Condvar,
     /// Interrupts the thread's requests when the node stops.
     calls: WakeSlot,
-    /// Whether the node handed over its vote before its last stop and has not reclaimed it. Locked while the vote is
+    /// Whether the node gave up its voter role before its last stop and has not reclaimed it. Locked while the role is being
     /// reclaimed or handed over.
     returns: Mutex<bool>,
 }
@@ -38,7 +38,7 @@ struct State {
     stopping: bool,
     /// Whether the thread must wake up now.
     hurry: bool,
-    /// The time by which the thread must wake up to look at a change.
+    /// When the thread must wake up to handle a reported change of the leader or the members.
     news_at: Option<Instant>,
     /// Incremented to make threads in `wait_joined` check for an interrupt.
     wakeups: u64,
@@ -147,8 +147,8 @@ impl Background {
         self.state.lock().stopping
     }
 
-    /// Prepares a handover: the node will not reclaim its vote before its next start. Hold the returned guard during
-    /// the handover. Returns None at the deadline.
+    /// Prepares to hand over the voter role: the node will not reclaim it before its next start. Hold the returned guard during
+    /// the handover. Returns None on timeout.
     pub(crate) fn give_vote_away(&self, node: &Instance, deadline: Instant) -> Option<MutexGuard<'_, bool>> {
         let mut returns = self.returns.try_lock_until(deadline)?;
         *returns = false;
@@ -163,9 +163,9 @@ impl Background {
         Some(returns)
     }
 
-    /// Reclaims the vote that this node handed over in a two-member cluster. Both members vote there so that both hold the data
-    /// (`Client::enter`). The leader reassigns roles only in larger clusters. The node's own view of its role is ignored because
-    /// it may be outdated.
+    /// Reclaims the voter role that this node handed over, if the cluster has two members. Both must be voters there so that both
+    /// hold the data (see `Client::enter`), and the leader promotes voters only in larger clusters. The node's own view of its
+    /// role is ignored because it may be outdated.
     pub(crate) fn take_vote_back(&self, node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
         // Who gives it away meanwhile may take long; the next look comes soon.
         let Some(mut returns) = self.returns.try_lock().filter(|returns| **returns) else {
@@ -191,12 +191,12 @@ impl Background {
         self.state.lock().unjoined.clone()
     }
 
-    /// Whether the node still has to ask for the vote that it gave away.
+    /// Returns true if the node has yet to reclaim its voter role, or is reclaiming or handing it over right now.
     pub(crate) fn waits_for_vote(&self) -> bool {
         self.returns.try_lock().is_none_or(|returns| *returns)
     }
 
-    /// Runs `work` so that a stop of the node interrupts it.
+    /// Runs `work` with a `WakeSlot` that interrupts it when the node stops.
     pub(crate) fn call<T>(&self, work: impl FnOnce(&Arc<WakeSlot>) -> Result<T>) -> Result<T> {
         self.calls.call(work)
     }

@@ -31,7 +31,7 @@ use crate::wire::{Profile, link};
 /// The timeout for the engine to dial a peer. The engine's thread pool has one thread per peer.
 const DIAL_PEER: Duration = Duration::from_secs(5);
 
-/// The interval between checks that the data directory still exists, and the time limit of one check.
+/// The interval between checks that the data directory still exists.
 const LOOK_AGAIN: Duration = Duration::from_secs(3);
 const LOOK_AT_DIR: Duration = Duration::from_millis(200);
 
@@ -41,12 +41,13 @@ const TELL_AGAIN: Duration = Duration::from_secs(10);
 pub(crate) struct EngineCallbacks {
     dir: PathBuf,
     me: Entry,
-    /// The contents of info.yaml when the start read it.
+    /// The contents of info.yaml at startup, if the file existed.
     known: Option<Entry>,
     plan: Mutex<Plan>,
-    /// Whether the directory was empty at the start. If so, the members' information about this node is outdated.
+    /// Whether the node started with an empty directory and has not begun to join yet. If the cluster already lists the node,
+    /// that entry predates a data loss.
     is_new: AtomicBool,
-    /// Whether the node has held the directory's lock. If so, the files in the directory belong to this node.
+    /// Whether the engine has locked the directory during this startup. If so, any new files in it were created by this node.
     prepared: AtomicBool,
     lost: OnceLock<Error>,
     wakes: Mutex<Vec<Weak<WakeSlot>>>,
@@ -54,10 +55,10 @@ pub(crate) struct EngineCallbacks {
     others: Mutex<Vec<Address>>,
     /// The last known members of a split cluster, that is, a second cluster founded from the same list.
     other_clusters: Mutex<Vec<String>>,
-    /// The number of times that the node was told to leave its cluster for another.
+    /// Counts how often the node has left its cluster to join another. Used to discard results that concern the old cluster.
     moves: Mutex<u64>,
     identity: ClusterIdentity,
-    /// The members' addresses at which a node of another cluster has answered.
+    /// The member addresses at which a node of a different cluster has answered.
     foreign: Mutex<Vec<String>>,
     /// Whether the leader no longer lists this node as a member.
     removed: AtomicBool,
@@ -68,14 +69,14 @@ pub(crate) struct EngineCallbacks {
     newcomers: Newcomers,
     /// The count of refused raft messages, for the log.
     refused: Mutex<Refused>,
-    /// The device and inode of the data directory at the start.
+    /// The device and inode of the data directory at startup, to detect that it was moved or replaced.
     place: OnceLock<(u64, u64)>,
     looked_at_place: Mutex<Instant>,
     look: DiskProbe,
     outage: Mutex<Outage>,
     tls: Option<Arc<Tls>>,
     unreached: Arc<Unreached>,
-    /// Tracks how current the databases are, for local reads.
+    /// Tracks how up to date the node's replica of the databases is, for local reads.
     reads: Arc<ReadIndex>,
     background: Arc<Background>,
 }
@@ -151,7 +152,7 @@ impl EngineCallbacks {
         *self.plan.lock() = plan;
     }
 
-    /// Keeps the addresses of the other members.
+    /// Caches the addresses of all `members` except this node.
     pub(crate) fn learn(&self, members: &[Entry]) {
         *self.others.lock() = members
             .iter()
@@ -246,8 +247,8 @@ impl EngineCallbacks {
         *self.moves.lock()
     }
 
-    /// Stores the member list in memory and on disk. Returns false if the node has changed its cluster since `moves`
-    /// was read.
+    /// Stores the member list in memory and on disk. `moves` is an earlier result of `moves()`. Returns false and stores nothing
+    /// if the node has switched clusters since then.
     pub(crate) fn keep(&self, members: &[Entry], moves: u64) -> Result<bool> {
         self.unless_moved(moves, || {
             self.learn(members);
@@ -258,7 +259,7 @@ impl EngineCallbacks {
         })
     }
 
-    /// Calls `store`, unless the node has changed its cluster since `moves` was read. Returns whether it was called.
+    /// Calls `store` and returns true, unless the node has switched clusters since the caller got `moves` from `moves()`.
     pub(crate) fn unless_moved(&self, moves: u64, store: impl FnOnce() -> Result<()>) -> Result<bool> {
         let now = self.moves.lock();
         if *now != moves {
@@ -311,7 +312,7 @@ impl EngineCallbacks {
         self.wake_all(why);
     }
 
-    /// Handles a new raft status. Logs a missing leader, and fails the node if its directory is gone.
+    /// Processes a new raft status. Logs leader outages, and marks the node as failed if its data directory is gone.
     pub(crate) fn see(&self, status: &Status) {
         self.reads.set_leads(status.leads);
         let due = {
@@ -529,9 +530,9 @@ impl engine::Owner for EngineCallbacks {
     }
 }
 
-/// Returns the log message for a member that catches up.
+/// Formats the progress of a member that is catching up as a log message.
 fn told(progress: &Progress) -> String {
-    /// The largest message that an unpatched engine accepts.
+    /// The largest message, in bytes, that upstream dqlite accepts.
     const OTHERS_TAKE: u64 = 500 << 20;
     let Progress { stage, done, total } = *progress;
     let megabytes = |bytes: u64| (bytes + 500_000) / 1_000_000;

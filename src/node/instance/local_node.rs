@@ -22,7 +22,7 @@ impl Shortcut for DirectPath {
     }
 }
 
-/// Gives the sessions of this process access to the engine. It does not keep the node running.
+/// Gives sessions in this process access to a node's engine. Holds a weak reference to the node, and the node's address.
 pub(super) struct LocalNode(pub(crate) Weak<Instance>, pub(crate) String);
 
 impl Local for LocalNode {

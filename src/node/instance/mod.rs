@@ -40,7 +40,8 @@ use crate::tls::Tls;
 /// How long the engine may take to report its members or its raft state. It answers from memory.
 const ASK_ENGINE: Duration = Duration::from_millis(500);
 
-/// A callback that handles a JOIN request. It takes the node, the id that the node must have, and the leader's address.
+/// A callback that handles a JOIN request. Its arguments are this node, the id that the sender expects it to have, and the
+/// leader's address.
 type Follow = fn(&Arc<Instance>, u64, &str) -> Result<()>;
 
 pub(crate) struct Instance {
@@ -52,9 +53,9 @@ pub(crate) struct Instance {
     callbacks: Arc<EngineCallbacks>,
     /// The engine and its listener, or None once the node is stopped.
     core: Mutex<Option<Arc<Core>>>,
-    /// Held while the core is stopped or replaced.
+    /// Held while `core` is being stopped or replaced.
     changing: Mutex<()>,
-    /// Whether the core is being replaced. The node counts as running meanwhile.
+    /// Whether `core` is being replaced to join another cluster. The node counts as running meanwhile.
     rejoins: AtomicBool,
     /// A warning for the caller that started the node.
     warning: OnceLock<String>,
@@ -71,8 +72,8 @@ pub(crate) struct Core {
 }
 
 impl Instance {
-    /// Performs the steps of a start that the caller may have to undo. On error, the `bool` tells whether this node had locked
-    /// the directory.
+    /// Prepares the data directory according to `plan`, then starts the engine and the listener. On error, the `bool` is true if
+    /// this node had locked the directory, so that the caller may delete the files created meanwhile.
     pub(crate) fn open(
         config: &Config,
         me: Entry,
@@ -255,14 +256,14 @@ impl Instance {
         &self.background
     }
 
-    /// Registers another handle. Returns false if the last one has just left.
+    /// Registers another handle. Returns false if the last handle was already released, so that the node is stopping.
     pub(crate) fn enter(&self) -> bool {
         let mut users = self.users.lock();
         *users += usize::from(*users > 0);
         *users > 0
     }
 
-    /// Unregisters a handle, and stops the node with the last one.
+    /// Unregisters a handle, and stops the node if that was the last one.
     pub(crate) fn leave(&self, deadline: Instant) {
         let mut users = self.users.lock();
         *users = users.saturating_sub(1);
@@ -273,7 +274,7 @@ impl Instance {
         }
     }
 
-    /// Creates a connector that asks this node first and counts its work in `metrics`.
+    /// Creates a connector that looks for the leader through this node first and records its activity in `metrics`.
     pub(crate) fn connector(self: &Arc<Self>, metrics: Arc<Metrics>) -> Connector {
         let inside = LocalNode(Arc::downgrade(self), self.me.address.clone());
         Connector::counted(Some(Arc::new(inside)), Vec::new(), metrics).secured(self.config.tls.clone())
@@ -296,7 +297,8 @@ impl Instance {
         core.is_none() && !self.rejoins.load(Ordering::Acquire)
     }
 
-    /// Adds the node's failure, if it has failed, to the error of a call.
+    /// If the node has failed, adds the cause to a call's `error`. The error becomes `Kind::Internal` unless its kind tells the
+    /// caller something about the statement's outcome.
     pub(crate) fn explain(&self, error: Error) -> Error {
         let lost = match self.callbacks.check() {
             Err(lost) if !error.message().starts_with(lost.message()) => lost,
@@ -317,15 +319,15 @@ impl Instance {
         members(&mut self.dial()?, deadline)
     }
 
-    /// Returns the node's raft state, and lets the callbacks examine it. The background thread calls this after every
-    /// change.
+    /// Returns the node's raft state. Also passes it to `EngineCallbacks::see`, which logs outages and checks the data directory.
     pub(crate) fn status(&self) -> Result<Status> {
         let status = self.core()?.engine.inspect(ASK_ENGINE)?;
         self.callbacks.see(&status);
         Ok(status)
     }
 
-    /// Fails if the engine's loop does not answer in time. Succeeds while the node is changing its cluster and has no engine.
+    /// Fails if the engine's event loop does not answer within `timeout`. Succeeds if there is no engine, as while the node
+    /// switches clusters.
     pub(crate) fn check_engine(&self, timeout: Duration) -> Result<()> {
         self.core()
             .map_or(Ok(()), |core| core.engine.inspect(timeout).map(drop))
@@ -366,7 +368,7 @@ impl Instance {
         done
     }
 
-    /// Fails if the node holds data or its cluster has other members.
+    /// Fails unless the node is the only member of its cluster, has no data and has no open session.
     pub(crate) fn check_blank(&self) -> Result<()> {
         let me = self.me();
         let alone = matches!(self.members()?.as_slice(), [only] if only.id == me.id && only.address == me.address);
@@ -485,7 +487,7 @@ impl Instance {
     }
 }
 
-/// Blocks until the engine has stopped.
+/// Closes the listener and stops the engine. Blocks until the engine has stopped.
 fn end(core: Arc<Core>) -> Result<()> {
     core.listener.close();
     let stopped = core.engine.stop();

@@ -1,5 +1,5 @@
-//! Remembers members that joined while this node was down. Its log does not name them yet, and one of them may be the leader.
-//! Their raft connections are accepted once the cluster has confirmed that they are members.
+//! Tracks members that joined while this node was down. This node's log does not list them yet, but one may be the leader. Their
+//! raft connections are accepted once the cluster has confirmed that they are members.
 //!
 //! go-dqlite's clients add a node to a cluster without asking it first. The added node finds out only when the new leader opens a
 //! raft connection. If the node is empty and alone in its cluster, it then joins that leader.
@@ -11,14 +11,14 @@ pub(crate) struct Newcomers(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The last unknown node that tried to connect. Only one is kept, because anybody can try.
+    /// The id and address of the last unknown node that tried to connect. Only one is kept, because anybody can try.
     waiting: Option<(u64, String)>,
     confirmed: Vec<(u64, String)>,
 }
 
 impl Newcomers {
-    /// Returns true if the cluster has confirmed this node. Otherwise queues it for confirmation; raft retries the
-    /// connection meanwhile.
+    /// Returns true if the cluster has confirmed that the connecting node is a member. Otherwise queues that node for
+    /// confirmation; raft retries the connection meanwhile.
     pub(crate) fn admit(&self, id: u64, address: &str) -> bool {
         let mut state = self.0.lock();
         let known = state

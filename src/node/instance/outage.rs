@@ -1,4 +1,4 @@
-//! Logs the missing members repeatedly while the cluster has no leader.
+//! Periodically logs which voters are unreachable while the cluster has no leader.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -52,7 +52,7 @@ impl Outage {
     }
 }
 
-/// Asks the other members, on a thread of its own, and logs who is missing.
+/// Spawns a thread that probes the other voters and logs the unreachable ones. `lasted` is the time without a leader.
 pub(super) fn tell_missing(me: Entry, members: Vec<Entry>, tls: Option<Arc<Tls>>, lasted: Duration) {
     // Without a thread the next line is due soon.
     let _ = net::sys::spawn("dqlite-look", move || {

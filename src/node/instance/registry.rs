@@ -52,7 +52,8 @@ impl Instance {
         running.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Attaches to the node that runs in this process on the directory, if there is one.
+    /// Attaches to the node that runs in this process on `config.dir`. Returns None if there is none. A failed node is stopped
+    /// instead, so that it can be started again.
     pub(crate) fn attach_to_running(config: &Config) -> Result<Option<Arc<Self>>> {
         let here = fs::canonicalize(&config.dir).ok();
         // Who is being stopped, or gives its history up to join another cluster, is done soon.

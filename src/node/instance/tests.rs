@@ -1,4 +1,4 @@
-//! Tests a node while its engine is replaced.
+//! Tests a running node's internals: engine replacement, handover and directory locking.
 
 use super::*;
 use crate::node::tests::{Dir, node, soon, started};
@@ -62,8 +62,8 @@ fn nobody_waits_for_a_vote_that_is_being_given_away() {
     assert_eq!(waits.recv_timeout(Duration::from_secs(20)), Ok(true));
 }
 
-/// A start that fails on a locked directory leaks no descriptor. The lock is checked before the engine starts, so the test needs
-/// two concurrent starts.
+/// Starting an engine on a locked directory leaks no file descriptor. The test calls `open_core` directly, because a normal start
+/// checks the lock before it reaches the engine.
 #[test]
 fn a_directory_that_is_locked_costs_no_descriptor() {
     let dir = Dir::new("locked");

@@ -7,7 +7,7 @@ use crate::engine::visit::{Check, Event};
 use crate::metrics::Families;
 use crate::wire::{HEADER_LEN, Header};
 
-/// The values of the label `request`.
+/// The values of the metric label `request`.
 const REQUESTS: [&str; 4] = ["exec", "query", "prepare", "other"];
 
 #[derive(Default)]
@@ -20,7 +20,7 @@ pub(crate) struct Traffic {
     sent: AtomicU64,
 }
 
-/// Counts the end of a connection when it is dropped.
+/// A guard that increments the count of closed connections when dropped.
 struct Connection(Arc<Traffic>);
 
 impl Drop for Connection {
@@ -30,8 +30,8 @@ impl Drop for Connection {
 }
 
 impl Traffic {
-    /// Counts a new connection and wraps `check` to count its later requests. `first` holds the version word and the first
-    /// request.
+    /// Counts a new client connection, and wraps its per-request callback `check` to count later requests. `first` holds the
+    /// protocol version and the first request.
     pub(crate) fn count(self: &Arc<Self>, first: &[u8], check: Check) -> Check {
         let header = first.get(size_of::<u64>()..).and_then(<[u8]>::first_chunk);
         let Some(header) = header.map(Header::parse).filter(|header| !header.comes_first()) else {

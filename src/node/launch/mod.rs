@@ -1,5 +1,5 @@
-//! Starts a node on a separate thread, because a log may be long and a disk may hang. If a caller stops waiting, the start
-//! continues in the background. A later caller can wait for it or cancel it.
+//! Starts a node on a separate thread, because loading the log may be slow and a disk may hang. If a caller stops waiting, the
+//! start continues in the background. A later caller can wait for it or cancel it.
 
 mod steps;
 
@@ -120,7 +120,7 @@ impl Launch {
         self.state.lock().outcome.clone()
     }
 
-    /// Returns the started node to the first caller.
+    /// Takes the started node. Returns None if it has not started or was already taken.
     pub(crate) fn take(&self) -> Option<Arc<Instance>> {
         self.state.lock().instance.take()
     }

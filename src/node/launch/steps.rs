@@ -1,4 +1,4 @@
-//! Runs the steps of a start in order: the checks, the plan, the engine and the background thread.
+//! Runs a node's startup steps in order: check the directory, choose a `Plan`, start the engine, start the background thread.
 
 use std::sync::Arc;
 
@@ -24,7 +24,8 @@ pub(crate) fn start_or_attach(config: &Config) -> Result<Arc<Instance>> {
     Instance::attach_to_running(config)?.map_or_else(|| start(config), Ok)
 }
 
-/// Starts a node. On failure, everything that the start has created is removed.
+/// Starts a node, repairing damaged files if possible. If the engine fails to start in a new directory, the files created so far
+/// are removed.
 fn start(config: &Config) -> Result<Arc<Instance>> {
     let config = &tls_settings::decide(config)?;
     let mut warnings = Vec::from_iter(healing::restore_own_files(&config.dir)?);
@@ -54,7 +55,8 @@ fn start(config: &Config) -> Result<Arc<Instance>> {
     Ok(instance)
 }
 
-/// Plans the start and runs the engine. The inner error is the engine's, which damaged files may have caused.
+/// Chooses a `Plan` and starts the engine. The outer error is a failed check. The inner error comes from starting the engine and
+/// may be due to damaged files.
 fn open(config: &Config, known: Option<Entry>) -> Result<Result<Arc<Instance>>> {
     // Before the port is bound, so that members which start together do not wait for each other's answers.
     let foreign = member_checks::before_start(config, known.as_ref())?;

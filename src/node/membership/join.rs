@@ -1,4 +1,4 @@
-//! Makes this node a member, in steps that can be interrupted and repeated.
+//! Joins this node to a cluster. Every step can be interrupted and retried.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use crate::node::instance::address_check;
 /// The timeout of one attempt to join. The background thread retries.
 const ATTEMPT_MS: u32 = 5_000;
 
-/// How long the cluster may take to say whether a newcomer is a member.
+/// The timeout for asking the cluster whether an unknown peer is a member.
 const ANSWER: Duration = Duration::from_secs(1);
 
 /// Asks the leader to make this node a member.
@@ -68,8 +68,8 @@ fn is(member: &Member, node: &Instance) -> bool {
     member.id == node.me().id && member.address == node.me().address
 }
 
-/// Handles a leader's JOIN request. Fails unless this node's id is `id`. An empty node then joins in the background. Runs on the
-/// listener's thread.
+/// Handles a leader's JOIN request by joining that leader's cluster in the background. Fails unless this node has the id `id`, is
+/// empty and has no pinned cluster id. Runs on the listener's thread.
 pub(crate) fn follow(node: &Arc<Instance>, id: u64, leader: &str) -> Result<()> {
     let me = node.me();
     if id != me.id {
@@ -100,14 +100,15 @@ pub(crate) fn follow(node: &Arc<Instance>, id: u64, leader: &str) -> Result<()> 
     Ok(())
 }
 
-/// Leaves the node's own cluster, after checking that the cluster of `leader` answers.
+/// Fetches the member list of `leader`'s cluster, then discards this node's own empty cluster in order to join that one.
 fn leave_for(node: &Instance, leader: &Address) -> Result<()> {
     let client = Client::new(vec![leader.clone()]).secured(node.config().tls.clone());
     let members = client.cluster()?;
     node.rejoin(&members.iter().map(entry).collect::<Vec<_>>())
 }
 
-/// Asks the cluster about the unknown node that tried to connect, if there is one.
+/// Checks the last unknown node that tried to open a raft connection, and admits it if the leader lists it as a member. If this
+/// node is empty and alone, it instead joins the unknown node's cluster, provided that cluster lists it.
 pub(crate) fn confirm_newcomer(node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
     let newcomers = node.callbacks().newcomers();
     let Some((id, address)) = newcomers.take_waiting() else {

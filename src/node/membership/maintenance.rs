@@ -27,12 +27,12 @@ const PAUSE_AT_REST: Duration = Duration::from_secs(10);
 const JOIN_PAUSE: Duration = Duration::from_millis(100);
 /// How often the leader checks the roles while the members stay the same.
 const ADJUST_EVERY: Duration = Duration::from_secs(5);
-/// The interval at which a member that receives no log asks the leader for the member list.
+/// The interval at which a member that receives no log entries, such as a spare, asks the leader for the member list.
 const ASK_EVERY: Duration = Duration::from_secs(5);
 /// The timeout for asking the leader for the member list.
 const ASK: Duration = Duration::from_secs(1);
 
-/// The body of the thread. Returns when the node stops.
+/// The main loop of the background thread. Returns when the node stops.
 pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
     let mut known = Maintenance::default();
     loop {
@@ -80,13 +80,13 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
 #[derive(Default)]
 struct Maintenance {
     members: Vec<Member>,
-    /// The number of the node's cluster changes when the check began. The check's result is dropped if the number has changed
-    /// since.
+    /// The cluster switch counter `EngineCallbacks::moves` when the current check began. The check's result is discarded if the
+    /// counter has changed since.
     moves: u64,
-    /// The engine's identifier of the configuration from which `members` was read.
+    /// The value of `Status::configuration` for which `members` is up to date. The value changes with every membership change.
     configuration: Option<u64>,
     adjusted: Option<Instant>,
-    /// The even voter count that the last warning reported, or 0 if there was no warning.
+    /// The voter count last warned about for being even, to avoid repeated warnings. 0 if there is none.
     told_of_voters: usize,
     /// The connector with which a spare asks the leader for the members.
     leader: Option<Connector>,
@@ -94,9 +94,11 @@ struct Maintenance {
     lost_role: bool,
     /// When this node became the spare of a two-member cluster, or when it last asked to become a stand-by.
     spare_since: Option<Instant>,
-    /// False while the engine may still use the member list from cluster.yaml, because the node is or was in doubt.
+    /// Whether the engine is known to use its log's member list. While the log may have lost entries, the engine is given the
+    /// list in cluster.yaml instead.
     trusts_log: bool,
-    /// The engine's configuration number and the last log index when the member list first lacked a voter of cluster.yaml.
+    /// (`Status::configuration`, last log index) when a voter in cluster.yaml was first seen to be removed or demoted.
+    /// cluster.yaml is updated only after that index has been applied.
     dropped_at: Option<(u64, u64)>,
     split_detector: SplitDetector,
     checks: MemberChecks,
@@ -123,7 +125,8 @@ impl Maintenance {
     }
 
     /// Returns true if there is nothing to do until the engine reports a change. Checks continue while there is no leader or the
-    /// leader may change roles. They also continue while a listed node is not a member, because it may belong to another cluster.
+    /// leader may change roles. They also continue while an address in the configured cluster list is not a member, because that
+    /// node may belong to another cluster.
     fn is_at_rest(&self, node: &Instance, status: &Status) -> bool {
         let is_member = |address: &Address| self.members.iter().any(|it| it.address == address.to_string());
         status.leader != 0
@@ -183,7 +186,7 @@ impl Maintenance {
         Ok(self.members.clone())
     }
 
-    /// Asks for the role of a stand-by if this node is the spare of a cluster of two and the leader does not assign that role.
+    /// Asks the leader to make this node a stand-by if it has been the spare of a two-member cluster for `ADJUST_EVERY`.
     fn ask_for_copy(&mut self, node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
         let me = node.me().id;
         let is_spare = self.members.iter().any(|it| it.id == me && it.role == Role::Spare);

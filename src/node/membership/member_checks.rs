@@ -18,22 +18,23 @@ use crate::node::directory::cluster_identity::{self, ClusterIdentity};
 use crate::node::directory::files::{self, Entry};
 use crate::node::instance::Instance;
 
-/// The timeout for the members' answers to a running node.
+/// The timeout for a survey, which asks all other members for their state, while this node is running.
 const ANSWER: Duration = Duration::from_secs(1);
-/// The timeout for the members' answers to a starting node.
+/// The timeout for asking the other members for their state during startup.
 const ANSWER_AT_START: Duration = Duration::from_millis(500);
 
-/// The normal minimum interval between two surveys.
+/// The normal minimum interval between two surveys of the other members.
 const USUAL: Duration = Duration::from_secs(5);
-/// The minimum interval between two surveys during a fault.
+/// The minimum interval between two surveys while there is no leader or a member has just stopped answering.
 const URGENT: Duration = Duration::from_millis(900);
-/// The minimum interval between two surveys while raft connections are refused.
+/// The minimum interval between two surveys while a node of another cluster answers at a member's address.
 const REFUSING: Duration = Duration::from_millis(100);
 
 /// The number of consecutive missed surveys after which a member counts as lost.
 const LOST_AFTER: u32 = 2;
 
-/// Refuses a directory whose cluster was replaced. Otherwise returns the members' addresses at which another cluster answers.
+/// Fails if a recovery has replaced this node's cluster. Otherwise returns the member addresses at which a node of a different
+/// cluster answers. `known` is the content of info.yaml.
 pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec<String>> {
     let (Some(me), Some(id)) = (known, ClusterIdentity::load(&config.dir).id()) else {
         return Ok(Vec::new());
@@ -63,18 +64,18 @@ pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec
         .collect())
 }
 
-/// The state that the checks of a running node keep from one survey to the next.
+/// Periodically surveys the other members, and holds the state between two surveys.
 #[derive(Default)]
 pub(crate) struct MemberChecks {
     surveyed: Option<Instant>,
-    /// The leader's id and term that were logged last.
+    /// The (leader id, term) last logged, so that each new leader is logged once.
     leader: (u64, u64),
-    /// On the leader: how many surveys in a row each member has missed.
+    /// The number of consecutive surveys that each member has missed, by address. Used only on the leader.
     missed: HashMap<String, u32>,
 }
 
 impl MemberChecks {
-    /// Whether the next survey is needed within a second, although the cluster has a leader.
+    /// Returns true if the next survey is needed soon: a member has just stopped answering or belongs to another cluster.
     pub(crate) fn is_urgent(&self, node: &Instance) -> bool {
         node.callbacks().has_foreign_members() || self.missed.values().any(|missed| *missed < LOST_AFTER)
     }
@@ -163,8 +164,8 @@ impl MemberChecks {
     }
 }
 
-/// Adds reports from leaders that the survey names but has not asked. Such leaders joined after this node last saw the member
-/// list.
+/// Extends `survey` by querying leaders that appear in its answers but were not asked. Those leaders joined after this node last
+/// saw the member list.
 fn ask_named_leaders(connector: &Connector, me: &Entry, survey: &mut Survey) -> Result<()> {
     let was_asked = |address: &String| {
         *address == me.address
@@ -201,8 +202,8 @@ fn compare(node: &Instance, id: ClusterId, others: &[String], reports: &[Report]
     callbacks.set_foreign_members(foreign);
 }
 
-/// Returns true if the node belongs to another cluster. Empty nodes do not count: they open no raft connections, and
-/// may be about to join.
+/// Returns true if the reporting node belongs to a cluster other than `id`. Empty nodes do not count: they open no raft
+/// connections, and may be about to join.
 fn is_foreign(id: ClusterId, report: &Report) -> bool {
     !report.node.is_empty() && report.node.cluster_id().is_some_and(|other| other != id)
 }
@@ -220,7 +221,7 @@ fn own_leader(id: ClusterId, reports: &[Report]) -> Option<&Report> {
     reports.iter().find(|it| it.leads() && it.node.cluster_id() == Some(id))
 }
 
-/// Returns the nodes that have a former member's address and belong to a cluster that was recovered from this one.
+/// Returns the reports of nodes that replaced a member of cluster `id` in a recovery, each with the recovered cluster's id.
 fn successors(id: ClusterId, reports: &[Report]) -> impl Iterator<Item = (&Report, ClusterId)> {
     reports.iter().filter_map(move |report| {
         let identity = report.node.identity.as_ref()?;

@@ -6,9 +6,10 @@
 //! While the founder is alone, `find` reports a split if another cluster has several members or lists the founder. Any other
 //! single node does not count, because it may have been started by mistake or be about to be added.
 //!
-//! With several members, `SplitDetector` requires two conditions. First, a listed node follows a leader outside this cluster.
-//! Second, that leader lists a node that now belongs to this cluster. This cluster is then the newer one. The older cluster never
-//! meets both conditions, because it lists the founder. Nodes of go-dqlite answer the necessary requests too.
+//! With several members, `SplitDetector` requires two conditions. First, a node in the configured list follows a leader outside
+//! this cluster. Second, that leader's member list includes a node that now belongs to this cluster. This cluster is then the
+//! newer one. The older cluster never meets both conditions, because it still counts the founder as a member. The detection also
+//! works with go-dqlite nodes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,14 +21,14 @@ use crate::log;
 use crate::metrics::Metrics;
 use crate::node::instance::Instance;
 
-/// The timeout for asking a listed node which cluster it belongs to.
+/// The timeout for asking a node in the configured cluster list which cluster it belongs to.
 const LOOK: Duration = Duration::from_millis(300);
 
 /// The minimum time for which two leaders must coexist to indicate a split cluster. A paused or partitioned leader can coexist
 /// with its successor for one election timeout.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// The further time that this cluster's other members get to notice both leaders.
+/// How long a node delays its stop after detecting a split, so that the other members can detect it too.
 const FOR_THE_OTHERS: Duration = Duration::from_secs(2);
 
 /// The engine's default election timeout. The option network_latency_ms replaces it.
@@ -36,9 +37,9 @@ const TIMEOUT_IN_LATENCIES: u64 = 15;
 
 /// A second cluster, found while this node is the only member of the cluster that it founded.
 pub(crate) struct OtherCluster {
-    /// Why this node must not serve.
+    /// The error that explains why this node must stop serving.
     pub(crate) verdict: Error,
-    /// False if the other cluster is a single node, which may be the newer cluster.
+    /// Whether this node must stop. False if the other cluster is a single unrelated node, which may itself be the newer cluster.
     pub(crate) is_certain: bool,
 }
 
@@ -67,19 +68,19 @@ pub(crate) fn find(node: &Instance, status: &Status) -> Option<OtherCluster> {
     None
 }
 
-/// The state that a node keeps about another cluster's leader between its checks.
+/// Detects a split by watching for the leader of a second cluster across periodic checks.
 #[derive(Default)]
 pub(crate) struct SplitDetector {
-    /// The round-robin position among the listed nodes that are not members.
+    /// The round-robin position among the addresses in the configured cluster list that are not members.
     turn: usize,
     seen: Option<Seen>,
 }
 
-/// A leader that is not the one of this cluster.
+/// An observation of another cluster's leader.
 struct Seen {
     leader: String,
     its_members: Vec<Member>,
-    /// The address of a node that this leader lists, and that belongs to this node's cluster.
+    /// The address of a node that belongs to our cluster although the other leader lists it as a member.
     lost: String,
     /// The id of the leader of this node's cluster.
     ours: u64,
@@ -143,8 +144,8 @@ impl SplitDetector {
         }
     }
 
-    /// Asks the listed non-members in turn, for as long as they answer quickly. Asking only one per check could miss
-    /// the other cluster until this one's leader has stopped.
+    /// Looks for another cluster's leader by asking the configured non-members in turn, for up to `LOOK`. Asking only one per
+    /// check could miss the other cluster until our own leader has stopped.
     fn ask_strangers(&mut self, comparison: &Comparison<'_>) -> Option<Seen> {
         let (until, mut asked) = (soon(), Vec::new());
         while Instant::now() < until {
@@ -158,7 +159,7 @@ impl SplitDetector {
         None
     }
 
-    /// Returns the next listed node that is no member.
+    /// Returns the next address, in round-robin order, that is in the configured cluster list but not among the members `own`.
     fn next_stranger(&mut self, node: &Instance, own: &[Member]) -> Option<String> {
         let listed = node.config().cluster.iter().map(ToString::to_string);
         let strangers: Vec<String> = listed.filter(|listed| !lists(own, listed)).collect();
@@ -176,7 +177,7 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// Returns the leader that the node at `asked` names, if that leader lists a node which belongs to this cluster.
+    /// Asks the node at `asked` for its leader. Returns that leader if it is outside our cluster but lists one of our members.
     fn through(&self, asked: &str) -> Result<Option<Seen>> {
         let (_, leader) = who_leads(&mut self.dial(asked)?, soon())?;
         if leader.is_empty() || lists(self.own, &leader) {

@@ -1,4 +1,5 @@
-//! Handles a start at another address than the data directory names, as after a new DHCP lease or in a new container.
+//! Handles a node that starts at a different address than its data directory records, as after a new DHCP lease or in a new
+//! container.
 //!
 //! The only member of a cluster writes the new address into its own log. Any other member's address is in the logs of
 //! all members, so the leader must replace it. That happens only at the operator's request, because the directory may
@@ -22,7 +23,7 @@ use crate::node::start::Plan;
 /// The timeout for asking a node for its member list.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// Returns the node's previous entry if its address has changed. `known` is the content of info.yaml.
+/// Returns the node's stored id, address and role if the stored address differs from `me`'s. `known` is the content of info.yaml.
 pub(crate) fn former(config: &Config, me: &Entry, known: Option<&Entry>) -> Option<Entry> {
     let moved = |entry: &&Entry| entry.id == me.id && entry.address != me.address;
     if let Some(known) = known.filter(moved) {
@@ -35,7 +36,8 @@ pub(crate) fn former(config: &Config, me: &Entry, known: Option<&Entry>) -> Opti
     }
 }
 
-/// Returns the plan for a start at a new address, or None if no other node knows the former one.
+/// Returns the plan for starting at a new address. None means that the node has no log and no membership to update, so a normal
+/// start suffices. With `Goal::ChangeAddress`, this may remove the old address from the cluster.
 pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option<Plan>> {
     let dir = &config.dir;
     files::check_unlocked(dir)?;
@@ -71,8 +73,8 @@ pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option
     )))
 }
 
-/// Returns true if a node of the cluster list has this node as a member. Fails if a listed node belongs to a cluster without this
-/// node, because two clusters would then run side by side.
+/// Returns true if another node in the configured cluster list counts this node as a member. Fails if one belongs to a
+/// multi-member cluster without this node, because two clusters would then run side by side.
 fn is_listed_elsewhere(config: &Config, me: &Entry) -> Result<bool> {
     let others = config.cluster.iter().filter(|listed| listed.to_string() != me.address);
     for other in others {
@@ -92,7 +94,7 @@ fn is_listed_elsewhere(config: &Config, me: &Entry) -> Result<bool> {
     Ok(false)
 }
 
-/// Makes the leader list this member at its new address, as a spare until it has the log.
+/// Has the leader remove this member's old address, and prepares the directory so that the node rejoins at its new address.
 fn replace_in_cluster(config: &Config, me: &Entry) -> Result<Plan> {
     let (dir, doing) = (
         &config.dir,
@@ -144,7 +146,7 @@ fn replace_in_cluster(config: &Config, me: &Entry) -> Result<Plan> {
     Ok(Plan::Join)
 }
 
-/// The other members' addresses, from the directory and from the caller's list.
+/// Returns the other members' addresses from cluster.yaml and the configured cluster list. Fails if there are none.
 fn others(config: &Config, me: &Entry) -> Result<Vec<Address>> {
     let known = files::load_cluster(&config.dir).into_iter();
     let known = known

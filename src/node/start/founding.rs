@@ -9,10 +9,10 @@ use crate::node::config::Bootstrap;
 use crate::node::config::Config;
 use crate::node::start::Plan;
 
-/// How long the listed nodes may take to say whether they belong to a cluster.
+/// The timeout for asking the nodes in the configured cluster list whether they belong to a cluster.
 const SURVEY: Duration = Duration::from_secs(2);
 
-/// Returns `Plan::Bootstrap` or `Plan::Join`. `Kind::NoLeader` means that answers are missing, and the start tries again.
+/// Returns `Plan::Bootstrap` or `Plan::Join`. Fails with `Kind::NoLeader` if required answers are missing; the caller retries.
 pub(crate) fn decide(config: &Config, address: &str) -> Result<Plan> {
     let listed: Vec<String> = config.cluster.iter().map(ToString::to_string).collect();
     let others: Vec<String> = listed.iter().filter(|other| *other != address).cloned().collect();

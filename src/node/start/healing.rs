@@ -2,7 +2,7 @@
 //!
 //! The engine checks the log and the snapshot while it loads them, and fails without changing any file. The directory is
 //! inspected only after such a failure, so a normal start reads everything only once. A repair renames files and deletes none. It
-//! drops entries only if another voter can supply them, and first puts the member in doubt.
+//! drops entries only if another voter can supply them. It first marks the member as "in doubt", which suspends its voting.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -16,7 +16,8 @@ use crate::node::directory::doubt;
 use crate::node::directory::files::{self, DirectoryLock, Join};
 use crate::node::directory::inspect::{self, Damage, Prefix};
 
-/// Restores the small files that differ from their copies. Returns the warning for the caller, if there were any.
+/// Restores info.yaml and the other small files from their checksummed copies where they differ. Returns a warning if any file
+/// was restored.
 pub(crate) fn restore_own_files(dir: &Path) -> Result<Option<String>> {
     if files::restorable(dir).is_empty() {
         return Ok(None);
@@ -80,7 +81,7 @@ pub(crate) fn heal(config: &Config) -> Result<Option<String>> {
     Ok(Some(aside.warn(&damage.description, outcome)))
 }
 
-/// Returns why the node must not repair the damage by itself.
+/// Returns the reason why the damage must not be repaired automatically, or None if it may be.
 fn refusal(damage: &Damage, auto_recovery: bool) -> Option<&'static str> {
     match (damage.salvage.is_lossy, damage.has_other_voters) {
         (true, false) => Some(
@@ -145,7 +146,7 @@ impl<'a> Aside<'a> {
         Self { dir, prefix, names }
     }
 
-    /// Sets a file aside. Does nothing if the file does not exist.
+    /// Renames the file `name` by prepending `prefix`. Does nothing if the file does not exist.
     fn rename(&mut self, name: &str) -> io::Result<()> {
         let to = format!("{}{name}", self.prefix);
         if self.dir.join(&to).exists() {
@@ -159,7 +160,7 @@ impl<'a> Aside<'a> {
         Ok(())
     }
 
-    /// Logs the warning, and returns it.
+    /// Logs and returns a warning that names the damage (`what`), the repair's `outcome` and the renamed files.
     fn warn(self, what: &str, outcome: &str) -> String {
         let mut warning = format!("files in {} are damaged: {what}. {outcome}", self.dir.display());
         if !self.names.is_empty() {

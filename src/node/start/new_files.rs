@@ -1,4 +1,4 @@
-//! Binds the port and tracks the new files of a start, so that a failed start can release both.
+//! Binds the node's port and tracks the files created during startup, so that a failed start can remove them.
 
 use std::fs;
 use std::net::IpAddr;
@@ -9,7 +9,7 @@ use crate::net::{self, Address, ListenSocket};
 use crate::node::config::{Config, Goal};
 use crate::node::directory::files::{self, Created, Entry};
 
-/// The content of the directory before the start, so that a failed start can remove what it added.
+/// A record of the data directory's content before startup, so that a failed start can remove what it added.
 pub(crate) struct NewFiles {
     dir: PathBuf,
     created: Created,
@@ -29,8 +29,8 @@ impl NewFiles {
         })
     }
 
-    /// Removes what the start has created. New files are removed only if `prepared` says that this node held the
-    /// directory's lock.
+    /// Removes the files and directories created during startup. Files are removed only if `prepared` is true, which means that
+    /// this node held the directory's lock.
     pub(crate) fn undo(self, prepared: bool) {
         if let (Some(before), true) = (self.before, prepared) {
             for name in files::list(&self.dir).unwrap_or_default() {
@@ -43,7 +43,8 @@ impl NewFiles {
     }
 }
 
-/// Binds the node's port before anything is written. Port 0 selects the port of the last run, or else a new one.
+/// Binds the node's port. Returns the socket, the bound address and the advertised address. Port 0 selects the port in info.yaml
+/// (`known`) if the host is the same, or else a free one.
 pub(crate) fn listen(config: &Config, known: Option<&Entry>) -> Result<(ListenSocket, Address, String)> {
     let mut address = config.address.clone();
     if let (0, Some(known)) = (address.port(), known) {

@@ -14,14 +14,14 @@ use crate::net::{Address, Stream};
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Entry};
 
-/// The timeout for connecting. The address in a copied directory may be unreachable.
+/// The timeout for connecting to the address in info.yaml, which may be unreachable if the directory is a copy.
 const CONNECT: Duration = Duration::from_millis(300);
 
 /// The timeout for a listening process to report its members. It is generous, so that a busy node is not mistaken for an absent
 /// one.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// Fails if a node runs on the directory; `known` is what info.yaml says of it. Changes nothing.
+/// Fails if another node is running on the data directory. `known` is the content of info.yaml. Changes nothing.
 pub(crate) fn check(config: &Config, known: Option<&Entry>) -> Result<()> {
     let dir = &config.dir;
     let is_asked = !files::has_lock_file(dir);

@@ -104,7 +104,7 @@ impl Plan {
     }
 }
 
-/// Refuses a directory with data that does not belong to the pinned cluster.
+/// Fails if a cluster id is configured and the directory holds data without that id.
 pub(crate) fn check_pinned(config: &Config, plan: Plan) -> Result<()> {
     let (Some(pinned), Plan::Restart | Plan::Recover) = (config.options.cluster_id, plan) else {
         return Ok(());

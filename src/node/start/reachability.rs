@@ -9,8 +9,8 @@ use crate::node::config::Config;
 
 const RESOLVE: Duration = Duration::from_secs(2);
 
-/// Refuses the first start of a node that listens only on loopback while another listed node is on another host. If `has_started`
-/// is true, this only logs a warning.
+/// Fails if the node listens only on loopback while its cluster list names another host. If the node has run before
+/// (`has_started`), this only logs a warning.
 pub(crate) fn check(config: &Config, has_started: bool) -> Result<()> {
     let deadline = Instant::now() + RESOLVE;
     // A name that has no address is somebody else's fault, and told elsewhere.

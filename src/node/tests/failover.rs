@@ -1,4 +1,4 @@
-//! Tests sessions on three nodes whose leader goes away.
+//! Tests sessions in a three-node cluster during failovers and membership changes.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

@@ -15,7 +15,7 @@ use crate::node::tests::{Dir, ENDLESS, connect, instance, node, query_sql, soon,
 use crate::testing::free_address;
 use crate::wire::{Request, Response};
 
-/// A time shorter than the 30 s after which a leader resends an unanswered snapshot.
+/// The timeout for an expected message. Shorter than the 30 s after which a leader resends an unanswered snapshot.
 const SOON: Duration = Duration::from_secs(20);
 
 fn often(config: &mut Config) {
@@ -26,7 +26,7 @@ fn often(config: &mut Config) {
 pub(super) struct Ear(pub(crate) TcpStream);
 
 impl Ear {
-    /// Accepts the raft connection of node `from`, skipping heartbeats and other members.
+    /// Accepts the raft connection from node `from`. Drops heartbeat connections and connections from other nodes.
     pub(crate) fn accept(listener: &TcpListener, from: u64) -> io::Result<Self> {
         const CONNECT: u64 = 11;
         SockRef::from(listener).set_read_timeout(Some(SOON))?;
@@ -68,7 +68,7 @@ impl Ear {
         }
     }
 
-    /// Rejects all entries until the leader has sent a snapshot.
+    /// Rejects all log entries, by replying on `back`, until the leader sends a snapshot.
     fn take_snapshot(&mut self, back: &Stream) -> io::Result<()> {
         let until = Instant::now() + SOON;
         while Instant::now() < until {
@@ -86,7 +86,7 @@ impl Ear {
     }
 }
 
-/// A snapshot without databases, as of this index.
+/// Encodes an InstallSnapshot message for a snapshot at `index` that has no databases and lists `members` as voters.
 fn snapshot(term: u64, index: u64, members: &[(u64, &str)]) -> Vec<u8> {
     const VOTER: u8 = 1;
     let mut configuration = vec![1];
@@ -106,7 +106,7 @@ fn snapshot(term: u64, index: u64, members: &[(u64, &str)]) -> Vec<u8> {
     bytes
 }
 
-/// A snapshot that arrives while the node writes its own is installed afterwards. The unpatched engine silently drops it.
+/// A snapshot that arrives while the node writes its own is installed afterwards. Upstream dqlite silently drops it.
 #[test]
 fn a_snapshot_that_comes_amid_an_own_one_is_installed_behind_that() {
     let dir = Dir::new("amid");

@@ -14,7 +14,8 @@ use crate::wire::link::tests::{self as link, *};
 /// The flag of a vote request that deposes the current leader.
 const DISRUPT: u64 = 1;
 
-/// Returns forged messages, each for its own connection. `term` and `last` are the receiver's.
+/// Returns (description, bytes) of forged raft messages from node `peer`, each to be sent on a new connection. `term`, `last`
+/// (the last log index) and `leads` describe the receiver.
 fn forged(peer: u64, term: u64, last: u64, leads: bool) -> Vec<(&'static str, Vec<u8>)> {
     let next = term + 1;
     let mut all = link::torn(term, last);

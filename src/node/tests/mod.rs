@@ -1,4 +1,4 @@
-//! Tests with real engines what the C ABI cannot show.
+//! Tests node behaviour that cannot be observed through the C ABI, using real engines.
 
 mod failover;
 mod install;
@@ -103,8 +103,8 @@ fn occupy(node: &Node) -> Conn {
     conn
 }
 
-/// Fails the node: sends DESCRIBE with a format that trips an assertion, directly to the engine, because the listener
-/// would refuse it.
+/// Makes the node fail by sending a DESCRIBE request whose format trips an engine assertion. Bypasses the listener, which would
+/// refuse the request.
 fn strike(node: &Node) {
     let _ = connect(node).call(&Request::Describe { format: 9 }, soon());
 }

@@ -1,4 +1,4 @@
-//! Tests operators' actions that overlap or follow a crash.
+//! Tests administrative operations, such as handover and recovery, that run concurrently or after a crash.
 
 use std::time::{Duration, Instant};
 
@@ -145,7 +145,7 @@ fn one_of_two_votes_again_after_its_handover() {
     wait_until("it votes again", || votes(&first, 2));
 }
 
-/// After a start has timed out, a second start must wait for the same condition again.
+/// After `start` has timed out and the node has joined in the background, calling `start` again succeeds exactly once.
 #[test]
 fn a_start_that_had_no_result_is_repeated() {
     let dirs = [1, 2].map(|id| Dir::new(&format!("repeated-{id}")));

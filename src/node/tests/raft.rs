@@ -13,7 +13,7 @@ use crate::node::tests::{Dir, ENDLESS, connect, instance, node, query_sql, rows,
 use crate::testing::free_address;
 use crate::wire::{Params, Request, Response};
 
-/// Numbers of raft's messages. [raft.h]
+/// The type codes of raft messages, from dqlite's raft.h.
 pub(super) const APPEND_ENTRIES: u64 = 1;
 pub(super) const APPEND_ENTRIES_RESULT: u64 = 2;
 const REQUEST_VOTE: u64 = 3;
@@ -49,7 +49,7 @@ pub(crate) fn exec(conn: &mut Conn, sql: &str) {
     assert!(matches!(answer, Response::Result { .. }), "{answer:?}");
 }
 
-/// Two nodes, both of them voters.
+/// Starts a cluster of two voters. Returns their directories, nodes and addresses.
 fn two_voters(name: &str, prepare: impl Fn(&mut Config)) -> ([Dir; 2], [Node; 2], [String; 2]) {
     let dirs = [1, 2].map(|id| Dir::new(&format!("{name}-{id}")));
     let addresses = [(); 2].map(|()| free_address());
@@ -71,8 +71,8 @@ fn two_voters(name: &str, prepare: impl Fn(&mut Config)) -> ([Dir; 2], [Node; 2]
     (dirs, nodes, addresses)
 }
 
-/// A deposed leader appends nothing in the new term. When its writer fails, the next waiting writer runs while raft still has the
-/// leader state but already the new term.
+/// A deposed leader appends nothing in the new term. The risk is a queued write that runs when the previous write fails: raft has
+/// already adopted the new term then, but is still in the leader state.
 #[test]
 fn a_leader_that_steps_down_appends_nothing_under_the_next_term() {
     let (_dirs, [leader, follower], addresses) =
@@ -125,7 +125,7 @@ fn rows_that_nobody_reads_end_with_the_lead() {
     ends_with_the_lead("half-read", &ENDLESS.replace("count(*)", "hex(zeroblob(2000)), i"));
 }
 
-/// Like the previous test, while the next rows are being computed and none wait to be sent.
+/// Losing leadership also cancels a query that is still computing its next rows and has none waiting to be sent.
 #[test]
 fn rows_that_are_under_way_end_with_the_lead() {
     let slow = "(WITH RECURSIVE m(j) AS (SELECT i UNION ALL SELECT j + 1 FROM m LIMIT 50000) SELECT max(j) FROM m)";
@@ -225,8 +225,8 @@ fn a_snapshot_of_any_size_is_taken() {
     instance(&waiting).callbacks().check().unwrap();
 }
 
-/// Acts as a returning member and returns the payload size of the first message with several entries. Earlier entries are
-/// acknowledged on `back`.
+/// Acts as a lagging member that reads from `link`. Returns the payload size of the first message with several entries.
+/// Heartbeats are acknowledged on `back`.
 fn first_load(mut link: TcpStream, back: &Stream) -> u64 {
     let mut read = |bytes: u64| {
         let mut buffer = vec![0; usize::try_from(bytes).unwrap()];
@@ -281,7 +281,7 @@ fn what_a_member_lacks_is_sent_in_parts() {
     assert!((1..6 << 20).contains(&load), "{load} bytes at once");
 }
 
-/// A busy database is reported as busy. The unpatched engine reports "nonempty statement tail" with code 1, whatever the cause.
+/// A busy database is reported as SQLITE_BUSY. Upstream dqlite reports "nonempty statement tail" with code 1, whatever the cause.
 #[test]
 fn a_busy_database_is_called_busy() {
     let dir = Dir::new("busy");
@@ -301,8 +301,8 @@ fn a_busy_database_is_called_busy() {
     }
 }
 
-/// A failed candidate has a higher term and rejects the leader's messages, which makes the leader step down. It still
-/// has a majority, so it must be re-elected without waiting for the others' timers.
+/// A leader that steps down because a failed candidate has raised the term is re-elected without waiting for an election timeout.
+/// It still has the support of a majority.
 #[test]
 fn a_leader_that_hears_of_a_later_term_leads_in_one_after_that() {
     let cluster = Cluster::with("later", |config| config.options.network_latency_ms = Some(1000));
@@ -329,8 +329,9 @@ fn a_leader_that_hears_of_a_later_term_leads_in_one_after_that() {
     session.exec("CREATE TABLE t(a)").unwrap();
 }
 
-/// Fails a node by making it truncate a log in which two segments have the same number. Returns the node, the directories, the
-/// first directory's new path and the last index. Returns None if another election interfered.
+/// Makes a node fail by having it truncate a log in which two segments have the same number. Returns the node, both nodes'
+/// directories, the path to which its directory was moved, and its last log index. Returns None if the node failed for another
+/// reason or not at all.
 fn lost_by_its_disk(name: &str) -> Option<(Node, [Dir; 2], String, u64)> {
     let (dirs, [first, second], addresses) = two_voters(name, |_| ());
     let mut conn = connect(&first);
@@ -407,8 +408,8 @@ fn an_assertion_on_a_thread_of_the_disk_loses_one_node_and_nothing_else() {
     assert!(status_of(&first).last_index >= last);
 }
 
-/// A node's failure must not change an SQL error into "nothing was applied". An error in a multi-statement text means that the
-/// earlier statements were applied.
+/// Adding a node's failure to an error must preserve the kinds that tell the outcome. For example, an SQL error in a
+/// multi-statement text means that the earlier statements were applied.
 #[test]
 fn the_loss_of_a_node_leaves_answers_as_they_were() {
     let dir = Dir::new("answers");

@@ -85,7 +85,7 @@ impl Client {
     }
 }
 
-/// The text of a FAILURE.
+/// Returns the message of a FAILURE response. Panics on any other answer.
 fn failure(answer: Option<(u8, Vec<u8>)>) -> String {
     let (kind, body) = answer.expect("an answer");
     assert_eq!(kind, 0, "a FAILURE");
@@ -213,8 +213,7 @@ fn certificates_in_the_directory_secure_the_node() {
     node.stop().unwrap();
 }
 
-/// First every node accepts both kinds of connection, then the clients switch, then the nodes require TLS. The cluster
-/// serves throughout.
+/// A cluster keeps serving while it migrates to TLS in two rolling restarts: the first enables TLS, the second requires it.
 #[test]
 fn a_cluster_moves_to_tls_while_it_serves() {
     let authority = Authority::new();

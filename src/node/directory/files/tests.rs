@@ -1,4 +1,4 @@
-//! Tests the files that name a node and the other members.
+//! Tests `info.yaml`, `cluster.yaml` and the other file operations on a data directory.
 
 use std::os::unix::fs::PermissionsExt;
 

@@ -8,14 +8,14 @@ use std::path::Path;
 use crate::engine::lz4::Decompressor;
 use crate::engine::snapshot_trailer::Content;
 
-/// The first bytes of a compressed snapshot.
+/// The LZ4 magic number, with which a compressed snapshot begins.
 const LZ4: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
 const FORMAT: u64 = 1;
 const PAGE: u64 = 4096;
 const BUFFER: usize = 1 << 18;
 
-/// Returns true if a start can restore the snapshot. `expected` comes from the trailer of its .meta file. A snapshot without
-/// trailer and compression has no checksum, so only its structure is verified.
+/// Returns true if the snapshot file is intact. `expected` holds the checksum from its .meta file, if one is stored there.
+/// Without a checksum or compression, only the file's structure can be verified.
 pub(super) fn is_whole(path: &Path, expected: Option<Content>) -> io::Result<bool> {
     let mut file = BufReader::with_capacity(BUFFER, File::open(path)?);
     let checked = match file.fill_buf()?.starts_with(&LZ4) {
@@ -34,7 +34,7 @@ fn verify(from: impl Read, expected: Option<Content>) -> io::Result<()> {
     require(expected.is_none_or(|expected| expected == from.get_ref().1))
 }
 
-/// Computes the checksum of the bytes that are read.
+/// A reader that computes the checksum of all bytes read through it.
 struct Summed<R>(R, Content);
 
 impl<R: Read> Read for Summed<R> {
@@ -56,11 +56,12 @@ fn databases(from: &mut impl Read) -> io::Result<()> {
     io::copy(from, &mut io::sink()).map(drop)
 }
 
-/// Verifies a snapshot's WAL, which must hold every page by which the database has grown. Only engines before 1.17 store a WAL.
+/// Verifies a WAL of `size` bytes in a snapshot. It must hold every page added beyond the database's `pages` pages. Only dqlite
+/// before 1.17 stores a WAL.
 fn wal(from: &mut impl Read, size: u64, pages: u64) -> io::Result<()> {
     const HEADER: u64 = 32;
     const FRAME_HEADER: u64 = 24;
-    /// SQLite never writes the page that holds its lock bytes.
+    /// The number of the page that holds SQLite's lock bytes. SQLite never writes this page.
     const LOCK_PAGE: u64 = (1 << 30) / PAGE + 1;
     skip(from, size.min(HEADER))?;
     let frames = size.saturating_sub(HEADER);

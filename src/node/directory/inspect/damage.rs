@@ -1,14 +1,14 @@
 //! Finds the snapshots and log segments that the engine refuses to load.
 //!
-//! The rules are those of a start: vendor/glue/storage/damaged_files.c and [C src/raft/uv.c]. shell/tests/test_doctor.py compares
-//! the two.
+//! These rules mirror the engine's startup checks in vendor/glue/storage/damaged_files.c and [C src/raft/uv.c].
+//! shell/tests/test_doctor.py checks that both agree.
 
 use super::Problem;
 use super::log::Segment;
 use super::snapshots::{Snapshot, State};
 use crate::engine::manifest::Manifest;
 
-/// Returns the problems of the snapshots and of the segments in use. A problem is not severe if a start does not need the file.
+/// Returns the problems found in the snapshots and log segments. A problem is severe only if the node needs the file to start.
 pub(super) fn data(snapshots: &[Snapshot], segments: &[&Segment], manifest: &Manifest) -> Vec<Problem> {
     let listed: Vec<&Snapshot> = snapshots.iter().filter(|snapshot| snapshot.is_listed()).collect();
     let newest = listed.last().map(|newest| newest.index);
@@ -38,7 +38,7 @@ pub(super) fn data(snapshots: &[Snapshot], segments: &[&Segment], manifest: &Man
     problems
 }
 
-/// Describes a log that ends at `reach`, before the end that the manifest has recorded.
+/// Returns the problem for a log that ends at index `reach` although the manifest records later entries.
 fn of_end(reach: u64, segments: &[&Segment], manifest: &Manifest) -> Problem {
     let lost = format!("entries {} to {} are missing", reach + 1, manifest.end());
     let exists = |name: &str| segments.iter().any(|segment| segment.name == name);
@@ -79,8 +79,8 @@ fn of_snapshots(snapshots: &[Snapshot], listed: &[&Snapshot], segments: &[&Segme
     snapshots.iter().filter_map(problem).collect()
 }
 
-/// Returns the expected first index of a closed segment if it overlaps the previous segment. The overlap is ignored if the
-/// snapshot lets a start skip the previous segment.
+/// If the closed segment `segments[at]` overlaps the previous segment, returns the index at which it should begin. `snapshot` is
+/// the newest snapshot's index. An overlap is ignored if that snapshot makes the engine skip the previous segment.
 pub(super) fn overlapped(snapshot: Option<u64>, segments: &[&Segment], at: usize) -> Option<u64> {
     let (before, segment) = (segments.get(at.checked_sub(1)?)?, segments.get(at)?);
     let first = segment.first_index;

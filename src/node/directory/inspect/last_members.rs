@@ -1,23 +1,23 @@
-//! Finds the members that the node knew last, also if the entry that names them lies behind damage.
+//! Finds the latest member list in the raft log, even if its entry comes after a damaged part.
 
 use super::configuration;
 use super::log::CHANGE;
 use crate::engine::segment_entries::{self, Remnant};
 use crate::node::directory::files::Entry;
 
-/// Follows the changes of members through the segments, in the order of the log.
+/// Tracks the latest member list while the segments are scanned in log order.
 #[derive(Default)]
 pub(super) struct LastMembers {
-    /// None if a later change may be unreadable.
+    /// The latest member list so far. None if there is none, or if an unreadable entry may have replaced it.
     members: Option<Vec<Entry>>,
-    /// The last index so far. None if the number of unreadable entries is unknown.
+    /// The last log index scanned so far. None before the first segment and after an unknown number of unreadable entries.
     end: Option<u64>,
-    /// The highest index that a batch behind damage proves.
+    /// The highest log index known to have existed, judging by entries found after a damaged part. 0 if there are none.
     pub(super) proven_end: u64,
 }
 
 impl LastMembers {
-    /// Takes the readable beginning of a segment: its first index, its number of entries, and its last list of members.
+    /// Records the readable prefix of a segment: `count` entries from index `first`. `members` is the prefix's last member list.
     pub(super) fn take_entries(&mut self, first: u64, count: u64, members: Option<&Vec<Entry>>) {
         if self.end.is_some_and(|end| first.saturating_sub(1) > end) {
             self.members = None;
@@ -26,7 +26,7 @@ impl LastMembers {
         self.end = Some(first.saturating_add(count).saturating_sub(1));
     }
 
-    /// Takes the rest of that segment, which begins with a damaged batch.
+    /// Scans the damaged remainder of the segment last passed to `take_entries` for surviving entries.
     pub(super) fn take_rest(&mut self, rest: &[u8]) {
         for remnant in segment_entries::remnants(rest) {
             let Remnant::Entry { kind, data } = remnant else {
@@ -41,7 +41,7 @@ impl LastMembers {
         }
     }
 
-    /// Returns the members unless entries are missing before `known_end`.
+    /// Returns the latest member list, or None if it may be outdated, for example because the log ends before index `known_end`.
     pub(super) fn finish(self, known_end: u64) -> Option<Vec<Entry>> {
         self.members.filter(|_| self.end.is_none_or(|end| end >= known_end))
     }

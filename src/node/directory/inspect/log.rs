@@ -1,6 +1,6 @@
-//! Reads the segments of raft's log, and finds their places in it.
+//! Reads the segment files of the raft log and determines the index range of each.
 //!
-//! A closed segment is named by its first and its last entry. An open segment is named by a counter and continues the previous
+//! A closed segment's name holds its first and last index. An open segment is named by a counter and continues the previous
 //! segment. It is padded with zeros after its last entry.
 
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::engine::{segment_entries, segment_index};
 use crate::error::Result;
 use crate::node::directory::files::{self, Entry};
 
-/// The type of an entry that holds the cluster's members.
+/// The raft entry type of a membership change. The entry holds the full member list.
 pub(super) const CHANGE: u8 = 3;
 
 #[derive(Debug, Default)]
@@ -21,11 +21,11 @@ pub(crate) struct Log {
     pub(crate) segments: Vec<Segment>,
     pub(crate) last_index: u64,
     pub(crate) last_term: u64,
-    /// The members, if an entry names them.
+    /// The member list in the last readable membership change, if the log has one.
     pub(crate) members: Option<Vec<Entry>>,
-    /// The members of the last change, also behind damage. None if a later change may be lost.
+    /// Like `members`, but also considers entries after a damaged part. None if a later membership change may be lost.
     pub(super) last_members: Option<Vec<Entry>>,
-    /// The highest index that a batch behind damage proves, or 0.
+    /// The highest log index known to have existed, judging by entries found after a damaged part. 0 if there are none.
     pub(super) end_behind_damage: u64,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Segment {
     pub(crate) bytes: u64,
     /// The index of the last entry. For a closed segment it comes from the file name, even if the segment is damaged.
     pub(crate) last_index: u64,
-    /// The bytes up to the end of the last entry that can be read.
+    /// The length in bytes of the readable prefix, which ends with the last readable entry.
     pub(crate) readable: usize,
     pub(crate) damage: Option<String>,
     /// The expected first index, based on the previous files. Set only if this segment is open and stores a different first
@@ -51,12 +51,12 @@ pub(crate) struct Segment {
     /// Whether the segment's last write is unreadable and may have been acknowledged.
     pub(super) has_unclear_tail: bool,
     pub(super) begins_with_members: bool,
-    /// Whether a start removes the segment without reading it. This applies to preallocated segments and to leftovers of an
+    /// Whether the engine deletes the segment unread at startup. This applies to preallocated segments and to leftovers of an
     /// interrupted truncation.
     pub(super) is_unused: bool,
 }
 
-/// The sums over the batches of a segment.
+/// A summary of the readable entries in one segment.
 #[derive(Default)]
 struct Batches {
     entries: u64,
@@ -67,7 +67,7 @@ struct Batches {
     end: usize,
 }
 
-/// The position of a segment in the log. Closed ones come first.
+/// A segment's sort key, parsed from its file name. Closed segments sort before open ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     Closed { first: u64, last: u64 },
@@ -84,7 +84,8 @@ fn place(name: &str) -> Option<Place> {
     )
 }
 
-/// Reads the log. `reach` is the index of the snapshot. Returns None if a segment vanished during the read.
+/// Reads the log segments among the files `names`. `reach` is the newest snapshot's index, or 0. Returns None if a segment
+/// vanished during the read.
 pub(crate) fn read(
     dir: &Path,
     names: &[String],

@@ -38,37 +38,37 @@ pub(crate) struct Directory {
     pub(crate) node: Option<Entry>,
     /// The members in the log, or in cluster.yaml if there is no log.
     pub(crate) members: Vec<Entry>,
-    /// The term and the vote that the node remembers.
+    /// The current raft term in the node's metadata files.
     pub(crate) term: u64,
     pub(crate) voted_for: u64,
     pub(crate) log: Log,
     /// The undamaged snapshots.
     pub(crate) snapshots: Vec<Snapshot>,
     pub(crate) problems: Vec<Problem>,
-    /// The shell commands that the advice refers to.
+    /// The shell commands that repair `problems`. Their advice texts refer to these commands.
     pub(crate) commands: Vec<String>,
-    /// The size of all files.
+    /// The total size of all files.
     pub(crate) bytes: u64,
     damage: Option<Damage>,
 }
 
-/// The damage to raft's files, and how a start can repair it.
+/// The damage to raft's files, with a plan for repairing it at startup.
 #[derive(Debug)]
 pub(crate) struct Damage {
-    /// Names each damaged file and its fault.
+    /// A message that names each damaged file and its fault.
     pub(crate) description: String,
     /// Whether the damage affects the stored term and vote.
     pub(crate) of_votes: bool,
     pub(crate) salvage: Salvage,
-    /// Another member votes, and did so when the entries that do not remain were acknowledged.
+    /// Whether another voter can supply the lost entries. False if this node may have acknowledged them as the only voter.
     pub(crate) has_other_voters: bool,
     pub(crate) members: Vec<Entry>,
 }
 
-/// A fault of a file, or a note about it, for the operator.
+/// A finding about one file, to be shown to the operator: either damage or a harmless note.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
-    /// Whether the problem prevents a start, unless the damaged files are set aside.
+    /// Whether the node cannot start until the problem is repaired.
     pub(crate) severe: bool,
     pub(crate) file: String,
     pub(crate) what: String,
@@ -93,7 +93,7 @@ impl Problem {
         }
     }
 
-    /// Turns the damage into a note unless a start needs the file.
+    /// Downgrades the problem to a harmless note if `is_needed` is false, that is, if the node can start without the file.
     fn needed_if(mut self, is_needed: bool) -> Self {
         if !is_needed {
             self.severe = false;
@@ -116,7 +116,8 @@ impl Directory {
     }
 }
 
-/// Reads a data directory, of this library or of go-dqlite. Takes as long as reading its log and its newest snapshot does.
+/// Inspects a data directory written by this library or by go-dqlite. Reads the whole log and the newest snapshot, so it may be
+/// slow.
 pub(crate) fn inspect(dir: &Path) -> Result<Directory> {
     let read = || read(dir, files::check_unlocked(dir).is_err());
     for _ in 1..ATTEMPTS {
@@ -134,7 +135,7 @@ pub(crate) fn inspect(dir: &Path) -> Result<Directory> {
     read()?.ok_or_else(changing)
 }
 
-/// Inspects a directory whose lock the caller holds. Returns None if the engine can load it.
+/// Returns the damage to raft's files, or None if the engine can load them. The caller must hold the directory's lock.
 pub(crate) fn damage_of_locked(dir: &Path) -> Result<Option<Damage>> {
     Ok(read(dir, false)?.and_then(|directory| directory.damage))
 }
@@ -279,8 +280,8 @@ fn members(dir: &Path, directory: &Directory) -> Vec<Entry> {
     }
 }
 
-/// Reads a configuration: a format of one byte, the number of members, and of each its id, address and role.
-/// [C src/raft/configuration.c]
+/// Parses a raft configuration: a version byte, the member count, then each member's id, address and role. [C
+/// src/raft/configuration.c]
 fn configuration(bytes: &[u8]) -> Option<Vec<Entry>> {
     let (1, rest) = bytes.split_first()? else { return None };
     let count = word(rest, 0)?;

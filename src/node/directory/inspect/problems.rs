@@ -26,7 +26,7 @@ pub(super) struct Findings<'a> {
     pub(super) manifest: &'a Manifest,
 }
 
-/// Fills in the directory's problems, the commands that repair them, and the damage that a start has to handle.
+/// Fills in `directory.problems`, the repair commands in `directory.commands`, and `directory.damage`.
 pub(super) fn find(dir: &Path, directory: &mut Directory, findings: Findings<'_>) {
     let segments = &directory.log.segments;
     let used: Vec<&Segment> = segments.iter().filter(|segment| !segment.is_unused).collect();
@@ -100,10 +100,10 @@ pub(super) fn find(dir: &Path, directory: &mut Directory, findings: Findings<'_>
     directory.damage = (!described.is_empty()).then_some(damage);
 }
 
-/// Returns true if another member votes, and so has all committed entries or belongs to a majority that has them.
+/// Returns true if the cluster has another voter, which means that the committed entries also exist on other members.
 ///
-/// A damaged log may still name members that have left, so one counts only if cluster.yaml (`noted`) lists it too. That file is
-/// incomplete while the node joins.
+/// A damaged log may still name members that have left. A member in `in_log` therefore counts only if cluster.yaml (`noted`)
+/// lists it too. This check is skipped if that file is empty or the node is still joining.
 fn has_other_voters(dir: &Path, me: &Entry, noted: &[Entry], in_log: &[Entry]) -> bool {
     let is_incomplete = noted.is_empty() || matches!(files::load_join(dir), Ok(Some(_)));
     let is_current = |member: &&Entry| is_incomplete || noted.iter().any(|other| other.id == member.id);
@@ -111,11 +111,11 @@ fn has_other_voters(dir: &Path, me: &Entry, noted: &[Entry], in_log: &[Entry]) -
     members.any(|member| is_other_voter(member, me))
 }
 
-/// Returns true if the node was the only voter at the end of its log, so that it has acknowledged entries alone. Earlier times as
-/// the only voter do not count, because a member gets the log before it gets a vote.
+/// Returns true if the node was the only voter at the end of its log, and so may hold the only copy of acknowledged entries.
+/// Earlier periods as the only voter do not matter, because a member receives the log before it becomes a voter.
 ///
-/// The last change in the log decides, because cluster.yaml (`noted`) is written a moment later. That file decides if the change
-/// may be lost.
+/// The log's last member list (`last_in_log`) is preferred, because cluster.yaml (`noted`) is written a moment later.
+/// cluster.yaml is used if the log may have lost a membership change.
 fn was_only_voter(dir: &Path, me: &Entry, noted: &[Entry], last_in_log: Option<&[Entry]>) -> bool {
     // Neither list is complete while the node joins.
     if matches!(files::load_join(dir), Ok(Some(_))) {

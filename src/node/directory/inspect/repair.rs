@@ -6,16 +6,16 @@ use super::salvage::Salvage;
 use crate::engine::manifest::{MANIFEST, VOTE_FILES};
 use crate::node::directory::files::{self, Entry};
 
-/// The files of raft, as patterns of the shell.
+/// Shell glob patterns that match all of raft's files.
 const RAFT_FILES: [&str; 5] = ["[0-9]*-[0-9]*", "open-*", "snapshot-*", "metadata[12]", MANIFEST];
 
-/// Collects repair commands. Each method adds commands and returns the matching advice.
+/// Collects shell commands that repair a directory. Each repair method adds commands and returns advice for the operator.
 pub(super) struct Repair<'a> {
     dir: &'a Path,
-    /// The directory's node, if it is known.
+    /// The node that the directory belongs to, if known.
     me: Option<&'a Entry>,
     members: &'a [Entry],
-    /// The prefix of files that are set aside, as a start would name them.
+    /// The prefix for renaming damaged files, in the same format as an automatic repair uses.
     prefix: String,
     steps: Vec<String>,
 }
@@ -37,7 +37,7 @@ impl<'a> Repair<'a> {
         self.steps.iter().map(in_dir).collect()
     }
 
-    /// Adds a command that sets files aside. `names` are file names or glob patterns that need no shell quoting.
+    /// Adds a command that renames files by prepending `prefix`. `names` are file names or glob patterns that need no quoting.
     fn set_aside(&mut self, names: &[impl AsRef<str>]) {
         if !names.is_empty() {
             let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
@@ -68,7 +68,7 @@ impl<'a> Repair<'a> {
         )
     }
 
-    /// Restores small files from their copies, whose last line is a checksum.
+    /// Adds commands that restore the files `names` from their `.copy` files, without the final checksum line.
     pub(crate) fn own_files(&mut self, names: &[&str]) -> String {
         self.set_aside(names);
         let restore = |name| format!("sed '$d' {name}.copy > {name} && sync {name}");
@@ -83,7 +83,7 @@ impl<'a> Repair<'a> {
             .to_owned()
     }
 
-    /// Repairs the snapshots and the log.
+    /// Adds commands that repair the snapshots and the log, and returns the advice for the operator.
     pub(crate) fn data(&mut self, salvage: &Salvage, has_other_voters: bool) -> String {
         let Some(me) = self.me else {
             return "Repair info.yaml first".to_owned();
@@ -126,7 +126,7 @@ impl<'a> Repair<'a> {
         }
     }
 
-    /// Adds commands that start the node with its remaining data. Used when no other member can supply the lost entries.
+    /// Adds commands that let the node start with its remaining data. Used when no other member can supply the lost entries.
     fn accept_loss(&mut self, me: &Entry, salvage: &Salvage) -> String {
         if salvage.has_two_histories {
             return "The files may hold different writes under the same numbers, as after putting back an old file when the \

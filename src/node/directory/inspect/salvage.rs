@@ -1,19 +1,19 @@
-//! Chooses what a damaged directory can keep: the newest whole snapshot, and the entries that follow it without a gap.
+//! Chooses what to keep from a damaged directory: the newest intact snapshot, and the log entries that follow it without a gap.
 
 use super::damage::{self, overlapped};
 use super::log::Segment;
 use super::snapshots::{Snapshot, State};
 use crate::engine::manifest::Manifest;
 
-/// The changes after which the engine can load the snapshots and the log.
+/// A repair plan: the file changes that let the engine load the snapshots and the log again.
 #[derive(Debug, Default)]
 pub(crate) struct Salvage {
-    /// The files to set aside. Some may not exist.
+    /// The files to rename so that the engine ignores them. Some may not exist.
     pub(crate) aside: Vec<String>,
     pub(crate) prefixes: Vec<Prefix>,
     /// The index of the last entry that is kept.
     pub(crate) reach: u64,
-    /// The last entry that the files prove the node to have stored; 0 if they are sound.
+    /// The highest log index that the node is known to have stored before the damage. 0 if the files are undamaged.
     pub(crate) known_end: u64,
     /// Whether the repair drops entries that the node had stored.
     pub(crate) is_lossy: bool,
@@ -72,7 +72,8 @@ pub(super) fn plan(snapshots: &[Snapshot], segments: &[Segment], manifest: &Mani
 }
 
 impl Salvage {
-    /// Extends `reach` by the segments that follow it. `is_numbered`: the indexes of open segments can be trusted.
+    /// Keeps the segments that continue the log from `reach` without a gap, advances `reach`, and sets the unusable ones aside.
+    /// `is_numbered` is true if the indexes computed for open segments can be trusted.
     fn keep_log(&mut self, segments: &[&Segment], mut is_numbered: bool) {
         let covered = self.reach;
         for segment in segments {
@@ -106,7 +107,7 @@ impl Salvage {
     }
 }
 
-/// Returns true if a segment repeats indexes of the log before it. `covered` is the last entry of the snapshot.
+/// Returns true if a segment overlaps the index range of earlier files. `covered` is the snapshot's last index.
 fn has_two_histories(covered: u64, segments: &[&Segment]) -> bool {
     segments.iter().enumerate().any(|(at, segment)| {
         let expected = segment

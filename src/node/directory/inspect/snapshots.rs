@@ -22,7 +22,7 @@ pub(crate) struct Snapshot {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// No damage was found. Snapshots older than the newest intact one are not verified, because no start reads them.
+    /// No damage was found. The data of snapshots older than the newest intact one is not verified, because it is never loaded.
     Whole,
     /// The file with the databases is missing or empty.
     NoContent,
@@ -37,13 +37,13 @@ impl Snapshot {
         format!("{}.meta", self.name)
     }
 
-    /// Returns true if both files exist, so that the engine counts them as a snapshot.
+    /// Returns true if both the data file and the .meta file exist. Otherwise the engine ignores the snapshot.
     pub(super) fn is_listed(&self) -> bool {
         !matches!(self.state, State::NoContent | State::NoMeta)
     }
 }
 
-/// Returns all snapshots of which a file exists, from the oldest to the newest; None if one vanished meanwhile.
+/// Returns all snapshots, including incomplete ones, oldest first. Returns None if a file vanished during the read.
 pub(crate) fn read(dir: &Path, names: &[String]) -> Result<Option<Vec<Snapshot>>> {
     let stems = names.iter().map(|name| name.strip_suffix(".meta").unwrap_or(name));
     let mut found: Vec<_> = stems.filter_map(|name| Some((parse(name)?, name))).collect();
@@ -93,8 +93,8 @@ fn parse(name: &str) -> Option<(u64, u64, u64)> {
     numbers.next().is_none().then_some((term, index, time))
 }
 
-/// Returns the members in a .meta file, which holds a format, a checksum (in the lower half of its word), the index of the
-/// configuration, its size, and the configuration.
+/// Parses the member list in a .meta file. None if the file is damaged. The file has four 64-bit words (format version, 32-bit
+/// checksum, configuration index, configuration size), followed by the raft configuration.
 fn members(meta: &[u8]) -> Option<Vec<Entry>> {
     let size = usize::try_from(word(meta, 24)?).ok()?;
     let described = meta.get(16..32_usize.checked_add(size)?)?;

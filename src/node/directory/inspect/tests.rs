@@ -1,4 +1,4 @@
-//! Tests the inspection of real nodes' directories, whole and damaged.
+//! Tests the inspection of intact and damaged data directories written by real nodes.
 
 use std::fs;
 use std::path::Path;

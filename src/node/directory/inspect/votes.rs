@@ -51,7 +51,7 @@ pub(super) fn read(dir: &Path, has_log: bool, manifest: &Manifest) -> Votes {
     Votes { newest, problems }
 }
 
-/// Returns true if the file holds what the manifest says, or something that raft may have written later.
+/// Returns true if `vote`, read from the file `name`, matches the manifest's record or could have been written after it.
 fn agrees(manifest: &Manifest, name: &str, vote: Vote) -> bool {
     let follows = |earlier: Vote| {
         vote.term > earlier.term || (vote.term == earlier.term && [0, vote.voted_for].contains(&earlier.voted_for))
