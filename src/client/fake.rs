@@ -26,9 +26,9 @@ pub(super) struct World {
     /// The leader's id, or 0 for none.
     pub(super) leader: u64,
     pub(super) faults: HashMap<u64, Fault>,
-    /// The member lists of nodes that no longer learn of changes.
+    /// The outdated member list that a node reports instead of `members`, by node id.
     pub(super) outdated: HashMap<u64, Vec<Member>>,
-    /// All requests for changes, such as `ASSIGN 2 0`.
+    /// A log of the membership change requests, such as `ASSIGN 2 0` (request, node id, role code).
     pub(super) log: Vec<String>,
     /// The number of upcoming changes that are applied but not answered.
     pub(super) lose_answers: u32,
@@ -38,15 +38,16 @@ pub(super) struct World {
     pub(super) busy: u32,
     /// Nodes for which role changes and leadership transfers never succeed.
     pub(super) stubborn: Vec<u64>,
-    /// Nodes that take a role by themselves just before it is assigned.
+    /// The ids of nodes that simulate a race: each gets its role just before an ASSIGN request arrives, so the request is
+    /// refused.
     pub(super) quick: Vec<u64>,
     pub(super) domains: HashMap<u64, u64>,
     pub(super) weights: HashMap<u64, u64>,
     /// The number of LEADER requests that each node has received, even while it hangs.
     pub(super) asked: HashMap<u64, u32>,
-    /// The index that the leader returns as committed. None: the leader does not know the request INDEX.
+    /// The commit index that the leader returns for INDEX requests. With None, it rejects INDEX as an unknown request.
     pub(super) committed: Option<u64>,
-    /// The number of INDEX requests.
+    /// The number of INDEX requests that were answered with a commit index.
     pub(super) questions: u32,
 }
 
@@ -62,12 +63,13 @@ pub(super) enum Fault {
     Names(u64),
     /// Knows no leader.
     Ignorant,
-    /// Belongs to no cluster, or to another one that was founded at its address.
+    /// Belongs to no cluster: it reports no leader and no members.
     Blank,
+    /// Reports the member list of another cluster, as if it had been wiped and had founded a new one.
     Elsewhere,
     /// Answers with bytes that are no valid response.
     Babbles,
-    /// Runs one of the first builds of 0.2.0.
+    /// Rejects STATUS requests with the error message of the first builds of version 0.2.0.
     Old,
 }
 
@@ -133,7 +135,7 @@ impl Fake {
         self.world.lock()
     }
 
-    /// Waits until `reached` is true of the cluster's state.
+    /// Waits until `reached` returns true for the cluster's state.
     pub(super) fn until(&self, reached: impl Fn(&World) -> bool) {
         let deadline = soon();
         while !reached(&self.world()) {

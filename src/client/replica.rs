@@ -1,8 +1,8 @@
-//! Tracks how much of the log this node has applied, and which databases that has changed.
+//! Tracks how much of the raft log this node has applied, and notifies callers that wait for a database to change.
 //!
-//! The version of a database is the index of the last log entry that has changed it. It is the same on every member,
-//! except that it may be larger after a snapshot, which does not record when its databases changed. A waiter may then
-//! wake without a change, but never misses one.
+//! The version of a database is the index of the last log entry that changed it. It is the same on every member, with one
+//! exception: installing a snapshot raises all versions to the snapshot's index. A waiter may then wake without a change, but
+//! never misses one.
 
 use std::collections::HashMap;
 use std::sync::mpsc::{self, Sender};
@@ -22,7 +22,7 @@ pub(crate) type Changed = Box<dyn FnOnce(Result<u64>) + Send>;
 pub(crate) enum Change {
     /// The database has already changed, and has this version.
     Made(u64),
-    /// The callback is registered. Pass this ticket to `forget` to cancel it.
+    /// The callback is registered. Pass the contained ticket number to `Replica::forget` to cancel it.
     Awaited(u64),
 }
 
@@ -150,7 +150,8 @@ impl Replica {
         state.applied >= index
     }
 
-    /// Returns the database's version if it is above `since`. Otherwise registers the callback that `changed` creates.
+    /// Returns the database's version if it is above `since`. Otherwise calls `changed` to create a callback, and registers that
+    /// callback for the next version above `since`.
     pub(crate) fn when_changed(&self, name: &str, since: u64, changed: impl FnOnce() -> Changed) -> Result<Change> {
         let mut state = self.state.lock();
         if state.closed {
@@ -168,7 +169,7 @@ impl Replica {
         Ok(Change::Awaited(ticket))
     }
 
-    /// Removes the callback with this ticket.
+    /// Removes the callback that `when_changed` registered under `ticket`.
     pub(crate) fn forget(&self, name: &str, ticket: u64) {
         let mut state = self.state.lock();
         let waiters = state.databases.get_mut(name).map(|it| &mut it.waiters);
@@ -224,7 +225,7 @@ impl State {
 }
 
 impl Database {
-    /// Removes and returns the callbacks whose `since` is below `version`.
+    /// Removes the waiters that wait for `version` or an earlier one, and returns each one's callback paired with `version`.
     fn due(&mut self, version: u64) -> Vec<(Changed, u64)> {
         let due = self.waiters.extract_if(.., |waiter| waiter.since < version);
         due.map(|waiter| (waiter.changed, version)).collect()

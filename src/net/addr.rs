@@ -13,7 +13,7 @@ use crate::net::sys;
 
 const FORMS: &str = "write host:port, for example 127.0.0.1:9001, [::1]:9001 or db1.example.com:9001";
 
-/// The most concurrent look-ups. One that never returns keeps its thread, so their number must be bounded.
+/// The maximum number of concurrent host name look-ups. Each occupies a thread, and a look-up may never return.
 const MAX_RESOLVERS: usize = 32;
 static RESOLVERS: PerProcess<AtomicUsize> = PerProcess::new();
 
@@ -71,7 +71,7 @@ impl Address {
         self.port
     }
 
-    /// The host part as written, without brackets: the name to verify in TLS.
+    /// Returns the host name or IP address, without brackets. TLS verifies the peer's certificate against it.
     pub(crate) fn host(&self) -> String {
         match &self.host {
             Host::Ip(ip) => ip.to_string(),
@@ -79,7 +79,7 @@ impl Address {
         }
     }
 
-    /// The same host with another port, for a listener that let the kernel choose.
+    /// Returns this address with another port, such as the one that the kernel chose for a listener on port 0.
     pub(crate) fn with_port(&self, port: u16) -> Self {
         let host = self.text.rsplit_once(':').map_or("", |(host, _)| host);
         Self {

@@ -1,8 +1,9 @@
 //! Gives a forked child fresh global state. The child has the parent's memory but none of its threads, so any lock may be held
 //! forever.
 //!
-//! So each static with a lock or a list of objects is a `PerProcess`, and the parent's objects are never touched. Their descriptors
-//! are closed in the child (vendor/glue/node/descriptors.c). docs/internals/architecture.md lists the other parts.
+//! Each static that holds a lock or a list of objects is therefore a `PerProcess`, and the child never touches the parent's
+//! objects. vendor/glue/node/descriptors.c closes their file descriptors in the child. docs/internals/architecture.md describes
+//! the rest of the fork handling.
 
 use std::hash::{BuildHasher, RandomState};
 use std::marker::PhantomData;
@@ -42,13 +43,13 @@ pub(crate) fn random() -> u64 {
     RandomState::new().hash_one((std::process::id(), Instant::now()))
 }
 
-/// Notes that this process and its children cannot use the library's SQLite.
+/// Records that SQLite's global mutexes may be locked forever, so that this process and its children do not use SQLite.
 pub(crate) fn lose_sqlite() {
     SQLITE_IS_LOST.store(true, Ordering::Relaxed);
 }
 
-/// Returns false in a child whose fork could not take SQLite's mutexes (`engine::fork`). Such a process cannot start a
-/// node.
+/// Returns false if this process was forked while another thread held SQLite's global mutexes (see `engine::fork`). The mutexes
+/// then stay locked, so the process cannot start a node.
 pub(crate) fn may_start_node() -> bool {
     !SQLITE_IS_LOST.load(Ordering::Relaxed)
 }
@@ -90,8 +91,8 @@ impl<T: Default> PerProcess<T> {
         }
     }
 
-    /// Returns the most recently created value. While `T::default` runs in a forked child, that is an ancestor's value. Only its
-    /// atomic fields may be used.
+    /// Returns the most recently created value, if any, without creating one. In a forked child this is an ancestor's value until
+    /// the first `get` returns. Only the atomic fields of an ancestor's value may be used.
     pub(crate) fn newest(&'static self) -> Option<&'static T> {
         // SAFETY: as in `get`.
         unsafe { self.current.load(Ordering::Acquire).as_ref() }.map(|(_, value)| value)
@@ -119,7 +120,8 @@ impl<T: Default> PerProcess<T> {
 /// A global setting that a forked child inherits intact, even if another thread was changing it during the fork. `T` must contain
 /// no lock.
 pub(crate) struct Inherited<T> {
-    /// Null or a box. One store replaces it, so a child sees the old value or the new one.
+    /// Null, or a pointer from `Box::into_raw`. It is swapped atomically, so a forked child sees either the old value or the new
+    /// one.
     value: AtomicPtr<T>,
     lock: PerProcess<Mutex<()>>,
     shared: PhantomData<T>,

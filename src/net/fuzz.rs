@@ -1,4 +1,4 @@
-//! Checks with arbitrary text that an accepted address prints as text that parses to the same address.
+//! Fuzz target: checks that every address that parses is printed as text that parses to the same address.
 
 use super::addr::{Address, parse_csv};
 

@@ -1,4 +1,4 @@
-//! Binds a node's address, and explains a failure.
+//! Opens a node's listening sockets, and turns bind failures into helpful error messages.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};
@@ -19,7 +19,7 @@ const RESOLVE: Duration = Duration::from_secs(10);
 /// The sockets on which one node accepts connections.
 #[derive(Debug)]
 pub(crate) struct ListenSocket {
-    /// For each address its TCP socket, followed by its Unix socket if it has one.
+    /// One TCP socket per IP address. For a loopback address, its companion Unix socket (see `neighbour`) comes next.
     sockets: Vec<Listening>,
 }
 
@@ -61,8 +61,8 @@ impl Drop for Listening {
 /// The maximum number of attempts to find a port that is free on all addresses of a host name.
 const PORTS: usize = 20;
 
-/// Listens on every local address that `address` resolves to: a name often has one for IPv4 and one for IPv6, and
-/// Debian adds 127.0.1.1 for the host's own name. Also returns the first bound address, which shows the chosen port.
+/// Listens on every local IP address that `address` resolves to. Returns the sockets and the first bound address, which shows the
+/// chosen port. A host name often has several addresses: IPv4, IPv6, and on Debian 127.0.1.1 for the host's own name.
 pub(crate) fn listen(address: &Address) -> Result<(ListenSocket, SocketAddr)> {
     let candidates = address.resolve(Instant::now() + RESOLVE)?;
     let mut tries = if address.port() == 0 { PORTS } else { 1 };

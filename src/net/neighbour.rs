@@ -1,5 +1,5 @@
-//! Connects two processes of one host through a Unix socket, which a node opens beside a loopback port
-//! (docs/internals/adr/0010). TCP over loopback takes 50 % longer.
+//! Connects two processes on one host through a Unix socket, which a node opens in addition to each loopback TCP port
+//! (docs/internals/adr/0010). A request over loopback TCP takes 50 % longer.
 //!
 //! The socket's name is derived from the address and is in the abstract namespace. It needs no cleanup, and only
 //! processes in the same network namespace see it.
@@ -10,8 +10,8 @@ use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::net::sys;
 
-/// Opens the Unix socket for a port. Returns None if the address is not loopback or the name cannot be bound; clients
-/// then use TCP.
+/// Opens the Unix socket that accompanies the TCP address `at`. Returns None if `at` is not a loopback address or the socket
+/// cannot be bound; clients then use TCP.
 pub(super) fn listen(at: SocketAddr, backlog: i32) -> Option<Socket> {
     let name = name(at)?;
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None).ok()?;
@@ -27,8 +27,8 @@ pub(super) enum Owner {
     SameUserOrRoot,
 }
 
-/// Connects to the Unix socket of a port if it belongs to a `wanted` user. The check is needed because anybody can bind
-/// a free name.
+/// Connects to the Unix socket that accompanies the TCP address `to`. Returns None if that fails or if the listener's user is not
+/// one that `wanted` allows. The user is checked because any process can bind an unused abstract socket name.
 pub(super) fn connect(to: SocketAddr, wanted: Owner) -> Option<Socket> {
     let name = name(to)?;
     // With a full queue it would wait for as long as the node is busy.

@@ -1,4 +1,5 @@
-//! Finds out whether a node closed a connection because it expects TLS. go-dqlite's nodes do not say so.
+//! Finds out whether a node closed a plaintext connection because it expects TLS. go-dqlite nodes close it without an error
+//! message.
 
 use std::io::{Read, Write};
 use std::time::Instant;

@@ -29,8 +29,8 @@ struct State {
     fault: Option<Fault>,
 }
 
-/// Performs the TLS handshake with the node at `host`. Returns None if the node does not speak TLS and the settings
-/// allow that.
+/// Performs the TLS handshake with the node at `host`. Returns None if the node does not speak TLS and `tls` allows falling back
+/// to plaintext.
 pub(super) fn shake_hands(socket: &impl Raw, tls: &Tls, host: &str) -> Result<Option<Session>> {
     tls.refresh();
     let mut session = tls.dial(host)?;
@@ -89,13 +89,14 @@ fn fault(error: &io::Error) -> Option<&Fault> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Returns true if the node's first message was a TLS alert. It has then run none of the requests.
+/// Returns true if TLS failed before the node had sent any data, for example because it rejected our certificate. The node has
+/// then run none of the requests.
 pub(crate) fn was_refused(error: &io::Error) -> bool {
     fault(error).is_some_and(|fault| fault.is_first)
 }
 
-/// Returns true if a first request failed on a TLS or certificate mismatch, so that a retry is useless. The check uses the
-/// message text, because nodes report two of these cases as ordinary error responses.
+/// Returns true if `error` reports mismatched TLS settings or a rejected certificate, so that a retry is useless. The check uses
+/// the message text, because nodes report `NEEDS_TLS` and `NOT_ACCEPTED` as ordinary error responses.
 pub(crate) fn is_tls_mismatch(error: &Error) -> bool {
     let says = |text| error.message().contains(text);
     says(NEEDS_TLS) || says(NOT_ACCEPTED) || (error.kind() == Kind::Invalid && says(HANDSHAKE))
@@ -139,8 +140,8 @@ impl Secure {
         Ok(())
     }
 
-    /// Returns Some(true) if data is available, Some(false) if the stream has ended, and None otherwise. `peek` reports
-    /// the same for the socket, which also carries TLS records without data.
+    /// Returns Some(true) if decrypted data is available, Some(false) if the stream has ended, and None otherwise. `peek` must
+    /// report the same for the raw socket. That alone is not enough, because some TLS records carry no application data.
     pub(super) fn speaks(&self, socket: &impl Raw, peek: impl Fn() -> Option<bool>) -> Option<bool> {
         let mut state = self.0.lock();
         loop {
@@ -156,12 +157,12 @@ impl Secure {
         }
     }
 
-    /// The reason for which the node ended the connection, if it gave one.
+    /// Returns the TLS error that ended the session, if any.
     pub(super) fn fault(&self) -> Option<Fault> {
         self.0.lock().fault.clone()
     }
 
-    /// Sends TLS's close notification, if that does not block.
+    /// Passes TLS's close notification to `send`, which should not block.
     pub(super) fn end(&self, send: impl FnOnce(&[u8])) {
         let mut state = self.0.lock();
         state.session.end();

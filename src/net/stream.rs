@@ -1,4 +1,4 @@
-//! Provides a byte stream with deadlines, over TCP or a Unix socket, that another thread can end.
+//! Provides a byte stream over TCP or a Unix socket. Its calls have deadlines, and another thread can interrupt them.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -16,17 +16,17 @@ use crate::net::secure::{Raw, Secure, shake_hands};
 use crate::net::{Address, sys};
 use crate::tls::{Session, Tls};
 
-/// The idle time before the first TCP keepalive probe, and the interval between probes. `UNACKNOWLEDGED` decides when
-/// the connection fails; a kernel without that limit fails it after the third probe.
+/// The idle time before the first TCP keepalive probe, and the interval between probes. The connection fails after
+/// `UNACKNOWLEDGED`, or after `PROBES` unanswered probes on a kernel that ignores `TCP_USER_TIMEOUT`.
 const KEEPALIVE: Duration = Duration::from_secs(3);
 const PROBES: u32 = 3;
 
-/// How long data or a probe may stay unacknowledged, and so how long a vanished client can keep its locks
-/// (tests-c/locks.c). go-dqlite uses the same value, so both ends time out together.
+/// The `TCP_USER_TIMEOUT`: how long data or a keepalive probe may stay unacknowledged. It bounds how long a vanished client keeps
+/// its database locks (tests-c/locks.c). go-dqlite uses the same value, so both ends time out together.
 pub(crate) const UNACKNOWLEDGED: Duration = Duration::from_secs(30);
 
-/// The most unsent bytes that the kernel may buffer for a raft connection: a few milliseconds on a fast network. The
-/// default is 4 MB.
+/// The maximum number of unsent bytes that the kernel buffers for a raft connection. A fast network sends this much in a few
+/// milliseconds. The kernel's default is 4 MB.
 const UNSENT: u32 = 256 << 10;
 
 /// The time in ns after receiving data during which a request skips the check for a closed connection. It is about one request's
@@ -38,27 +38,28 @@ const ANSWER: Duration = Duration::from_secs(1);
 
 /// A direct path to a node in this process, which bypasses the socket.
 pub(crate) trait Shortcut: Send + Sync {
-    /// Passes one whole request to the node. Returns None if the node did not take it, and the request must use the
-    /// socket. Otherwise returns the number of bytes in `answer`; the rest arrives on the socket.
+    /// Passes one whole request to the node. Returns None if the node did not take it; the caller must then use the socket.
+    /// Otherwise returns the number of response bytes written to `answer`. Any remaining bytes arrive on the socket.
     ///
-    /// The node takes the request only if it has read all `sent` bytes that were written to `socket` before.
+    /// `sent` is the total number of bytes written to `socket` so far. The node takes the request only if it has read them all.
     fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize>;
-    /// Returns the peer's last applied index if it is known without a request. With `needs_lease`, only the leader returns one.
+    /// Returns the node's last applied raft log index if it can be read without a request. If `needs_lease` is true, returns None
+    /// unless the node is the leader.
     fn settled(&self, needs_lease: bool) -> Option<u64>;
 }
 
-/// A connection. One thread reads or writes at a time; any thread may wake it.
+/// A connection to a node. One thread reads or writes at a time; any thread may interrupt it with a [`Waker`].
 pub(crate) struct Stream {
     shared: Arc<Shared>,
     tcp: bool,
-    /// The receive timeout that the socket has, in ms; 0 = none set yet.
+    /// The socket's current receive timeout in ms, or 0 if the next blocking read must set it.
     receive_timeout: AtomicU32,
-    /// Whether bytes have arrived since the last write, so that the next read continues an answer.
+    /// Whether bytes have arrived since the last write, which means that the next read continues a response.
     continuing: AtomicBool,
     /// The time at which data last arrived, in ns since `began`.
     heard: AtomicU64,
     began: Instant,
-    /// Bytes that were written to the socket.
+    /// The total number of bytes written to the socket.
     sent: AtomicU64,
     shortcut: Option<Box<dyn Shortcut>>,
     secure: Option<Secure>,
@@ -91,14 +92,14 @@ struct Shared {
 #[derive(Clone)]
 pub(crate) struct Waker(Weak<Shared>);
 
-/// Why a read or write ended.
+/// Why a read or write failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// The deadline passed.
     TimedOut,
     /// The other side closed or reset the connection, or its host is gone.
     Closed,
-    /// Another thread ended it through a [`Waker`] or [`Stream::shutdown`].
+    /// Another thread interrupted the stream through a [`Waker`] or [`Stream::shutdown`].
     Woken,
     /// The peer announced a larger message than the reader accepts.
     TooLong,
@@ -140,24 +141,24 @@ pub(crate) fn tune_tcp(socket: &impl AsFd) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED))
 }
 
-/// Limits the kernel's send buffer of a raft connection. After a crash the kernel sends that buffer before it closes,
-/// which would delay the peer's detection of the crash.
+/// Limits the unsent data that the kernel buffers for a raft connection. If this process crashes, the kernel sends that data
+/// before it closes the connection, so a large buffer would delay the peer's detection of the crash.
 pub(crate) fn keep_little_unsent(socket: &impl AsFd) -> io::Result<()> {
     SockRef::from(socket).set_tcp_notsent_lowat(UNSENT)
 }
 
-/// The time after which a connection attempt is repeated. A host that is closing the port may drop the first attempt,
-/// and the kernel would retry only after a second.
+/// The timeout of the first TCP connection attempt, after which a second one is made. A host that is closing the port may drop
+/// the first SYN, and the kernel would retransmit it only after a second.
 const AGAIN: Duration = Duration::from_millis(50);
 
 /// Why no connection was made.
 pub(crate) struct Undialled {
-    /// Whether every host of the address refused the connection.
+    /// Whether every IP address of the host refused the connection.
     pub(crate) refused: bool,
     pub(crate) error: Error,
 }
 
-/// Connects to the first of the address's hosts that answers before the deadline.
+/// Resolves `address` and tries its IP addresses in turn. Returns the first TCP connection that succeeds before the deadline.
 pub(crate) fn dial(address: &Address, deadline: Instant) -> std::result::Result<TcpStream, Undialled> {
     let candidates = address
         .resolve(deadline)
@@ -188,7 +189,7 @@ pub(crate) fn dial_secured(
     }
 }
 
-/// A fresh connection in blocking mode.
+/// A newly connected, blocking TCP socket, and the deadline for its TLS handshake.
 struct Dialled<'a>(&'a TcpStream, Instant);
 
 impl Raw for Dialled<'_> {
@@ -264,9 +265,9 @@ fn settle(stream: TcpStream) -> io::Result<TcpStream> {
 }
 
 impl Stream {
-    /// Connects to a node, with TLS if `tls` is given. A local node of the same user is reached through its Unix socket
-    /// without TLS, because the kernel identifies both sides. A restricted certificate never uses that socket, which
-    /// would grant it all rights.
+    /// Connects to a node, with TLS if `tls` is given. A node on a loopback address that runs as the same user is reached through
+    /// its Unix socket without TLS, because the kernel identifies both sides. A client whose certificate has restricted rights
+    /// never uses that socket, which would grant it all rights.
     pub(crate) fn connect(address: &Address, tls: Option<&Tls>, deadline: Instant) -> Result<Self> {
         let hosts = address.resolve(deadline)?;
         let owner = if tls.is_some() {
@@ -290,12 +291,12 @@ impl Stream {
         Ok(stream)
     }
 
-    /// Takes over a connection in blocking mode, as the engine gives it.
+    /// Wraps a blocking Unix socket, such as a connection to the dqlite engine in this process.
     pub(crate) fn from_unix(stream: UnixStream) -> Self {
         Self::new(stream.into(), false)
     }
 
-    /// Like `from_unix`, with a direct path to the engine.
+    /// Like `from_unix`, but requests can bypass the socket through `shortcut`.
     pub(crate) fn with_shortcut(stream: UnixStream, shortcut: Box<dyn Shortcut>) -> Self {
         let mut stream = Self::from_unix(stream);
         stream.shortcut = Some(shortcut);
@@ -447,7 +448,7 @@ impl Stream {
         self.shared.wake();
     }
 
-    /// Whether another thread has ended the stream.
+    /// Returns true if another thread has interrupted the stream through a [`Waker`].
     pub(crate) fn is_woken(&self) -> bool {
         self.shared.woken.load(Ordering::Acquire)
     }
@@ -507,7 +508,7 @@ impl Waker {
         self.0.strong_count() > 0
     }
 
-    /// Ends every call on the stream; nothing happens if the stream is gone.
+    /// Makes all current and future calls on the stream fail. Does nothing if the stream was dropped.
     pub(crate) fn wake(&self) {
         if let Some(shared) = self.0.upgrade() {
             shared.wake();

@@ -1,5 +1,4 @@
-//! Wraps the system calls that the standard library lacks in safe functions: epoll, eventfd, signal masks, send and recv with
-//! flags.
+//! Safe wrappers for system calls that the standard library lacks: epoll, eventfd, signal masks, and send and recv with flags.
 
 use std::fs::File;
 use std::io;
@@ -23,15 +22,15 @@ const SYNCHRONOUS: [libc::c_int; 7] = [
     libc::SIGSYS,
 ];
 
-/// The stack size of the library's threads. Statements run on the calling thread only if it has enough stack
-/// (docs/internals/adr/0009). Unused stack costs only address space.
+/// The stack size of the library's threads, in bytes. It is large because a SQL statement runs directly on its caller's thread
+/// only if that thread has enough stack (docs/internals/adr/0009). Unused stack costs only address space.
 const STACK: usize = 8 << 20;
 
 /// An upper bound of the heap memory that starting a thread needs.
 const THREAD: usize = 256 << 10;
 
 unsafe extern "C" {
-    /// Returns false if the host has closed the descriptor. [vendor/glue/node/descriptors.h]
+    /// Returns false if the host program has closed `fd`, a descriptor that this library opened. [vendor/glue/node/descriptors.h]
     fn glue_descriptor_is_ours(fd: libc::c_int) -> bool;
 }
 
@@ -244,7 +243,7 @@ fn milliseconds(timeout: Option<Duration>) -> libc::c_int {
     })
 }
 
-/// A counter that another thread can raise to end an epoll wait.
+/// An eventfd, with which one thread can wake another from an epoll wait.
 pub(crate) struct EventFd(OwnedFd);
 
 impl EventFd {
@@ -286,7 +285,7 @@ pub(crate) fn wait_writable(fd: impl AsFd, deadline: Instant) -> io::Result<bool
     wait_for(fd, libc::POLLOUT, deadline)
 }
 
-/// Waits until `fd` is readable or has ended. Returns false at the deadline.
+/// Waits until `fd` is readable, closed by the peer or in error. Returns false at the deadline.
 pub(crate) fn wait_readable(fd: impl AsFd, deadline: Instant) -> io::Result<bool> {
     wait_for(fd, libc::POLLIN, deadline)
 }
@@ -404,12 +403,14 @@ pub(crate) fn user() -> u32 {
 
 /// Returns true if any process, in any container, has the file open for writing. `file` must be open for reading.
 ///
-/// The kernel refuses a read lease in that case. Returns false on network file systems and on those without leases,
-/// where this cannot be determined.
+/// It tries to take a read lease (`F_SETLEASE`), which the kernel refuses if there is a writer. Returns false on network file
+/// systems and on file systems without leases, where writers cannot be detected.
 pub(crate) fn has_writer(file: &File) -> bool {
-    /// Constants that the crate libc defines only for some targets. [linux/magic.h]
+    /// The `fcntl` command that selects the signal for a broken lease. The crate libc defines it only for some targets.
     const F_SETSIG: libc::c_int = 10;
+    /// The `statfs` file system type of CIFS. [linux/magic.h]
     const CIFS: i64 = 0xff53_4d42;
+    /// The `statfs` file system type of SMB2. [linux/magic.h]
     const SMB2: i64 = 0xfe53_4d42;
     let fd = file.as_raw_fd();
     let mut system = MaybeUninit::<libc::statfs>::zeroed();
@@ -431,7 +432,7 @@ pub(crate) fn has_writer(file: &File) -> bool {
     }
 }
 
-/// How many descriptors this process may hold.
+/// Returns the maximum number of file descriptors that this process may have open.
 pub(crate) fn descriptor_limit() -> u64 {
     let mut limit = libc::rlimit {
         rlim_cur: 0,

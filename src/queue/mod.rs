@@ -3,9 +3,9 @@
 //!
 //! | file | holds |
 //! | --- | --- |
-//! | `mod` | a queue: what was submitted, what has come of it |
-//! | `work` | what can be asked, and how it is ended early |
-//! | `pool` | the threads of all queues of the process |
+//! | `mod` | the queue, with its pending requests and their results |
+//! | `work` | the kinds of requests, and their cancellation |
+//! | `pool` | the thread pool that all queues of the process share |
 
 mod pool;
 mod work;
@@ -44,10 +44,11 @@ impl Default for Workers {
 /// The next request id, shared by all queues.
 static IDS: AtomicU64 = AtomicU64::new(1);
 
-/// The most results that a poll returns when memory is short.
+/// The maximum number of results that `Queue::poll` returns when memory is short.
 const FEW: usize = 64;
 
-/// The bit set in the lane id of a request without a session. Other requests use their session's address as the lane id.
+/// A flag bit that gives a request without a session its own lane (a sequence of tasks that the pool runs in order). Other
+/// requests use their session's memory address as the lane id.
 const ALONE: u64 = 1 << 63;
 
 /// The object behind a queue handle.
@@ -110,7 +111,7 @@ struct Request {
 }
 
 impl Queue {
-    /// A queue for `capacity` requests; 0 stands for the default.
+    /// Creates a queue for up to `capacity` requests. 0 selects the default capacity.
     pub(crate) fn new(capacity: u64) -> Result<Self> {
         let capacity = match usize::try_from(capacity) {
             Ok(0) => limits::QUEUE,
@@ -179,8 +180,8 @@ impl Queue {
         taken
     }
 
-    /// Cancels the requests with this token: a waiting one never runs, and a running one is interrupted. Returns false
-    /// if there is none.
+    /// Cancels the requests with this token: a waiting one never runs, and a running one is interrupted. Requests that close a
+    /// session or rows cannot be cancelled. Returns false if there is nothing to cancel.
     pub(crate) fn cancel(&self, token: u64) -> bool {
         let mut state = self.0.state.lock();
         let found = state.pending.values().any(|it| it.token == token && !it.closes);
@@ -198,7 +199,7 @@ impl Queue {
         found
     }
 
-    /// Cancels all requests, waits for the running ones, and discards all results.
+    /// Cancels all cancellable requests, waits up to `limits::STOP` for the remaining ones, and discards all results.
     pub(crate) fn close(&self) {
         let mut state = self.0.state.lock();
         state.closed = true;
@@ -219,8 +220,8 @@ impl Queue {
 }
 
 impl State {
-    /// Cancels the requests that `meant` selects. It interrupts the running ones, and removes and returns the waiting
-    /// ones.
+    /// Cancels the thread pool requests for which `meant` returns true, except those that close a session or rows. Interrupts the
+    /// running ones, and removes and returns the waiting ones.
     fn end(&self, meant: impl Fn(&Pending) -> bool) -> Vec<Request> {
         let meant = |pending: &&Pending| meant(pending) && !pending.closes;
         // All of them before the first is taken out: its place would be free, and what stood behind it would run without it.
@@ -234,8 +235,8 @@ impl State {
             .remove(|request| self.pending.get(&request.id).is_some_and(|it| meant(&it)))
     }
 
-    /// Removes the selected requests that wait for a database change. The caller must end their subscriptions without
-    /// the lock.
+    /// Removes the requests that wait for a database change and for which `meant` returns true. Returns their subscriptions,
+    /// which the caller must end after releasing the queue's lock.
     fn unsubscribe(&mut self, meant: impl Fn(&Pending) -> bool) -> Vec<Subscription> {
         let waits = |it: &Pending| matches!(it.by, Completer::Change(_)) && meant(it);
         let taken = self.pending.extract_if(|_, pending| waits(pending));
@@ -265,7 +266,7 @@ impl QueueState {
         self.ready.signal();
     }
 
-    /// Removes a request from the pending ones, and wakes `close` after the last.
+    /// Removes and returns a pending request. Wakes `Queue::close` if none is left.
     fn forget(&self, state: &mut State, id: u64) -> Option<Pending> {
         let pending = state.pending.remove(&id);
         if state.pending.is_empty() {

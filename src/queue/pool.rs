@@ -1,5 +1,5 @@
-//! Runs the calls of queues on threads. The tasks of one lane run in order, and different lanes run in parallel up to a
-//! limit. Threads start on demand and exit when idle.
+//! A thread pool for queue requests. Each task belongs to a lane: the tasks of one lane run in order, and different lanes run in
+//! parallel up to a limit. Threads start on demand and exit when idle.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::net::sys;
 pub(super) trait Task: Send + 'static {
     /// Returns the task's lane. Tasks of the same lane run one after the other.
     fn lane(&self) -> u64;
-    /// Returns true if other tasks may be waiting for this one.
+    /// Returns true if other tasks may be blocked until this one has run. Urgent tasks run first and have a higher thread limit.
     fn is_urgent(&self) -> bool;
     /// Runs the task. It must not panic.
     fn run(self);
@@ -30,9 +30,10 @@ pub(super) struct Pool<T> {
 
 struct Inner<T> {
     lanes: HashMap<u64, Lane<T>>,
-    /// The lanes whose next task is urgent; `ready` has the other runnable lanes. A listed lane may have been removed
-    /// or started since.
+    /// The ids of runnable lanes whose next task is urgent. An entry may be stale: its lane may have been removed or started
+    /// since.
     urgent: VecDeque<u64>,
+    /// Like `urgent`, for lanes whose next task is not urgent.
     ready: VecDeque<u64>,
     threads: usize,
     ordinary_running: usize,
@@ -107,8 +108,8 @@ impl<T: Task> Pool<T> {
         Ok(())
     }
 
-    /// Removes and returns the waiting tasks that `meant` selects, in order. If memory runs out, the remaining ones
-    /// stay.
+    /// Removes and returns the waiting tasks for which `meant` returns true, in order within each lane. If memory runs out, the
+    /// remaining tasks stay queued.
     pub(super) fn remove(&self, meant: impl Fn(&T) -> bool) -> Vec<T> {
         let mut taken = Vec::new();
         self.inner.lock().lanes.retain(|_, lane| {
@@ -149,7 +150,7 @@ impl<T: Task> Pool<T> {
 }
 
 impl<T> Lane<T> {
-    /// Moves the selected tasks to `taken`, and keeps the order of the others.
+    /// Moves the tasks for which `meant` returns true to `taken`, and keeps the order of the others.
     fn sift(&mut self, meant: impl Fn(&T) -> bool, taken: &mut Vec<T>) {
         for _ in 0..self.tasks.len() {
             let Some(task) = self.tasks.pop_front() else { return };
@@ -197,7 +198,7 @@ impl<T: Task> Inner<T> {
         !self.urgent.is_empty() || (!self.ready.is_empty() && self.ordinary_running < limits::QUEUE_THREADS)
     }
 
-    /// The next task, its lane, and whether it is urgent.
+    /// Takes the next runnable task and marks its lane as running. Returns (task, lane id, whether the task is urgent).
     fn next(&mut self) -> Option<(T, u64, bool)> {
         loop {
             let urgent = !self.urgent.is_empty();

@@ -54,7 +54,7 @@ fn script(session: &Arc<SharedSession>, sql: &str) -> Work {
     Work::Script(Arc::clone(session), sql.to_owned())
 }
 
-/// Waits on the queue's descriptor, as a host does, and returns the next result.
+/// Waits on the queue's descriptor, as an application's event loop would, and returns the next result.
 fn next(queue: &Queue) -> Completion {
     let epoll = Epoll::new().unwrap();
     epoll.add(&queue.0.ready, 0, Interest::READ_LEVEL).unwrap();
@@ -371,7 +371,7 @@ fn what_waits_behind_a_direct_call_is_cancelled_at_once() {
     });
 }
 
-/// A task that reports its start and then blocks until its gate opens.
+/// A task that sends its id on `began` and then blocks until it can lock `gate`.
 #[derive(Debug)]
 struct Step {
     id: u64,

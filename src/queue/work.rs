@@ -12,7 +12,7 @@ use crate::node::Node;
 pub(crate) enum Work {
     OpenOnNode(Arc<Node>, String),
     OpenAt(Arc<Connector>, String),
-    /// SQL of any number of statements.
+    /// Executes SQL text that may contain any number of statements.
     Script(Arc<SharedSession>, String),
     Select(Arc<SharedSession>, String),
     Prepare(Arc<SharedSession>, String),
@@ -33,7 +33,7 @@ pub(crate) enum Outcome {
     Done,
     Changed(Changes),
     Session(Box<SharedSession>),
-    /// The statement, if the text held one, and the byte offset of the rest.
+    /// The prepared statement (None if the SQL text held none), and the byte offset at which the unparsed text begins.
     Prepared(Option<PreparedStatement>, usize),
     Rows(ResultRows),
     /// The database has changed, and this is its version.
@@ -44,7 +44,7 @@ pub(crate) enum Outcome {
 pub(super) struct Cancellation {
     cancel: Arc<Cancel>,
     session: Option<Arc<SharedSession>>,
-    /// The wake slot for interrupting a request while it opens a session.
+    /// Interrupts a request that opens a session, and so has no session to be interrupted through yet.
     opening: Arc<WakeSlot>,
 }
 
@@ -113,7 +113,7 @@ impl Work {
     }
 }
 
-/// Makes rows non-blocking, because a caller that uses a queue must not wait for their later parts either.
+/// Wraps `rows` in an `Outcome` and makes them non-blocking, because a queue's caller must not block on later batches either.
 fn loaded(rows: ResultRows) -> Outcome {
     rows.never_wait();
     Outcome::Rows(rows)
@@ -136,7 +136,8 @@ impl Cancellation {
         }
     }
 
-    /// Turns a session that was opened despite its cancellation into an error. Other outcomes are unchanged.
+    /// Returns the cancellation error instead of a session that was opened after its request was cancelled. Other outcomes are
+    /// returned unchanged.
     pub(super) fn explain(&self, outcome: Result<Outcome>) -> Result<Outcome> {
         match outcome {
             Ok(Outcome::Session(session)) => self.opening.check().map(|()| Outcome::Session(session)),

@@ -6,8 +6,8 @@ use std::time::SystemTime;
 
 use crate::error::{Error, Result};
 
-/// The maximum length of an identity as text, in bytes: it must fit into a node's profile. The oldest recoveries are
-/// dropped first.
+/// The maximum length in bytes of an `Identity` as text, which must fit into the `Profile` that a node sends. To fit, the oldest
+/// entries of `Identity::replaced` are dropped.
 const LONGEST_TEXT: usize = 4000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl ClusterId {
         Self((half(0) << 64 | half(1)).max(1))
     }
 
-    /// Returns 64 of the id's random bits, never 0.
+    /// Returns the low 64 bits of the id, or 1 if they are all zero.
     pub(super) fn short(self) -> u64 {
         (self.0 as u64).max(1)
     }
@@ -64,7 +64,8 @@ impl Identity {
         Self { id, replaced }
     }
 
-    /// Creates the identity of a cluster recovered from `former`. `addresses` are the former cluster's members.
+    /// Creates the identity of a cluster recovered from `former`, with a new random id. `addresses` are the former cluster's
+    /// members.
     pub(crate) fn recovered(former: Option<Self>, addresses: Vec<String>) -> Self {
         let former = former.unwrap_or_else(|| Self::of(ClusterId::UNKNOWN));
         let mut identity = Self::random();
@@ -88,8 +89,8 @@ impl Identity {
         ids
     }
 
-    /// Returns true if this node, at `address`, took the place of a member of cluster `other` in a recovery. Returns false for a
-    /// copy that was recovered at another address.
+    /// Returns true if this cluster was recovered from the cluster `other`, and `other` had a member at `address`. This tells a
+    /// real successor from a copy of the data that was recovered at an unrelated address.
     pub(crate) fn replaces(&self, other: ClusterId, address: &str) -> bool {
         self.replaced.iter().any(|(id, place)| *id == other && place == address)
     }

@@ -13,7 +13,7 @@ use crate::net::Waker;
 /// Wakes a thread that is blocked in a call.
 pub(crate) trait Wake: Send {
     fn wake(&self);
-    /// Returns true while a thread may be waiting.
+    /// Returns true while a thread may still be waiting. `WakeSlot` discards wakers that return false.
     fn is_alive(&self) -> bool;
 }
 
@@ -48,7 +48,7 @@ struct State {
     wakers: Vec<Box<dyn Wake>>,
     /// Slots that are closed together with this one.
     children: Vec<Weak<WakeSlot>>,
-    /// The number of calls of `interrupt_children`.
+    /// How many times `interrupt_children` has been called.
     interrupts: u64,
 }
 
@@ -137,8 +137,8 @@ impl WakeSlot {
         Ok(child)
     }
 
-    /// Runs `body` in a new child slot, which `interrupt_children` can interrupt. The error of an interrupted call
-    /// becomes `Interrupted`, unless its outcome is unknown.
+    /// Runs `body` in a new child slot, which `interrupt_children` can interrupt. If an interrupted `body` fails, its error is
+    /// replaced with `Kind::Interrupted`. A `Kind::Unknown` error is kept, because the operation may have taken effect.
     pub(crate) fn call<T>(&self, body: impl FnOnce(&Arc<Self>) -> Result<T>) -> Result<T> {
         let slot = self.child()?;
         slot.enter()?;
@@ -161,13 +161,13 @@ impl WakeSlot {
         }
     }
 
-    /// Returns the number of `interrupt_children` calls so far. A queued call has no slot yet, so it polls this counter to detect
-    /// interrupts.
+    /// Returns how many times `interrupt_children` has been called. A call that waits for a lock has no child slot yet, so it
+    /// detects an interrupt by comparing this counter before and after the wait.
     pub(crate) fn interrupts(&self) -> u64 {
         self.state.lock().interrupts
     }
 
-    /// Marks the start of a call that `interrupt` can end. Fails if this thread's token is already cancelled.
+    /// Marks the start of a call that `interrupt` can end. Fails if this thread's `Cancel` token is already cancelled.
     pub(crate) fn enter(&self) -> Result<()> {
         let mut state = self.state.lock();
         state.cancel = Cancel::of_this_thread()?;
@@ -176,14 +176,15 @@ impl WakeSlot {
         Ok(())
     }
 
-    /// Continues the current call on this thread, under this thread's token.
+    /// Attaches this thread's `Cancel` token to the call in progress, which another thread may have started. Fails if the token
+    /// is already cancelled.
     pub(crate) fn go_on(&self) -> Result<()> {
         let mut state = self.state.lock();
         state.cancel = Cancel::of_this_thread()?;
         Ok(())
     }
 
-    /// Marks the end of the call. Returns true if it was interrupted, even if it did not notice.
+    /// Marks the end of the current call. Returns true if an interrupt arrived during the call, even if the call succeeded.
     pub(crate) fn leave(&self) -> bool {
         let mut state = self.state.lock();
         state.under_way = false;

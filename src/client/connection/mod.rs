@@ -15,11 +15,11 @@ use crate::metrics::{Count, Metrics};
 use crate::net::{Cause, Stream, Waker, was_refused};
 use crate::wire::{HEADER_LEN, Header, Malformed, Profile, Request, Response, VERSION, When};
 
-/// The initial size of a connection's buffer. The buffer shrinks back to this size after a message larger than `KEPT`.
+/// The initial size of a connection's receive buffer, in bytes. A buffer that has grown beyond `KEPT` shrinks back to this size.
 const BUFFER: usize = 64 << 10;
 const KEPT: usize = 1 << 20;
-/// The maximum body size that `take_body` copies. For a larger body it takes the whole buffer. For comparison, one batch of small
-/// rows is about 64 KiB.
+/// The maximum body size in bytes that `take_body` copies. For a larger body it moves the whole buffer instead. The limit is
+/// above the size of a typical batch of rows, about 64 KiB.
 const COPIED: usize = 128 << 10;
 
 const WOKEN: &str = "the call was ended by another thread";
@@ -39,16 +39,17 @@ pub(crate) struct Conn {
     leader: Option<Leader>,
     /// The size of the largest response that is accepted, in bytes.
     most: u64,
-    /// Request counters: those queued in `out`, and those fully or partly sent since the last `count_from_here`.
+    /// The number of requests queued in `out`.
     requests_queued: u64,
+    /// The number of requests fully or partly sent since the last `count_from_here`.
     requests_sent: u64,
-    /// The log index in the node's last answer that carried a database version, or 0.
+    /// The raft log index last passed to `note_version`, or 0.
     version: u64,
     /// The cached result of `cluster()`, or None until the node has been asked.
     cluster: Option<u64>,
 }
 
-/// The address of the connected leader, and a finder that detects whether another node has replaced that leader.
+/// The address of the connected leader, and the means to detect that another node has become the leader.
 struct Leader {
     address: String,
     finder: Arc<dyn FindSuccessor>,
@@ -56,7 +57,7 @@ struct Leader {
 
 /// Finds out whether another node has replaced a leader.
 pub(crate) trait FindSuccessor: Send + Sync {
-    /// Returns the address of the leader that has replaced the one at `address`. Stops searching when `wanted` returns false.
+    /// Returns the address of the leader that has replaced the one at `address`, if any. Gives up when `wanted` returns false.
     fn successor(&self, address: &str, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String>;
 }
 
@@ -110,7 +111,7 @@ impl Incoming<'_> {
 /// The failure of a request that got no response.
 #[derive(Debug)]
 pub(crate) struct Broken {
-    /// The request may have reached the node.
+    /// Whether the request may have reached the node.
     pub(crate) sent: bool,
     pub(crate) cause: Cause,
     pub(crate) reason: String,
@@ -174,7 +175,8 @@ impl Conn {
         self.answer(request.name(), deadline)
     }
 
-    /// Sends a LEADER request that also asks for the node's profile. The profile is then available from `last_body`.
+    /// Sends a LEADER request that also asks for the node's `Profile` (its cluster id and state). The caller can then decode the
+    /// profile from `last_body`.
     pub(super) fn ask_for_profile(&mut self, deadline: Instant) -> Result<Response<'_>, Broken> {
         let name = Request::Leader.name();
         self.make_room_for(&Request::Leader)?;
@@ -186,8 +188,9 @@ impl Conn {
         self.answer(name, deadline)
     }
 
-    /// Returns the short id of the node's cluster, or 0 if the node knows none. The answer is cached. A cached 0 is refreshed if
-    /// `expected` is not 0, because a member learns the id some time after it starts.
+    /// Returns the 64-bit id (`ClusterId::short`) of the node's cluster, or 0 if the node knows none. The answer is cached. If
+    /// the caller expects an id (`expected` is not 0), a cached 0 is refreshed, because a member learns the id some time after it
+    /// starts.
     pub(crate) fn cluster(&mut self, expected: u64, deadline: Instant) -> Result<u64, Broken> {
         if let Some(cluster) = self.cluster.filter(|cluster| *cluster != 0 || expected == 0) {
             return Ok(cluster);
@@ -212,7 +215,7 @@ impl Conn {
         Ok(())
     }
 
-    /// Like `call`, for a request with a condition.
+    /// Like `call`, but the node runs the request only if the condition `when` holds.
     pub(crate) fn call_when(
         &mut self,
         request: &Request<'_>,
@@ -243,23 +246,24 @@ impl Conn {
         self.drop_queued();
     }
 
-    /// Restarts request numbering at 1, as the leader does after OPEN.
+    /// Resets the count of sent requests, so that the next request is number 1. The leader numbers requests the same way after
+    /// OPEN.
     pub(crate) fn count_from_here(&mut self) {
         self.requests_sent = 0;
     }
 
-    /// The number of the last request that was sent.
+    /// Returns the number of requests sent since `count_from_here`, which is also the sequence number of the last one.
     pub(crate) fn requests_sent(&self) -> u64 {
         self.requests_sent
     }
 
-    /// Records the log index of a response that carried a database version.
+    /// Records the raft log index from the node's latest `Response::Version`, for `unchanged_version` to compare against.
     pub(crate) fn note_version(&mut self, index: u64) {
         self.version = index;
     }
 
-    /// Returns the index recorded by `note_version` if the node runs in this process and has applied no entry since. With
-    /// `needs_lease`, the node must also still be the leader.
+    /// Returns the index recorded by `note_version` if the node runs in this process and has applied no log entry since. If
+    /// `needs_lease` is true, the node must also still be the leader.
     pub(crate) fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
         self.stream.settled(needs_lease).filter(|index| *index == self.version)
     }
@@ -275,7 +279,7 @@ impl Conn {
         Response::decode(header, &self.buffer[body]).map_err(|fault| garbled(name, &fault))
     }
 
-    /// Like `call` for QUERY and QUERY_SQL, whose failures have a layout of their own.
+    /// Like `call`, but for QUERY and QUERY_SQL requests, whose failure responses are encoded differently.
     pub(crate) fn query(&mut self, request: &Request<'_>, deadline: Instant) -> Result<Response<'_>, Broken> {
         self.send(request, deadline)?;
         self.next_part(deadline)
@@ -356,8 +360,8 @@ impl Conn {
         true
     }
 
-    /// Discards a buffered failure response after an interrupt, so that the next read fails with the real cause. The engine
-    /// reports an interrupted statement as a SQLite error, which a socket that was shut down would not deliver either.
+    /// Discards a buffered failure response after an interrupt, so that the next read fails with `Cause::Woken`, as it would on a
+    /// socket. Otherwise the caller would see the SQLite error that the engine reports for an interrupted statement.
     fn discard_failure(&mut self) {
         let header = self.buffer[self.filled.clone()].first_chunk().map(Header::parse);
         if header.is_some_and(Header::is_failure) {

@@ -50,7 +50,7 @@ pub(crate) fn members_of(address: &Address, tls: Option<&Tls>, limit: Duration) 
         .unwrap_or_default()
 }
 
-/// Asks the node at `address` for the leader. Returns the leader's address if that node confirms its leadership.
+/// Asks the node at `address` who the leader is. Returns the leader's address only if the named node confirms that it leads.
 pub(crate) fn leader_of(address: &Address, tls: Option<&Tls>, limit: Duration) -> Option<String> {
     let named_by = |address: &Address| {
         let deadline = Instant::now() + limit;

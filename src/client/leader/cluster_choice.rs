@@ -1,7 +1,7 @@
 //! Decides whether a leader belongs to the cluster that a client intends to reach with its address list.
 //!
-//! A name in the list may have passed to a node of another cluster. The client can pin the cluster's id. Otherwise the listed
-//! nodes vote, and the client stays with the cluster that it has found.
+//! A host name in the list may now point to a node of another cluster. To guard against that, the client can pin the cluster's
+//! id. Otherwise the client picks the cluster that most listed nodes belong to (a "vote"), and then stays with that cluster.
 
 use std::time::{Duration, Instant};
 
@@ -22,10 +22,11 @@ const PIN: &str = "cluster_id=";
 /// The timeout for asking the listed nodes which cluster they belong to (a vote).
 const VOTE: Duration = Duration::from_secs(1);
 
-/// How long the answers of a vote that rejected a leader are reused for nodes that miss the next vote.
+/// How long the answers are cached after a vote has rejected a leader. A cached answer stands in for a node that does not answer
+/// the next vote in time.
 const REMEMBER: Duration = Duration::from_secs(10);
 
-/// Splits a client's list into its addresses and the pinned id.
+/// Splits a client's comma-separated address list into the addresses and the id of its `cluster_id=` entry, if any.
 pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>)> {
     let (mut entries, mut pinned) = (Vec::new(), None);
     for entry in csv.split(',') {
@@ -48,8 +49,8 @@ pub(super) struct ClusterChoice {
     pinned: Option<ClusterId>,
     /// The cluster of the last leader that was accepted.
     known: Mutex<Option<ClusterId>>,
-    /// Cached answers of votes that rejected a leader. A search repeats the vote, and one late answer must not overturn the
-    /// result.
+    /// The nodes' answers, with their times, from votes that rejected a leader. The leader search repeats the vote, and a node
+    /// that is slow to answer once must not reverse the rejection.
     refusals: Mutex<Vec<(Instant, Report)>>,
 }
 
@@ -63,8 +64,8 @@ impl ClusterChoice {
         }
     }
 
-    /// Rejects a node that is outside the pinned cluster. The error is `Kind::Misuse`, so that the search does not wait for that
-    /// node.
+    /// Rejects a node that is outside the pinned cluster. The error is `Kind::Misuse`, which the leader search treats as
+    /// permanent.
     pub(super) fn check_node(&self, node: &Introduction) -> Result<()> {
         match (self.pinned, node.cluster_id()) {
             (Some(pinned), Some(id)) if id != pinned => Err(Error::misuse(format!(
@@ -126,14 +127,15 @@ impl ClusterChoice {
     }
 }
 
-/// Returns the deadline of a vote, which leaves at least half of the remaining time to the call itself.
+/// Returns the deadline for asking the nodes which cluster they belong to. At least half of the time until `deadline` is left for
+/// the caller's own request.
 fn vote_ends(deadline: Instant) -> Instant {
     let now = Instant::now();
     now + VOTE.min(deadline.saturating_duration_since(now) / 2)
 }
 
-/// Checks that a follower confirms the pinned cluster id. Leaders of go-dqlite and of older versions know no id
-/// themselves.
+/// Checks that a follower of the leader at `address` reports the `pinned` cluster id. Used for leaders that report no id
+/// themselves, because they run go-dqlite or an older version of this library.
 fn check_followers(
     dialer: &Dialer,
     conn: &mut Conn,
@@ -152,8 +154,8 @@ fn check_followers(
     )))
 }
 
-/// Counts the nodes that vote for the cluster `id`. Empty nodes do not vote: they wait to be added to a cluster, or
-/// have lost their data.
+/// Counts the nodes that report the cluster `id`. Nodes without data are not counted: they are waiting to be added to a cluster,
+/// or have lost their data.
 fn votes(reports: &[Report], id: ClusterId) -> usize {
     let is_for = |it: &&Report| !it.node.is_empty() && it.node.cluster_id() == Some(id);
     reports.iter().filter(is_for).count()

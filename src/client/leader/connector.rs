@@ -35,8 +35,8 @@ pub(crate) struct Connector {
     led_last: Arc<Mutex<String>>,
 }
 
-/// The number of nodes that are asked in sequence before the parallel search begins: the local node, the last leader,
-/// and the leader that each of them names.
+/// The maximum number of nodes that are asked one by one before the parallel search begins: the local node, the last leader, and
+/// the leader that each of them names.
 const QUICK_QUESTIONS: usize = 4;
 
 impl Connector {
@@ -44,7 +44,7 @@ impl Connector {
         Self::counted(local, addresses, Metrics::new())
     }
 
-    /// A connector for a caller's list of addresses, which may pin the cluster's id.
+    /// Creates a connector from a comma-separated address list. An entry `cluster_id=ID` restricts it to that cluster.
     pub(crate) fn of_list(csv: &str) -> Result<Self> {
         let (addresses, pinned) = parse_list(csv)?;
         Ok(Self::new(None, addresses).pinned(pinned))
@@ -78,7 +78,7 @@ impl Connector {
         self
     }
 
-    /// Returns a copy whose work is interrupted through the slot `call`.
+    /// Returns a copy of the connector whose blocking operations fail when `call` is interrupted or closed.
     pub(crate) fn for_call(&self, call: &Arc<WakeSlot>) -> Self {
         Self {
             dialer: Dialer {
@@ -106,7 +106,7 @@ impl Connector {
         self.leader_for(&self.dialer.call, deadline)
     }
 
-    /// Like `leader`, but the slot `waiting` interrupts the search.
+    /// Like `leader`, but the search is interrupted through `waiting` instead of the connector's own `WakeSlot`.
     pub(crate) fn leader_for(&self, waiting: &WakeSlot, deadline: Instant) -> Result<(Conn, String)> {
         let found = match self.quickly(waiting, deadline)? {
             Some(found) => Ok(found),
@@ -183,8 +183,8 @@ impl Connector {
         }
     }
 
-    /// Asks the nodes at `addresses` in parallel. Returns when all have answered, when `enough` accepts the reports, or
-    /// at the deadline. Fails only if the call is interrupted.
+    /// Asks the nodes at `addresses` in parallel for their leader, cluster id and members. Returns when all have answered, when
+    /// `enough` returns true for the reports so far, or at the deadline. Fails only if the call is interrupted.
     pub(crate) fn survey(
         &self,
         addresses: &[String],
@@ -246,8 +246,8 @@ impl FindLeader for Connector {
 }
 
 impl FindSuccessor for Connector {
-    /// Returns the confirmed leader that has replaced the one at `address`, if any. Asks the local node, or without one each
-    /// listed node in turn. Stops when `wanted` returns false.
+    /// Returns the address of the leader that has replaced the one at `address`, if that new leader confirms it. Asks the local
+    /// node if there is one, and otherwise each configured address in turn. Gives up when `wanted` returns false.
     fn successor(&self, address: &str, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
         let informants: Vec<String> = match &self.dialer.local {
             Some(local) => vec![local.address().to_owned()],

@@ -13,7 +13,7 @@ use crate::metrics::Metrics;
 use crate::net::{self, Address, Stream};
 use crate::tls::Tls;
 
-/// The node in this process, reached without its listener.
+/// The node that runs in this process. Connections to it bypass its listening socket.
 pub(crate) trait Local: Send + Sync {
     /// Returns the node's address in the cluster.
     fn address(&self) -> &str;
@@ -37,7 +37,7 @@ pub(crate) struct Dialer {
     pub(super) local: Option<Arc<dyn Local>>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) tls: Option<Arc<Tls>>,
-    /// The slot that interrupts work on these connections, unless the caller passes another.
+    /// Interrupts blocking operations on these connections, unless the caller passes another `WakeSlot`.
     pub(super) call: Arc<WakeSlot>,
 }
 

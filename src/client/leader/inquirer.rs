@@ -11,14 +11,14 @@ use crate::client::leader::dialer::Dialer;
 use crate::client::leader::survey::{Introduction, introduce};
 use crate::error::{Error, Result};
 
-/// A node's answer to LEADER, with the connection on which it answered.
+/// A node's answer to the question of who leads (a LEADER request), with the connection on which it answered.
 pub(crate) enum Answer {
     Leads(Conn),
     Follows(Conn, String),
     Unknown(Conn),
 }
 
-/// A dialer plus the rule for which cluster to accept. Each thread that queries a node gets a clone.
+/// Asks nodes for the leader and checks that the leader belongs to the right cluster. Each thread that asks a node gets a clone.
 #[derive(Clone)]
 pub(crate) struct Inquirer {
     pub(crate) dialer: Dialer,
@@ -44,7 +44,7 @@ impl Inquirer {
         self.ask_on(conn, address, deadline)
     }
 
-    /// Like `ask`, on an existing connection to that node.
+    /// Like `ask`, but uses the existing connection `conn` to the node at `address`.
     pub(super) fn ask_on(&self, mut conn: Conn, address: &str, deadline: Instant) -> Result<Answer> {
         let node = introduce(&mut conn, deadline)?;
         self.choice.check_node(&node)?;
@@ -61,8 +61,8 @@ impl Inquirer {
 
     /// Rejects a leader that is outside the local node's cluster, so that no write goes to the wrong cluster.
     ///
-    /// A member that has lost its data may have founded a new cluster at its old address. If that member is the local
-    /// node, its former cluster still lists it, so the leader must also list another member that the local node knows.
+    /// The leader must list the local node and another member that the local node knows. The local node alone is not enough: it
+    /// may have lost its data and founded a new cluster at its old address, while its former cluster still lists it.
     fn check_ours(&self, mut leader: Conn, address: &str, node: &Introduction, deadline: Instant) -> Result<Conn> {
         if let Some(local) = self.dialer.local.as_ref().filter(|local| local.address() != address) {
             let its_members = members(&mut leader, deadline)?;

@@ -21,23 +21,25 @@ use crate::net::sys;
 use crate::wire::{Request, Response};
 use changes::{Feed, Polls};
 
-/// FAILURE codes. [protocol 8]
+/// The error code of a FAILURE response from a node that is not the leader. [protocol 8]
 const NOT_LEADER: u64 = 10250;
+/// The error code of a FAILURE response from a node that does not support the request. [protocol 8]
 const UNKNOWN_REQUEST: u64 = 1005;
 
 /// The pause between INDEX requests while there is no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// The pause between INDEX requests while this node's copy is unusable and reads go to the leader.
 const RECOVERY_PAUSE: Duration = Duration::from_millis(200);
-/// The interval between INDEX requests while programs wait for changes. Each request subscribes this node to immediate commit
-/// notifications for `LISTEN_MS`. A new leader starts to notify after the next request.
+/// The interval between INDEX requests while callers wait for database changes. Each request subscribes this node to immediate
+/// commit notifications, so a new leader starts to send them after at most this long.
 const LISTEN_PAUSE: Duration = Duration::from_secs(1);
+/// How long one INDEX request subscribes this node to commit notifications, in ms.
 const LISTEN_MS: u64 = 5000;
 /// The minimum interval between the background thread's INDEX requests, regardless of the freshness that reads demand.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 
-/// A time of the boot clock, which keeps running while the host is suspended. A clock that stops would make old data
-/// look new.
+/// A timestamp in ns since boot (`CLOCK_BOOTTIME`). This clock keeps running while the host is suspended; one that stopped would
+/// make stale data look fresh.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BootTime(u64);
 
@@ -92,11 +94,12 @@ pub(crate) struct ReadIndex {
     current_at: LatestBootTime,
     /// Whether this node was last seen as the leader. Its sessions then use the leader's read path.
     leads: AtomicBool,
-    /// The time of the last local read. The next field is the strictest maximum age, in ns, that a read has requested since the
-    /// background thread last checked.
+    /// The time of the last read that asked for this node's replica.
     wanted_at: LatestBootTime,
+    /// The smallest staleness limit, in ns, that a read has requested since the background thread's last INDEX request.
+    /// `u64::MAX` if there was none.
     wanted_age: AtomicU64,
-    /// When programs were last seen to wait for changes.
+    /// The last time at which a caller was waiting for a database change.
     listened_at: LatestBootTime,
     /// Whether the background thread is running.
     refreshes: AtomicBool,
@@ -181,9 +184,8 @@ impl ReadIndex {
         (current_at != BootTime::default()).then(|| current_at.elapsed())
     }
 
-    /// Waits until this node has applied every write that was acknowledged before `since`. An error explains why the
-    /// leader must answer the read instead. With `age`, the background thread keeps the copy at most that old for later
-    /// reads.
+    /// Waits until this node has applied every write that was acknowledged before `since`. After an error the caller must send
+    /// its read to the leader. If `age` is given, a background thread keeps the replica at most that stale for later reads.
     pub(crate) fn reach(self: &Arc<Self>, since: BootTime, age: Option<Duration>, deadline: Instant) -> Result<()> {
         self.wanted_at.advance(BootTime::now());
         if let Some(age) = age {
@@ -203,8 +205,8 @@ impl ReadIndex {
         })
     }
 
-    /// Records that a program waits for changes. The leader is then asked to announce commits immediately, not with the
-    /// next heartbeat.
+    /// Records that a caller is waiting for database changes. The background thread then asks the leader to announce commits
+    /// immediately instead of with the next heartbeat.
     pub(crate) fn listen(self: &Arc<Self>) {
         let is_new = !self.listens();
         self.listened_at.advance(BootTime::now());
@@ -237,7 +239,8 @@ impl ReadIndex {
         Ok(())
     }
 
-    /// Returns the time and the commit index of an INDEX request sent after `since`, and sends one if necessary.
+    /// Returns (send time, commit index) of an INDEX request sent at or after `since`. Sends a new request if the last one is
+    /// older.
     fn answer(&self, since: BootTime, deadline: Instant) -> Result<(BootTime, u64)> {
         let mut questions = self.questions.lock();
         loop {

@@ -1,8 +1,8 @@
-//! Searches several nodes for the leader, until the deadline. It asks all of them at once and repeatedly, so a node
-//! that hangs delays no other. It also asks the leaders and members that they name.
+//! Searches several nodes for the leader until the deadline. The nodes are asked in parallel and repeatedly, so a hung node
+//! delays no other. The leaders and members named in their answers are asked too.
 //!
-//! A member list may be outdated, and another cluster may now exist at one of its addresses. A node that is known only
-//! from such a list must therefore share members with `Search::cluster`.
+//! A member list may be outdated, and another cluster may now exist at one of its addresses. A node that was found only in a
+//! member list is therefore accepted only if it lists a known member of the target cluster (`Search::cluster`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -19,12 +19,12 @@ use crate::net::fork;
 use crate::net::sys;
 use crate::wire::Role;
 
-/// The bounds of the pause between two requests to one node. The pause is a quarter of the time searched so far. A quick election
-/// is thus noticed quickly, and a long one causes little traffic.
+/// The bounds of the pause between two requests to one node. The pause grows with the time spent searching, so that a quick
+/// election is noticed quickly and a long one causes little traffic.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
-/// The most addresses that one search asks. It bounds the work that a faulty node's member list can cause.
+/// The maximum number of addresses that one search asks. It bounds the work that a faulty node's member list can cause.
 const MOST_CANDIDATES: usize = 100;
 
 pub(super) struct Search<'a> {
@@ -34,7 +34,8 @@ pub(super) struct Search<'a> {
     candidates: Vec<Candidate>,
     /// The addresses of the cluster's voters, from the most recent member list received.
     voters: Vec<String>,
-    /// The known members of the target cluster, as listed by the caller's nodes and by other nodes verified to belong to it.
+    /// The known members of the target cluster. They come from the member lists of the nodes at the caller's addresses, and of
+    /// other nodes verified to belong to the same cluster.
     cluster: Vec<Member>,
     asked: usize,
     replies: Receiver<News>,
@@ -47,14 +48,14 @@ pub(super) struct Search<'a> {
 pub(super) struct Found {
     pub(crate) conn: Conn,
     pub(crate) address: String,
-    /// The leader was found only through other nodes' member lists. Its cluster was verified for this connection only,
-    /// so its address must not be remembered.
+    /// Whether the leader was found only through other nodes' member lists. Its cluster was then verified for this connection
+    /// only, so its address must not be cached.
     pub(super) hearsay: bool,
 }
 
 struct Candidate {
     address: String,
-    /// The address is known only from other nodes' member lists.
+    /// Whether the address is known only from other nodes' member lists.
     hearsay: bool,
     /// When to ask the node again, or None while a request is in progress.
     due: Option<Instant>,
@@ -77,10 +78,10 @@ struct Reply {
     said: std::result::Result<Conn, Denial>,
 }
 
-/// The answer of a node that is not the leader: the reason, and what the node knows about other members.
+/// Why a node was not accepted as the leader, and what it reported about the leader and the members.
 struct Denial {
     why: Error,
-    /// Retrying would give the same answer.
+    /// Whether the failure is permanent, such as a TLS mismatch.
     is_final: bool,
     leader: Option<String>,
     /// The node's member list, or None if it did not answer or belongs to another cluster.
@@ -244,8 +245,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Schedules an immediate request to the leader that a node has named. That leader is in the same cluster as the
-    /// node.
+    /// Schedules an immediate request to `address`, which another node has named as the leader. `hearsay` is true if the naming
+    /// node is itself known only from member lists.
     fn ask_soon(&mut self, address: String, hearsay: bool) {
         match self
             .candidates
@@ -306,7 +307,7 @@ impl Drop for Search<'_> {
 
 /// Wakes a search.
 struct SearchWaker {
-    /// Alive while the search or one of its requests is running.
+    /// A weak reference to `Search::over`. It stays alive while the search or one of its requests is running.
     search: Weak<AtomicBool>,
     news: Sender<News>,
 }
@@ -334,8 +335,8 @@ impl Denial {
     }
 }
 
-/// Asks one node for the leader. A node that is not the leader is also asked for its member list. If `listed_with` is given, the
-/// node must be in the same cluster as those members.
+/// Asks one node for the leader, and returns the connection if the node itself leads. Any other node is also asked for its member
+/// list. If `listed_with` is given, the node must be in the same cluster as those members.
 fn question(
     inquirer: &Inquirer,
     address: &str,
@@ -392,8 +393,8 @@ fn question(
     })
 }
 
-/// Returns true if the node at `address`, whose members are `list`, may belong to `cluster`. The node itself does not
-/// count as a shared member, because it may have been wiped and have founded another cluster.
+/// Returns true if the node at `address` may belong to `cluster`: its member list `list` is empty or shares a member with
+/// `cluster`. The node itself does not count as shared, because it may have been wiped and have founded another cluster.
 fn belongs(address: &str, list: &[Member], cluster: &[Member]) -> bool {
     let others = |member: &&Member| member.address != address;
     list.is_empty()

@@ -14,12 +14,12 @@ use crate::error::{Error, Kind, Result};
 use crate::net::sys;
 use crate::wire::{Profile, Response};
 
-/// A node's answer to LEADER.
+/// A node's answer to a LEADER request: who leads, and what the node reports about itself and its cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Introduction {
     /// The leader's address, if the node knows one.
     pub(crate) leader: Option<String>,
-    /// None for nodes of go-dqlite and of versions without profiles.
+    /// The node's description of itself. None if it runs go-dqlite or an older version of this library.
     pub(crate) profile: Option<Profile>,
     pub(crate) identity: Option<Identity>,
 }
@@ -29,13 +29,13 @@ impl Introduction {
         self.identity.as_ref().map(|identity| identity.id)
     }
 
-    /// Whether the node has no data and no other member. It would leave its cluster to join another one.
+    /// Returns true if the node has no data and knows no other member. An empty node may leave its own cluster to join another.
     pub(crate) fn is_empty(&self) -> bool {
         self.profile.as_ref().is_some_and(|profile| profile.is_empty)
     }
 }
 
-/// Asks the node at the other end for the leader and for its profile.
+/// Asks the connected node for the leader and for its description of itself (`Profile`).
 pub(crate) fn introduce(conn: &mut Conn, deadline: Instant) -> Result<Introduction> {
     let leader = match conn.ask_for_profile(deadline).map_err(Broken::into_error)? {
         Response::Node { id, address } => Some(text(address)?).filter(|address| id != 0 && !address.is_empty()),

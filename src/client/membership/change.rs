@@ -1,6 +1,7 @@
 //! Changes the membership through the leader, and retries until the change is made, is refused or times out.
 //!
-//! Each change names the state that it wants. So after a lost answer the list of members shows whether it was made.
+//! Each change is defined by its target state. If a response is lost, the member list therefore shows whether the change was
+//! made.
 
 use std::time::{Duration, Instant};
 
@@ -12,12 +13,12 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::wire::{Request, Response, Role};
 
-/// FAILURE codes of requests that need the leader. The second code of each pair comes from servers before 2020.
+/// The FAILURE codes for "not the leader". The second code, here and in `LEADERSHIP_LOST`, comes from dqlite servers before 2020.
 /// [protocol 8]
 const NOT_LEADER: [u64; 2] = [10250, 8202];
 const LEADERSHIP_LOST: [u64; 2] = [10506, 8458];
 const BUSY: u64 = 5;
-/// The leader's code for other failures: it stops, or its disk is full. The other members may have stored the change.
+/// The FAILURE code of a leader that is stopping or whose disk is full. The other members may still have stored the change.
 const IO_ERROR: u64 = 10;
 
 /// How long to wait for another membership change, or an election, to end before asking again.
@@ -85,7 +86,8 @@ pub(crate) fn remove(connector: &Connector, id: u64, still: Still<'_>, deadline:
     )
 }
 
-/// Transfers the leadership from `leader` to the first of `heirs` that can take it. Any other new leader counts as success too.
+/// Transfers the leadership from the node at address `leader` to the first node id in `heirs` that can take it. Also succeeds if
+/// any other node becomes the leader.
 pub(super) fn move_lead(connector: &Connector, leader: &str, heirs: &[u64], deadline: Instant) -> Result<()> {
     let mut failures = Vec::new();
     for id in heirs {
@@ -142,7 +144,9 @@ pub(crate) fn name(role: Role) -> &'static str {
     }
 }
 
-/// Sends the request to the leader and retries until `done` accepts the member list, the leader refuses, or the deadline passes.
+/// Sends `request` to the leader, and retries until it succeeds, the leader refuses, or the deadline passes. Before each retry
+/// the member list is passed to `done`, which reports that the change is already made, and to `still`, which can abort it.
+/// `doing` describes the change in error messages.
 fn change(
     connector: &Connector,
     request: &Request<'_>,

@@ -23,14 +23,14 @@ use crate::net::Address;
 use crate::tls::Tls;
 use crate::wire::{Request, Response, Role};
 
-/// The interval at which the members are listed while a node joins.
+/// The interval for polling the member list while waiting for a node to join.
 const JOIN_LOOK: Duration = Duration::from_millis(20);
 
 /// A client that manages a cluster, which it finds through a list of addresses.
 pub(crate) struct Client {
     pub(crate) connector: Connector,
     timeout: Timeout,
-    /// Interrupts the running calls. Each call has a child slot of this one.
+    /// Interrupts the running calls. Each call has its own child `WakeSlot`.
     calls: Arc<WakeSlot>,
 }
 
@@ -59,7 +59,7 @@ impl Client {
         self
     }
 
-    /// Sets the timeout of later calls; 0: the process's default.
+    /// Sets the timeout of later calls, in ms. 0 selects the process-wide default.
     pub(crate) fn set_timeout(&self, ms: u32) {
         self.timeout.set(ms);
     }
@@ -79,7 +79,7 @@ impl Client {
         done
     }
 
-    /// Returns a copy of the client whose calls end when `slot` is woken.
+    /// Returns a copy of the client whose calls fail when `slot` is interrupted or closed.
     pub(crate) fn for_call(&self, slot: &Arc<WakeSlot>) -> Self {
         Self {
             connector: self.connector.for_call(slot),
@@ -133,8 +133,8 @@ impl Client {
         }
     }
 
-    /// Adds the local node as a spare unless it is already a member, then requests the role that the cluster lacks. A failed
-    /// promotion is not an error, because the leader assigns a role later.
+    /// Joins the local node to the cluster: adds it as a spare unless it is already a member, then promotes it if the cluster has
+    /// fewer voters or stand-bys than `targets`. A failed promotion is not an error, because the leader assigns a role later.
     pub(crate) fn enter(&self, id: u64, address: &Address, targets: Targets) -> Result<()> {
         let deadline = self.deadline();
         let address = address.to_string();
@@ -220,7 +220,8 @@ impl Client {
         )))
     }
 
-    /// Asks an empty node to leave its own cluster and join that of `leader`. Waits until it is a member or has refused.
+    /// Asks the node at `address` to leave its own cluster and join that of `leader`, which only a node without data will do.
+    /// Returns None once the node is a member, or its reason for refusing.
     fn ask_to_join(&self, id: u64, address: &str, leader: &str, deadline: Instant) -> Result<Option<String>> {
         let request = Request::Join {
             id,
@@ -273,7 +274,7 @@ impl Client {
         )
     }
 
-    /// Assigns a role. A leader that loses its vote transfers leadership first.
+    /// Assigns a role to node `id`. If that demotes the leader, the leadership is transferred first.
     pub(crate) fn assign(&self, id: u64, role: Role) -> Result<()> {
         let deadline = self.deadline();
         let doing = format!("cannot make node {id} a {}", change::name(role));
@@ -300,8 +301,8 @@ impl Client {
         change::assign_while(&self.connector, id, role, &still, deadline)
     }
 
-    /// Fails if node `id` is a voter and the other voters have no majority without it. Another client may have demoted a voter
-    /// meanwhile.
+    /// Fails if node `id` is a voter and no majority of the other voters is online. This is checked before each retry, because
+    /// another client may have demoted a voter meanwhile.
     fn check_spared(&self, id: u64, present: &[Member], deadline: Instant) -> Result<()> {
         let votes = present
             .iter()
@@ -312,8 +313,8 @@ impl Client {
         }
     }
 
-    /// Prepares the demotion of a voter: checks that the others keep a majority, and transfers its leadership. With `replace`,
-    /// another member is promoted if this is the last voter.
+    /// Prepares to demote or remove `voter`: checks that a majority of the other voters is online, and transfers the leadership
+    /// if `voter` leads. If it is the only voter, another member is promoted if `replace` is true; otherwise the call fails.
     fn release(
         &self,
         voter: &Member,
@@ -411,7 +412,7 @@ impl Client {
     }
 }
 
-/// Fails if the voters that are online have no majority without this node.
+/// Fails unless a majority of the voters other than the node with id `without` is online.
 fn check_majority(peers: &[Peer], without: u64) -> Result<()> {
     if roles::can_spare(peers, without) {
         return Ok(());
@@ -435,7 +436,7 @@ fn find(members: &[Member], id: u64) -> Result<&Member> {
     })
 }
 
-/// Returns the member with this id and address. Fails if a member has only one of the two.
+/// Returns the member with this id and address, if any. Fails if a member has the same id but another address, or the reverse.
 fn find_same<'a>(members: &'a [Member], id: u64, address: &str) -> Result<Option<&'a Member>> {
     match members
         .iter()

@@ -16,7 +16,7 @@ use crate::limits;
 use crate::net::sys;
 use crate::wire::{Request, Response};
 
-/// The most members that are probed at the same time.
+/// The maximum number of members that are probed at the same time.
 const THREADS: usize = 32;
 
 /// The node settings that the leader considers when it assigns roles.
@@ -26,7 +26,8 @@ pub(crate) struct Metadata {
     pub(crate) weight: u64,
 }
 
-/// Returns the members with their answers. One that does not answer in time counts as offline. [protocol 9.3]
+/// Asks the members in parallel for their failure domain and weight, and returns one `Peer` for each. A member that does not
+/// answer in time is marked offline. [protocol 9.3]
 pub(crate) fn probe(connector: &Connector, members: &[Member], deadline: Instant) -> Vec<Peer> {
     let deadline = deadline.min(Instant::now() + limits::PROBE);
     let addresses: Arc<[String]> = members.iter().map(|member| member.address.clone()).collect();

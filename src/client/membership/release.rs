@@ -1,4 +1,5 @@
-//! Finds members that run one of the first builds of 0.2.0, which evaluate LIKE differently (`db::like_indexes`).
+//! Detects members that run one of the first builds of this library's version 0.2.0. Those builds evaluate SQL's LIKE differently
+//! (see `db::like_indexes`).
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,8 @@ use crate::wire::{Request, Response};
 /// How long a member may take to answer.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// The prefix of the error with which those first builds reject STATUS. Upstream dqlite's error has different wording.
+/// The prefix of the error message with which the first builds of 0.2.0 reject a STATUS request. Upstream dqlite also rejects it,
+/// but with different wording.
 const REFUSAL: &[u8] = b"unknown request";
 
 /// Returns true if a member runs one of the first builds of 0.2.0. Fails if a member does not answer, because its release is then

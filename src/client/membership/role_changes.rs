@@ -13,7 +13,7 @@ use crate::client::membership::roles::{self, Change, Peer, Targets};
 use crate::error::{Error, Kind, Result};
 use crate::wire::Role;
 
-/// Gives a node that was just added the role that the cluster lacks. [protocol 9.1]
+/// Promotes the newly added node `me` if the cluster has fewer online voters or stand-bys than `targets`. [protocol 9.1]
 pub(crate) fn take_role(connector: &Connector, me: u64, targets: Targets, deadline: Instant) -> Result<()> {
     let (mut leader, _) = connector.leader(deadline)?;
     let present = members(&mut leader, deadline)?;
@@ -33,8 +33,8 @@ pub(crate) fn take_role(connector: &Connector, me: u64, targets: Targets, deadli
     }
 }
 
-/// Promotes `me` to stand-by if it is the spare in a two-member cluster. Leaders that run go-dqlite or 0.2 do not make this
-/// promotion.
+/// Promotes node `me` to stand-by if it is the spare in a two-member cluster. The node must ask for this itself, because leaders
+/// that run go-dqlite or version 0.2 of this library do not make this promotion.
 pub(crate) fn stand_by(connector: &Connector, me: u64, deadline: Instant) -> Result<()> {
     let (mut conn, leader) = connector.leader(deadline)?;
     let present = members(&mut conn, deadline)?;
@@ -55,8 +55,8 @@ pub(crate) fn is_adjusted(targets: Targets, members: usize) -> bool {
     members > 2 || targets.voters < 3
 }
 
-/// Makes one change of roles if `me` leads and the cluster needs one. Returns true if the members have changed; call it again
-/// then. [protocol 9.2]
+/// Makes one role change towards `targets` if node `me` is the leader and a change is needed. Returns true if the membership has
+/// changed, in which case the caller should call again. [protocol 9.2]
 pub(crate) fn adjust_once(
     connector: &Connector,
     me: u64,
@@ -144,8 +144,8 @@ fn is_only_voter(connector: &Connector, id: u64, deadline: Instant) -> bool {
     })
 }
 
-/// Transfers the leadership if `me` has it and another voter is online. The roles do not change. `heir` is tried first, because
-/// writes wait while the next leader catches up.
+/// Transfers the leadership if node `me` leads and another voter is online. The roles do not change. The node with id `heir` is
+/// tried first. It should be the most up-to-date voter, because writes wait while the next leader catches up.
 pub(crate) fn give_lead_away(
     connector: &Connector,
     me: u64,
@@ -214,7 +214,7 @@ fn first_that_accepts(connector: &Connector, change: &Change, deadline: Instant)
     Err(Error::internal(failures.join("; ")))
 }
 
-/// Returns a connection to `me` if it is the leader.
+/// Connects to node `me` at `address`, and returns the connection if that node is the leader.
 fn own_lead(connector: &Connector, me: u64, address: &str, deadline: Instant) -> Result<Option<Conn>> {
     let mut conn = connector.dial(address, deadline)?;
     let (leader, _) = who_leads(&mut conn, deadline)?;

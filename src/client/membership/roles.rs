@@ -1,15 +1,14 @@
 //! Chooses voters and stand-bys with go-dqlite's algorithm [protocol 9], without I/O.
 //!
-//! Mixed clusters need the same decisions from every leader, or the next one would undo what the last one did. So this
-//! differs from go-dqlite only where that one would harm the cluster, or allows less than we do:
+//! In a cluster with go-dqlite nodes, every leader must make the same decisions, or each would undo its predecessor's changes.
+//! This module therefore differs only where go-dqlite would harm the cluster or supports fewer configurations:
 //!
-//! * Targets below three voters, and even ones, are allowed; see `too_small` for clusters of two.
+//! * The target number of voters may be even or below three. See `too_small` for clusters of two.
 //! * A spare in a cluster of two becomes a stand-by, so that the data has two copies.
-//! * No demotion leaves the voters without a majority that is online: if the demotion of an online voter would, offline
-//!   ones go first.
-//! * Nobody offline is promoted; the leader is never demoted, and never taken for offline.
-//! * The leader counts where voters crowd in a failure domain. Otherwise the voter that was just promoted for the sake of
-//!   its domain could be the one that is demoted next, for ever.
+//! * A majority of the voters always stays online. If demoting an online voter would break that, offline voters go first.
+//! * Offline members are never promoted. The leader is never demoted, and always counts as online.
+//! * The leader is included when counting the voters in a failure domain. Otherwise a voter that was promoted to cover a new
+//!   domain could be demoted next, in an endless loop.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeSet;
@@ -36,14 +35,14 @@ pub(crate) struct Peer {
     pub(crate) id: u64,
     pub(crate) address: String,
     pub(crate) role: Role,
-    /// The member has answered the probe.
+    /// Whether the member has answered the probe.
     pub(crate) online: bool,
     pub(crate) failure_domain: u64,
     /// Nodes with a lower weight are promoted first. Nodes with a higher weight are demoted first.
     pub(crate) weight: u64,
 }
 
-/// One change of the configuration: the first candidate that accepts gets the role.
+/// A planned role change. The candidates are tried in order, and the first one for which the change succeeds gets `role`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Change {
     pub(crate) role: Role,
@@ -53,7 +52,7 @@ pub(crate) struct Change {
 
 type Domains = BTreeSet<u64>;
 
-/// Returns the role that a spare asks for when it has just joined; None: it stays a spare. [protocol 9.1]
+/// Returns the role that node `me` should request after joining as a spare, or None if it should keep its role. [protocol 9.1]
 pub(crate) fn assume(targets: Targets, peers: &[Peer], me: u64) -> Option<Role> {
     let role = find(peers, me)?.role;
     if role != Role::Spare || too_small(targets, peers) {
@@ -118,13 +117,13 @@ pub(crate) fn second_copy(targets: Targets, peers: &[Peer]) -> Option<Change> {
     change(Role::StandBy, ids(online(peers, Role::Spare).filter(|_| is_wanted)))
 }
 
-/// Returns false if [`adjust`] would change nothing regardless of who is online. That holds if all members are voters and their
-/// number is between three and the target.
+/// Returns false if [`adjust`] would change nothing, whichever members are online. That is the case if all members are voters and
+/// there are at least three and at most `targets.voters` of them.
 pub(crate) fn may_change(targets: Targets, mut roles: impl ExactSizeIterator<Item = Role>) -> bool {
     !(3..=targets.voters).contains(&roles.len()) || roles.any(|role| role != Role::Voter)
 }
 
-/// Returns the members that can take the role of `me` when it leaves; None: it keeps the role. [protocol 9.4]
+/// Returns the promotion that replaces node `me` when it leaves, or None if `me` is a spare or has no candidate. [protocol 9.4]
 pub(crate) fn successors(peers: &[Peer], me: u64) -> Option<Change> {
     let role = find(peers, me)?.role;
     let candidates = match role {
@@ -163,8 +162,8 @@ fn too_small(targets: Targets, peers: &[Peer]) -> bool {
     peers.len() < 3 && peers.len() < targets.voters
 }
 
-/// Promotes a member from a failure domain without voters if another domain has several voters. A later change demotes one of the
-/// surplus voters.
+/// Returns a promotion to voter in a failure domain that has no voter, if another domain has several. A later change demotes the
+/// surplus voter.
 fn spread(peers: &[Peer], voters: &[&Peer]) -> Option<Change> {
     let all = domains(peers.iter().filter(|peer| peer.online));
     let used = domains(voters.iter().copied());
@@ -179,7 +178,8 @@ fn spread(peers: &[Peer], voters: &[&Peer]) -> Option<Change> {
     promote(Role::Voter, candidates, &used)
 }
 
-/// Demotes one voter: the heaviest one of the failure domain with the most voters.
+/// Returns the demotion of one voter other than the leader. It prefers the failure domain with the most voters, then the highest
+/// weight.
 fn thin_out(voters: &[&Peer], leader: u64) -> Option<Change> {
     let crowd = |peer: &Peer| {
         voters
@@ -192,7 +192,8 @@ fn thin_out(voters: &[&Peer], leader: u64) -> Option<Change> {
     demote(candidates)
 }
 
-/// Orders the candidates for a promotion: first those in a domain that is not in `taken`, then the lighter ones.
+/// Returns a promotion to `role`, or None without candidates. It prefers candidates whose failure domain is not in `taken`, then
+/// those with a lower weight.
 fn promote(role: Role, mut candidates: Vec<&Peer>, taken: &Domains) -> Option<Change> {
     candidates.sort_by_key(|peer| (taken.contains(&peer.failure_domain), peer.weight));
     change(role, ids(candidates))

@@ -12,13 +12,13 @@ use crate::error::{Error, Kind, Result};
 use crate::net::Address;
 use crate::wire::{Profile, Request, Response};
 
-/// The code with which nodes refuse a request that they do not know. [protocol 8]
+/// The FAILURE code with which a node rejects an unsupported request. [protocol 8]
 const UNKNOWN_REQUEST: u64 = 1005;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) metadata: Metadata,
-    /// The details. None for nodes of go-dqlite, and of this library before 0.2.0.
+    /// The node's raft state and databases. None if it runs go-dqlite or a version of this library before 0.2.0.
     pub(crate) more: Option<More>,
     pub(crate) profile: Option<Profile>,
     pub(crate) cluster_id: Option<ClusterId>,
@@ -36,16 +36,18 @@ pub(crate) struct More {
     pub(crate) version: String,
     /// The name of each database and its size in bytes.
     pub(crate) databases: Vec<(String, u64)>,
-    /// For each database, a log index after which the database has not changed. Nodes that run 0.2 send an empty list.
+    /// For each entry of `databases`, a raft log index after which that database has not changed. Empty if the node runs version
+    /// 0.2 of this library.
     pub(crate) database_versions: Vec<u64>,
     pub(crate) doubt: Option<Doubt>,
 }
 
-/// Why a node may have lost acknowledged entries, and what it waits for before it votes again.
+/// Why a node may have lost acknowledged log entries, and what it waits for before it votes in elections again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Doubt {
     pub(crate) reason: String,
-    /// If true, the node waits for the entries of one of the listed members. If false, it waits for an answer from each of them.
+    /// If true, the node waits to receive the log entries of one member in `addresses`. If false, it waits for an answer from
+    /// all.
     pub(crate) awaits_entries: bool,
     pub(crate) addresses: Vec<String>,
 }
@@ -72,7 +74,8 @@ pub(crate) fn own_databases(conn: &mut Conn, deadline: Instant) -> Result<Vec<(S
     Ok(more(conn, deadline)?.map(|more| more.databases).unwrap_or_default())
 }
 
-/// Returns the leader's commit index, and tells it what `member` has applied. None: the leader does not know this request.
+/// Reports to the leader that node `member` has applied the log up to `applied`, and returns the leader's commit index. Returns
+/// None if the leader does not support INDEX requests.
 pub(crate) fn committed_index(leader: &mut Conn, member: u64, applied: u64, deadline: Instant) -> Result<Option<u64>> {
     let request = Request::Index {
         member,

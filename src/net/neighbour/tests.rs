@@ -1,4 +1,4 @@
-//! Tests the Unix socket beside a loopback port.
+//! Tests the Unix socket that accompanies a loopback TCP port.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -9,7 +9,7 @@ use crate::net::{Address, Stream};
 
 const BACKLOG: i32 = 1;
 
-/// Reserves a port with a listener that never accepts connections.
+/// Binds a free loopback TCP port, and returns the listener and its address.
 fn port() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = listener.local_addr().unwrap();

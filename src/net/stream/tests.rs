@@ -11,7 +11,7 @@ use crate::testing::quickly;
 
 const SHORT: Duration = Duration::from_millis(80);
 
-/// The delay that a busy machine may add. A call that ignored its deadline would wait for `soon`, which is longer.
+/// The extra delay tolerated on a busy machine. It is shorter than the `soon()` deadline, so a call that waits that long fails.
 const SLACK: Duration = Duration::from_secs(7);
 
 use crate::testing::{soon, wait_until};

@@ -46,7 +46,8 @@ fn a_spare_names_the_members_and_one_of_them_leads() {
     assert_eq!(found(&connector(&fake.addresses[1..]), soon()), fake.address(1));
 }
 
-/// Makes node 1 a removed member with the outdated member list `roles`. The other nodes have the current list `now`.
+/// Makes node 1 a removed member with the outdated member list `roles`. The other nodes have the current list `now`. Both lists
+/// have one letter per node: V (voter), S (stand-by), P (spare) or `-` (not a member).
 fn removed(fake: &Fake, roles: &str, now: &str) {
     let mut world = fake.world();
     let all = world.members.clone();
@@ -347,12 +348,13 @@ impl Local for Here {
     }
 }
 
-/// Creates a connector whose only address is its local node `id`. That node knows the other members.
+/// Creates a connector that has no address list and uses the fake node `id` as its local node. That node knows all other members.
+/// If `closed` is true, connecting to it fails.
 fn at(fake: &Fake, id: u64, closed: bool) -> Connector {
     knowing(fake, id, &fake.addresses, None, closed)
 }
 
-/// Like `at`, but the local node has only `members` as members, and has seen the node `foreign` in another cluster.
+/// Like `at`, but the local node's member list is `members`, and it regards the node `foreign` as part of another cluster.
 fn knowing(fake: &Fake, id: u64, members: &[String], foreign: Option<u64>, closed: bool) -> Connector {
     let here = Here {
         address: fake.address(id).to_owned(),

@@ -1,8 +1,9 @@
 //! Detects database changes by polling the leader. Used where no raft log arrives: on a spare, on a removed member, and in a
 //! process without a node.
 //!
-//! A connection to the leader reads `PRAGMA data_version`, which differs after every commit of another connection. The version of
-//! the database is then the index that the leader has applied. It is never below the index of the change, so no change is missed.
+//! A connection to the leader reads `PRAGMA data_version`, which changes whenever another connection commits. After a change, the
+//! leader's last applied log index is taken as the database's version. That index is at least the index of the change, so no
+//! change is missed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,7 +32,8 @@ pub(super) enum Feed {
     /// The node receives the raft log.
     #[default]
     Log,
-    /// The node receives the raft log from a leader that does not know the INDEX request.
+    /// The node receives the raft log, but cannot confirm that it is up to date, because the leader does not support INDEX
+    /// requests.
     UnconfirmedLog,
     /// The process polls the leader.
     Polling,
@@ -54,7 +56,7 @@ struct Poll {
 }
 
 impl ReadIndex {
-    /// Creates the index for a session that has no node in this process.
+    /// Creates a `ReadIndex` for a session that has no node in this process. It detects changes by polling the leader.
     pub(crate) fn without_node(connector: impl FindLeader + 'static) -> Self {
         let index = Self::new(NO_NODE);
         index.set_connector(connector);
@@ -83,7 +85,8 @@ impl ReadIndex {
         }
     }
 
-    /// Returns the version of a database. It covers every write that was acknowledged before the call.
+    /// Returns a database's version: a raft log index at or after its last change. The version reflects every write that was
+    /// acknowledged before this call.
     pub(crate) fn confirmed_version(&self, name: &str) -> Result<u64> {
         let deadline = Instant::now() + QUESTION;
         let applied = match self.has_node() {

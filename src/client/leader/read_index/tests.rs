@@ -7,7 +7,8 @@ use super::*;
 use crate::client::fake::{Fake, connector, soon};
 use crate::testing::wait_until;
 
-/// Creates the read index of member 2, which has applied the log up to `applied`. Member 1 is the leader.
+/// Creates the `ReadIndex` of member 2, which has applied the log up to `applied`. The leader, member 1, reports the commit index
+/// `committed`, or rejects INDEX requests if that is None.
 fn member(fake: &Fake, applied: u64, committed: Option<u64>) -> Arc<ReadIndex> {
     fake.world().committed = committed;
     let index = Arc::new(ReadIndex::new(2));
@@ -86,7 +87,7 @@ fn some_leaders_and_members_have_no_answer() {
     assert!(error.contains("a spare"), "{error}");
 }
 
-/// Reads that allow data of some age need no INDEX request of their own.
+/// The background thread keeps the replica fresh, so reads with a staleness limit need no INDEX request of their own.
 #[test]
 fn the_background_asks_in_time() {
     let fake = Fake::new("VV");

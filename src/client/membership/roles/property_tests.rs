@@ -8,7 +8,7 @@ use super::tests::{targets, wanted};
 use super::*;
 use Role::{Spare, StandBy, Voter};
 
-/// Generates valid memberships: the leader is a voter, and a majority of the voters is online.
+/// Generates (members, leader id) of valid clusters: the leader is a voter, and a majority of the voters is online.
 fn memberships() -> impl Strategy<Value = (Vec<Peer>, u64)> {
     let peer = (0..3u64, any::<bool>(), 0..4u64, 0..3u64);
     (prop::collection::vec(peer, 1..10), any::<prop::sample::Index>()).prop_map(|(raw, index)| {
@@ -49,7 +49,8 @@ fn assign(peers: &mut [Peer], id: u64, role: Role) {
     peer.role = role;
 }
 
-/// Applies and checks role changes until none is needed. `pick` selects the candidate that accepts a promotion.
+/// Applies and checks role changes until none is needed. `pick` maps the number of candidates for a promotion to the index of the
+/// one that is promoted.
 fn settle(targets: Targets, peers: &mut [Peer], leader: u64, pick: impl Fn(usize) -> usize) {
     let roles = |peers: &[Peer]| peers.iter().map(|peer| u64::from(peer.role)).collect::<Vec<_>>();
     let mut seen = HashSet::from([roles(peers)]);
@@ -105,7 +106,7 @@ proptest! {
         check_settled(targets, &peers);
     }
 
-    /// The roles converge again after each simulated failure, return or change of leader.
+    /// The roles converge again each time a member goes offline, a member comes back or the leader changes.
     #[test]
     fn a_cluster_that_changes_settles_again_and_again(
         (mut peers, mut leader) in memberships(),

@@ -41,7 +41,7 @@ pub(crate) fn wanted(role: Role, candidates: &[u64]) -> Option<Change> {
     })
 }
 
-/// The change that the leader, member 1, makes.
+/// Returns the role change that member 1, as the leader, makes in the cluster described by `text` (see `members`).
 fn adjusted(targets: Targets, text: &str) -> Option<Change> {
     adjust(targets, &members(text), 1)
 }
