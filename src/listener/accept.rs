@@ -1,4 +1,4 @@
-//! Accepts connections, also when the process has no descriptors left.
+//! Accepts connections, and rejects them cleanly when the process has no file descriptors left.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use socket2::Socket;
 use crate::net::Listening;
 use crate::net::sys::{Epoll, EventFd, Interest};
 
-/// How long accepting pauses after an error that it cannot resolve.
+/// How long to stop accepting after an `accept` error that an immediate retry would not fix.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A listening socket, with a spare descriptor for when the process runs out of them.

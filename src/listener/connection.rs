@@ -1,4 +1,4 @@
-//! Handles one client before the engine serves it and after the engine has finished with it.
+//! Manages a client connection before it is handed to the dqlite engine, and after the engine has closed it.
 
 use std::io;
 use std::mem;
@@ -17,10 +17,11 @@ use super::permissions::NOT_AUTHORISED;
 use super::served;
 use super::socket::{End, Read};
 
-/// The step by which the buffer of a first request grows. A header may announce bytes that never arrive.
+/// The maximum number of bytes by which the first request's buffer grows per read. The buffer is not allocated at once, because a
+/// header may announce bytes that never arrive.
 const GROWTH: usize = 4 << 10;
 
-/// The error code of a refused JOIN: SQLITE_ERROR.
+/// The error code with which a JOIN request is refused: SQLITE_ERROR.
 const REFUSED: u64 = 1;
 
 pub(super) struct Connection {
@@ -33,7 +34,7 @@ pub(super) struct Connection {
     deadline: Option<Instant>,
 }
 
-/// Whether the connection is encrypted, which its first byte tells.
+/// Whether the connection meets the node's TLS requirement. Its first byte shows whether it uses TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Encryption {
     Unknown {
@@ -52,8 +53,8 @@ enum Phase {
         /// The client has closed its sending side, and may be gone.
         ended: bool,
     },
-    /// The engine has closed the connection or never had it. The listener is sending the final message, of which `sent`
-    /// bytes are written.
+    /// The engine has closed the connection or never received it. The listener is sending the final message `last_words`, and has
+    /// written `sent` bytes of it.
     Flushing { last_words: Vec<u8>, sent: usize },
     /// The final message is sent, and the listener waits for the client to close.
     Lingering,
@@ -93,12 +94,12 @@ impl Connection {
         self.is_counted
     }
 
-    /// Returns true if the engine serves a client that has closed its sending side.
+    /// Returns true if the engine is serving this connection and the client has shut down its sending side.
     pub(super) fn has_ended(&self) -> bool {
         matches!(self.phase, Phase::Served { ended: true })
     }
 
-    /// Whether the client's certificate has lost its rights since the handshake.
+    /// Returns true if the currently trusted certificates no longer grant the rights that the client got in its TLS handshake.
     pub(super) fn is_locked_out(&self, tls: Option<&Tls>) -> bool {
         self.client.is_locked_out(tls)
     }
@@ -119,7 +120,7 @@ impl Connection {
         }
     }
 
-    /// Reads and checks the first request, and reads nothing beyond it.
+    /// Reads and checks the first request, then hands the connection to the engine, answers it or refuses it.
     fn greet(&mut self, cx: &mut Context) -> Next {
         while let Phase::Greeting(greeting) = &mut self.phase {
             if let (Encryption::Unknown { takes_plain }, Some(first)) = (self.manner, greeting.buffer().first()) {

@@ -37,9 +37,9 @@ pub(super) struct Context {
     pub(super) told: Told,
     /// The number of open connections that were handed to the engine.
     pub(super) served: usize,
-    /// The limit of `served`. Connections that have not sent a valid request do not count.
+    /// The limit for `served`. Connections that have not sent a valid request yet do not count.
     pub(super) most: usize,
-    /// The time at which this iteration of the loop began.
+    /// The time at which the current iteration of the event loop began.
     pub(super) now: Instant,
     pub(super) shared: Arc<ListenerState>,
     pub(super) wake_at: Option<Instant>,
@@ -50,13 +50,13 @@ impl Context {
         self.shared.refused.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns true if only raft connections are still admitted.
+    /// Returns true if the connection limit is reached. Only Raft connections from other nodes are then admitted.
     pub(super) fn is_full(&self) -> bool {
         self.served >= self.most
     }
 
-    /// Returns true if the client may connect without TLS: while the cluster moves to TLS, or as a trusted user on the
-    /// Unix socket.
+    /// Returns true if the client may connect without TLS: if the node has no TLS, if the cluster is migrating to TLS, or if the
+    /// client is a trusted user on the Unix socket.
     pub(super) fn takes_plain(&self, client: &Socket) -> bool {
         let Some(tls) = &self.tls else { return true };
         let is_neighbour = || client.local_addr().is_ok_and(|address| address.is_unix());

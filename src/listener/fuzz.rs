@@ -1,4 +1,4 @@
-//! Checks with arbitrary bytes that only whole, valid requests pass, however they are split.
+//! Fuzzes request validation. Only complete, valid requests may pass, however the input is split into chunks.
 
 use super::inbound::{Greeting, LaterRequests, Step};
 use crate::tls::Rights;
@@ -7,7 +7,7 @@ use crate::wire::{HEADER_LEN, Header, Request};
 const FIRST: u64 = 1 << 10;
 const LIMIT: u64 = 1 << 16;
 
-/// Fuzzes the check of requests. The first byte of `data` sets the size of the pieces in which the rest arrives.
+/// Fuzzes request validation. The first byte of `data` is the chunk size in which the remaining bytes arrive.
 pub(crate) fn door(data: &[u8]) {
     let Some((size, bytes)) = data.split_first() else {
         return;

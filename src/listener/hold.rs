@@ -1,4 +1,4 @@
-//! Blocks the clients of other processes while the node's own process fills the databases. This state is called a *hold*.
+//! Refuses clients from other processes while the node's own process restores the databases. This state is called a *hold*.
 
 use parking_lot::Mutex;
 
@@ -7,12 +7,13 @@ use crate::wire::{Header, Refused, Request};
 /// OPEN and DUMP are the only request types that name a database. Any other access to a database requires an earlier OPEN.
 const OPEN: u8 = 3;
 const DUMP: u8 = 15;
-/// The engine's code for "not the leader". Clients answer it by searching for the leader again, until their timeout.
+/// The engine's error code for "not the leader". On this code, clients search for the leader again and retry until their timeout.
 const NOT_LEADER: u64 = 10250;
 
 #[derive(Default)]
 pub(crate) struct Hold {
-    /// The only database that clients may open during a hold, or None if there is no hold. The empty name matches no database.
+    /// While clients are blocked, the only database that they may still open (none if the name is empty). None while clients are
+    /// not blocked.
     exception: Mutex<Option<String>>,
 }
 
@@ -26,7 +27,7 @@ impl Hold {
         *self.exception.lock() = None;
     }
 
-    /// Fails if the request would open a database whose clients are held.
+    /// Fails if clients are blocked and the request opens or dumps a database other than the one passed to `begin`.
     pub(super) fn check(&self, header: Header, body: &[u8]) -> Result<(), Refused> {
         if !matches!(header.kind, OPEN | DUMP) {
             return Ok(());

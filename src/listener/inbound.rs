@@ -1,6 +1,6 @@
 //! Checks the requests that a client sends, without I/O.
 //!
-//! The engine trusts its clients: a few bytes can crash it, block it or take a member's vote away. It also takes a
+//! The dqlite engine trusts its clients: a malformed request can crash it, block it or demote a voter. It also mistakes a
 //! database name ending in `-wal` or `-journal` for another database's file, which loses acknowledged writes.
 
 use super::hold::Hold;
@@ -15,25 +15,25 @@ const TOO_BIG: u64 = 18;
 /// The engine's error code for a malformed request.
 pub(super) const PARSE: u64 = 1005;
 
-/// The verdict on the bytes that have arrived so far.
+/// The result of checking the bytes of a connection's first request that have arrived so far.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// This many more bytes are needed for a verdict.
+    /// The number of further bytes needed before the check can continue.
     More(usize),
     /// A complete and valid request of a client.
     Request,
     /// Another node opens a raft connection or a connection for heartbeats.
     Link { id: u64, address: String },
-    /// A request that this node joins the cluster of `leader`.
+    /// A JOIN request: this node is asked to join, as node `id`, the cluster whose leader has the address `leader`.
     Join { id: u64, leader: String },
     /// A request that must not reach the engine.
     Refused(Refused),
-    /// The first word is not a version of dqlite's protocol.
+    /// The first 8 bytes are not a version number of dqlite's protocol.
     Stranger,
 }
 
-/// Buffers the version word and the first request. It consumes no further bytes, so that the engine can continue reading from
-/// there.
+/// Buffers a connection's protocol version and first request. It takes no further bytes, so that the engine can continue reading
+/// after them.
 #[derive(Default)]
 pub(super) struct Greeting {
     bytes: Vec<u8>,
@@ -45,13 +45,14 @@ impl Greeting {
         &mut self.bytes
     }
 
-    /// Fails if the complete first request needs more than `rights`.
+    /// Fails if `rights` do not permit the first request. Call it once the request is complete.
     pub(super) fn check_rights(&self, rights: Rights) -> Result<(), Refused> {
         let head = self.bytes.get(WORD..).and_then(<[u8]>::first_chunk);
         head.map_or(Ok(()), |head| permissions::check_request(rights, Header::parse(head)))
     }
 
-    /// Fails if the request, which is complete and valid, has to wait for the end of a hold.
+    /// Fails if `hold` currently blocks access to the database that the first request names. The request must be complete and
+    /// valid.
     pub(super) fn check_hold(&self, hold: &Hold) -> Result<(), Refused> {
         let request = self.bytes.get(WORD..).and_then(<[u8]>::split_first_chunk);
         request.map_or(Ok(()), |(head, body)| hold.check(Header::parse(head), body))
@@ -97,14 +98,15 @@ impl Greeting {
     }
 }
 
-/// Checks the requests after the first one.
+/// Validates a connection's requests after the first one, each in two steps: header, then body.
 #[derive(Default)]
 pub(super) struct LaterRequests {
     header: Option<Header>,
 }
 
 impl LaterRequests {
-    /// Fails if the request with this body has to wait for the end of a hold. Call it before `body`.
+    /// Fails if `hold` currently blocks access to the database that this request names. Call it between [`Self::header`] and
+    /// [`Self::body`].
     pub(super) fn check_hold(&self, hold: &Hold, body: &[u8]) -> Result<(), Refused> {
         self.header.map_or(Ok(()), |header| hold.check(header, body))
     }

@@ -1,10 +1,10 @@
 //! Accepts a node's connections and checks their requests before the engine sees them.
 //!
-//! A few bytes can crash the engine, so the listener owns the node's address and checks every request. A listener
-//! accepts connections and reads up to the end of the first request. If that is valid, the engine gets
-//! the socket and serves it from then on, without the listener in between; it calls the checks of `served` for each
-//! request, on its own thread (docs/internals/adr/0008). A connection whose first request is CONNECT is a raft
-//! connection: if the node expects that peer, these checks are skipped.
+//! A malformed request can crash the dqlite engine, so the listener owns the node's address and checks every request. It accepts
+//! a connection and reads up to the end of the first request. If that request is valid, the engine gets the socket and serves it
+//! directly. The engine calls the checks in `served` for each request, on its own thread (docs/internals/adr/0008). A connection
+//! whose first request is CONNECT is a Raft connection. It is accepted only if the node expects that peer, and the checks in
+//! `served` do not apply to it.
 //!
 //! | file | holds |
 //! | --- | --- |
@@ -55,10 +55,12 @@ pub(crate) use hold::Hold;
 /// Decides whether the node with this id and address may open a raft connection.
 pub(crate) type Admit = Box<dyn Fn(u64, &str) -> bool + Send + Sync>;
 
-/// Handles a JOIN request, which asks this node, under the given id, to join the cluster of the given leader.
+/// Handles a JOIN request. The arguments are the id that this node is to have, and the address of the leader of the cluster to
+/// join.
 pub(crate) type Join = Box<dyn Fn(u64, &str) -> Result<()> + Send + Sync>;
 
-/// Hands a connection to the engine, with the bytes already read and its TLS session, if any.
+/// Hands a connection to the engine. The arguments are the socket, the bytes already read, the check for its requests, and its
+/// TLS session, if any.
 pub(crate) type Engine = Box<dyn Fn(OwnedFd, &[u8], Check, Option<SharedSession>) -> Result<()> + Send + Sync>;
 
 /// A listener's settings and callbacks. The callbacks run on the listener's only thread, so they must be quick.
@@ -68,11 +70,11 @@ pub(crate) struct Options {
     pub(crate) join: Join,
     pub(crate) engine: Engine,
     pub(crate) hold: Arc<Hold>,
-    /// None: the node does not use TLS.
+    /// The TLS configuration, or None if the node does not use TLS.
     pub(crate) tls: Option<Arc<Tls>>,
 }
 
-/// The resources that a listener grants to its clients.
+/// A listener's limits on connections, request sizes and waiting times.
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
     /// The maximum number of concurrent connections. Each takes up to two descriptors. A small `ulimit -n` lowers this limit,
@@ -83,18 +85,20 @@ pub(crate) struct Limits {
     /// The maximum size of a request body. SQLite accepts values and SQL texts of up to 10^9 bytes, so 1 GiB is enough. At 2 GiB
     /// the engine's 32-bit buffer size overflows and its loop spins forever.
     pub(crate) request: u64,
-    /// The maximum body size of the first request. No valid request before OPEN holds more than a name.
+    /// The maximum body size of a connection's first request, in bytes. It can be small, because no database is open yet and so
+    /// no request needs more than a name or an address.
     pub(crate) first_request: u64,
-    /// The memory limit for partly received requests, summed over all connections. It fits two requests of the maximum size.
+    /// The memory limit for partly received requests, in bytes, summed over all connections. The default fits two requests of the
+    /// maximum size.
     pub(crate) arriving: u64,
     /// The time allowed from accept to the end of the first request.
     pub(crate) handshake: Duration,
-    /// The longest pause inside a request.
+    /// The maximum time between two bytes of a partly received request.
     pub(crate) pause: Duration,
     /// How long a client may leave its answer unread. It is long because the kernel's timer cannot tell a program that
     /// pauses between two rows from a dead host.
     pub(crate) unread: Duration,
-    /// The time allowed for sending the final message.
+    /// The timeout for sending a connection's final message, usually an error, before closing it.
     pub(crate) drain: Duration,
     /// How long to wait for the client to close after the final message. Closing first with unread input would reset
     /// the connection, and the client might miss that message.
@@ -141,7 +145,7 @@ struct ListenerState {
     hold: Arc<Hold>,
     wake: EventFd,
     stop: AtomicBool,
-    /// Connections that the engine has closed and the listener has yet to finish.
+    /// Connections that the engine has closed. The listener still has to send their final message and close its own descriptor.
     left: Mutex<Vec<Closed>>,
     accepted: AtomicU64,
     refused: AtomicU64,

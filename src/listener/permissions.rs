@@ -1,4 +1,5 @@
-//! Lists what each kind of certificate allows. Whatever is not listed here is refused to everybody but members.
+//! Lists the requests and PRAGMAs that each kind of certificate allows. Request types not listed here need a cluster member's
+//! certificate.
 
 use crate::engine::visit::PragmaFilter;
 use crate::tls::Rights;
@@ -45,8 +46,8 @@ pub(super) fn check_request(rights: Rights, header: Header) -> Result<(), Refuse
     })
 }
 
-/// PRAGMAs that a reader may run with an argument. The argument selects what to report or affects only the reader's own
-/// connection.
+/// PRAGMAs that a read-only client may run with or without an argument. The argument selects what to report or affects only the
+/// client's own connection.
 const WITH_ARGUMENT: &[&str] = &[
     "automatic_index",
     "case_sensitive_like",
@@ -98,7 +99,8 @@ const WITHOUT_ARGUMENT: &[&str] = &[
     "user_version",
 ];
 
-/// The PRAGMAs that a reader may run. Many others act while they are compiled, which `query_only` does not prevent.
+/// Restricts read-only clients to a list of harmless PRAGMAs. Many others take effect while the statement is compiled, which
+/// `PRAGMA query_only` does not prevent.
 pub(super) struct ReaderPragmas;
 
 impl PragmaFilter for ReaderPragmas {
@@ -116,7 +118,7 @@ impl PragmaFilter for ReaderPragmas {
 mod tests {
     use super::*;
 
-    /// Every request type must be listed in `needed`.
+    /// `needed` must list every supported request type, except for the two that only members may send (CONNECT and PULSE).
     #[test]
     fn the_list_agrees_with_the_table_of_requests() {
         for kind in 0..=u8::MAX {

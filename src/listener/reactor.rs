@@ -23,7 +23,7 @@ use super::{Closed, ListenerState, Options};
 /// The most events that one call of epoll returns.
 const EVENTS: usize = 256;
 
-/// The longest wait in epoll, so that the thread notices if the host has closed the epoll descriptor.
+/// The maximum epoll timeout. It lets the thread notice if the host program has closed the epoll descriptor.
 const LOOK: Duration = Duration::from_secs(5);
 
 /// The most connections that are accepted in a row before existing ones are served.
@@ -32,7 +32,8 @@ const ACCEPTS: usize = 64;
 /// The number of descriptors per connection: the listener's and the engine's.
 const DESCRIPTORS: u64 = 2;
 
-/// The epoll tokens that are not a connection's id.
+/// The epoll tokens of the wake-up eventfd and of the first listening socket. Connection ids start after the last listening
+/// socket.
 const WAKE: u64 = 0;
 const LISTENERS: u64 = 1;
 
@@ -42,7 +43,7 @@ pub(super) struct Reactor {
     connections: HashMap<u64, Connection>,
     /// The next connection id. Ids are never reused, so a late event for a closed connection is ignored.
     next_id: u64,
-    /// The generation of the certificates against which the connections were last checked.
+    /// The value of the certificate reload counter `Tls::generation` when the connections' certificates were last checked.
     generation: u64,
 }
 
@@ -108,7 +109,7 @@ impl Reactor {
         self.cx.shared.open.store(0, Ordering::Relaxed);
     }
 
-    /// Closes the connections of clients whose certificate authority was removed from its pool.
+    /// After a certificate reload, closes the connections of clients whose certificates no longer grant their rights.
     fn lock_out(&mut self) {
         let tls = self.cx.tls.as_deref();
         let generation = tls.map_or(0, Tls::generation);
@@ -122,8 +123,8 @@ impl Reactor {
         }
     }
 
-    /// Returns how long to wait in epoll. The wait is bounded, because no event arrives if the host has closed our
-    /// descriptors.
+    /// Returns the epoll timeout: the time until the next deadline, at most `LOOK`. It is bounded because no event arrives if the
+    /// host program has closed our descriptors.
     fn timeout(&self) -> Duration {
         let paused = self.acceptors.iter().map(Acceptor::paused_until);
         let next = paused.fold(self.cx.wake_at, earliest);
@@ -187,7 +188,8 @@ impl Reactor {
         }
     }
 
-    /// Registers a new connection, or closes it if there is no room.
+    /// Registers a new connection. At the connection limit, evicts a half-closed or still handshaking one, or else closes the new
+    /// one.
     fn admit(&mut self, stream: Socket) {
         if self.cx.is_full() {
             self.evict(Connection::has_ended);
@@ -208,8 +210,8 @@ impl Reactor {
         }
     }
 
-    /// Closes the oldest connection that `kind` selects, and returns false if there is none. Real peers send their
-    /// first request at once, so idle connections cannot lock them out.
+    /// Closes the oldest connection that matches the predicate `kind`, and returns false if there is none. Legitimate peers send
+    /// their first request at once, so evicting the oldest keeps idle connections from locking them out.
     fn evict(&mut self, kind: fn(&Connection) -> bool) -> bool {
         let candidates = self.connections.iter().filter(|(_, connection)| kind(connection));
         let Some(oldest) = candidates.map(|(id, _)| *id).min() else {
@@ -220,7 +222,7 @@ impl Reactor {
         true
     }
 
-    /// Closes the connections whose deadline has passed, and finds the next one.
+    /// Closes the connections whose deadline has passed, and schedules a wake-up for the earliest remaining deadline.
     fn sweep(&mut self) {
         let now = self.cx.now;
         let mut late = Vec::new();

@@ -23,8 +23,8 @@ struct Served {
     shared: Arc<ListenerState>,
 }
 
-/// Creates the checks that the engine calls for each request of connection `id`, with its size limit and its client's
-/// rights.
+/// Creates the checks that the engine calls for each request of connection `id`. `limit` is the maximum body size in bytes, and
+/// `rights` are the client's permissions.
 pub(super) fn check(id: u64, limit: u64, rights: Rights, shared: Arc<ListenerState>) -> Check {
     let mut visit = Served {
         id,

@@ -12,7 +12,7 @@ use socket2::Socket;
 use crate::net::sys::{self, Epoll, Interest};
 use crate::tls::{Fault, Rights, Session, SharedSession, Tls};
 
-/// The size of one read from a TLS connection before the handover to the engine. It is small because handshakes are short.
+/// The buffer size for reading TLS data before the connection is handed to the engine. It is small because handshakes are short.
 const INCOMING: usize = 4 << 10;
 
 /// A client's non-blocking socket, with its epoll token.
@@ -72,13 +72,13 @@ impl End {
         self.session.as_ref()
     }
 
-    /// The client's permissions, by its certificate.
+    /// Returns the permissions that the client's certificate grants. A connection without TLS has all permissions.
     pub(super) fn rights(&self) -> Result<Rights, Fault> {
         let session = self.session.as_ref();
         session.map_or(Ok(Rights::Member), |session| session.lock().rights())
     }
 
-    /// Whether the node's pools no longer grant the client's rights.
+    /// Returns true if the currently trusted certificates no longer grant the rights that the client got in its TLS handshake.
     pub(super) fn is_locked_out(&self, tls: Option<&Tls>) -> bool {
         let both = tls.zip(self.session.as_ref());
         both.is_some_and(|(tls, session)| !tls.still_grants(&mut session.lock()))
@@ -114,7 +114,8 @@ impl End {
         }
     }
 
-    /// Returns the bytes to send for a final message. With TLS they are encrypted and end the session.
+    /// Returns the bytes to send for the connection's final message. With TLS, the message is encrypted and followed by
+    /// `close_notify`.
     pub(super) fn seal(&self, last_words: Vec<u8>) -> Vec<u8> {
         let Some(session) = &self.session else {
             return last_words;
@@ -135,7 +136,7 @@ impl End {
         }
     }
 
-    /// Writes without blocking, and returns the number of bytes written.
+    /// Writes without blocking or encrypting. Returns the number of bytes written, which is 0 if the socket's buffer is full.
     pub(super) fn write(&self, bytes: &[u8]) -> io::Result<usize> {
         match sys::send_now(&self.socket, bytes) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),

@@ -8,7 +8,7 @@ use super::text::{Text, copy};
 use super::time::{Stamp, from_unix};
 use crate::wire::{Malformed, Rows, Value};
 
-/// Builds the JSON array of a result in one growing buffer, part by part.
+/// Builds the JSON array for a query result in one growing buffer, one ROWS message at a time.
 #[derive(Default)]
 pub(crate) struct JsonArray {
     out: Text,
@@ -17,7 +17,7 @@ pub(crate) struct JsonArray {
     rows: u64,
 }
 
-/// The initial capacity: twice the usual size of a part of a result.
+/// The maximum initial capacity of the output, in bytes: twice the usual size of a ROWS message.
 const EXPECTED: usize = 128 << 10;
 
 impl JsonArray {
@@ -25,7 +25,8 @@ impl JsonArray {
         Self::default()
     }
 
-    /// Returns true if there is memory for this part's JSON. The estimate is too low for values that consist mostly of escapes.
+    /// Returns false if memory for the JSON of `rows` cannot be reserved. The size estimate is too low for values that consist
+    /// mostly of escapes.
     pub(crate) fn can_take(&mut self, rows: &Rows<'_>) -> bool {
         self.out.can_take(rows.body().len().saturating_mul(2))
     }
@@ -35,7 +36,7 @@ impl JsonArray {
         !self.out.is_cut()
     }
 
-    /// Appends all rows of one part. After an error the array must be discarded.
+    /// Appends all rows of one ROWS message. After an error the array must be discarded.
     pub(crate) fn part(&mut self, rows: &mut Rows<'_>) -> Result<(), Malformed> {
         // Every part repeats the names, which do not change within one result.
         if self.keys.len() != rows.columns() {
@@ -82,7 +83,7 @@ impl JsonArray {
     }
 }
 
-/// Writes a cluster's members as the JSON that dqlitepy reads: id, address and role.
+/// Formats a cluster's members, given as (id, address, role), as the JSON array that the Python package dqlitepy expects.
 pub(crate) fn members<'a>(list: impl IntoIterator<Item = (u64, &'a str, u64)>) -> Vec<u8> {
     let mut out = Text::from(b"[");
     for (id, address, role) in list {
@@ -101,7 +102,8 @@ pub(crate) fn members<'a>(list: impl IntoIterator<Item = (u64, &'a str, u64)>) -
     out.into_vec()
 }
 
-/// Returns the text before a column's value, or None if memory runs out. A name may be as long as the statement.
+/// Returns the JSON that precedes a column's value, such as `,"name":`, or None if memory runs out. Allocation is fallible
+/// because a column name may be as long as the SQL statement.
 fn key(name: &[u8], first: bool) -> Option<Vec<u8>> {
     let mut key = Text::default();
     if !key.can_take(name.len().saturating_mul(2)) {
@@ -156,8 +158,8 @@ pub(super) fn string(out: &mut Text, bytes: &[u8]) {
     }
 }
 
-/// Returns true if the bytes are ASCII that needs no escapes. The loops have no early exit, so that they are
-/// vectorised; the last block overlaps the one before it.
+/// Returns true if the bytes are ASCII that needs no escapes. The loops have no early exit, so that they are vectorised. Leftover
+/// bytes are checked as a block that overlaps the previous one.
 #[inline]
 fn is_plain(bytes: &[u8]) -> bool {
     let (blocks, rest) = bytes.as_chunks::<16>();

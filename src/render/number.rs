@@ -53,8 +53,8 @@ const fn pairs() -> [u8; 200] {
     pairs
 }
 
-/// Writes the shortest digits that parse back to the same number. JSON has no infinity, so it is written as a number
-/// that overflows in Python's parser.
+/// Writes a float with the shortest digits that parse back to the same value. NaN becomes `null`. JSON has no infinity, so that
+/// is written as `9e999` or `-9e999`, which Python parses as infinity.
 pub(super) fn real(out: &mut Text, x: f64) {
     if let Some(thousandths) = short(x.abs()) {
         decimal(out, x.is_sign_negative(), thousandths);
@@ -67,9 +67,8 @@ pub(super) fn real(out: &mut Text, x: f64) {
     }
 }
 
-/// Returns the number in thousandths if three decimals represent it exactly. The division checks that these digits
-/// parse back to the same double. They are also the shortest, because numbers of up to 15 digits map to distinct
-/// doubles.
+/// Returns `x` in thousandths if it is below 10^12 and three decimals parse back to the same double. These digits are also the
+/// shortest form, because distinct numbers of up to 15 digits map to distinct doubles.
 #[inline(always)]
 fn short(x: f64) -> Option<u64> {
     let thousandths = (x * 1000.0 + 0.5) as i64;

@@ -17,12 +17,12 @@ const STEP: usize = 16 << 10;
 /// The smallest capacity, so that a short text needs only one allocation.
 const FIRST: usize = 64;
 
-/// A text longer than `LONG` reserves `LARGE` bytes. The allocator grows such buffers without copying and backs them
-/// with huge pages, which are cheaper to fault in.
+/// Once a text outgrows `LONG` bytes, its capacity is raised to at least `LARGE` bytes. The allocator grows buffers of that size
+/// without copying and backs them with huge pages, which are cheaper to fault in.
 const LONG: usize = 256 << 10;
 const LARGE: usize = 1 << 20;
 
-/// The bytes reserved for the closing bracket and the terminating NUL.
+/// The extra bytes that `can_take` reserves for the JSON array's closing bracket and a terminating NUL.
 const END: usize = 16;
 
 impl Text {
@@ -42,7 +42,8 @@ impl Text {
         let _ = self.bytes.try_reserve(size.max(FIRST));
     }
 
-    /// Returns true if there is memory for `more` bytes plus the `END` reserve.
+    /// Reserves room for `more` further bytes plus `END`, and returns false if memory runs out. Sizes below `LARGE` are assumed
+    /// to fit without reserving, as long as the buffer is also below that size.
     pub(super) fn can_take(&mut self, more: usize) -> bool {
         let missing = (self.len + more + END).saturating_sub(self.bytes.len());
         let short = more < LARGE && self.bytes.capacity() < LARGE;

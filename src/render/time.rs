@@ -1,4 +1,4 @@
-//! Writes dates and times as Go's JSON encoder does, because dqlitepy's users rely on that format.
+//! Formats dates and times as Go's JSON encoder does, because users of the Python package dqlitepy rely on that format.
 
 use time::{Date, Month, UtcDateTime};
 
@@ -39,7 +39,7 @@ fn put(digits: &mut [u8], mut number: u16) {
     }
 }
 
-/// A validated date and time, as the pieces of text that RFC 3339 needs.
+/// A parsed and validated timestamp, split into the text fragments needed to write it as RFC 3339.
 pub(super) struct Stamp<'a> {
     date: &'a [u8],
     hour: [u8; 2],
@@ -50,9 +50,8 @@ pub(super) struct Stamp<'a> {
 }
 
 impl<'a> Stamp<'a> {
-    /// Parses the time formats of the engine and its clients. The date `YYYY-MM-DD` is required. It may be followed by a space or
-    /// `T`, and `hh:mm`. Seconds (`:ss`, with a fraction) and an offset (`±hh:mm`) are optional. A final `Z` is ignored, and the
-    /// fraction is truncated to nine digits.
+    /// Parses the time formats of dqlite and its clients: `YYYY-MM-DD[ hh:mm[:ss[.fraction][±hh:mm]]]`, where brackets mark
+    /// optional parts. A `T` may replace the space. A final `Z` is ignored, and the fraction is truncated to nine digits.
     pub(super) fn parse(text: &'a [u8]) -> Option<Self> {
         let text = text.strip_suffix(b"Z").unwrap_or(text);
         let (date, rest) = text.split_at_checked(10)?;

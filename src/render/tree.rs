@@ -1,4 +1,4 @@
-//! Builds small JSON documents member by member.
+//! Builds small JSON documents from a tree of values.
 
 use super::json::string;
 use super::number::whole;
@@ -22,7 +22,7 @@ impl Tree {
         Self::List(items.into_iter().map(tree).collect())
     }
 
-    /// The document as UTF-8.
+    /// Serializes the tree as UTF-8 JSON.
     pub(crate) fn into_json(self) -> Vec<u8> {
         let mut out = Text::default();
         self.write(&mut out);

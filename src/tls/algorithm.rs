@@ -4,7 +4,7 @@ use der::asn1::{AnyRef, BitStringRef, ObjectIdentifier, UintRef};
 
 use super::certificate::{elements, first_sequence};
 
-/// The text that follows the name of an algorithm that is not supported.
+/// The list of supported algorithms, appended to error messages about an unsupported one.
 pub(super) const SUPPORTED: &str =
     "supported are ECDSA on P-256 or P-384, Ed25519, and RSA with 2048 to 8192 bits, with SHA-256 or SHA-384";
 
@@ -43,7 +43,8 @@ const NAMES: &[(&str, &str)] = &[
     ("2.16.840.1.101.3.4.3.19", "ML-DSA-87"),
 ];
 
-/// Returns the name for the content of an AlgorithmIdentifier, such as "ECDSA on P-521", or its object identifier.
+/// Returns an algorithm's name, such as "ECDSA on P-521", or its dotted OID if it is unknown. `identifier` is the DER content of
+/// an AlgorithmIdentifier.
 pub(super) fn name(identifier: &[u8]) -> String {
     let mut parts = elements(identifier);
     let Some(algorithm) = parts.next().and_then(dotted) else {
@@ -55,7 +56,7 @@ pub(super) fn name(identifier: &[u8]) -> String {
     }
 }
 
-/// Returns the name of the key in the content of a SubjectPublicKeyInfo, with the size if it is an RSA key.
+/// Returns the name of a public key's algorithm, with the key size for RSA. `info` is the DER content of a SubjectPublicKeyInfo.
 pub(super) fn key_name(info: &[u8]) -> String {
     let algorithm = name(first_sequence(info).unwrap_or_default());
     match rsa_bits(info) {
@@ -88,7 +89,8 @@ fn known(identifier: String) -> String {
     found.map_or(identifier, |(_, name)| (*name).to_owned())
 }
 
-/// Formats an object identifier in dotted notation. The input comes from a peer, but the decoder rejects overlong identifiers.
+/// Formats an object identifier in dotted notation. The result is short even for untrusted input, because the decoder rejects
+/// overlong identifiers.
 fn dotted(element: AnyRef<'_>) -> Option<String> {
     Some(element.decode_as::<ObjectIdentifier>().ok()?.to_string())
 }

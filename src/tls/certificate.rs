@@ -1,7 +1,7 @@
 //! Reads the fields of an X.509 certificate that rustls does not expose: validity, names and algorithms.
 //!
-//! The crate der decodes the fields. Its time types and x509-cert refuse years before 1970, which a certificate in a
-//! pool may have.
+//! The `der` crate decodes the fields. Times are parsed here, because `der` and `x509-cert` refuse years before 1970, which a
+//! trusted certificate may have.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -30,11 +30,12 @@ pub(super) struct Moment(pub(super) i64);
 pub(super) struct Facts {
     pub(super) not_before: Moment,
     pub(super) not_after: Moment,
-    /// The DNS names, then the IP addresses.
+    /// The subject alternative names: first the DNS names, then the IP addresses.
     pub(super) names: Vec<String>,
     /// How many of the names are DNS names.
     pub(super) dns_names: usize,
-    /// The contents of these fields in DER: the distinguished names, the signature's algorithm, and the public key.
+    /// The DER content of the issuer's name. The next fields hold that of the subject's name, the signature algorithm and the
+    /// SubjectPublicKeyInfo.
     pub(super) issuer: Vec<u8>,
     pub(super) subject: Vec<u8>,
     pub(super) signature: Vec<u8>,

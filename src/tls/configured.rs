@@ -22,12 +22,12 @@ const RESTRICTED: &[u8] = b"dqlitepy restricted client";
 /// The least time between two checks for changed files.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// How many seconds before an expiry the warnings begin.
+/// How many seconds before the certificate's expiry the warnings begin.
 const SOON: i64 = 30 * 24 * 3600;
 /// The interval between two expiry warnings, in seconds.
 const WARN_AGAIN: i64 = 24 * 3600;
 
-/// One side's certificate, key and trusted pools.
+/// The TLS configuration of a node or client: its certificate, its key and the certificates that it trusts.
 pub(crate) struct Tls {
     sources: Sources,
     current: RwLock<Arc<Loaded>>,
@@ -45,12 +45,12 @@ struct Sources {
     certificate: Pem,
     key: Pem,
     pool: Option<Pem>,
-    /// The pools with fewer rights than members.
+    /// The sets of trusted certificates for peers that are not cluster members, each with the rights that it grants.
     others: Vec<(Rights, Pem)>,
 }
 
 impl Sources {
-    /// Returns the stamps of the certificate, the key and the members' pool, then those of the other pools.
+    /// Returns each file's inode, size and change time, in this order: `certificate`, `key`, `pool`, then `others`.
     fn stamps(&self) -> Vec<Option<Stamp>> {
         let own = [Some(&self.certificate), Some(&self.key), self.pool.as_ref()];
         let others = self.others.iter().map(|(_, pem)| Some(pem));
@@ -62,10 +62,10 @@ impl Sources {
     }
 }
 
-/// The number of stamps before those of the other pools.
+/// The number of leading entries in `Sources::stamps` that belong to `certificate`, `key` and `pool`.
 const OWN_STAMPS: usize = 3;
 
-/// The files' sizes and times when they were last read.
+/// The last check for changed files: its time, and each file's inode, size and change time.
 struct Look {
     at: Instant,
     stamps: Vec<Option<Stamp>>,
@@ -91,7 +91,8 @@ impl Tls {
         Ok(tls)
     }
 
-    /// Returns a copy for one node, with additional pools. Changes to the copy do not affect other nodes of the process.
+    /// Returns a copy for one node that also trusts the certificates in `pools`. Changes to the copy do not affect other nodes of
+    /// the process.
     pub(crate) fn for_node(&self, pools: Vec<PoolSource>) -> Result<Arc<Self>> {
         let mut look = self.looked.lock();
         self.read_changed(&mut look);
@@ -130,8 +131,8 @@ impl Tls {
         Arc::clone(&self.current.read())
     }
 
-    /// Reads changed files again, and warns of a near expiry. May wait for a disk. An unusable file is logged once and changes
-    /// nothing.
+    /// Reloads changed files and warns if the certificate expires soon, at most once per second. May block on disk I/O. If a
+    /// changed file is unusable, that is logged once and the previous content stays in use.
     pub(crate) fn refresh(&self) {
         let Some(mut look) = self.looked.try_lock() else { return };
         if look.at.elapsed() >= LOOK {
@@ -140,9 +141,9 @@ impl Tls {
         }
     }
 
-    /// Reloads the certificates if a file has changed. Each part is replaced independently, so that a half-finished renewal
-    /// cannot keep a removed pool in use. Unusable parts are retried after every change, because they may depend on the changed
-    /// file.
+    /// Reloads the certificates if a file has changed. The node's own credentials and each entry of `Sources::others` are
+    /// replaced independently, so that a half-finished renewal cannot keep a removed authority trusted. An entry of `others` that
+    /// failed to load is retried after any file changes, because that change may have fixed it.
     fn read_changed(&self, look: &mut Look) {
         look.at = Instant::now();
         let stamps = self.sources.stamps();
@@ -184,7 +185,8 @@ impl Tls {
         }
     }
 
-    /// Switches to the `loaded` certificates. Returns false, and logs why, if the current ones stay.
+    /// Switches to the `loaded` certificates. If loading failed, or if the switch would give restricted clients the rights of
+    /// members, logs the reason and returns false.
     fn replace(&self, loaded: Result<Arc<Loaded>>) -> bool {
         let checked = loaded.and_then(|loaded| match loaded.pools.promotes(&self.current().pools) {
             Some(rights) => Err(Error::invalid(format!(
@@ -215,13 +217,13 @@ impl Tls {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Returns true if the current pools still grant the rights of this session's peer.
+    /// Returns true if the currently trusted certificates still grant the rights that the session's peer got in its handshake.
     pub(crate) fn still_grants(&self, session: &mut Session) -> bool {
         session.is_granted_by(&self.current().pools)
     }
 
-    /// Returns true if this side has an administrator's or reader's certificate. It gives fewer rights than a plain connection
-    /// would have.
+    /// Returns true if our own certificate was issued for an administrator or a reader. Its holder must not bypass TLS through
+    /// the Unix socket, where it would get all rights.
     pub(crate) fn is_restricted(&self) -> bool {
         memchr::memmem::find(&self.current().identity.facts.subject, RESTRICTED).is_some()
     }
@@ -277,18 +279,18 @@ impl Tls {
         self.current().identity.facts.not_after.0
     }
 
-    /// Counts a handshake that has succeeded or failed.
+    /// Counts a handshake in the metrics. `failure` is None if it succeeded.
     pub(crate) fn count(&self, failure: Option<Reason>) {
         let counter = failure.map_or(&self.handshakes, |reason| &self.failures[reason as usize]);
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Handshakes that were completed.
+    /// Returns the number of successful handshakes.
     pub(crate) fn handshakes(&self) -> u64 {
         self.handshakes.load(Ordering::Relaxed)
     }
 
-    /// Handshakes that failed for this reason.
+    /// Returns the number of handshakes that failed for `reason`.
     pub(crate) fn failures(&self, reason: Reason) -> u64 {
         self.failures[reason as usize].load(Ordering::Relaxed)
     }

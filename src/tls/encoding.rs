@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::certificate::{elements, first_sequence};
 
-/// Why content is unusable. It never quotes the content.
+/// An error message about an unusable certificate or key. It is static, so it cannot leak key material.
 pub(super) type Problem = &'static str;
 
 const BEGIN: &str = "-----BEGIN ";
@@ -26,7 +26,7 @@ pub(super) fn is_content(text: &str) -> bool {
     text.contains(BEGIN) || decode_base64(text).is_some_and(is_file)
 }
 
-/// Returns all certificates, at least one.
+/// Parses all certificates in `content`. Fails if there are none.
 pub(super) fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, Problem> {
     let mut found = Vec::new();
     for bytes in blocks(content, |label| {
@@ -42,7 +42,8 @@ pub(super) fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>
     Ok(found)
 }
 
-/// Returns the first private key. `public_key` is the content of the SubjectPublicKeyInfo of its certificate.
+/// Returns the first private key in `content`. `public_key` is the DER content of the matching certificate's
+/// SubjectPublicKeyInfo.
 pub(super) fn private_key(content: &[u8], public_key: &[u8]) -> Result<PrivateKeyDer<'static>, Problem> {
     const NONE: Problem = "it holds no private key";
     let keys = blocks(content, |label| label.ends_with("PRIVATE KEY"))?;
@@ -53,7 +54,8 @@ pub(super) fn private_key(content: &[u8], public_key: &[u8]) -> Result<PrivateKe
     PrivateKeyDer::try_from(with_public_key(&key, public_key).unwrap_or(key)).map_err(|_| NONE)
 }
 
-/// Returns the DER of the PEM blocks whose label is wanted. Content that is DER itself has no labels, and is returned whole.
+/// Decodes the PEM blocks whose label satisfies `is_wanted`. If `content` is DER, which has no labels, returns all of its
+/// top-level elements.
 fn blocks(content: &[u8], is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Vec<u8>>, Problem> {
     let decoded = str::from_utf8(content).ok().and_then(decode_base64);
     let content = decoded.as_deref().unwrap_or(content);
@@ -81,8 +83,9 @@ fn blocks(content: &[u8], is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Vec<u8
     Ok(found)
 }
 
-/// Returns true if a PEM block is commented out: in multi-line content, text other than a quote precedes it on its line. OpenSSL
-/// skips these blocks, so an operator may have removed a certificate from a pool in this way.
+/// Returns true if the PEM block that follows the text `before` is commented out. That is so if its line starts with `#`, or if
+/// the content has several lines and unrelated text precedes the block on its line. OpenSSL skips these blocks, so an operator
+/// may have disabled a trusted certificate in this way.
 fn is_commented_out(before: &str) -> bool {
     let (has_lines, line) = before
         .rsplit_once('\n')
@@ -124,8 +127,9 @@ fn is_pkcs12(der: &[u8]) -> bool {
     first_sequence(der).is_some_and(|fields| fields.starts_with(&[2, 1, 3]))
 }
 
-/// Rewrites an ECDSA key in the only form that ring reads: with an uncompressed public key, and without the curve's parameters.
-/// Java leaves the public key out. ring checks that the two keys belong together. Returns None for other keys. [RFC 5915, 3]
+/// Re-encodes an ECDSA private key with the certificate's `public_key` and without curve parameters. Returns None for other key
+/// types. ring requires an embedded, uncompressed public key, which Java omits. ring also checks that the two keys match.
+/// [RFC 5915, 3]
 fn with_public_key(key: &[u8], public_key: &[u8]) -> Option<Vec<u8>> {
     let fields: Vec<AnyRef<'_>> = elements(first_sequence(key)?).collect();
     let (version, private) = match fields[..] {

@@ -6,8 +6,8 @@ use super::certificate::Moment;
 use super::fault::{Fault, Reason};
 use super::{NOT_ACCEPTED, algorithm};
 
-/// Converts a rustls error to a `Fault`. `is_first` is true if no data was received before the error. `is_client` is true if the
-/// peer is a client rather than a node.
+/// Converts a rustls error to a `Fault`. `is_first` is true if no application data was received before the error. `is_client` is
+/// true if the peer is a client rather than a node.
 pub(super) fn explain(error: &Error, is_first: bool, is_client: bool) -> Fault {
     let peer = if is_client { "client" } else { "node" };
     let (reason, message) = match error {
@@ -69,7 +69,8 @@ fn unacceptable(refusal: &CertificateError, peer: &str) -> String {
     }
 }
 
-/// Completes a sentence about a certificate whose signature cannot be verified. `key` names the signer's key.
+/// Returns the end of an error message about an unsupported signature algorithm: "is signed using ...". `key` is the name of the
+/// signer's key type.
 pub(super) fn unsupported(signature: &[u8], key: Option<String>) -> String {
     let key = key
         .map(|key| format!(" by a key of the type {key}"))

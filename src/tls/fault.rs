@@ -11,7 +11,7 @@ pub(crate) enum Rights {
     Client,
     /// Changing the members, their roles and the leader.
     Administrator,
-    /// Raft connections.
+    /// Opening Raft connections, as a cluster member.
     Member,
 }
 
@@ -27,12 +27,12 @@ impl Rights {
     }
 }
 
-/// Why connections fail. Each is counted.
+/// The category of a TLS failure. The metrics have a counter for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
     /// The peer's certificate is not accepted.
     Certificate,
-    /// The peer does not accept ours.
+    /// The peer does not accept our certificate, or has sent another fatal alert.
     Refused,
     /// The peer does not speak TLS.
     Plain,
@@ -59,7 +59,7 @@ impl Reason {
 pub(crate) struct Fault {
     pub(crate) reason: Reason,
     pub(crate) message: String,
-    /// Whether the error occurred before the peer had sent any data.
+    /// Whether the error occurred before the peer had sent any application data.
     pub(crate) is_first: bool,
 }
 

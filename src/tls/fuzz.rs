@@ -19,7 +19,8 @@ static SIDE: LazyLock<Option<Arc<Tls>>> = LazyLock::new(|| {
     Tls::new(&settings).ok()
 });
 
-/// Fuzzes a handshake. The first byte selects the side that receives the input and the size of its pieces.
+/// Fuzzes a handshake. The first byte of `data` selects whether the server or the client receives the remaining bytes, and in
+/// what chunk size.
 pub(crate) fn handshake(data: &[u8]) {
     let (Some(tls), Some((first, bytes))) = (&*SIDE, data.split_first()) else {
         return;

@@ -1,4 +1,4 @@
-//! Builds the configurations of rustls from certificates that were read.
+//! Builds the rustls server and client configurations from the loaded certificates.
 
 use std::sync::Arc;
 
@@ -17,17 +17,19 @@ use super::trust::{Accepted, Expected};
 use super::{algorithm, explain};
 use crate::error::{Error, Result};
 
-/// One side's certificate and key, and the members' pool. They may share a file, so they are read together.
+/// Our own certificate and key, and the certificates trusted for cluster members. They may share a file, so they are read
+/// together.
 pub(super) struct Identity {
     pair: Arc<CertifiedKey>,
     pub(super) facts: Facts,
     members: Certificates,
-    /// A description of an unsupported algorithm in this side's chain, if there is one. Peers cannot verify the chain then.
+    /// An error text if our own certificate chain uses an unsupported algorithm, in which case peers cannot verify the chain.
     pub(super) flaw: Option<String>,
 }
 
 impl Identity {
-    /// Reads the certificate, the key and the members' pool. If `pool` is None, the certificate's file serves as the pool.
+    /// Reads the certificate, the key and `pool`, the certificates trusted for cluster members. If `pool` is None, those in
+    /// `certificate` are trusted.
     pub(super) fn read(certificate: &Pem, key: &Pem, pool: Option<&Pem>) -> Result<Arc<Self>> {
         let provider = provider();
         let (pair, facts) = source::identity(certificate, key, &provider)?;
@@ -59,10 +61,11 @@ impl Identity {
     }
 }
 
-/// The state from which new connections are made.
+/// The loaded certificates, and the rustls configurations that new connections use.
 pub(super) struct Loaded {
     pub(super) identity: Arc<Identity>,
-    /// The pools with fewer rights than members, in the order of their sources.
+    /// The certificates trusted for peers that are not cluster members, with the rights that each set grants. In the order of
+    /// `Sources::others`.
     pub(super) others: Vec<(Rights, Certificates)>,
     pub(super) pools: Arc<Pools>,
     pub(super) server: Arc<ServerConfig>,

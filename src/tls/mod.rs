@@ -1,15 +1,16 @@
-//! Encrypts connections with certificates on both sides, without sockets (docs/operating/security.md). `net::Stream` drives it
-//! for outgoing connections, the listener for accepted ones, and the engine's loop once it serves them.
+//! Implements mutual TLS without socket I/O (docs/operating/security.md). `net::Stream` does the I/O for outgoing connections.
+//! For accepted ones, the listener does it first and the engine's event loop afterwards. A *pool* is a set of trusted
+//! certificates.
 //!
 //! | file | holds |
 //! | --- | --- |
-//! | `source` | certificates and keys as they are given, and what is wrong with them |
+//! | `source` | reading and validating certificates and keys from files or text |
 //! | `encoding` | their formats: PEM, DER and base64 |
-//! | `process` | what is used where nothing else was set |
-//! | `certificate` | what a certificate says of names and dates |
+//! | `process` | the process-wide default settings |
+//! | `certificate` | parsing a certificate's names and validity dates |
 //! | `algorithm` | names of algorithms |
 //! | `pool`, `trust` | whose certificates are accepted |
-//! | `pools` | which rights they give |
+//! | `pools` | which rights an accepted certificate grants |
 //! | `loaded`, `configured` | the configurations of rustls, and their renewal when files change |
 //! | `session` | one connection |
 //! | `fault`, `explain` | why a handshake failed |
@@ -44,7 +45,8 @@ pub(crate) use fault::{Fault, Reason, Rights};
 pub(crate) use process::{of_process, set_for_process};
 pub(crate) use {configured::Tls, session::Session};
 
-/// The session of an accepted connection: the engine's loop reads and writes, and the listener sends the final error.
+/// The TLS session of an accepted connection. It is shared between the engine's event loop, which reads and writes, and the
+/// listener, which sends the final error.
 pub(crate) type SharedSession = Arc<Mutex<Session>>;
 
 /// The first byte of a TLS connection, which no connection of dqlite's own protocol begins with.
@@ -55,7 +57,7 @@ pub(crate) const NEEDS_TLS: &str = "this node takes encrypted connections only";
 /// A fragment of the error message for a certificate that the peer has refused.
 pub(crate) const NOT_ACCEPTED: &str = "does not accept the certificate of this side";
 
-/// The sources of one side's certificates. Each text is PEM, or the path of a file that holds it.
+/// The TLS settings of a node or client. Each value is either PEM text or the path of a PEM file.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
     /// The certificate, followed by its chain of intermediate certificates.
@@ -63,15 +65,15 @@ pub(crate) struct Settings {
     pub(crate) key: Secret,
     /// The trusted certificates. None selects those in `certificate`, as in go-dqlite's shell.
     pub(crate) pool: Option<String>,
-    /// The pool for clients that may not change the membership.
+    /// The certificates trusted for clients that may read and write, but not change the cluster's membership.
     pub(crate) clients: Option<String>,
 }
 
-/// A node's pool of certificates with fewer rights than members.
+/// An additional set of certificates that a node trusts, and the limited rights that it grants.
 pub(crate) struct PoolSource {
     pub(crate) rights: Rights,
     /// PEM, or the path of a file that holds it.
     pub(crate) pem: String,
-    /// The file may be missing at the start.
+    /// Whether the file may be missing at startup.
     pub(crate) is_optional: bool,
 }

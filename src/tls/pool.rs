@@ -54,16 +54,16 @@ impl Pool {
         self.certificates().any(|own| own.as_ref() == certificate.as_ref())
     }
 
-    /// Returns true if the pool contains this certificate or its issuer. The issuer is matched by name only, because the
-    /// certificate comes from the operator.
+    /// Returns true if the pool contains this certificate or its issuer. The issuer is matched by name without a signature check,
+    /// because the certificate comes from the operator's configuration and not from a peer.
     pub(super) fn covers(&self, certificate: &CertificateDer<'_>) -> bool {
         let issuer = Facts::read(certificate).filter(|facts| facts.issuer != facts.subject);
         let mut listed = self.certificates().filter_map(|own| Facts::read(own));
         self.lists(certificate) || issuer.is_some_and(|signed| listed.any(|own| own.subject == signed.issuer))
     }
 
-    /// Returns true if the certificate itself is in the pool and is currently valid. go-dqlite's instructions create
-    /// self-signed authority certificates, which rustls does not accept from a peer.
+    /// Returns true if the certificate itself is in the pool. Fails if it is in the pool but not valid at `now`. This check is
+    /// needed because go-dqlite's instructions have peers present a self-signed CA certificate, which rustls refuses.
     fn holds(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Result<bool, Error> {
         if !self.lists(certificate) {
             return Ok(false);
@@ -79,7 +79,7 @@ impl Pool {
         Ok(true)
     }
 
-    /// Accepts a certificate that is in the pool, or that the chain `rest` links to one in the pool.
+    /// Verifies that the peer's certificate `own` is in the pool, or chains to the pool through the intermediates `rest`.
     pub(super) fn check(
         &self,
         own: &CertificateDer<'_>,
@@ -93,7 +93,8 @@ impl Pool {
         self.check_path(own, rest, now, usage)
     }
 
-    /// Accepts only a certificate that the chain `rest` links to one in the pool.
+    /// Verifies that the peer's certificate `own` chains to the pool through the intermediates `rest`. Being in the pool is not
+    /// enough.
     pub(super) fn check_path(
         &self,
         own: &CertificateDer<'_>,
@@ -118,7 +119,8 @@ pub(super) fn unix(moment: Moment) -> UnixTime {
     UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds))
 }
 
-/// Reports a bad signature as an unknown issuer, because the authorities of two clusters may have the same name.
+/// Maps a bad signature or a peer's untrusted CA certificate to `UnknownIssuer`. A bad signature usually means that another
+/// cluster's CA has the same name as ours.
 fn as_unknown(error: Error) -> Error {
     match error {
         Error::InvalidCertificate(CertificateError::BadSignature) => CertificateError::UnknownIssuer.into(),

@@ -1,4 +1,4 @@
-//! Decides which rights a certificate gives, by the pools that trust it.
+//! Decides which rights a certificate grants. Each pool (set of trusted certificates) stands for one level of rights.
 //!
 //! Pools overlap if their authorities share a root. The pool whose authority is nearest to the certificate in the chain then
 //! decides. In a tie, the pool with the fewest rights wins. By reordering or padding its chain, a peer can at most cause a tie.
@@ -19,19 +19,19 @@ pub(super) type Certificates = Vec<CertificateDer<'static>>;
 /// The maximum number of intermediate certificates that rustls accepts in a chain.
 const MOST_INTERMEDIATES: usize = 6;
 
-/// The pools of one side.
+/// All sets of certificates (pools) that a node or client trusts, each with the rights that it grants.
 #[derive(Debug)]
 pub(super) struct Pools {
     members: Pool,
-    /// The members' pool plus the authorities in this side's own chain. Used only to measure the distance from an accepted
-    /// member's certificate to its authority.
+    /// `members` plus the certificates in our own chain. It never decides whether a certificate is accepted. When several pools
+    /// accept one, it replaces `members` in finding the pool with the nearest issuer.
     near_members: Pool,
     /// The pools with fewer rights than members, in ascending order of rights. None of them is empty.
     others: Vec<(Rights, Pool)>,
 }
 
 impl Pools {
-    /// Builds the pools. `own` is this side's chain. The error names the pool that cannot be used.
+    /// Builds the pools. `own` is our own certificate chain. The error names the pool that cannot be used.
     pub(super) fn new(
         own: &[CertificateDer<'static>],
         members: &[CertificateDer<'static>],
@@ -73,8 +73,8 @@ impl Pools {
         Ok(pools)
     }
 
-    /// Returns true if the single certificate in `authority` is this member's certificate or has signed it. That authority must
-    /// not be given fewer rights, or the members would refuse each other.
+    /// Returns true if the single certificate in `authority` is our own certificate (the first of `own`), or has issued it as a
+    /// member's certificate. That authority must not be given fewer rights, or the members would refuse each other.
     fn is_of_members(&self, own: &[CertificateDer<'_>], authority: &Pool) -> bool {
         let Some((own, rest)) = own.split_first() else {
             return false;
@@ -89,20 +89,20 @@ impl Pools {
         authority.lists(own) || (signs(authority, &[]) && signs(&self.members, rest))
     }
 
-    /// Whether every accepted certificate is a member's.
+    /// Returns true if there is no pool with restricted rights, so that every accepted peer has a member's rights.
     pub(super) fn has_only_members(&self) -> bool {
         self.others.is_empty()
     }
 
-    /// Finds a restricted pool whose certificates the members' pool also trusts, and returns its rights.
+    /// Finds a pool in `others` with a certificate that the members' pool also trusts, and returns that pool's rights.
     pub(super) fn below_members(&self) -> Option<Rights> {
         let is_below = |pool: &Pool| pool.certificates().any(|authority| self.members.covers(authority));
         let found = self.others.iter().find(|(_, pool)| is_below(pool));
         found.map(|(rights, _)| *rights)
     }
 
-    /// Finds a restricted pool in `before` whose certificates would gain members' rights under `self`, and returns its old
-    /// rights.
+    /// Checks whether switching from the pools `before` to `self` would give restricted peers the rights of members. If so,
+    /// returns the rights that these peers had before.
     pub(super) fn promotes(&self, before: &Self) -> Option<Rights> {
         let is_promoted =
             |authority| self.members.covers(authority) && !self.others.iter().any(|(_, pool)| pool.covers(authority));
@@ -113,7 +113,7 @@ impl Pools {
         found.map(|(rights, _)| *rights)
     }
 
-    /// Verifies a peer's certificate with the rest of its chain.
+    /// Verifies a peer's certificate `own` with its intermediates `rest`, and returns the rights that it grants.
     pub(super) fn rights(
         &self,
         own: &CertificateDer<'_>,

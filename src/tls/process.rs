@@ -10,7 +10,8 @@ use super::{Settings, Tls};
 use crate::error::{Error, Result};
 use crate::net::fork::{Inherited, PerProcess};
 
-/// The settings of `set_for_process`. A forked child inherits them, so that it does not fall back to plain connections.
+/// The settings passed to `set_for_process`. A forked child inherits them, so that it does not fall back to unencrypted
+/// connections.
 static CHOSEN: Inherited<Settings> = Inherited::new();
 
 /// The loaded certificates of this process. A forked child loads them again, because a `Tls` contains locks.
@@ -23,7 +24,7 @@ struct Loaded {
     environment: Option<(Settings, Arc<Tls>)>,
 }
 
-/// Sets the TLS settings of the process; None: those of the environment. A failure changes nothing.
+/// Sets the TLS settings of the process. None reverts to the environment variables. A failure changes nothing.
 pub(crate) fn set_for_process(settings: Option<Settings>) -> Result<()> {
     let tls = settings.as_ref().map(Tls::new).transpose()?;
     let mut loaded = LOADED.get().lock();

@@ -16,16 +16,16 @@ use super::pools::Pools;
 /// it buffers at most the input of one `receive` call plus one record.
 pub(crate) struct Session {
     connection: Connection,
-    /// On the server's side: the pools that decide the peer's rights.
+    /// The trusted certificates that determine the peer's rights. None for an outgoing connection.
     accepted: Option<Arc<Pools>>,
     identity: Arc<Identity>,
     /// The peer's rights, and when they were granted.
     rights: Option<(Rights, UnixTime)>,
-    /// Bytes that were decrypted while more input was being processed.
+    /// Decrypted bytes moved out of rustls so that it accepts more input. `read` has already returned the first `taken` of them.
     waiting: Vec<u8>,
     taken: usize,
     ended: bool,
-    /// Whether the peer has sent data. With TLS 1.3, a client learns only then that its certificate was accepted.
+    /// Whether the peer has sent application data. With TLS 1.3, a client learns only then that its certificate was accepted.
     heard: bool,
 }
 
@@ -45,7 +45,8 @@ impl Session {
         }
     }
 
-    /// Processes bytes from the peer. Afterwards `take_outgoing` may have an answer; after a failure that is the alert.
+    /// Processes bytes from the peer. Afterwards `take_outgoing` may return a reply to send, which after a failure is the TLS
+    /// alert.
     pub(crate) fn receive(&mut self, mut bytes: &[u8]) -> Result<(), Fault> {
         while !bytes.is_empty() && !self.ended {
             // The session refuses input only while it holds decrypted bytes, and those are taken out below.
@@ -152,8 +153,8 @@ impl Session {
         self.connection.send_close_notify();
     }
 
-    /// Returns the peer's rights after the handshake of an accepted connection. They are checked again for a resumed session,
-    /// because its certificate may have expired or lost its trust.
+    /// Returns the peer's rights. Call it after the handshake. For a resumed session the certificate is verified again, because
+    /// it may have expired or may no longer be trusted.
     pub(crate) fn rights(&mut self) -> Result<Rights, Fault> {
         if let Some((known, _)) = self.rights {
             return Ok(known);
@@ -171,8 +172,8 @@ impl Session {
         Ok(rights)
     }
 
-    /// Returns true if `pools` still grant the peer's rights. Members always keep their rights, so that changing the authority
-    /// does not interrupt replication. A certificate's expiry after the handshake is ignored.
+    /// Returns true if the trusted certificates in `pools` still grant the peer's rights. Cluster members always keep their
+    /// rights, so that replacing the CA does not interrupt replication. A certificate's expiry after the handshake is ignored.
     pub(super) fn is_granted_by(&self, pools: &Arc<Pools>) -> bool {
         match (self.rights, &self.accepted) {
             (Some((rights, at)), Some(before)) if rights != Rights::Member && !Arc::ptr_eq(before, pools) => {

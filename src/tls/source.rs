@@ -1,4 +1,4 @@
-//! Reads certificates and keys, from files or from text, and says what is wrong with them.
+//! Reads and validates certificates and keys, from files or from text.
 
 use std::fmt;
 use std::fs;
@@ -20,7 +20,7 @@ use crate::secret::{self, Secret};
 /// The largest size of a certificate or key file, in bytes.
 const LONGEST: u64 = 4 << 20;
 
-/// The content of a certificate or key file, or the path of that file. `encoding` lists the formats.
+/// The content of a certificate or key file, or the path of that file. The `encoding` module lists the accepted formats.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Pem {
     Text(Secret),
@@ -53,7 +53,8 @@ impl Pem {
         Error::invalid(format!("{what} {self}: {why}"))
     }
 
-    /// Returns a value that changes when the file does, or None for text and for a file that cannot be examined.
+    /// Returns the file's (inode, size, ctime seconds, ctime nanoseconds) for detecting changes. None for inline text, or if
+    /// `stat` fails.
     pub(super) fn stamp(&self) -> Option<Stamp> {
         let Self::File(path) = self else { return None };
         let found = fs::metadata(path).ok()?;
@@ -85,13 +86,13 @@ pub(super) fn now() -> Moment {
     Moment(i64::try_from(since.as_secs()).unwrap_or(i64::MAX))
 }
 
-/// Reads all certificates, at least one.
+/// Reads all certificates in `pem`, and fails if there are none. `what` names the setting in error messages.
 pub(super) fn certificates(pem: &Pem, what: &str) -> Result<Vec<CertificateDer<'static>>> {
     encoding::certificates(&pem.read(what)?).map_err(|problem| pem.failed(what, problem))
 }
 
-/// Reads a pool with fewer rights than members. An empty file gives an empty pool. If `is_optional` is true, so does a missing
-/// file.
+/// Reads a set of trusted certificates that may be empty. An empty file gives an empty set. If `is_optional` is true, so does a
+/// missing file.
 pub(super) fn pool(pem: &Pem, is_optional: bool) -> Result<Vec<CertificateDer<'static>>> {
     let is_missing = |path| fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
     if matches!(pem, Pem::File(path) if is_optional && is_missing(path))
@@ -139,7 +140,7 @@ fn check_validity(facts: &Facts, certificate: &Pem) -> Result<()> {
 }
 
 fn check_key_type(facts: &Facts, certificate: &Pem) -> Result<()> {
-    /// The maximum size of this side's RSA key. ring verifies signatures of longer keys but cannot sign with them.
+    /// The maximum size of our own RSA key, in bits. ring verifies signatures of longer keys but cannot sign with them.
     const MOST_RSA_BITS: usize = 4096;
     let rule = match algorithm::rsa_bits(&facts.key) {
         Some(bits) if bits > MOST_RSA_BITS => "the RSA key of a node or a client has 4096 bits at most",
@@ -159,7 +160,7 @@ fn private_key(key: &Pem, facts: &Facts) -> Result<PrivateKeyDer<'static>> {
     encoding::private_key(&key.read("key")?, &facts.key).map_err(|problem| key.failed("key", problem))
 }
 
-/// Refuses a key file that other users can access. A file of root may be shared with a group, as in PostgreSQL's client.
+/// Refuses a key file that other users can access. A file owned by root may allow group access, as in PostgreSQL's client.
 fn check_permissions(path: &Path) -> Result<()> {
     // A file that cannot be looked at cannot be read either, and that error says why.
     let Ok(found) = fs::metadata(path) else { return Ok(()) };

@@ -15,19 +15,19 @@ use super::fault::Rights;
 use super::pool::Usage;
 use super::pools::Pools;
 
-/// The certificates that a node accepts from its clients and other members.
+/// The rustls verifier with which a node checks the certificates of incoming connections.
 #[derive(Debug)]
 pub(super) struct Accepted {
     pub(super) pools: Arc<Pools>,
     pub(super) provider: Arc<CryptoProvider>,
 }
 
-/// Decides which certificates of nodes the connecting side accepts.
+/// The rustls verifier with which an outgoing connection checks the node's certificate.
 #[derive(Debug)]
 pub(super) struct Expected {
     pub(super) pools: Arc<Pools>,
-    /// The name in this side's certificate. Under go-dqlite's rule, all members' certificates have the same name, whatever their
-    /// addresses are.
+    /// The first DNS name in our own certificate. A node's certificate may match this name instead of the dialed host, because in
+    /// go-dqlite clusters all members' certificates have the same name.
     pub(super) own_name: Option<ServerName<'static>>,
     pub(super) provider: Arc<CryptoProvider>,
 }

@@ -1,4 +1,4 @@
-//! Reads and writes the primitive fields. [protocol 3]
+//! Reads and writes the wire protocol's primitive fields: integers, texts and blobs. [protocol 3]
 //!
 //! Padding is always computed from the length of the field itself, never from a position, so that a
 //! message may be appended at any offset of a buffer.
@@ -24,7 +24,7 @@ impl fmt::Display for Malformed {
     }
 }
 
-/// The unread part of a body. A failed read empties it, so that no later read decodes misaligned bytes.
+/// A reader over a message body. A failed read discards the remaining bytes, so that no later read decodes misaligned data.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cursor<'a> {
     len: usize,
@@ -98,7 +98,8 @@ impl<'a> Cursor<'a> {
         Ok(bytes)
     }
 
-    /// Reads a text without its NUL. The padding must be present, but its content is ignored.
+    /// Reads a NUL-terminated text and returns it without the NUL. Padding to a multiple of 8 bytes must follow, with any
+    /// content.
     #[inline]
     pub(super) fn text(&mut self, what: &'static str) -> Result<&'a [u8], Malformed> {
         let Some(len) = first_nul(self.rest) else {
@@ -112,7 +113,7 @@ impl<'a> Cursor<'a> {
         Ok(&padded[..len])
     }
 
-    /// Reads a blob. Its padding is ignored, because the server leaves old memory there.
+    /// Reads a length-prefixed blob. The padding's content is ignored, because the server does not zero it.
     #[inline]
     pub(super) fn blob(&mut self, what: &'static str) -> Result<&'a [u8], Malformed> {
         let len = self.u64(what)?;
@@ -142,7 +143,7 @@ fn first_nul(bytes: &[u8]) -> Option<usize> {
     memchr::memchr(0, &bytes[far..]).map(|at| far + at)
 }
 
-/// Starts a message in `out`, and returns its offset to pass to [`finish`]. [protocol 2]
+/// Appends a message header with a placeholder length. Returns the header's offset, to be passed to [`finish`]. [protocol 2]
 pub(super) fn begin(kind: u8, schema: u8, out: &mut Vec<u8>) -> usize {
     let start = out.len();
     out.extend_from_slice(&[0, 0, 0, 0, kind, schema, 0, 0]);

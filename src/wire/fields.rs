@@ -1,4 +1,4 @@
-//! Defines the field types that the table of requests uses.
+//! Defines the field types used by the request definitions in `table.rs`.
 //!
 //! Each type has a wire layout and validates values from the network. Validation refuses every value that would make the engine
 //! abort, hang or misbehave. A request's field types therefore show all of its checks.
@@ -8,17 +8,17 @@ use super::params::Params;
 use super::refused::{ERROR, PARSE, PROTOCOL, Refused};
 use super::response::Role;
 
-/// One kind of field.
+/// A type of request field, with its encoding and validation.
 pub(crate) trait Field<'a> {
     /// The field's type in [`super::Request`].
     type Value: Copy;
 
-    /// Returns the lowest schema of the request that can encode `value`.
+    /// Returns the lowest schema (version of the request's layout) that can encode `value`.
     fn schema(_value: Self::Value) -> u8 {
         0
     }
 
-    /// Appends the field as schema `schema` lays it out.
+    /// Appends the field in the layout of version `schema`.
     fn put(value: Self::Value, schema: u8, out: &mut Vec<u8>);
 
     /// Reads and validates the field.
@@ -40,7 +40,7 @@ impl<'a> Field<'a> for Word {
     }
 }
 
-/// Any 32-bit value. Such fields come in pairs.
+/// Any 32-bit value. These fields come in pairs, to keep the message aligned to 8 bytes.
 pub(crate) struct Half;
 
 impl<'a> Field<'a> for Half {
@@ -85,7 +85,7 @@ impl<'a> Field<'a> for Blob {
     }
 }
 
-/// Defines a kind that has another kind's layout and an additional check.
+/// Defines a `Field` type encoded like `$base` that also runs `$check` when decoding.
 macro_rules! stricter {
     ($(#[$doc:meta])* $kind:ident: $base:ident $(at schema $schema:literal)?, $value:ident => $check:block) => {
         $(#[$doc])*
@@ -118,7 +118,7 @@ stricter! {
 }
 
 stricter! {
-    /// The id of a node. Raft asserts that it is not 0. [protocol 11]
+    /// A node id. 0 is refused, because it would fail an assertion in the Raft code. [protocol 11]
     NodeId: Word, id => {
         if id == 0 {
             return Err(Refused::new(ERROR, "a node id cannot be 0"));
@@ -142,8 +142,8 @@ const LONGEST_NAME: usize = 200;
 pub(super) const ENDINGS: [&str; 2] = ["-wal", "-journal"];
 
 stricter! {
-    /// The name of a database to open. It becomes part of file names and SQLite URIs. The engine closes the connection if the
-    /// name is nearly 512 bytes long. [protocol 5.1]
+    /// The name of a database to open. Its characters are restricted because it becomes part of file names and SQLite URIs. Its
+    /// length is limited because the engine closes the connection for names of nearly 512 bytes. [protocol 5.1]
     Database: Text, name => {
         if name.is_empty() || name.len() > LONGEST_NAME {
             return Err(Refused::new(ERROR, format!(
@@ -162,7 +162,8 @@ stricter! {
 }
 
 stricter! {
-    /// The format number of CLUSTER. An unknown format is refused with code 1005, as in the engine. [protocol 5.1]
+    /// The response format that a CLUSTER request asks for. An unknown format is refused with code 1005, as in the engine.
+    /// [protocol 5.1]
     ClusterFormat: Word, format => {
         if format > 1 {
             return Err(Refused::new(PARSE, "unrecognized cluster format"));
@@ -171,7 +172,8 @@ stricter! {
 }
 
 stricter! {
-    /// The format number of DESCRIBE. An unknown format is refused, because it would make the engine abort. [protocol 5.1]
+    /// The response format that a DESCRIBE request asks for. An unknown format is refused, because it would make the engine
+    /// abort. [protocol 5.1]
     DescribeFormat: Word, format => {
         if format != 0 {
             return Err(Refused::new(PROTOCOL, "bad format version"));
@@ -179,7 +181,8 @@ stricter! {
     }
 }
 
-/// The role to assign. The engine treats an unknown number as stand-by, which could demote the cluster's only voter. [protocol 5]
+/// The role in an ASSIGN request. Unknown numbers are refused: the engine would treat them as stand-by, which could demote the
+/// cluster's only voter. [protocol 5]
 pub(crate) struct RoleNumber;
 
 impl<'a> Field<'a> for RoleNumber {

@@ -10,10 +10,10 @@ const NAME: usize = 1024;
 /// Parses the body of FILES incrementally.
 #[derive(Debug)]
 pub(crate) struct Files {
-    /// The number of files after the current one, or None until the count has arrived.
+    /// The number of files that have not begun yet, or None until the file count has arrived.
     files: Option<u64>,
     state: State,
-    /// The bytes of an incomplete word.
+    /// Buffers an 8-byte field that has arrived only in part.
     word: Vec<u8>,
     name: Vec<u8>,
     position: usize,
@@ -27,12 +27,12 @@ enum State {
     Content(u64),
 }
 
-/// One item of a FILES body.
+/// One parsed item of a FILES response: the start of a file, or a chunk of its content.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Piece<'a> {
     /// A file begins.
     File { name: String, size: u64 },
-    /// The next bytes of the file that began last.
+    /// The next chunk of the current file.
     Content(&'a [u8]),
 }
 

@@ -1,4 +1,4 @@
-//! Checks with arbitrary bytes that decoding an answer never panics and does not depend on the order of reading.
+//! Fuzzes response decoding. It must never panic, and skipping a row must end at the same offset as reading it.
 
 use super::{HEADER_LEN, Header, Response, Rows};
 
@@ -34,7 +34,7 @@ fn read(response: Response<'_>) {
     }
 }
 
-/// Fuzzes the decoding of a part of a result.
+/// Fuzzes the decoding of a ROWS message body.
 pub(crate) fn rows(data: &[u8]) {
     if let Ok(rows) = Rows::parse(data) {
         read_rows(rows);

@@ -1,15 +1,15 @@
-//! Checks that the messages between nodes, after CONNECT, are well-formed. [C src/raft/uv_encoding.c]
+//! Checks that the Raft messages that nodes exchange after a CONNECT request are well-formed. [C src/raft/uv_encoding.c]
 //!
-//! A message has a preamble (a word each for type and length), a header, and for two types a payload. The engine trusts
-//! the lengths in a message, so they are checked here first. vendor/glue/raft/message_checks.c checks whether a message
-//! is valid in the node's current state.
+//! A message has a preamble (8 bytes each for the type and the header's length) and a header. APPEND_ENTRIES and INSTALL_SNAPSHOT
+//! also have a payload. The engine trusts the lengths in a message, so they are checked here first.
+//! vendor/glue/raft/message_checks.c checks whether a message is valid in the node's current state.
 
 use super::cursor::{Cursor, Malformed};
 use super::fields::ENDINGS;
 
 type Result<T = ()> = std::result::Result<T, Malformed>;
 
-/// The first of raft's message types. The types of log entries are listed after them. [C src/raft.h]
+/// Raft's message types (`APPEND_ENTRIES` to `TIMEOUT_NOW`) and log entry types (`COMMAND` to `CHANGE`). [C src/raft.h]
 const APPEND_ENTRIES: u16 = 1;
 const APPEND_ENTRIES_RESULT: u16 = 2;
 const REQUEST_VOTE: u16 = 3;
@@ -20,16 +20,18 @@ const COMMAND: u16 = 1;
 const BARRIER: u16 = 2;
 const CHANGE: u16 = 3;
 
-/// The highest log index that is accepted. No real log reaches it, and the names of log files have sixteen digits.
+/// The highest accepted log index. No real log reaches it, and it fits the 16 digits that log file names have for an index.
 const LAST_INDEX: u64 = 1_000_000_000_000_000;
 
-/// The maximum number of members in a configuration. It bounds the engine's pairwise comparison of members.
+/// The maximum number of members in a Raft configuration. It bounds the time that the engine spends comparing all pairs of
+/// members.
 const MOST_MEMBERS: u64 = 1000;
 
 /// The only page size that the engine supports, in bytes. [protocol 5.1]
 const PAGE: u64 = 4096;
 
-/// Checks a message's complete header. An unknown type passes, because the engine closes the connection for it.
+/// Checks the header of a Raft message of type `kind`. An unknown type passes, because the engine then closes the connection
+/// itself.
 pub(crate) fn check_message(kind: u16, header: &[u8]) -> Result {
     let from = &mut Cursor::new(header);
     match kind {
@@ -121,8 +123,8 @@ pub(crate) fn check_entry(kind: u16, bytes: &[u8]) -> Result {
     }
 }
 
-/// Checks a configuration: a format byte, the number of members, then each member's id, address and role, without
-/// padding. [C src/raft/configuration.c]
+/// Checks an encoded Raft configuration (member list): a format byte, the number of members, then each member's id, address and
+/// role, without padding. [C src/raft/configuration.c]
 fn check_configuration(bytes: &[u8]) -> Result {
     const FORMAT: u8 = 1;
     let from = &mut Cursor::new(bytes);
@@ -159,7 +161,7 @@ fn byte(from: &mut Cursor<'_>) -> Result<u8> {
     from.bytes(1, "a byte").map(|byte| byte[0])
 }
 
-/// Checks a command, which holds the pages that one transaction wrote. [C src/command.c]
+/// Checks the content of a COMMAND log entry. It usually holds the pages that one transaction wrote. [C src/command.c]
 fn check_command(bytes: &[u8]) -> Result {
     const FORMAT: u8 = 1;
     const OPEN: u8 = 1;
@@ -215,8 +217,8 @@ fn database(from: &mut Cursor<'_>) -> Result {
     Ok(())
 }
 
-/// Checks an uncompressed snapshot: a format and the number of databases, then each one's name, two lengths, pages and
-/// WAL. [C src/fsm.c]
+/// Checks an uncompressed snapshot: a format number and the number of databases, then each database's name, file length, WAL
+/// length, pages and WAL. [C src/fsm.c]
 pub(crate) fn check_snapshot(bytes: &[u8]) -> Result {
     const FORMAT: u64 = 1;
     let from = &mut Cursor::new(bytes);

@@ -6,16 +6,16 @@
 //!
 //! | file | holds |
 //! | --- | --- |
-//! | `table` | every request once: type, name, schemas, fields, who may send it |
-//! | `fields` | the kinds of field that the table names, and the listener's check of each |
+//! | `table` | the definition of each request: type, name, schemas, fields, who may send it |
+//! | `fields` | the field types that `table` uses, and their validation |
 //! | `request`, `params` | encoding requests, and checking those from the network |
 //! | `response`, `rows`, `files` | decoding answers |
-//! | `profile` | the profile that a node appends to its answer to LEADER |
+//! | `profile` | the self-description that a node can append to its answer to LEADER |
 //! | `link` | checking raft's messages between nodes |
-//! | `value`, `cursor` | single values, and the primitives below them |
+//! | `value`, `cursor` | SQL values, and the primitive fields that encode them |
 //!
-//! Nothing here trusts a byte. A decoder never reads past the body it was given, never panics and
-//! never allocates more than a small multiple of that body.
+//! All input is untrusted. A decoder never reads past the body it was given, never panics and never allocates more than a small
+//! multiple of that body's size.
 //!
 //! A tag such as `[protocol 4.1]` names the section of docs/reference/protocol.md that the line depends on.
 
@@ -58,10 +58,10 @@ use {
     table::{Spec, request_name, spec},
 };
 
-/// The first word of a connection. [protocol 1]
+/// The protocol version, which a client sends as the first 8 bytes of a connection. [protocol 1]
 pub(crate) const VERSION: u64 = 1;
 
-/// The protocol version that clients before 1.0 sent as their first word. Nodes still accept it. [protocol 1]
+/// The protocol version that clients sent before dqlite 1.0. Nodes still accept it. [protocol 1]
 pub(crate) const VERSION_LEGACY: u64 = 0x8610_4dd7_6043_3fe5;
 
 /// The size of a message header in bytes. [protocol 2]
@@ -76,7 +76,7 @@ pub(crate) const MAX_REQUEST_BODY: u64 = (1 << 31) - 8;
 pub(crate) struct Header {
     /// Length of the body in words of 8 bytes.
     pub(crate) words: u32,
-    /// The message type; requests and responses number theirs separately.
+    /// The message type. Requests and responses are numbered separately.
     pub(crate) kind: u8,
     /// The version of the layout of this message type.
     pub(crate) schema: u8,

@@ -1,4 +1,4 @@
-//! Encodes the parameters of a statement. [protocol 4.1]
+//! Encodes and decodes the parameters of a statement, which the protocol calls a tuple. [protocol 4.1]
 //!
 //! A tuple is a count, one type code per value, padding, then the values. The count takes one byte in schema 0 and four bytes in
 //! schema 1. A request without parameters omits the tuple.
@@ -7,7 +7,7 @@ use super::cursor::{Cursor, Malformed, pad, put_u32};
 use super::refused::{ERROR, Refused};
 use super::value::Value;
 
-/// The values bound to a statement: a slice to be sent, or a tuple that arrived and was checked.
+/// The values bound to a statement: either a slice to be sent, or received bytes that have been validated.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Params<'a>(Source<'a>);
 
@@ -35,7 +35,7 @@ impl<'a> Params<'a> {
         }
     }
 
-    /// The values in the order of their SQLite index.
+    /// Iterates over the values in the order of their parameter numbers.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Value<'a>> + use<'a> {
         let (slice, codes, values): (&[Value<'a>], &[u8], &[u8]) = match self.0 {
             Source::Slice(values) => (values, &[], &[]),
@@ -51,7 +51,7 @@ impl<'a> Params<'a> {
         self.iter().map(|value| value.room()).sum::<usize>() + 16
     }
 
-    /// Returns the oldest schema whose count field can hold the number of values.
+    /// Returns the lowest schema (layout version) that can encode the number of values: 0 for up to 255, otherwise 1.
     pub(super) fn schema(&self) -> u8 {
         u8::from(self.len() > usize::from(u8::MAX))
     }

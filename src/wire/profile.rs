@@ -1,12 +1,14 @@
-//! Encodes the profile that a node of this library adds to its answer to LEADER on request. [protocol 5.7]
+//! Encodes and decodes a node's profile: a self-description that this library's nodes can append to their answer to a LEADER
+//! request. [protocol 5.7]
 //!
-//! The client asks for it in the LEADER request's unused word, which other nodes ignore. Asking therefore costs no extra round
-//! trip and works with every node.
+//! The client asks for the profile in the request's unused 8-byte field, which other dqlite implementations ignore. Asking
+//! therefore costs no extra round trip and is safe with every node.
 
 use super::cursor::{Cursor, Malformed, begin, finish, put_text, put_u64};
 use super::table::Request;
 
-/// The value of LEADER's unused word that requests the profile. It must match vendor/glue/connections/node_profile.c.
+/// The magic value in a LEADER request's unused field that asks for the profile. It must match
+/// vendor/glue/connections/node_profile.c.
 const MARK: u64 = u64::from_le_bytes(*b"profile?");
 
 const NEW: u64 = 1;

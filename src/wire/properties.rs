@@ -25,7 +25,7 @@ impl Owned {
     }
 }
 
-/// Generates texts whose lengths cross word boundaries and the threshold of the NUL search.
+/// Generates texts of up to 99 bytes. This covers every padding length and both search strategies of `first_nul`.
 fn text() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![vec(1u8.., 0..20), vec(1u8.., 20..100)]
 }
@@ -47,8 +47,8 @@ fn column() -> impl Strategy<Value = Owned> {
     prop_oneof![7 => value(), 1 => any::<i64>().prop_map(|n| Owned::Plain(Value::UnixTime(n)))]
 }
 
-/// Returns a sample of every response except ROWS, as (type, schema, body, expected one-line description). The layouts are
-/// encoded here independently of the decoder. [protocol 6]
+/// Returns sample responses as (type, schema, body, expected `Debug` text). The bodies are encoded here independently of the
+/// decoder. [protocol 6]
 fn answers(n: u64, text: &[u8], entries: usize) -> Vec<(u8, u8, Vec<u8>, String)> {
     let string = [text, &vec![0; 8 - text.len() % 8]].concat();
     let word = |n: u64| n.to_le_bytes().to_vec();
@@ -188,7 +188,7 @@ fn requests<'a>(n: u64, text: &'a [u8], params: Params<'a>) -> Vec<Request<'a>> 
     ]
 }
 
-/// Reads all values of a response, and returns their count.
+/// Reads all rows of a ROWS response. The returned number is meaningless: callers only check that nothing panics.
 fn drain(response: Response<'_>) -> usize {
     let Response::Rows(mut rows) = response else {
         return response.name().len();
@@ -213,7 +213,7 @@ fn decode_all(header: Header, body: &[u8]) -> usize {
     read + Rows::parse(body).map_or(0, |rows| drain(Response::Rows(rows)))
 }
 
-/// Encodes a ROWS message with two identical rows of these values. [protocol 4.2]
+/// Encodes a ROWS body with two identical rows of `values`. The end marker is the byte `end`, repeated 8 times. [protocol 4.2]
 fn rows_message(values: &[Value<'_>], end: u8) -> Vec<u8> {
     let mut body = (values.len() as u64).to_le_bytes().to_vec();
     values.iter().for_each(|_| body.extend(*b"column\0\0"));

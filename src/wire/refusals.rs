@@ -220,7 +220,7 @@ fn a_refusal_says_where() {
     assert_eq!(refused.message, expected);
 }
 
-/// Returns the field at which decoding a response fails, and its offset.
+/// Decodes a malformed response. Returns the name of the field at which decoding fails, and the byte offset.
 fn stumbles(kind: u8, schema: u8, body: &[u8]) -> (&'static str, usize) {
     let error = match Response::decode(header(kind, schema, body), body) {
         Ok(Response::Rows(mut rows)) => loop {

@@ -12,7 +12,7 @@ pub(super) const PARSE: u64 = 1005;
 /// The code and message of the FAILURE for a request that must not reach the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refused {
-    /// The code that the engine would use for this fault, if it has one.
+    /// The error code. If the engine has a code for the same error, that code is used.
     pub(crate) code: u64,
     pub(crate) message: String,
 }
@@ -25,7 +25,8 @@ impl Refused {
         }
     }
 
-    /// Refuses an unknown request type, with the engine's own message, which other clients may match.
+    /// Creates the error for an unknown request type. The text is the same as the engine's, because other clients may match on
+    /// it.
     pub(super) fn unknown_type() -> Self {
         Self::new(PARSE, "unrecognized request type")
     }

@@ -7,21 +7,22 @@ use super::response::{EMPTY, FAILURE};
 use super::table::{Request, request_name, spec};
 use super::{Header, MAX_REQUEST_BODY};
 
-/// An upper bound of a request's header, fixed fields and padding.
+/// An upper bound of the bytes that a request needs for its header, fixed-size fields and padding.
 const LEAST: usize = 128;
 
 /// The offset of the header's two unused bytes. [protocol 2]
 const EXTRA: usize = 6;
 
 /// The transaction state that a connection must be in for an EXEC or EXEC_SQL request to run. The condition is sent in the
-/// header's unused bytes, which other engines ignore. If the condition is false, our engine (vendor/glue/gateway/requests.c)
-/// answers with code 12, the code for an unknown statement.
+/// header's unused bytes, which upstream dqlite ignores. If it is not met, this library's patched dqlite
+/// (vendor/glue/gateway/requests.c) answers with code 12, the code for an unknown statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum When {
     Always = 0,
     InTransaction = 1,
     OutsideTransaction = 2,
-    /// A bulk request, whose parameters hold further statements. It runs only inside a transaction. [protocol 5.4]
+    /// Like `InTransaction`, and marks a batch: the request's parameters hold several parameter sets or statements.
+    /// [protocol 5.4]
     Bulk = 3,
 }
 
@@ -59,14 +60,14 @@ impl Header {
 }
 
 impl<'a> Request<'a> {
-    /// Appends the request with its header, in the oldest schema that can encode it.
+    /// Appends the request with its header, in the lowest schema (layout version) that can encode it.
     ///
     /// The caller must ensure that no text contains a NUL and that the body is at most [`MAX_REQUEST_BODY`] bytes.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         self.encode_as(self.schema(), out);
     }
 
-    /// Like `encode`, with a condition that our engine checks and others ignore.
+    /// Like `encode`, but the request runs only if the condition `when` is met. Upstream dqlite ignores the condition.
     pub(crate) fn encode_when(&self, when: When, out: &mut Vec<u8>) {
         let start = out.len();
         self.encode(out);

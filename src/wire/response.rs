@@ -6,7 +6,7 @@ use super::rows::Rows;
 use crate::pages::{PAGE_SIZE, Page, Position, UNKNOWN, Version};
 use crate::receipts::{Outcome, Receipt};
 
-/// The types of response.
+/// The type codes of responses.
 mod kind {
     pub(super) const FAILURE: u8 = 0;
     pub(super) const NODE: u8 = 1;
@@ -37,7 +37,7 @@ pub(super) const FILES: u8 = kind::FILES;
 pub(crate) enum Role {
     /// Holds the data and takes part in elections.
     Voter,
-    /// Holds the data.
+    /// Holds the data but does not vote.
     StandBy,
     /// Holds no data and does not vote.
     Spare,
@@ -67,7 +67,7 @@ impl TryFrom<u64> for Role {
     }
 }
 
-/// One entry of NODES.
+/// A cluster member, as listed in a NODES response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Member<'a> {
     pub(crate) id: u64,
@@ -75,7 +75,7 @@ pub(crate) struct Member<'a> {
     pub(crate) role: Role,
 }
 
-/// One entry of FILES.
+/// A database file or WAL file in a FILES response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct File<'a> {
     pub(crate) name: &'a [u8],
@@ -95,23 +95,26 @@ pub(crate) struct Status<'a> {
     pub(crate) version: &'a [u8],
     /// The name and the size in bytes of each database.
     pub(crate) databases: Vec<(&'a [u8], u64)>,
-    /// The version of each database: a log index after which the database has not changed. Empty for nodes of 0.2.
+    /// For each entry of `databases`, a log index (little-endian) after which that database has not changed. Empty if the node
+    /// runs version 0.2 of this library.
     pub(crate) database_versions: &'a [[u8; 8]],
-    /// Present only while the node is in doubt. On the wire it follows `database_versions`.
+    /// Present only while the node does not vote because it may have lost acknowledged entries. On the wire it follows
+    /// `database_versions`.
     pub(crate) doubt: Option<Doubt<'a>>,
 }
 
-/// Why a node may have lost acknowledged entries, and what it waits for.
+/// Why a node may have lost acknowledged log entries, and what it waits for before it votes again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Doubt<'a> {
     pub(crate) reason: &'a [u8],
-    /// If true, the node waits for log entries from one of the listed members. If false, it waits for an answer from each of
+    /// If true, the node waits for log entries from any one member in `addresses`. If false, it waits for an answer from each of
     /// them.
     pub(crate) awaits_entries: bool,
     pub(crate) addresses: Vec<&'a [u8]>,
 }
 
-/// The id under which a leader writes receipts for a connection. [protocol 5.6]
+/// Identifies a connection in the receipts that the leader stores. A receipt is a write's result, kept in the Raft log for a
+/// client that has lost the response. [protocol 5.6]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Writer {
     pub(crate) id: u64,
@@ -125,7 +128,7 @@ pub(crate) struct Writer {
 #[derive(Clone, Debug)]
 #[allow(dead_code, reason = "some fields of the protocol have no reader here")]
 pub(crate) enum Response<'a> {
-    /// The request failed, or never began; the connection stays usable.
+    /// The request failed or was refused before it ran.
     Failure {
         code: u64,
         message: &'a [u8],
@@ -135,19 +138,21 @@ pub(crate) enum Response<'a> {
         id: u64,
         address: &'a [u8],
     },
-    /// The answer to CLIENT. The node never enforces the heartbeat.
+    /// The answer to a CLIENT request. It names a heartbeat timeout, which the node never enforces.
     Welcome {
         heartbeat_ms: u64,
     },
-    /// The cluster's members. Only CLUSTER format 1 is decoded, because no other format includes the roles.
+    /// The cluster's members. Only the answer to a CLUSTER request with format 1 can be decoded, because format 0 lacks the
+    /// roles.
     Nodes(Vec<Member<'a>>),
     /// The database is open.
     Db {
         id: u32,
-        /// The connection's id for receipts. Present only if OPEN requested it and the leader runs this release.
+        /// The connection's id in write receipts. Present only if the OPEN request asked for it and the leader supports receipts.
         writer: Option<Writer>,
     },
-    /// The statement is prepared. `tail` is the offset of the remaining SQL, in schema 1 only.
+    /// The statement is prepared. `tail` is the byte offset of the SQL after the first statement, and is present only in schema
+    /// 1.
     Stmt {
         db: u32,
         id: u32,
@@ -159,7 +164,7 @@ pub(crate) enum Response<'a> {
         last_insert_id: i64,
         rows_affected: u64,
     },
-    /// One part of a query result.
+    /// One batch of a query's rows.
     Rows(Rows<'a>),
     /// The request succeeded and has no result.
     Empty,
@@ -171,17 +176,18 @@ pub(crate) enum Response<'a> {
         weight: u64,
     },
     Status(Status<'a>),
-    /// The leader's commit index, or 0 if the asking member receives no log.
+    /// The leader's commit index, or 0 if the leader does not replicate its log to the member that asked.
     Index {
         index: u64,
     },
-    /// A snapshot of the database, which has `size` pages. PAGES requests will return `count` of them.
+    /// The leader has taken a snapshot of the database. `size` is its total number of pages. `count` is the number of pages that
+    /// later PAGES requests will return.
     Snapshot {
         version: Version,
         size: u64,
         count: u64,
     },
-    /// Pages of the snapshot. `numbers` holds one page number per word.
+    /// Database pages. `numbers` holds their page numbers (little-endian), and `bytes` their contents in the same order.
     Pages {
         numbers: &'a [[u8; 8]],
         bytes: &'a [u8],
@@ -191,15 +197,16 @@ pub(crate) enum Response<'a> {
     Version(Update<'a>),
 }
 
-/// The newest state of a database, and its differences from the version that the client sent.
+/// The body of a VERSION response: a database's latest log position, and the pages changed since the position that the client
+/// sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Update<'a> {
     pub(crate) position: Position,
     /// A log index after which the database has not changed.
     pub(crate) last_change: u64,
-    /// The numbers of the changed pages, one per word. None if the node does not know which pages changed.
+    /// The numbers of the changed pages, little-endian. None if the node does not know which pages changed.
     pub(crate) changed: Option<&'a [[u8; 8]]>,
-    /// The contents of the leading pages of `changed`.
+    /// The contents of the first `pages.len()` pages listed in `changed`.
     pub(crate) pages: &'a [Page],
 }
 
@@ -225,8 +232,8 @@ fn update<'a>(from: &mut Cursor<'a>) -> Result<Update<'a>, Malformed> {
 }
 
 impl<'a> Response<'a> {
-    /// Decodes the answer to any request but QUERY and QUERY_SQL. Words after the known fields are ignored, except in
-    /// FAILURE, NODES and FILES, which must fill their body exactly.
+    /// Decodes the answer to any request but QUERY and QUERY_SQL. Bytes after the known fields are ignored, except in FAILURE,
+    /// NODES, FILES and ROWS, where they are an error.
     pub(crate) fn decode(header: Header, body: &'a [u8]) -> Result<Self, Malformed> {
         let mut from = Cursor::new(body);
         if header.body_len() != body.len() as u64 {
@@ -389,7 +396,8 @@ fn list<'a, T>(
     Ok(entries)
 }
 
-/// Decodes a list that begins with its count. `least`, the smallest size of an entry, bounds the count.
+/// Decodes a count followed by that many entries. `least` is the minimum size of an entry in bytes, used to refuse a count that
+/// cannot fit the body.
 fn entries<'a, T>(
     from: &mut Cursor<'a>,
     least: usize,
@@ -465,8 +473,8 @@ fn doubt<'a>(from: &mut Cursor<'a>) -> Result<Doubt<'a>, Malformed> {
     })
 }
 
-/// Decodes a FAILURE that must fill `at` exactly. Trailing bytes are refused, because they indicate another layout. A code
-/// misread from that layout could make the client repeat a write.
+/// Decodes `at` as a FAILURE body. Trailing bytes are refused, because they indicate a different layout. An error code misread
+/// from that layout could make the client repeat a write.
 fn failure(at: &[u8]) -> Result<Response<'_>, Malformed> {
     let mut from = Cursor::new(at);
     let code = from.u64("failure code")?;
@@ -478,8 +486,9 @@ fn failure(at: &[u8]) -> Result<Response<'_>, Malformed> {
     Ok(Response::Failure { code, message })
 }
 
-/// Decodes a FAILURE that follows partial rows. The message fills the end of the body and the code is far below 2^56,
-/// so the last NUL before the final word is the code's top byte. The rows must end exactly where the code begins.
+/// Decodes a FAILURE whose body starts with the rows written before the query failed. The error code is located from the end: the
+/// message comes last and the code is far below 2^56, so the last NUL before the final 8 bytes is the code's top byte. The rows
+/// must end exactly where the code begins.
 fn failure_behind_rows(header: Header, body: &[u8]) -> Result<Response<'_>, Malformed> {
     let unreadable = Malformed {
         what: "failure behind rows",

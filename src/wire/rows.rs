@@ -1,40 +1,39 @@
-//! Decodes the rows of a result, part by part. [protocol 7]
+//! Decodes the rows of a query result. A result arrives as one or more ROWS messages, called parts. [protocol 7]
 
 use super::cursor::{Cursor, Malformed};
 use super::value::Value;
 
-/// The word that ends the last part.
+/// The end marker of a result's last ROWS message.
 const COMPLETE: u64 = u64::MAX;
-/// The word that ends any other part.
+/// The end marker of a ROWS message that is not the last of its result.
 const MORE: u64 = 0xeeee_eeee_eeee_eeee;
 
-/// The number of type codes in one word of a row header. [protocol 4.2]
+/// The number of 4-bit column type codes in each 8-byte word of a row header. [protocol 4.2]
 const CODES_PER_WORD: usize = 16;
 
-/// What follows the part that was read.
+/// The end marker of a ROWS message, which tells whether the result continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// This was the last part. If the query was a write, only this marker confirms its success.
+    /// This was the last message. If the query was a write, only this marker confirms its success.
     Complete,
     /// Another ROWS message or a FAILURE follows.
     More,
 }
 
-/// SQLite's highest column limit. Without a bound, a false count could claim any amount of memory.
-/// [sqlite.org/limits.html, 2]
+/// The highest column limit that SQLite can be built with. Without this bound, a bogus column count could cause a huge
+/// allocation. [sqlite.org/limits.html, 2]
 const MOST_COLUMNS: usize = 32767;
 
-/// A cursor over the rows and values in one part of a result. Values are decoded lazily. Only the list of column names is
-/// allocated.
+/// A cursor over the rows and values in one ROWS message. Values are decoded lazily. Only the list of column names is allocated.
 ///
-/// After an error, every later read fails.
+/// After a decoding error, every later read fails.
 #[derive(Clone, Debug)]
 pub(crate) struct Rows<'a> {
     body: &'a [u8],
     columns: usize,
     names: Vec<&'a [u8]>,
     cursor: Cursor<'a>,
-    /// The unread words of the current row's header.
+    /// The rest of the current row's header: the column type codes not yet loaded into `codes`.
     header: Cursor<'a>,
     /// The type codes of the next values, 4 bits each. The lowest bits belong to the next value.
     codes: u64,
@@ -84,12 +83,12 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Returns true if this body is the last part, without reading its rows.
+    /// Returns true if `body` is the last ROWS message of its result, without decoding the rows.
     pub(crate) fn is_last(body: &[u8]) -> bool {
         body.ends_with(&COMPLETE.to_le_bytes())
     }
 
-    /// Returns the body, to which `position` refers.
+    /// Returns the whole message body. [`Self::position`] is an offset into it.
     pub(crate) fn body(&self) -> &'a [u8] {
         self.body
     }
@@ -104,7 +103,7 @@ impl<'a> Rows<'a> {
         self.names.iter().copied()
     }
 
-    /// Moves to the next row, skipping any unread values of the current one. Returns false at the end of the part.
+    /// Moves to the next row, skipping any unread values of the current one. Returns false at the end of the message.
     #[inline]
     pub(crate) fn next_row(&mut self) -> Result<bool, Malformed> {
         self.skip_row()?;
@@ -164,7 +163,7 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Reads the row to its end.
+    /// Skips the unread values of the current row.
     #[inline]
     pub(super) fn skip_row(&mut self) -> Result<(), Malformed> {
         while self.column < self.columns() {
@@ -178,7 +177,7 @@ impl<'a> Rows<'a> {
         self.cursor.position()
     }
 
-    /// Returns how the part ended, or None until `next_row` has returned false.
+    /// Returns the message's end marker, or None until `next_row` has returned false.
     #[inline]
     pub(crate) fn end(&self) -> Option<End> {
         self.end

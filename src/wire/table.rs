@@ -17,7 +17,7 @@ pub(crate) struct Spec {
     pub(crate) kind: u8,
     /// The name in the protocol.
     pub(crate) name: &'static str,
-    /// The newest schema. All earlier ones are valid too.
+    /// The highest supported schema (version of the request's layout). All lower ones are valid too.
     pub(crate) schema: u8,
     /// Whether only the leader serves the request. Other nodes answer with code 10250 (not leader).
     pub(crate) leader_only: bool,
@@ -29,7 +29,7 @@ pub(crate) struct Spec {
     pub(super) bad_schema: u64,
 }
 
-/// Converts the keywords in the table's columns to booleans.
+/// Maps a `served by` or `sent by` keyword of the `requests!` table to the value of `Spec::leader_only` or `Spec::client`.
 macro_rules! column {
     (leader) => {
         true
@@ -48,7 +48,7 @@ macro_rules! column {
     };
 }
 
-/// Returns true for the sender `administrator`.
+/// Maps a `sent by` keyword of the `requests!` table to the value of `Spec::administers`.
 macro_rules! administers {
     (administrator) => {
         true
@@ -77,7 +77,7 @@ macro_rules! requests {
             )*
         }
 
-        /// Returns the table's row for a request type, or None if the engine does not serve it.
+        /// Returns the properties of a request type, or None if the type is not supported.
         pub(crate) fn spec(kind: u8) -> Option<&'static Spec> {
             match kind {
                 $( $kind => Some(&Spec {
@@ -108,7 +108,7 @@ macro_rules! requests {
                 match self { $( Self::$variant { .. } => $kind, )* }
             }
 
-            /// Returns the oldest schema that can encode this request.
+            /// Returns the lowest schema (layout version) that can encode this request.
             pub(super) fn schema(&self) -> u8 {
                 match *self {
                     $( Self::$variant $( { $( $field ),* } )? =>
@@ -124,7 +124,7 @@ macro_rules! requests {
                 }
             }
 
-            /// Decodes the fields of a request type in the table. Trailing words are ignored.
+            /// Decodes and validates the body of a request of type `kind`. Trailing bytes are ignored.
             pub(super) fn get_fields(
                 kind: u8,
                 schema: u8,

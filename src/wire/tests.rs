@@ -1,4 +1,4 @@
-//! Tests every reference vector in both directions.
+//! Tests encoding and decoding against the recorded messages in `vectors.rs`.
 
 use super::cursor::Cursor;
 use super::vectors as v;
@@ -24,7 +24,7 @@ fn framed(kind: u8, schema: u8, body: &[u8]) -> (Header, &[u8]) {
     (Header { words, kind, schema }, body)
 }
 
-/// Asserts that `request` encodes to the vector and that the vector decodes to `request`.
+/// Asserts that `request` encodes to the bytes in `hex`, and that these bytes decode to `request`.
 fn same_as(schema: u8, request: Request<'_>, hex: &str) {
     // Something in front: a message must not depend on where in the buffer it starts.
     let mut out = b"abc".to_vec();
@@ -35,7 +35,7 @@ fn same_as(schema: u8, request: Request<'_>, hex: &str) {
     assert_eq!(Request::decode(header, body), Ok(request));
 }
 
-/// Like `same_as`, in the schema that this library sends.
+/// Like `same_as`, with the schema that `Request::encode` chooses.
 fn sent_as(request: Request<'_>, hex: &str) {
     same_as(request.schema(), request, hex);
 }
@@ -270,7 +270,7 @@ fn failure_behind_rows() {
     }
 }
 
-/// Column names, rows and end of a ROWS message.
+/// Decodes a ROWS message into its column names, rows and end marker.
 fn rows(bytes: &[u8]) -> (Vec<String>, Vec<Vec<Value<'_>>>, End) {
     let (header, body) = message(bytes);
     let Ok(Response::Rows(mut rows)) = Response::decode_query(header, body) else {
@@ -321,7 +321,7 @@ fn rows_of_the_vectors() {
     complete(v::S21, &names, &[(1..=17).map(int).collect()]);
 }
 
-/// Decodes a full part like the response to vector R32: 255 rows, then the marker that more parts follow.
+/// A full ROWS message of 255 rows, like the response to `vectors::R32`, ends with the marker for more rows.
 #[test]
 fn a_part_that_is_not_the_last() {
     let mut bytes = bytes("0102000007000000 0100000000000000 6e00000000000000");
@@ -360,7 +360,8 @@ fn a_row_may_be_left_early() {
     }
 }
 
-/// Short and long texts use different NUL searches, and the fast one could mistake 0x80 or 0x01 for a NUL.
+/// Texts of every length are decoded correctly. Short texts use a bit trick to find the NUL, which must not mistake 0x80 or 0x01
+/// for it.
 #[test]
 fn texts_of_every_length() {
     for len in 0..150 {

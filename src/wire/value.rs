@@ -1,4 +1,4 @@
-//! Encodes one SQL value, as a parameter or in a row. [protocol 4.3]
+//! Encodes and decodes one SQL value, as a parameter or in a row. [protocol 4.3]
 
 use super::cursor::{Cursor, Malformed, put_blob, put_text, put_u64};
 
@@ -30,7 +30,7 @@ pub(crate) enum Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// Reads the value that `code` announces.
+    /// Reads a value of the type `code`.
     #[inline(always)]
     pub(super) fn read(code: u8, from: &mut Cursor<'a>) -> Result<Self, Malformed> {
         Ok(match code {

@@ -1,6 +1,7 @@
 //! Holds the exact bytes of requests to a real dqlite 1.18.7 node and of its responses. [protocol 12]
 //!
-//! Each group of 16 hex digits is a word. The first word is the message header, except in R01 and R30.
+//! Names starting with R are requests, and those starting with S are responses. Each group of 16 hex digits is an 8-byte word.
+//! The first word is the message header, except in R01 and R30, which are protocol versions.
 
 pub(super) const R01: &str = "\
     0100000000000000";

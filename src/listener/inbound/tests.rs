@@ -6,7 +6,7 @@ use super::*;
 
 const LIMIT: u64 = 1 << 10;
 
-/// Feeds a `Greeting` in pieces of at most `size`. Returns the bytes consumed and the verdict.
+/// Feeds `bytes` to a `Greeting` in chunks of at most `size` bytes. Returns the number of bytes consumed and the last `Step`.
 fn greet(bytes: &[u8], size: usize) -> (usize, Step) {
     let mut greeting = Greeting::default();
     loop {

@@ -66,7 +66,7 @@ impl Write for Taken {
 
 pub(super) type Behaviour = fn(&mut Taken, &Log);
 
-/// Sends everything back.
+/// A fake engine that records everything it receives and sends it back.
 pub(super) fn echo(stream: &mut Taken, log: &Log) {
     let mut buffer = vec![0; 1 << 16];
     while let Ok(count @ 1..) = stream.read(&mut buffer) {
@@ -77,7 +77,7 @@ pub(super) fn echo(stream: &mut Taken, log: &Log) {
     }
 }
 
-/// Reads and never answers.
+/// A fake engine that records everything it receives and never answers.
 pub(super) fn listen_only(stream: &mut Taken, log: &Log) {
     let mut buffer = vec![0; 1 << 16];
     while let Ok(count @ 1..) = stream.read(&mut buffer) {
@@ -85,7 +85,7 @@ pub(super) fn listen_only(stream: &mut Taken, log: &Log) {
     }
 }
 
-/// Serves each connection on a thread of its own.
+/// Creates a fake engine that runs `behaviour` on a new thread for each connection.
 fn stand_in(behaviour: Behaviour, log: &Arc<Log>) -> listener::Engine {
     let log = Arc::clone(log);
     Box::new(move |socket: OwnedFd, first: &[u8], check, _| {
@@ -124,8 +124,8 @@ impl Setup {
         client(self.at)
     }
 
-    /// Makes one request. The listener handles events in order, so afterwards it has seen everything that was sent
-    /// before.
+    /// Sends one request on a new connection and waits for the echo. The listener handles events in order, so afterwards it has
+    /// seen everything that was sent before.
     pub(super) fn round_trip(&self) {
         let mut client = self.client();
         client.write_all(&hello(&[Request::Leader])).unwrap();
@@ -133,7 +133,8 @@ impl Setup {
     }
 }
 
-/// A listener that lets in node 7 at 10.0.0.7:9001, and whose check of node 13 panics.
+/// Opens a listener on a free port. It admits Raft connections only from node 7 at 10.0.0.7:9001, and its `admit` callback panics
+/// for node 13.
 pub(super) fn open(engine: listener::Engine, limits: Limits) -> (Listener, SocketAddr) {
     let address = Address::parse_listen("127.0.0.1:0", "address").unwrap();
     let (listener, at) = listen(&address).unwrap();
@@ -165,7 +166,7 @@ pub(super) fn client(at: SocketAddr) -> TcpStream {
     client
 }
 
-/// The version word and requests.
+/// Encodes the start of a connection: the protocol version followed by `requests`.
 pub(super) fn hello(requests: &[Request<'_>]) -> Vec<u8> {
     let mut out = wire::VERSION.to_le_bytes().to_vec();
     out.extend(frames(requests));

@@ -32,7 +32,7 @@ fn expect_echo(mut client: &TcpStream) {
     client.read_exact(&mut vec![0; sent.len()]).unwrap();
 }
 
-/// How long the listener leaves `client` open.
+/// Waits until the listener closes `client`, and returns how long that took.
 fn closed_after(client: &mut TcpStream) -> Duration {
     let start = Instant::now();
     assert_eq!(read_to_end(client), b"");
@@ -128,7 +128,7 @@ fn clients_never_keep_a_link_out() {
     }
 }
 
-/// Idle connections must not evict a client that is still sending its first request, which takes longer with TLS.
+/// Idle connections that fill the listener must not keep a new client from being served.
 #[test]
 fn silent_connections_never_keep_a_client_out() {
     let limits = Limits {
@@ -171,7 +171,7 @@ fn who_will_say_no_more_makes_room() {
     wait_until("all is over", || setup.log.ended() == setup.log.connections());
 }
 
-/// Neither reads nor answers until the test ends.
+/// A fake engine that neither reads nor answers. It returns when the test sets `log.blocked`.
 fn deaf(_: &mut Taken, log: &Log) {
     wait_until("the test ends it", || log.blocked.load(Ordering::SeqCst));
 }

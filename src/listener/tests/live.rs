@@ -109,7 +109,7 @@ impl Live {
         client(self.at)
     }
 
-    /// A client with a database open.
+    /// Connects a client and opens a database.
     pub(super) fn opened(&self) -> TcpStream {
         Self::open(self.client())
     }
@@ -180,7 +180,7 @@ pub(super) fn kilobytes(count: usize) -> String {
     )
 }
 
-/// Reads all parts of a result, and returns their size.
+/// Reads all ROWS messages of a result, and returns the total size of their bodies in bytes.
 pub(super) fn read_rows(client: &mut TcpStream) -> usize {
     let mut total = 0;
     loop {

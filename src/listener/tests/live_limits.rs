@@ -19,7 +19,7 @@ fn closed_after(client: &mut TcpStream) -> Duration {
     start.elapsed()
 }
 
-/// Returns a memory figure of /proc/self/status, in bytes.
+/// Returns the field `key` of /proc/self/status, such as VmRSS, in bytes.
 fn memory(key: &str) -> usize {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with(key)).unwrap();
@@ -97,7 +97,8 @@ fn memory_for_arriving_requests_has_a_limit_and_is_given_back() {
     }
 }
 
-/// A request flood inside a transaction is refused only once. The client keeps sending while the engine rolls back and closes.
+/// A request that exceeds the memory limit inside a transaction is refused only once, although the client keeps sending while the
+/// engine rolls back and closes.
 #[test]
 fn a_flood_inside_a_transaction_is_refused_once() {
     let limits = Limits {

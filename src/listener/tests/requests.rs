@@ -1,4 +1,4 @@
-//! Tests which requests pass.
+//! Tests which first requests the listener passes on to the engine, and which it refuses.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -13,7 +13,8 @@ fn setup() -> Setup {
     Setup::new(Limits::default(), echo)
 }
 
-/// Sends `bytes`, and expects a FAILURE with `code`, a closed connection, and that nothing reached the engine.
+/// Sends `bytes`, and asserts that the listener answers with a FAILURE and closes the connection without involving the engine.
+/// The FAILURE must have `code` and contain `says`.
 fn refused(bytes: &[u8], code: u64, says: &str) {
     let linger = DEADLINE / 2;
     let limits = Limits {

@@ -10,7 +10,7 @@ fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     out.resize((out.len() + 8) & !7, 0);
 }
 
-/// The body of a ROWS message. Texts must not hold a NUL.
+/// Encodes the body of a ROWS message. `last` marks it as the end of the result. Texts must not contain a NUL.
 fn body(names: &[&str], rows: &[&[Value<'_>]], last: bool) -> Vec<u8> {
     let mut out = (names.len() as u64).to_le_bytes().to_vec();
     names.iter().for_each(|name| put_text(&mut out, name.as_bytes()));

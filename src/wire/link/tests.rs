@@ -1,4 +1,4 @@
-//! Tests complete and torn messages between nodes; node::tests::link sends the same ones to the engine.
+//! Tests the checks with valid and malformed Raft messages. `node::tests::link` sends the same messages to the engine.
 
 use super::*;
 
@@ -21,7 +21,7 @@ pub(crate) fn message(kind: u64, header: &[u8]) -> Vec<u8> {
     [&words(&[kind, header.len() as u64]), header].concat()
 }
 
-/// Encodes APPEND_ENTRIES with these entries (term, kind, content), after the entry whose index and term are `before`.
+/// Encodes an APPEND_ENTRIES message. Each entry is (term, type, content). `before` is the (index, term) of the preceding entry.
 pub(crate) fn entries(term: u64, before: (u64, u64), entries: &[(u64, u64, Vec<u8>)]) -> Vec<u8> {
     let mut header = words(&[
         term,
@@ -51,7 +51,8 @@ pub(crate) fn configuration(members: &[(u64, &str, u8)]) -> Vec<u8> {
     bytes
 }
 
-/// Encodes a FRAMES command with these page numbers.
+/// Encodes a FRAMES command with one zeroed page for each of `numbers`. `count` and `size` are the declared page count and page
+/// size. `commits` is the commit flag.
 pub(crate) fn frames(name: &str, count: u32, size: u16, numbers: &[u64], commits: u8) -> Vec<u8> {
     let mut bytes = vec![1, 2, 0, 0, 0, 0, 0, 0];
     bytes.extend(name.as_bytes());
@@ -88,7 +89,8 @@ pub(crate) fn members() -> Vec<u8> {
     configuration(&[(1, "127.0.0.1:1", 1), (2, "127.0.0.1:2", 1)])
 }
 
-/// Returns messages that each have one defect. `term` and `last` are the receiver's term and last index.
+/// Returns (description, message) pairs, each message with one defect. `term` and `last` are the receiver's term and last log
+/// index.
 pub(crate) fn torn(term: u64, last: u64) -> Vec<(&'static str, Vec<u8>)> {
     let next = term + 1;
     let with = |kind, content: Vec<u8>| entries(next, (last, term), &[(next, kind, content)]);
@@ -210,7 +212,8 @@ pub(crate) fn torn(term: u64, last: u64) -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Runs the checks in the order in which vendor/glue does: the header, then each entry or the snapshot.
+/// Returns true if the message passes all checks. Like the C code in vendor/glue, it checks the header first, then each entry or
+/// the snapshot.
 fn is_whole(message: &[u8]) -> bool {
     let word = |at: usize| u64::from_le_bytes(message[at..at + 8].try_into().unwrap());
     let (kind, length) = (word(0), word(8) as usize);
