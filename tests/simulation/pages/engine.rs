@@ -24,8 +24,19 @@ impl<T> Mutex<T> {
     }
 }
 
+/// Simulated nodes have no memory limit.
+#[derive(Default)]
+struct Budget;
+
+impl Budget {
+    fn undo_allowance(&self) -> Option<u64> {
+        None
+    }
+}
+
 #[derive(Default)]
 struct Callbacks {
+    budget: Budget,
     histories: Mutex<Histories>,
     undo: Mutex<Undo>,
 }
