@@ -1,4 +1,4 @@
-//! Holds the part of raft's state that the rules depend on, and computes majorities.
+//! Holds a copy of the raft state that the `consensus` module needs, and computes majorities.
 
 /// A node's id, term and leader, copied from raft. `struct glue_standing` in vendor/glue/raft/rules.h has the same layout.
 #[derive(Clone, Copy, Default)]
@@ -54,7 +54,8 @@ impl Cluster {
         self.voters == [self.standing.id]
     }
 
-    /// Returns the highest value that a majority of the voters has reached. This node's own value counts as `u64::MAX`.
+    /// Returns the highest value that a majority of the voters has reached. `value_of` maps a voter's id to its value. This
+    /// node's own value counts as `u64::MAX`.
     pub(super) fn reached_by_majority(&self, value_of: impl Fn(u64) -> u64) -> u64 {
         let value = |id: &u64| match *id == self.standing.id {
             true => u64::MAX,
@@ -65,7 +66,8 @@ impl Cluster {
         values.clone().filter(reached).max().unwrap_or(0)
     }
 
-    /// Makes `records` hold one record for each other voter, and keeps those that exist.
+    /// Updates `records` to hold one (id, record) pair per voter other than this node. Existing records are kept, and new voters
+    /// get a default one.
     pub(super) fn align<T: Default>(&self, records: &mut Vec<(u64, T)>) {
         records.retain(|(id, _)| self.is_voter(*id));
         for &id in &self.voters {

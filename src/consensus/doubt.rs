@@ -1,11 +1,11 @@
 //! Decides when a member that may have lost acknowledged entries may vote again (docs/internals/adr/0020).
 //!
-//! Raft is safe because a voter refuses candidates that lack an entry which it has acknowledged. A member in doubt cannot judge
-//! that from its own log, so it asks the others how far its log may have reached.
+//! Raft is safe because a voter refuses candidates that lack an entry which it has acknowledged. A member that may have lost
+//! entries (it is *in doubt*) cannot judge that from its own log, so it asks the others how far its log may have reached.
 
 use super::cluster::{record, record_mut};
 
-/// The last entry of a log, ordered as raft compares logs. `struct glue_log_end` has the same layout.
+/// The term and index of a log's last entry, ordered as raft compares logs. C's `struct glue_log_end` has the same layout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(C)]
 pub(crate) struct LogEnd {
@@ -18,45 +18,54 @@ pub(crate) struct LogEnd {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) struct Question {
-    /// The term of the pre-vote. Answers repeat it, which proves that they are newer than the question.
+    /// The term field of the pre-vote, used as a nonce. Replies echo it, which proves that they were sent after this query.
     pub(crate) number: u64,
-    /// The log that the pre-vote claims. go-dqlite and 0.2 grant it if they have no leader and no newer log.
+    /// The last log entry that the pre-vote claims to have. go-dqlite and version 0.2 of this library grant the pre-vote if they
+    /// have no leader and their log is not newer.
     pub(crate) bound: LogEnd,
-    /// A leader of a later term than the lost acknowledgements; 0: none. Its pre-vote has the flag of a transfer, so that it compares
-    /// the logs although it leads. Older versions of go-dqlite write no entry when they are elected, which would end the doubt too.
+    /// The id of the current leader if its term is later than any in which this member may have lost entries, otherwise 0. The
+    /// pre-vote sent to it carries the leadership-transfer flag, so that it compares logs even though it leads. This is needed
+    /// for older go-dqlite leaders, which write no entry when elected. An entry of the new term would otherwise show that this
+    /// member has caught up.
     pub(crate) leader: u64,
 }
 
-/// The minimum distance between the current term and a question's number. The number also ends with `SUFFIX`.
+/// The minimum amount by which `Question::number` exceeds the current term. Together with `SUFFIX` in the low bits, this
+/// distinguishes a `Question` from a real pre-vote.
 const DISTANCE: u64 = 1 << 20;
 const SUFFIX_BITS: u32 = 10;
 const SUFFIX: u64 = 0x2d7;
-/// The number of random bits in a question's number. It keeps the number well below the leap of 2^32 terms that members
-/// refuse.
+/// The number of random bits in `Question::number`. It is small enough that the number stays well within 2^32 of the current
+/// term, beyond which members refuse a message.
 const RANDOM_BITS: u32 = 20;
 
-/// Returns true if a pre-vote for `term` is the question of a member in doubt.
+/// Returns true if a pre-vote for `term` is not a real one, but a `Question` from a member that may have lost entries.
 pub(crate) fn is_question(term: u64, current_term: u64) -> bool {
     term % (1 << SUFFIX_BITS) == SUFFIX && term > current_term.saturating_add(DISTANCE)
 }
 
-/// A leap passes at least so many terms, which is more than the elections that a cluster holds without storing an entry. Leaps
-/// are small, because a new member refuses terms beyond 2^32, and a real pre-vote must not look like a question.
+/// The minimum number of terms that `leap` skips. It exceeds the number of elections that a cluster holds without storing an
+/// entry. Leaps must stay small, because a new member refuses terms beyond 2^32, and a real pre-vote must not look like a
+/// `Question`.
 const SHORTEST_LEAP: u64 = 1 << 16;
 const LEAP_SPREAD: u64 = 1 << 19;
-/// So many terms behind a leap count as its consequences.
+/// The number of terms after a `leap` that are attributed to ordinary elections. A term beyond that shows an earlier, longer
+/// leap.
 const AFTER_LEAP: u64 = 256;
-/// More than the elections that others hold before a replaced leader or a candidate notices.
+/// The number of terms that `term_beyond` adds to the term it heard. It exceeds the number of elections that other members can
+/// hold before a deposed leader or a candidate notices.
 const STEP: u64 = 64;
 
-/// Returns the term in which a member continues that has lost its term and vote. `known` is the highest term in its files. The
-/// leap is random, so that it differs from one that these files do not know, as when the same copy is restored twice.
+/// Returns a new, much higher term for a member that has lost its stored term and vote, so that it does not vote twice in one
+/// term. `known` is the highest term in its files. The distance is random, so that restoring the same copy twice gives different
+/// terms.
 pub(crate) fn leap(known: u64, random: u64) -> u64 {
     known.saturating_add(SHORTEST_LEAP + random % LEAP_SPREAD)
 }
 
-/// Returns the next term for a member that has leapt to `leapt_to`, if `heard` shows that the cluster had leapt further. The member
-/// may have voted or acknowledged in that term.
+/// Returns a term above `heard` if that term, seen in a peer's message, is far above `leapt_to`, the result of this member's
+/// `leap`. The cluster has then made a longer leap before, and the member may already have voted or acknowledged entries in term
+/// `heard`.
 pub(crate) fn term_beyond(leapt_to: u64, heard: u64) -> Option<u64> {
     (heard.saturating_sub(leapt_to) > AFTER_LEAP).then(|| heard.saturating_add(STEP))
 }
@@ -87,12 +96,13 @@ pub(crate) struct Doubt {
     knows_peers: bool,
     question: Question,
     was_refused: bool,
-    /// Whether every peer has answered once as a non-leader. From then on, no leader can commit with a lost acknowledgement. Only
-    /// answers to later questions cover all committed entries.
+    /// True once every peer has answered a query as a non-leader. From then on, no leader can commit an entry by counting an
+    /// acknowledgement that this member has forgotten. Only answers to later queries cover all committed entries.
     leaders_have_ended: bool,
-    /// A log that reaches this far has every entry that was committed with a lost acknowledgement.
+    /// The highest log end in the peers' answers, once they are conclusive. A log that reaches it contains every committed entry
+    /// that this member acknowledged and then lost.
     end_by_peers: Option<LogEnd>,
-    /// Like `end_by_peers`, as a leader has reported it.
+    /// Like `end_by_peers`, but taken from a leader's answer.
     end_by_leader: Option<LogEnd>,
 }
 
@@ -106,8 +116,9 @@ impl Doubt {
         }
     }
 
-    /// Chooses the peers. `members` joins the list in the log with the last stored list, because the log may have lost changes of
-    /// members. The only voter asks the stand-bys, which then have the only other copy.
+    /// Chooses the peers to query: the other voters, or the stand-bys if this member is the only voter, since they then hold the
+    /// only other copies. `members` combines the member list in the log with the last one stored separately, because the log may
+    /// have lost membership changes.
     pub(crate) fn set_members(&mut self, own_id: u64, members: impl Iterator<Item = (u64, Role)> + Clone) {
         let others = |role| (members.clone()).filter_map(move |(id, of)| (of == role && id != own_id).then_some(id));
         let has_voters = others(Role::Voter).next().is_some();
@@ -129,7 +140,8 @@ impl Doubt {
         }
     }
 
-    /// Returns the question to send to each peer that `lacks_answer`, and to `leader`, which is 0 if there is none.
+    /// Returns the current query, or starts a new one if it is outdated or fully answered. Send it to each peer for which
+    /// `lacks_answer` is true, and to `leader` unless that is 0. `own` is the end of this member's log.
     pub(crate) fn question(&mut self, term: u64, leader: u64, own: LogEnd, random: u64) -> Question {
         self.highest_term = self.highest_term.max(term);
         let bound = self.peers.iter().map(|(_, peer)| peer.end).fold(own, LogEnd::max);
@@ -150,7 +162,8 @@ impl Doubt {
         record(&self.peers, id).is_some_and(|peer| peer.answer.is_none())
     }
 
-    /// Notes the term and the log of a request for votes. It may be old, so it only shapes the next question.
+    /// Records the term and log end from a peer's vote request. The request may be stale, so it does not count as an answer and
+    /// only affects the next query.
     pub(crate) fn hear_candidate(&mut self, from: u64, term: u64, end: LogEnd) {
         self.highest_term = self.highest_term.max(term);
         if let Some(peer) = record_mut(&mut self.peers, from) {
@@ -158,7 +171,7 @@ impl Doubt {
         }
     }
 
-    /// Takes the result of a pre-vote. Returns true if the next question should follow at once.
+    /// Processes a peer's reply to a pre-vote. Returns true if the next query should be sent immediately.
     pub(crate) fn take_vote(&mut self, from: u64, term: u64, granted: bool) -> bool {
         if !is_question(term, 0) {
             self.highest_term = self.highest_term.max(term);
@@ -173,7 +186,8 @@ impl Doubt {
         self.take_answer(from, self.question.bound)
     }
 
-    /// Takes the answer of a member of 0.3 or later that does not lead. The result is as for `take_vote`.
+    /// Processes the log end that a non-leader reports in reply to the query `number`. Only version 0.3 and later send this
+    /// report. Returns true if the next query should be sent immediately.
     pub(crate) fn take_report(&mut self, from: u64, number: u64, end: LogEnd) -> bool {
         if number != self.question.number {
             return false;
@@ -182,7 +196,8 @@ impl Doubt {
         self.take_answer(from, end)
     }
 
-    /// Takes the answer of a leader. Its log has every entry that is committed or can still be committed in its term.
+    /// Processes the log end that a leader reports in reply to the query `number`. The leader's log has every entry that is
+    /// committed or can still be committed in its term.
     pub(crate) fn take_leader_report(&mut self, term: u64, number: u64, end: LogEnd) {
         if number == self.question.number && term >= self.last_term {
             // The first report counts, because a busy leader's log grows as fast as this member's.
@@ -208,8 +223,9 @@ impl Doubt {
         self.knows_peers && self.peers.iter().all(|(_, peer)| peer.answer.is_some())
     }
 
-    /// Returns true if a leader that does not report must be replaced. It may count entries that this member has lost, and it does
-    /// not say when the member has caught up. A leader of a later term begins without such counts.
+    /// Returns true if this member must force an election, because the leader of `term` has not reported its log end. That leader
+    /// may still count this member's lost entries as replicated, and does not say when the member has caught up. A leader of a
+    /// later term starts counting afresh.
     pub(crate) fn needs_new_term(&self, term: u64) -> bool {
         term <= self.last_term && self.end_by_leader.is_none()
     }
@@ -219,8 +235,8 @@ impl Doubt {
         self.end_by_peers.is_some_and(|end| candidate >= end)
     }
 
-    /// Returns true if the log on this member's disk has everything that it may have lost. An entry of a later term comes from a
-    /// leader that had all committed entries before it.
+    /// Returns true if this member's log on disk, which ends at `stored`, again has every entry that it may have lost. An entry
+    /// of a term after `last_term` proves that, because the leader that wrote it had all earlier committed entries.
     pub(crate) fn is_over(&self, stored: LogEnd) -> bool {
         stored.term > self.last_term || self.may_vote_for(stored) || self.end_by_leader.is_some_and(|end| stored >= end)
     }
@@ -229,7 +245,8 @@ impl Doubt {
         self.end_by_peers.is_some()
     }
 
-    /// Returns true if this member, while it has no leader, waits for that peer: for its answer, or later for its entries.
+    /// Returns true if this member, while it has no leader, is waiting for peer `id`. It first waits for each peer's answer, and
+    /// then for entries from the peers with the newest log.
     pub(crate) fn waits_for(&self, id: u64) -> bool {
         match self.end_by_peers {
             None => self.lacks_answer(id),

@@ -2,12 +2,14 @@
 
 use super::cluster::{Cluster, record, record_mut};
 
-/// The minimum election timeout at which beats are used. Below it, raft's own timers are fast enough.
+/// The minimum election timeout at which the leader sends this module's heartbeats. Below it, raft's own timers detect a failed
+/// leader fast enough.
 pub(super) const LEAST_TIMEOUT_MS: u64 = 3000;
 
 const LONGEST_DIAL_PAUSE_MS: u64 = 5000;
 
-/// A beat, or the answer to it (docs/reference/protocol.md). `struct glue_beat` in vendor/glue/raft/rules.h has the same layout.
+/// A heartbeat message or its reply (docs/reference/protocol.md). `struct glue_beat` in vendor/glue/raft/rules.h has the same
+/// layout.
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
 pub(crate) struct Beat {
@@ -15,17 +17,18 @@ pub(crate) struct Beat {
     pub(crate) term: u64,
     /// The leader's clock when it sent the beat. The answer repeats it.
     pub(crate) sent_at: u64,
-    /// The silence timeout after which the member may replace the leader. If 0, raft's timers decide.
+    /// How long, in ms, the follower waits without hearing from the leader before it may start an election. If 0, raft's timers
+    /// decide.
     pub(crate) patience: u64,
 }
 
-/// Returns how long a follower waits for a beat before it may replace the leader: 857 ms by default.
+/// Returns how long a follower waits for a heartbeat before it may start an election: 857 ms with the default election timeout.
 pub(super) const fn patience(election_timeout: u64) -> u64 {
     election_timeout * 2 / 7
 }
 
-/// Like `patience`, for an idle cluster. The default of 1035 ms is the idle interval plus 660 ms for an outage and TCP's
-/// retransmission.
+/// Like `patience`, for an idle cluster. The default of 1035 ms is the idle heartbeat interval plus 660 ms for a short network
+/// outage and TCP's retransmission.
 pub(super) const fn patience_at_rest(election_timeout: u64) -> u64 {
     election_timeout * 69 / 200
 }
@@ -44,7 +47,7 @@ struct Voter {
 #[derive(Default)]
 pub(crate) struct Heartbeat {
     voters: Vec<(u64, Voter)>,
-    /// Whether the cluster has no writes. Beats are then sent less often.
+    /// True while the cluster is idle. Heartbeats are then sent less often.
     pub(crate) at_rest: bool,
     /// When the event loop was last seen to run.
     pub(crate) loop_ran_at: u64,
@@ -101,7 +104,8 @@ impl Heartbeat {
         record(&self.voters, id).is_some_and(|voter| now.saturating_sub(voter.answered_at) > 3 * self.interval(cluster))
     }
 
-    /// Returns true if the caller has to dial this voter. `heard`: the voter has just sent a raft message.
+    /// Returns true if the caller must open a heartbeat connection to voter `id`, and records the attempt. `heard` is true if a
+    /// raft message has just arrived from that voter.
     ///
     /// TCP backs off exponentially while a voter is unreachable. Once the voter is heard again, a new connection gets through at
     /// once.

@@ -1,17 +1,18 @@
 //! Decides whether a leader may answer a read.
 //!
 //! The leader sends *lease requests* to the voters, in numbered rounds. A request is an empty AppendEntries message whose
-//! previous index lies far beyond the end of any log and encodes the round. Every raft rejects it at once, without using its
-//! disk, and repeats the index and its own term. So the answers of a majority confirm that the node led when the round began.
-//! Voters of this release also promise not to vote for a while (`promise`), and a majority of promises is a lease.
+//! previous index lies far beyond the end of any log and encodes the round. Any raft implementation rejects it at once without
+//! disk I/O, and replies with that index and its own term. So replies from a majority confirm that the node was the leader when
+//! the round began. Voters of this release also promise not to vote for a while (see `promise`). Promises from a majority give
+//! the leader a *lease*, during which it answers reads at once.
 
 use super::cluster::{Cluster, record, record_mut};
 
 /// The duration of a lease, counted from the beginning of a round.
 pub(super) const LEASE_MS: u64 = 100;
 
-/// The lowest index that denotes a lease request. Earlier releases refuse indexes above 10^15, which leaves 48 bits for the term
-/// and round.
+/// The lowest previous-log index that marks an AppendEntries message as a lease request. Older releases refuse indexes above
+/// 10^15, which leaves 48 bits for the term and round.
 const FIRST_REQUEST: u64 = 1 << 49;
 const ROUND_BITS: u32 = 34;
 const ROUND_MASK: u64 = (1 << ROUND_BITS) - 1;
@@ -28,8 +29,8 @@ pub(crate) fn is_lease_request(previous_index: u64) -> bool {
     previous_index >> 48 == FIRST_REQUEST >> 48
 }
 
-/// Encodes a term and a round as a request's index. The term is needed because a voter rejects an old request with its current
-/// term, in which the same node may be the leader again.
+/// Encodes a term and a round as the previous-log index of a lease request. The term is included because a voter's reply to a
+/// stale request carries the voter's current term, in which the same node may be the leader again.
 fn request_index(term: u64, round: u64) -> u64 {
     FIRST_REQUEST | ((term & TERM_MASK) << ROUND_BITS) | (round & ROUND_MASK)
 }
@@ -44,7 +45,7 @@ struct Voter {
 #[derive(Default)]
 pub(crate) struct Lease {
     term: u64,
-    /// The last round that has begun in this term; 0: none.
+    /// The number of the latest round of lease requests in this term, or 0 if there was none.
     round: u64,
     began_at: [u64; REMEMBERED_ROUNDS],
     voters: Vec<(u64, Voter)>,
@@ -66,8 +67,8 @@ impl Lease {
         cluster.leads() && (cluster.standing.committed_term == cluster.standing.term || cluster.is_only_voter())
     }
 
-    /// Returns the remaining lease time, during which no other leader can be elected. A leader that is giving up its vote has no
-    /// lease, because a single remaining voter would elect itself when it starts.
+    /// Returns the remaining lease time in ms, during which no other leader can be elected. A leader that is no longer a voter
+    /// has no lease, because a single remaining voter would elect itself when it starts.
     pub(crate) fn time_left(&self, cluster: &Cluster, now: u64) -> u64 {
         if !Self::is_established(cluster) || !cluster.votes() {
             return 0;
@@ -80,23 +81,27 @@ impl Lease {
         cluster.reached_by_majority(|id| record(&self.voters, id).map_or(0, |voter| voter.answered_round))
     }
 
-    /// Returns the round that a read has to wait for if it arrives now and finds no lease.
+    /// Returns the round of lease requests that a majority must confirm before a read that arrives now without a lease is
+    /// answered.
     pub(crate) fn next_round(&self) -> u64 {
         self.round + 1
     }
 
-    /// Returns true if a read that waits for this round may be answered.
+    /// Returns true if a read that waits for `round` may be answered: the leader holds a lease, or a majority has confirmed that
+    /// round.
     pub(crate) fn confirms(&self, cluster: &Cluster, round: u64, now: u64) -> bool {
         self.time_left(cluster, now) > 0 || (Self::is_established(cluster) && self.confirmed_round(cluster) >= round)
     }
 
-    /// Returns true if a read should begin a round, so that later reads find a lease.
+    /// Returns true if the lease is less than half of `LEASE_MS` from expiring and no round began recently. A read should then
+    /// begin a round, so that later reads find a lease.
     pub(crate) fn needs_renewal(&self, cluster: &Cluster, time_left: u64, now: u64) -> bool {
         let is_recent = self.round > 0 && now.saturating_sub(self.began_at[slot(self.round)]) < LEASE_MS / 2;
         time_left < LEASE_MS / 2 && !is_recent && cluster.leads()
     }
 
-    /// Returns true if a read that waits for this round should begin it now.
+    /// Returns true if the caller should begin `round` now: it has not begun, and fewer than `MOST_OPEN_ROUNDS` rounds are
+    /// unconfirmed.
     pub(crate) fn needs_round(&self, cluster: &Cluster, round: u64) -> bool {
         round > self.round && self.round.saturating_sub(self.confirmed_round(cluster)) < MOST_OPEN_ROUNDS
     }
@@ -106,8 +111,8 @@ impl Lease {
         self.began_at[slot(self.round)] = now;
     }
 
-    /// Returns the previous index to put into this member's request for the current round. Returns None if the member has too
-    /// many unanswered requests.
+    /// Returns the previous-log index to put into the current round's lease request to member `id`, and counts the request as
+    /// unanswered. Returns None if the member has too many unanswered requests.
     pub(crate) fn request_for(&mut self, id: u64) -> Option<u64> {
         if let Some(voter) = record_mut(&mut self.voters, id) {
             if voter.unanswered >= MOST_UNANSWERED {
@@ -125,7 +130,8 @@ impl Lease {
         }
     }
 
-    /// Records an answer of the current term. `promised` is false for go-dqlite and earlier releases.
+    /// Records a voter's reply to a lease request of the current term. `promised` is true if the voter has also promised not to
+    /// vote, which go-dqlite and older releases do not.
     pub(crate) fn take_answer(&mut self, from: u64, rejected_index: u64, promised: bool) {
         let age = self.round.wrapping_sub(rejected_index) & ROUND_MASK;
         let round = self.round.saturating_sub(age);

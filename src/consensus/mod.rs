@@ -1,9 +1,10 @@
-//! Decides when a leader may answer reads, when a member may vote, and when a leader counts as silent, without I/O.
+//! Decides when a leader may answer reads, when a member may vote, and when a silent leader counts as failed. This module does no
+//! I/O.
 //!
-//! Reads are safe because of `lease` and `promise` alone (docs/internals/adr/0015). `heartbeat` and `silence` only decide how soon a
-//! leader is replaced. `doubt` and `starts` keep a member that has lost data from voting (adr/0020).
+//! Reads are safe because of `lease` and `promise` alone (docs/internals/adr/0015). `heartbeat` and `silence` only decide how
+//! soon a leader is replaced. `doubt` and `starts` keep a member that has lost data from voting (adr/0020).
 //!
-//! Times are milliseconds of a clock that continues while the process is stopped or its host sleeps.
+//! Times are in milliseconds, from a clock that keeps running while the process is stopped or the machine is suspended.
 
 mod cluster;
 mod doubt;
@@ -23,7 +24,7 @@ pub(crate) use promise::Promise;
 pub(crate) use silence::Silence;
 pub(crate) use starts::{Greeting, STORED_SIZE, Starts};
 
-/// The state of one node. Events that concern several of its parts are methods here.
+/// The consensus state of one node. Its methods handle the events that affect more than one field.
 #[derive(Default)]
 pub(crate) struct Rules {
     pub(crate) cluster: Cluster,
@@ -31,7 +32,8 @@ pub(crate) struct Rules {
     pub(crate) promise: Promise,
     pub(crate) heartbeat: Heartbeat,
     pub(crate) silence: Silence,
-    /// The state of a member that may have lost entries. It is used only while the glue holds the member in doubt.
+    /// The recovery state of a member that may have lost log entries. It is used only while the C glue code treats this member as
+    /// such (*in doubt*).
     pub(crate) doubt: Doubt,
     pub(crate) starts: Starts,
 }
@@ -64,8 +66,8 @@ impl Rules {
         }
     }
 
-    /// Makes the promise not to vote that an AppendEntries message asks for. The message must be of the current term or a later
-    /// one, and raft must not have answered it yet.
+    /// Handles a received AppendEntries message by extending the period in which this node must not vote, to protect the sender's
+    /// lease. The message must be of the current term or a later one, and raft must not have answered it yet.
     pub(crate) fn receive_append(&mut self, from: u64, term: u64, previous_index: u64, has_entries: bool, now: u64) {
         if has_entries {
             let follows = (from, term) == (self.cluster.standing.leader, self.cluster.standing.term);

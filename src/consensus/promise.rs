@@ -1,28 +1,29 @@
-//! Decides until when a member must not vote, because a leader's lease may depend on it.
+//! Tracks a member's *promise*: the period during which it must not vote, because a leader's read lease may depend on that.
 //!
-//! Only time ends a promise: not the end of a connection, not a transfer of leadership, not a restart. Each promise is at least
-//! a fifth longer than the lease that depends on it, which covers clocks whose rates differ by 15%.
+//! A promise ends only by expiring. It survives a closed connection, a leadership transfer and a restart. Each promise is at
+//! least a fifth longer than the lease that depends on it, which covers clocks whose rates differ by 15%.
 
 use super::cluster::Cluster;
 use super::lease::LEASE_MS;
 
 pub(super) const PROMISE_MS: u64 = LEASE_MS * 5 / 4;
 
-/// The maximum lease of a leader of an earlier release. That leader treats every committed entry as a lease of half an election
-/// timeout, up to this limit.
+/// The maximum read lease of a leader that runs an older release, which sends no lease requests. That leader takes a lease of
+/// half an election timeout, up to this limit, whenever it commits an entry.
 const LONGEST_EARLIER_LEASE_MS: u64 = 1500;
 
 #[derive(Default)]
 pub(crate) struct Promise {
     until: u64,
-    /// The end of the promise to a leader that may run an earlier release.
+    /// The time until which this node must not vote because its leader may run an older release, which takes leases without
+    /// asking.
     earlier_until: u64,
     /// The last term whose leader has sent a lease request. The request shows that the leader does not run an earlier release.
     requested_in: u64,
 }
 
 impl Promise {
-    /// Renews all promises that the node may have made before its start, because promises are not stored on disk.
+    /// Blocks voting after startup for as long as a promise made before the restart could last. Promises are not stored on disk.
     pub(crate) fn after_start(&mut self, election_timeout: u64, now: u64) {
         self.until = now + PROMISE_MS;
         self.earlier_until = now + earlier_promise(election_timeout, 0);
@@ -35,8 +36,9 @@ impl Promise {
         self.earlier_until = 0;
     }
 
-    /// Extends the promise to a leader that may run an earlier release. Call it before acknowledging an entry or a beat.
-    /// `patience` comes from the leader's last beat, or is 0.
+    /// Extends the period without voting if the leader of `term` may run an older release, which takes leases without asking.
+    /// Call it before acknowledging an entry or a heartbeat. `patience` is the silence timeout from the leader's last heartbeat,
+    /// or 0.
     pub(super) fn note_earlier_release(&mut self, cluster: &Cluster, term: u64, patience: u64, now: u64) {
         if term != self.requested_in {
             let length = earlier_promise(cluster.standing.election_timeout, patience);
@@ -49,8 +51,8 @@ impl Promise {
     }
 }
 
-/// Returns the duration of a promise to a leader of an earlier release. If that leader's beats state a patience, its lease is at
-/// most 7/10 of the patience.
+/// Returns how long a member must not vote after acknowledging a leader of an older release. `patience` is the silence timeout
+/// from that leader's heartbeats, or 0. If it is set, the leader's lease is at most 7/10 of it.
 fn earlier_promise(election_timeout: u64, patience: u64) -> u64 {
     match patience {
         0 => (election_timeout / 2).min(LONGEST_EARLIER_LEASE_MS) * 6 / 5,

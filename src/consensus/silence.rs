@@ -5,33 +5,35 @@ use std::ops::RangeInclusive;
 use super::cluster::Cluster;
 use super::heartbeat::{Beat, LEAST_TIMEOUT_MS, patience, patience_at_rest};
 
-/// The range of silence timeouts (*patience*) that a leader may request.
+/// The valid range of `Beat::patience`: how long a leader may ask its followers to wait in silence before they start an election.
 const PATIENCE_MS: RangeInclusive<u64> = patience(LEAST_TIMEOUT_MS)..=60_000;
 
-/// The maximum number of election timeouts for which beats may substitute for raft's own messages.
+/// The maximum time, in election timeouts, for which a follower accepts heartbeats from a leader that sends no raft messages.
 const MOST_MISSED_TIMEOUTS: u64 = 10;
 
 #[derive(Default)]
 pub(crate) struct Silence {
-    /// When the last beat or raft message arrived.
+    /// When the leader's last heartbeat or raft message arrived.
     heard_at: u64,
     heard_raft_at: u64,
     /// When the last beat was sent, by the leader's clock.
     beat_sent_at: u64,
-    /// The silence timeout that the last beat requested.
+    /// How long to wait in silence before starting an election, as requested by the last heartbeat. 0 if there is no valid
+    /// request.
     patience: u64,
-    /// The duration of the silence when the heartbeat thread last found nothing to read. Using the clock alone would also count
-    /// time during which this process was paused.
+    /// How long the leader had been silent when the heartbeat thread last found nothing to read. Comparing `heard_at` with the
+    /// clock instead would also count time during which this process was paused.
     noticed: u64,
-    /// The id of the last leader known to run this release. That leader may be replaced early even before its first beat.
+    /// The id of the last leader that sent a lease request, which shows that it also sends heartbeats. The short silence timeout
+    /// applies to that leader even before its first heartbeat.
     beating_leader: u64,
     refuses_beats: bool,
     /// The deadline of a leadership transfer to this node.
     takes_over_until: u64,
 }
 
-/// Returns the silence after which a member votes for another candidate. It is shorter than `patience`, because members notice a
-/// silence at slightly different times.
+/// Returns how long the leader must be silent before a member votes for another candidate. This is shorter than `patience`, the
+/// timeout for starting an election, because members notice a silence at slightly different times.
 fn before_voting(patience: u64) -> u64 {
     patience * 7 / 8
 }
@@ -65,8 +67,8 @@ impl Silence {
         self.patience
     }
 
-    /// Stops answering beats during a leadership transfer to this node. Beats from an earlier release would otherwise renew the
-    /// promise forever.
+    /// Rejects heartbeats for one election timeout while leadership is transferred to this node. Heartbeats from a leader of an
+    /// older release would otherwise keep renewing this node's promise not to vote.
     pub(crate) fn take_over(&mut self, cluster: &Cluster, now: u64) {
         self.takes_over_until = now + cluster.standing.election_timeout;
     }
@@ -106,7 +108,8 @@ impl Silence {
         (expects && standing.election_timeout >= LEAST_TIMEOUT_MS).then(|| patience_at_rest(standing.election_timeout))
     }
 
-    /// Returns when the event loop has to ask `has_lost_leader`, because no heartbeat thread watches the leader yet.
+    /// Returns the time at which the event loop must call `has_lost_leader`. This applies only before the leader's first
+    /// heartbeat; afterwards the heartbeat thread watches the leader.
     pub(crate) fn loop_deadline(&self, cluster: &Cluster) -> Option<u64> {
         let patience = self.patience_before_beats(cluster).filter(|_| cluster.votes())?;
         Some(self.heard_at + patience)
@@ -124,12 +127,12 @@ impl Silence {
         self.noticed = self.length(now);
     }
 
-    /// Returns true if beats show that the leader is there.
+    /// Returns true if recent heartbeats show that the leader is alive.
     pub(crate) fn hears_beats(&self, cluster: &Cluster) -> bool {
         self.has_beats(cluster) && self.noticed < before_voting(self.patience)
     }
 
-    /// Returns true if this node should stand for election.
+    /// Returns true if the leader has been silent for so long that this node should start an election.
     pub(crate) fn has_lost_leader(&self, cluster: &Cluster, now: u64) -> bool {
         match self.loop_deadline(cluster) {
             Some(deadline) => now >= deadline,
@@ -137,7 +140,8 @@ impl Silence {
         }
     }
 
-    /// Returns true if this node should give up its leader when another member asks for its vote.
+    /// Returns true if the leader has been silent for long enough that this node should stop following it when a candidate asks
+    /// for a vote.
     pub(crate) fn doubts_leader(&self, cluster: &Cluster, now: u64) -> bool {
         match self.patience_before_beats(cluster) {
             Some(_) => self.length(now) >= before_voting(patience(cluster.standing.election_timeout)),

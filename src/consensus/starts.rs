@@ -1,27 +1,29 @@
 //! Detects that a member's directory was rolled back to an earlier copy (docs/internals/adr/0020).
 //!
-//! Every start of a member has a token, which the other members store. If a peer reports a token that the member's directory
-//! lacks, the directory predates that start.
+//! Each time a member starts, it creates a unique *token*, which it and the other members store. If a peer remembers a token that
+//! the member's directory lacks, the directory is a copy from before that startup.
 
-/// The maximum number of own tokens that a directory stores. The same limit applies to the number of peers.
+/// The maximum number of this member's start tokens that are stored, and also the maximum number of peers whose token is stored.
 const KEPT: usize = 32;
-/// The number of random low bits in a token. The high bits count the starts. 0 means no token.
+/// The number of random low bits in a start token. The higher bits count the member's startups. A token of 0 means none.
 const RANDOM_BITS: u32 = 24;
 const LAST_NUMBER: u64 = (1 << 24) - 1;
 
 const WORDS: usize = 3 * KEPT + 2;
-/// The size of the file `starts`: a word of flags, the own tokens, id and token of each other member, and a checksum.
+/// The size in bytes of the file `starts`. It holds 64-bit words: flags, this member's tokens, each peer's id and token, and a
+/// checksum.
 pub(crate) const STORED_SIZE: usize = 8 * WORDS;
 
 /// The message in which two members exchange their start tokens. `struct glue_greeting` has the same layout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) struct Greeting {
-    /// The token of the sender's current start.
+    /// The token that the sender created at its latest startup, or 0 until that token is on disk.
     pub(crate) mine: u64,
     /// The receiver's token, as the sender remembers it.
     pub(crate) yours: u64,
-    /// The last `yours` that the sender has received and checked. The receiver must keep a token until it is confirmed here.
+    /// The last value of `yours` that the sender has received and checked against its directory. The receiver may replace the
+    /// token that it stores for the sender only after seeing it confirmed here.
     pub(crate) checked: u64,
 }
 
@@ -29,16 +31,18 @@ pub(crate) struct Greeting {
 struct Peer {
     id: u64,
     token: u64,
-    /// The token from the peer's last greeting that was checked. It is not stored on disk.
+    /// The value of `Greeting::yours` last received from this peer and checked. It is not stored on disk.
     checked: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct Starts {
-    /// Whether the directory was empty at first. If so, a peer met for the first time may remember a token of a former directory.
+    /// True if the directory had no log when this state was created. A peer met for the first time may then remember a token from
+    /// this member's previous directory, which does not indicate a rollback.
     began_empty: bool,
-    /// This member's tokens, newest first. `peers` has the same order.
+    /// This member's start tokens, newest first.
     own: [u64; KEPT],
+    /// The other members' start tokens, with the most recently heard member first.
     peers: [Peer; KEPT],
     current: u64,
     /// Whether the current token is on disk. The token is not sent to any peer before that.
@@ -47,7 +51,8 @@ pub(crate) struct Starts {
 }
 
 impl Starts {
-    /// Loads the state and creates the token of a new start. `stored` is the file's content. A damaged file counts as missing.
+    /// Loads the state from `stored`, the content of the file `starts`, and creates the token for this startup. A damaged file
+    /// counts as missing.
     pub(crate) fn begin(stored: &[u8], has_log: bool, random: u64) -> Self {
         let mut starts = Self::decode(stored).unwrap_or_else(|| Self {
             began_empty: !has_log,
@@ -84,8 +89,8 @@ impl Starts {
         token == 0 || self.own.contains(&token) || is_forgotten
     }
 
-    /// Returns true if the sender remembers a start that this directory has not seen. In that case, mark the member as in doubt
-    /// on disk before calling `take`.
+    /// Returns true if the greeting shows that this member's directory was rolled back: the sender remembers a start token that
+    /// the directory lacks. In that case, write the `in-doubt` file before calling `take`.
     pub(crate) fn is_set_back(&self, from: u64, greeting: Greeting) -> bool {
         !self.knows(greeting.yours) && (self.peer(from).is_some() || !self.began_empty)
     }
@@ -109,7 +114,7 @@ impl Starts {
         self.greeting_for(from) != before
     }
 
-    /// Returns the new content of the file, if it has to be written. Call `note_stored` afterwards.
+    /// Returns the new content of the file `starts`, or None if nothing has changed. Call `note_stored` after writing it.
     pub(crate) fn to_store(&self) -> Option<[u8; STORED_SIZE]> {
         if !self.has_changed {
             return None;

@@ -1,4 +1,4 @@
-//! Tests the limits of the rules one by one. tests/simulation tests them together with raft.
+//! Tests the edge cases of each consensus rule in isolation. tests/simulation tests the rules together with raft.
 
 use super::lease::LEASE_MS;
 use super::promise::PROMISE_MS;

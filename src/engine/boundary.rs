@@ -1,4 +1,4 @@
-//! Stops panics in the functions that C calls. A panic that reached an `extern "C"` function would abort the host.
+//! Catches panics in the functions that C calls. A panic that unwound out of an `extern "C"` function would abort the process.
 //!
 //! tests/architecture/panics.rs checks that every such function is guarded.
 
@@ -18,8 +18,8 @@ pub(crate) fn or_default<T: Default>(body: impl FnOnce() -> T) -> T {
     caught(body).unwrap_or_default()
 }
 
-/// Runs `body` for a C callback that cannot report errors. A panic fails the node, like a failed engine assertion. Outside the
-/// engine's threads, a panic returns the default value instead.
+/// Runs `body` for a C callback that cannot report errors. A panic stops the node as failed, like a failed assertion in the
+/// engine. On a thread that does not belong to the engine, a panic makes this return the default value instead.
 #[inline(always)]
 pub(crate) fn or_fail_node<T: Default>(body: impl FnOnce() -> T) -> T {
     caught(body).unwrap_or_else(|| {

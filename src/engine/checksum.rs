@@ -8,7 +8,8 @@ use crate::engine::boundary::or_fail_node;
 
 pub(super) const POLYNOMIAL: u32 = 0x04c1_1db7;
 
-/// Returns the CRC-32 with `POLYNOMIAL`, highest bit first and not inverted. `crc` is that of the preceding bytes, or 0.
+/// Returns the CRC-32 of `bytes`, using `POLYNOMIAL`, most significant bit first and without inversion. `crc` is the checksum of
+/// the preceding bytes, or 0 at the beginning.
 pub(crate) fn checksum(bytes: &[u8], crc: u32) -> u32 {
     let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Mpeg2, crc.into());
     digest.update(bytes);

@@ -1,4 +1,4 @@
-//! Encrypts and decrypts connections for the glue (vendor/glue/connections/encrypted_streams.c).
+//! Gives the C glue code callbacks that encrypt and decrypt TLS connections (vendor/glue/connections/encrypted_streams.c).
 
 use std::ffi::{c_uint, c_void};
 use std::io::IoSlice;
@@ -12,7 +12,7 @@ use crate::tls::{Fault, SharedSession};
 /// A callback for a connection that ended with a TLS error. It runs on the engine's event loop.
 pub(crate) type Ended = Box<dyn Fn(&Fault) + Send>;
 
-/// The glue's reference to an encrypted session.
+/// The TLS state of one connection, which C holds as an opaque pointer.
 struct Cipher {
     session: SharedSession,
     ended: Option<Ended>,
@@ -27,7 +27,7 @@ static FUNCTIONS: sys::glue_session_functions = sys::glue_session_functions {
     release: Some(release),
 };
 
-/// Wraps a session for the glue, which frees it through `release`. None stands for an unencrypted connection.
+/// Wraps a TLS session for C, which frees it through `release`. `session` is None for an unencrypted connection.
 pub(super) fn cipher(session: Option<SharedSession>, ended: Option<Ended>) -> sys::glue_cipher {
     let session = session.map_or(ptr::null_mut(), |session| {
         Box::into_raw(Box::new(Cipher { session, ended })).cast()
@@ -38,7 +38,7 @@ pub(super) fn cipher(session: Option<SharedSession>, ended: Option<Ended>) -> sy
     }
 }
 
-/// Frees a cipher that the glue did not accept.
+/// Frees the result of `cipher` when C has refused the connection and so has not taken ownership.
 pub(super) fn take_back(cipher: &sys::glue_cipher) {
     if !cipher.session.is_null() {
         // SAFETY: made by `cipher`, and nobody else has it.
@@ -56,6 +56,8 @@ unsafe fn with<T>(data: *mut c_void, otherwise: T, body: impl FnOnce(&Cipher) ->
     catch_unwind(AssertUnwindSafe(|| body(cipher))).unwrap_or(otherwise)
 }
 
+/// Feeds encrypted bytes from the socket to the TLS session. Returns false if the session has failed or ended.
+///
 /// # Safety
 /// As for `with`; `bytes` are `size` readable bytes.
 unsafe extern "C" fn receive(data: *mut c_void, bytes: *const u8, size: usize) -> bool {
@@ -76,6 +78,8 @@ unsafe extern "C" fn receive(data: *mut c_void, bytes: *const u8, size: usize) -
     }
 }
 
+/// Returns true if decrypted bytes are waiting to be read.
+///
 /// # Safety
 /// As for `with`.
 unsafe extern "C" fn has_data(data: *mut c_void) -> bool {
@@ -83,6 +87,8 @@ unsafe extern "C" fn has_data(data: *mut c_void) -> bool {
     unsafe { with(data, false, |cipher| cipher.session.lock().has_data()) }
 }
 
+/// Moves up to `room` decrypted bytes to `into`, and returns their number.
+///
 /// # Safety
 /// As for `with`; `into` are `room` bytes that nobody else uses.
 unsafe extern "C" fn read(data: *mut c_void, into: *mut u8, room: usize) -> usize {
@@ -92,6 +98,8 @@ unsafe extern "C" fn read(data: *mut c_void, into: *mut u8, room: usize) -> usiz
     unsafe { with(data, 0, |cipher| cipher.session.lock().read(into)) }
 }
 
+/// Encrypts `bufs`, moves up to `room` bytes of pending TLS output to `into`, and returns their number.
+///
 /// # Safety
 /// As for `with`; `bufs` are `n` readable buffers, and `into` are `room` bytes that nobody else uses.
 unsafe extern "C" fn seal(data: *mut c_void, bufs: *const sys::iovec, n: c_uint, into: *mut u8, room: usize) -> usize {
@@ -113,6 +121,8 @@ unsafe extern "C" fn seal(data: *mut c_void, bufs: *const sys::iovec, n: c_uint,
     }
 }
 
+/// Returns true if the TLS session has more output to send.
+///
 /// # Safety
 /// As for `with`.
 unsafe extern "C" fn has_more(data: *mut c_void) -> bool {
@@ -120,6 +130,8 @@ unsafe extern "C" fn has_more(data: *mut c_void) -> bool {
     unsafe { with(data, false, |cipher| cipher.session.lock().wants_to_send()) }
 }
 
+/// Frees the `Cipher` that `data` points to.
+///
 /// # Safety
 /// As for `with`; it is not used again.
 unsafe extern "C" fn release(data: *mut c_void) {

@@ -1,4 +1,4 @@
-//! Lets the glue call the rules of `consensus`. vendor/glue/raft/rules.h declares and documents these functions.
+//! Exposes the `consensus` module to the C glue code. vendor/glue/raft/rules.h declares and documents these functions.
 //!
 //! That header declares them as hidden, so the library does not export them. The glue passes only
 //! pointers that are valid for the call, which makes the references in the signatures sound.
@@ -23,7 +23,7 @@ fn lock(shared: &Shared) -> MutexGuard<'_, Rules> {
     shared.lock().unwrap_or_else(|_| resume_unwind(Box::new(())))
 }
 
-/// `struct raft_server`; heartbeat.c asserts the layout and the values of the roles.
+/// A cluster member, with the layout of C's `struct raft_server`. heartbeat.c asserts the layout and the role numbers.
 #[repr(C)]
 struct Member {
     id: u64,
@@ -37,7 +37,7 @@ const VOTER: c_int = 1;
 /// Asserts that `STORED_SIZE` equals `GLUE_STARTS_SIZE` in rules.h.
 const _: () = assert!(STORED_SIZE == 784);
 
-/// `struct glue_view`.
+/// Raft's current state and member list, with the layout of C's `struct glue_view`.
 #[repr(C)]
 struct View {
     standing: Standing,
@@ -45,6 +45,8 @@ struct View {
     count: usize,
 }
 
+/// Borrows a C array as a slice. NULL gives an empty slice.
+///
 /// # Safety
 /// `first` points to `count` values, which do not change while the result lives.
 unsafe fn list<'a, T>(first: Option<NonNull<T>>, count: usize) -> &'a [T] {
@@ -113,7 +115,8 @@ extern "C" fn glue_rules_term_beyond(leapt_to: u64, heard: u64) -> u64 {
     or_fail_node(|| term_beyond(leapt_to, heard).unwrap_or(0))
 }
 
-/// Defines C functions whose first argument is the shared state, which is locked while the body runs.
+/// Defines C functions whose first argument is the `Shared` mutex. Each body runs with the mutex locked, and a panic in it fails
+/// the node.
 macro_rules! with_rules {
     ($(fn $name:ident($rules:ident $(, $argument:ident: $type:ty)*) $(-> $result:ty)? $body:block)*) => {$(
         // SAFETY: as above.

@@ -1,8 +1,9 @@
-//! Reads and writes the files that tell a member that it may have lost acknowledged entries.
+//! Reads and writes the files `in-doubt` and `starts`, from which a member learns that it may have lost acknowledged log entries.
+//! Such a member is *in doubt*, and does not vote until that is safe.
 //!
-//! The first line of the mark `in-doubt` says what may be lost, and the second says why. A third may say how far the log
-//! reached. `consensus::starts` defines the content of
-//! `starts`. go-dqlite and 0.2 ignore both files. vendor/glue/raft/doubt_files.h declares and documents the C functions.
+//! The first line of `in-doubt` (the *mark*) says what may be lost, and the second says why. An optional third line gives the
+//! last log index before the loss. `consensus::starts` defines the content of `starts`. go-dqlite and version 0.2 of this library
+//! ignore both files. vendor/glue/raft/doubt_files.h declares and documents the C functions.
 
 use std::ffi::{CStr, OsStr, c_char};
 use std::fs::{self, File, OpenOptions};
@@ -25,17 +26,18 @@ const LOST_LOG: &str = "may have lost: entries\n";
 const LOST_TERM: &str = "may have lost: entries, term and vote\n";
 const KNOWN_END: &str = "\nhad entries up to: ";
 
-/// The content of the mark.
+/// The parsed `in-doubt` file, which records that this member may have lost acknowledged log entries.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) reason: String,
-    /// The stored term and vote may be lost too.
+    /// True if raft's stored term and vote may have been lost as well as log entries.
     pub(crate) lost_term: bool,
-    /// The last entry that the member is known to have stored; 0: unknown.
+    /// The index of the last log entry that the member is known to have stored, or 0 if unknown.
     pub(crate) known_end: u64,
 }
 
-/// Returns the directory's mark, if it has one. A mark that is damaged or unreadable counts as the worst case.
+/// Reads the `in-doubt` file, or returns None if it does not exist. A damaged or unreadable file gives a `Mark` with `lost_term`
+/// set.
 pub(crate) fn read(dir: &Path) -> Option<Mark> {
     let bytes = match fs::read(dir.join(MARK)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
@@ -55,12 +57,13 @@ pub(crate) fn read(dir: &Path) -> Option<Mark> {
     })
 }
 
-/// Writes the `in-doubt` file durably. Call this before dropping any data. An existing file keeps its reason and its `lost_term`.
+/// Writes the `in-doubt` file durably. Call this before dropping any data. If the file exists, its reason is kept, and
+/// `lost_term` never changes back to false.
 pub(crate) fn mark(dir: &Path, reason: &str, lost_term: bool) -> Result<()> {
     mark_with_end(dir, reason, lost_term, 0)
 }
 
-/// Like `mark`, and records the last entry that the member is known to have stored.
+/// Like `mark`, but also records `known_end`: the index of the last log entry that the member is known to have stored.
 pub(crate) fn mark_with_end(dir: &Path, reason: &str, lost_term: bool, known_end: u64) -> Result<()> {
     let earlier = read(dir);
     let end = match earlier.as_ref().map_or(0, |mark| mark.known_end).max(known_end) {
@@ -74,7 +77,8 @@ pub(crate) fn mark_with_end(dir: &Path, reason: &str, lost_term: bool, known_end
         .map_err(|error| Error::internal(format!("writing {}: {error}", dir.join(MARK).display())))
 }
 
-/// Logs an error if the doubt ends with fewer entries than the member had.
+/// Logs an error if the `in-doubt` file shows that the log once reached beyond `last_index`. Called when the member has finished
+/// recovering, so the later entries are lost for good.
 fn report_loss(dir: &Path, last_index: u64) {
     let Some(mark) = read(dir).filter(|mark| mark.known_end > last_index) else {
         return;
@@ -98,7 +102,7 @@ fn report_loss(dir: &Path, last_index: u64) {
     ));
 }
 
-/// Replaces a file atomically and durably. The caller holds the directory's lock, so one name for the draft suffices.
+/// Replaces a file atomically and durably. The caller holds the directory's lock, so the temporary file needs no unique name.
 fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     // The engine removes files with this prefix at every start.
     let draft = dir.join(format!("tmp-{name}"));
@@ -118,6 +122,8 @@ fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     write().inspect_err(|_| drop(fs::remove_file(&draft)))
 }
 
+/// Borrows a C string as a path.
+///
 /// # Safety
 /// `dir` is NUL-terminated and outlives the result.
 unsafe fn path_of<'a>(dir: *const c_char) -> &'a Path {
@@ -125,6 +131,8 @@ unsafe fn path_of<'a>(dir: *const c_char) -> &'a Path {
     Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(dir) }.to_bytes()))
 }
 
+/// Writes the `in-doubt` file (see `mark`). On failure, logs the error and returns false.
+///
 /// # Safety
 /// Both strings are NUL-terminated.
 // SAFETY: the C code does not define this name.
@@ -136,6 +144,8 @@ unsafe extern "C" fn glue_doubt_mark(dir: *const c_char, reason: *const c_char, 
     matches!(catch_unwind(store), Ok(Ok(())))
 }
 
+/// Reads the `in-doubt` file into `reason` and `lost_term`, truncating a long reason. Returns false if the file does not exist.
+///
 /// # Safety
 /// `dir` is NUL-terminated, and `reason` has room for `size` bytes, at least one.
 // SAFETY: as above.
@@ -156,6 +166,8 @@ unsafe extern "C" fn glue_doubt_read(dir: *const c_char, reason: *mut u8, size: 
     true
 }
 
+/// Logs an error if the `in-doubt` file shows that the log once reached beyond `last_index`.
+///
 /// # Safety
 /// `dir` is NUL-terminated.
 // SAFETY: as above.
@@ -166,6 +178,9 @@ unsafe extern "C" fn glue_doubt_report_loss(dir: *const c_char, last_index: u64)
     let _ = catch_unwind(|| report_loss(dir, last_index));
 }
 
+/// Deletes the `in-doubt` file durably. Errors are ignored, because a leftover file only makes the member wait again after a
+/// restart.
+///
 /// # Safety
 /// `dir` is NUL-terminated.
 // SAFETY: as above.
@@ -176,6 +191,8 @@ unsafe extern "C" fn glue_doubt_unmark(dir: *const c_char) {
     let _ = catch_unwind(|| fs::remove_file(dir.join(MARK)).and_then(|()| File::open(dir)?.sync_all()));
 }
 
+/// Logs that the node may have lost acknowledged writes because of `reason`. If `reason` is NULL, logs that it has recovered.
+///
 /// # Safety
 /// `address` is NUL-terminated, and so is `reason` unless it is NULL.
 // SAFETY: as above.
@@ -201,6 +218,8 @@ unsafe extern "C" fn glue_doubt_log(id: u64, address: *const c_char, reason: *co
     });
 }
 
+/// Reads the file `starts` into `bytes`. Returns false if the file is missing, unreadable or not exactly `size` bytes long.
+///
 /// # Safety
 /// `dir` is NUL-terminated, and `bytes` has room for `size` bytes.
 // SAFETY: as above.
@@ -218,6 +237,8 @@ unsafe extern "C" fn glue_starts_read(dir: *const c_char, bytes: *mut u8, size: 
     }
 }
 
+/// Replaces the file `starts` atomically and durably. Returns false on failure.
+///
 /// # Safety
 /// `dir` is NUL-terminated, and `bytes` points to `size` bytes.
 // SAFETY: as above.

@@ -1,7 +1,7 @@
 //! Keeps the library's SQLite usable in a forked child.
 //!
-//! SQLite's global state cannot be made anew, so a fork waits until no thread is changing it. The glue's files forget their own
-//! state in the child, and libuv does the same.
+//! SQLite's global state cannot be reinitialized, so a fork waits until no thread is changing it. The C glue code and libuv reset
+//! their own state in the child.
 
 use std::ffi::{c_char, c_int};
 use std::ptr;
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_micros(100);
 
 static INITIALIZED: Once = Once::new();
 
-/// The thread that is initializing SQLite or forking, or 0.
+/// The pthread id of the thread that is initializing SQLite or forking, or 0. It acts as a lock between the two operations.
 static OWNER: AtomicUsize = AtomicUsize::new(0);
 
 /// True while the `OWNER` thread holds all of `MUTEXES`.
@@ -63,7 +63,8 @@ fn try_to_own() -> bool {
         .is_ok()
 }
 
-/// Takes all mutexes or none, so the order in which SQLite nests them does not matter.
+/// Tries to lock all of SQLite's static mutexes, and returns true on success. On failure it holds none, so SQLite's lock order
+/// cannot cause a deadlock.
 fn try_to_lock() -> bool {
     // SAFETY: SQLite is initialized, and the numbers are those of static mutexes.
     let is_busy = |id: &c_int| unsafe { ffi::sqlite3_mutex_try(ffi::sqlite3_mutex_alloc(*id)) } != ffi::SQLITE_OK;
@@ -98,7 +99,7 @@ extern "C" fn before_fork() {
     }
 }
 
-/// Releases the locks taken by `before_fork`. Returns false if `before_fork` timed out.
+/// Releases the locks taken by `before_fork`. Returns false if `before_fork` gave up without getting them.
 fn release() -> bool {
     if OWNER.load(Ordering::Relaxed) != this_thread() {
         return false;
@@ -124,9 +125,9 @@ extern "C" fn in_child() {
     }
 }
 
-/// Hides the parent's open-file records from SQLite in a forked child, by reporting different device numbers in each fork
-/// generation. SQLite tracks locks and descriptors by device and inode. The child owns neither, and a new file may reuse the
-/// inode of a closed one.
+/// Makes SQLite in a forked child ignore the parent's open files. SQLite tracks locks and descriptors by device and inode, but
+/// the child owns neither the locks nor the descriptors, and a new file may reuse an inode. So `stat` and `fstat` are replaced
+/// with versions that report different device numbers after each fork.
 fn forget_files() {
     type Call = unsafe extern "C" fn();
     type Stat = unsafe extern "C" fn(*const c_char, *mut libc::stat64) -> c_int;
@@ -151,6 +152,8 @@ unsafe extern "C" fn fstat(fd: c_int, out: *mut libc::stat64) -> c_int {
     unsafe { mark_device(libc::fstat64(fd, out), out) }
 }
 
+/// Mixes the fork generation into the device number of a successful `stat` result. Returns `code` unchanged.
+///
 /// # Safety
 /// `out` is the output of a call that returned `code`.
 unsafe fn mark_device(code: c_int, out: *mut libc::stat64) -> c_int {

@@ -8,7 +8,8 @@ use lz4_sys::{
     LZ4F_isError, LZ4FDecompressionContext,
 };
 
-/// Reads one frame. Its checksum is verified when the end is read. Damage is `InvalidData` or `UnexpectedEof`.
+/// A reader that decompresses one LZ4 frame. It verifies the checksum at the end of the frame. Corrupt input gives an
+/// `InvalidData` or `UnexpectedEof` error.
 pub(crate) struct Decompressor<R> {
     input: R,
     context: LZ4FDecompressionContext,

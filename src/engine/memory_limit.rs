@@ -1,7 +1,7 @@
-//! Exposes a node's memory budget to the glue. The C files that call these functions declare and document them.
+//! Exposes a node's memory budget to the C glue code. The C files that call these functions declare and document them.
 //!
-//! They declare them as hidden, so the library does not export them. The argument `node` is the `data` of the node's options: its
-//! `Callbacks`, or NULL for an engine without the library around it (benches/engine.rs), which has no limit.
+//! The declarations have hidden visibility, so the library does not export the functions. The argument `node` points to the
+//! node's `Callbacks`. It is NULL for a bare engine (benches/engine.rs), which has no memory limit.
 
 use std::ffi::c_char;
 
@@ -13,7 +13,7 @@ use crate::memory::{Budget, Refusal, StatementMemory};
 
 type Node<'a> = Option<&'a Callbacks>;
 
-/// The buffer for the reason of a refusal.
+/// A C buffer that receives the error message when the memory limit refuses an operation.
 type Reason = [c_char; sys::GLUE_ERRMSG_SIZE as usize];
 
 /// Calls `body` with the node's budget. Returns None without a node or after a panic.

@@ -1,7 +1,7 @@
 //! Wraps the C engine: it starts and stops one node, and passes the engine's callbacks to Rust.
 //!
-//! vendor/glue enforces the engine's call order and catches its assertions. This module wraps the glue in safe, owning
-//! types.
+//! The C code in vendor/glue (the *glue*) enforces the engine's call order and catches its failed assertions. This module wraps
+//! the glue in safe, owning types.
 
 mod boundary;
 pub(crate) mod checksum;
@@ -55,7 +55,8 @@ use crate::memory::{self, Budget};
 use crate::pages::{Histories, Undo};
 use crate::tls::SharedSession;
 
-/// The id that go-dqlite gives the first node of a cluster: digest("1", 0). [protocol 10]
+/// The id that go-dqlite gives the first node of a cluster: the digest of the address "1" with salt 0. See
+/// docs/reference/protocol.md, section 10.
 pub(crate) const BOOTSTRAP_ID: u64 = 0x2dc1_7185_8c31_55be;
 
 /// The settings with which the engine starts a node.
@@ -70,7 +71,7 @@ pub(crate) struct Options<'a> {
     /// None selects the engine's defaults.
     pub(crate) snapshots: Option<Snapshots>,
     pub(crate) block_size: Option<u32>,
-    /// Whether statements of this process may run on the calling thread (docs/internals/adr/0009).
+    /// Whether requests from this process may run on the caller's thread instead of the event loop's (docs/internals/adr/0009).
     pub(crate) caller_threads: bool,
     pub(crate) failure_domain: u64,
     pub(crate) weight: u64,
@@ -91,7 +92,7 @@ pub(crate) struct Snapshots {
 pub(crate) enum Trailing {
     /// The log always keeps `trailing` entries.
     Static,
-    /// The log keeps fewer entries if they are larger than the snapshot.
+    /// The log keeps fewer than `trailing` entries if they would take more space than the snapshot.
     Dynamic,
 }
 
@@ -135,13 +136,13 @@ pub(crate) enum Start {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) leads: bool,
-    /// The node is empty: its log has only the first configuration, and no session is open.
+    /// True if nothing was ever written: the log has only the first configuration and barrier entries, and no session is open.
     pub(crate) blank: bool,
     /// The cluster was founded by this node and never had another member.
     pub(crate) lone: bool,
     /// The leader's id, 0 if none is known.
     pub(crate) leader: u64,
-    /// The id of the other voter whose log is most up to date with this leader's, or 0.
+    /// The id of this leader's best successor: the other voter that has replicated most of the log. 0 if there is none.
     pub(crate) heir: u64,
     /// The bytes of the log that `heir` has not acknowledged.
     pub(crate) heir_lacks: u64,
@@ -160,7 +161,7 @@ pub(crate) struct Status {
     pub(crate) memory: memory::Figures,
 }
 
-/// The progress of a member that catches up.
+/// The progress of a lagging member that is being brought up to date with a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Progress {
     pub(crate) stage: Stage,
@@ -169,7 +170,7 @@ pub(crate) struct Progress {
     pub(crate) total: u64,
 }
 
-/// The stage of a member that catches up. On the sending node it carries the member's id.
+/// The stage of a snapshot transfer to a lagging member. The sender's variants carry the id of the receiving member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// This node is sending the member a snapshot.
@@ -189,7 +190,7 @@ pub(crate) enum Stage {
     Installed,
 }
 
-/// A part of a raft message to check. The numbers are raft's message and entry types.
+/// A part of a received raft message, to be validated. The `u16` is raft's message type or entry type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Piece<'a> {
     /// A message without its preamble and its payload.
@@ -223,7 +224,8 @@ pub(crate) enum Reach {
 ///
 /// Except for `prepare`, `connect` and `lost`, they run on the engine's event loop and must not block.
 pub(crate) trait Owner: Send + Sync {
-    /// Examines and writes the node's files. Called when the data directory is locked and nothing runs yet.
+    /// Checks and prepares the files in the data directory, and decides how raft starts. Called after the directory is locked and
+    /// before the engine runs.
     fn prepare(&self) -> Result<Start>;
     /// Connects to a peer. Several threads of the engine may call this at once.
     fn connect(&self, address: &str) -> Reach;
@@ -235,12 +237,12 @@ pub(crate) trait Owner: Send + Sync {
     fn is_whole(&self, peer: u64, piece: Piece<'_>) -> bool;
     /// Reports that a member's message was dropped, because no correct cluster could produce it.
     fn left_out(&self, peer: u64, what: &str);
-    /// Reports that the entry `index` was applied, and which database it changed. Also called during a start.
+    /// Reports that the log entry `index` was applied, and which database it changed. Also called for entries replayed at
+    /// startup.
     fn applied(&self, index: u64, database: Option<&str>);
     /// Reports that a snapshot at `index` has replaced all databases.
     fn restored(&self, index: u64);
-    /// Returns a log index after which no applied entry has changed the database, if known. Called in the same context as the
-    /// callbacks above.
+    /// Returns the database's version, if known: a log index after which no applied entry has changed the database.
     fn database_version(&self, _database: &str) -> Option<u64> {
         None
     }
@@ -250,18 +252,18 @@ pub(crate) trait Owner: Send + Sync {
     fn profile(&self) -> Vec<u8> {
         Vec::new()
     }
-    /// Reports the size of an answer that is sent to another process.
+    /// Reports the size of a response sent to a client in another process, and whether the response is an error.
     fn answered(&self, _bytes: usize, _failed: bool) {}
 }
 
-/// A node of the engine, from its start to `stop`.
+/// The handle of one dqlite node, which runs from `start` until `stop`.
 pub(crate) struct Engine {
     /// The running node, or None after `stop`. Requests hold the read lock, so none can reach a node that is being stopped.
     node: RwLock<Option<Raw>>,
     callbacks: Mutex<Option<Box<Callbacks>>>,
 }
 
-/// A pointer to the glue's node. Any thread may use it. The lock in `Engine` prevents use after `stop`.
+/// A pointer to the node's C struct. Any thread may use it. The lock in `Engine` prevents use after `stop`.
 #[derive(Clone, Copy)]
 struct Raw(NonNull<sys::glue_node>);
 
@@ -272,10 +274,10 @@ unsafe impl Sync for Raw {}
 
 struct Callbacks {
     owner: Arc<dyn Owner>,
-    /// The error of `prepare`, kept here because its kind cannot pass through C.
+    /// The error that `Owner::prepare` returned. It is stored here because only its message, not its `Kind`, can pass through C.
     refusal: Mutex<Option<Error>>,
     lost: AtomicBool,
-    /// Keeps the directory for temporary files registered for as long as the engine's threads can call back.
+    /// Keeps the data directory registered as a fallback for SQLite's temporary files while the engine's threads may run.
     _temporary_files: temporary_files::Fallback,
     address: String,
     histories: Mutex<Histories>,
@@ -368,8 +370,8 @@ impl Engine {
         self.ask(sys::glue_node_inspect, timeout)
     }
 
-    /// Like `inspect`, but also makes an empty node refuse all further writes. Called before the log is discarded, so that the
-    /// node stays empty.
+    /// Like `inspect`, but if the node is empty (`Status::blank`), it also refuses all further writes. Call this before
+    /// discarding the log, so that no write arrives in between.
     pub(crate) fn give_up(&self, timeout: Duration) -> Result<Status> {
         self.ask(sys::glue_node_give_up, timeout)
     }
@@ -413,8 +415,8 @@ impl Engine {
         })
     }
 
-    /// Sets the member list (id, address, role number) that this node reports while it receives no log. An empty list
-    /// restores raft's own.
+    /// Sets the member list that this node reports to clients while it does not receive the raft log. Each member is (id,
+    /// address, role number). With an empty list, the node reports raft's configuration again.
     pub(crate) fn tell(&self, members: &[(u64, &str, u64)]) -> Result<()> {
         let addresses = members
             .iter()
@@ -459,7 +461,7 @@ impl Engine {
     }
 }
 
-/// Leaks the callbacks of a failed node, because one of its jobs may still run and call them.
+/// Drops the callbacks, unless the node has failed. In that case they are leaked, because a background job may still call them.
 fn forget_if_lost(callbacks: Box<Callbacks>) {
     if callbacks.lost.load(Ordering::Acquire) {
         Box::leak(callbacks);
@@ -505,6 +507,8 @@ fn c_string(bytes: &[u8], what: &str) -> Result<CString> {
     CString::new(bytes).map_err(|_| Error::invalid(format!("{what} contains a NUL byte")))
 }
 
+/// Casts the `data` argument of a C callback back to the node's `Callbacks`.
+///
 /// # Safety
 /// `data` is the pointer that `Engine::start` passed; the glue calls back only between start and the end of stop, or, for
 /// a lost node, while the callbacks are leaked.

@@ -1,4 +1,5 @@
-//! Hash tables in which the engine finds its databases by name. vendor/glue/vfs/vfs_glue.h declares and documents these functions.
+//! Provides the hash tables in which the engine finds its databases by name. vendor/glue/vfs/vfs_glue.h declares and documents
+//! these functions.
 //!
 //! That header declares them as hidden, so the library does not export them.
 
@@ -11,8 +12,8 @@ use parking_lot::Mutex;
 use crate::engine::boundary::{or_default, or_fail_node};
 use crate::memory;
 
-/// `struct glue_names`: a hash table keyed by name. It needs its own mutex, because statement threads look up files without the
-/// loop lock.
+/// A hash table from names to C pointers (`struct glue_names` in C). It needs its own mutex, because threads that run statements
+/// look up files without holding the event loop's lock.
 #[derive(Default)]
 struct Names(Mutex<HashMap<Box<[u8]>, *mut c_void>>);
 

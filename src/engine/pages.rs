@@ -1,4 +1,5 @@
-//! Lets the glue call the rules of `pages` (vendor/glue/gateway/page_requests.c).
+//! Exposes the `pages` module to the C glue code in vendor/glue/gateway/page_requests.c: tracking which pages have changed, and
+//! validating the pages that a client commits.
 
 use std::ffi::{CStr, c_char, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};

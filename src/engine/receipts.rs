@@ -1,7 +1,8 @@
-//! Lets the glue call `receipts`. vendor/glue/gateway/receipts.h declares and documents these functions.
+//! Exposes the `receipts` module to the C glue code. A receipt is the result of a write, stored in its log entry for a client
+//! that has lost the response. vendor/glue/gateway/receipts.h declares and documents these functions.
 //!
-//! That header declares them as hidden, so the library does not export them. The glue calls them with
-//! the loop lock and passes only pointers that are valid for the call, which makes the references in the signatures sound.
+//! That header declares them as hidden, so the library does not export them. The glue holds the event loop's lock during each
+//! call and passes only pointers that are valid for the call, which makes the references in the signatures sound.
 
 use std::alloc::{Layout, alloc};
 use std::ffi::{c_int, c_void};
@@ -11,7 +12,7 @@ use std::slice;
 use crate::engine::boundary::{or_default, or_fail_node};
 use crate::receipts::{Outcome, Question, Receipt, Standing, Table, trailer_size, write_trailer};
 
-/// `struct glue_bytes`.
+/// A nullable byte slice, with the layout of C's `struct glue_bytes`.
 #[repr(C)]
 #[derive(Clone, Copy)]
 struct Bytes {
@@ -20,6 +21,8 @@ struct Bytes {
 }
 
 impl Bytes {
+    /// Borrows the bytes. Returns None if `start` is NULL.
+    ///
     /// # Safety
     /// `start` is NULL, or points to `size` bytes that stay as they are while the result is used.
     unsafe fn get<'a>(self) -> Option<&'a [u8]> {
@@ -28,7 +31,7 @@ impl Bytes {
     }
 }
 
-/// `struct glue_receipt`.
+/// A `Receipt` with the layout of C's `struct glue_receipt`.
 #[repr(C)]
 struct RawReceipt {
     writer: u64,
@@ -116,7 +119,7 @@ unsafe extern "C" fn glue_receipts_outcome(
     found: &mut RawReceipt,
 ) -> c_int {
     or_fail_node(|| {
-        /// An empty command that stands for a log entry of another type.
+        /// A placeholder without receipts, used for log entries that are not commands.
         const NO_COMMAND: &[u8] = &[0; 8];
         // SAFETY: the glue passes a function for this log, whose entries stay while the caller has the loop lock.
         let command =

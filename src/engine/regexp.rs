@@ -13,8 +13,9 @@ use pattern::{Pattern, Stopped};
 
 use crate::engine::boundary::or_default;
 
-/// The limits of a connection's pattern cache: the number of patterns, and their total bytes excluding the newest pattern.
+/// The maximum number of patterns in a connection's cache.
 const KEPT: usize = 32;
+/// The maximum total size of a connection's cached patterns, not counting the newest one.
 const KEPT_BYTES: usize = 8 << 20;
 
 /// A connection's cache of compiled patterns with their source texts, from least to most recently used.
@@ -57,7 +58,7 @@ impl Patterns {
     }
 }
 
-/// Defines the function on a connection, or removes it. Returns SQLite's code.
+/// Registers the SQL function `regexp` on a connection, or removes it if `defined` is false. Returns SQLite's result code.
 ///
 /// # Safety
 /// `conn` is an open connection of the engine.
@@ -76,6 +77,8 @@ pub(super) unsafe fn define(conn: *mut ffi::sqlite3, defined: bool) -> c_int {
     unsafe { ffi::sqlite3_create_function_v2(conn, name, 2, flags, patterns, Some(regexp), None, None, Some(release)) }
 }
 
+/// Frees a connection's pattern cache. SQLite calls this when the function is removed or the connection closes.
+///
 /// # Safety
 /// `patterns` is the box that `define` has made, and is not used afterwards.
 unsafe extern "C" fn release(patterns: *mut c_void) {
@@ -85,6 +88,8 @@ unsafe extern "C" fn release(patterns: *mut c_void) {
     });
 }
 
+/// Implements `regexp(pattern, text)`. The result is 1 for a match, 0 for none, and NULL if an argument is NULL.
+///
 /// # Safety
 /// SQLite calls it as `define` has registered it.
 unsafe extern "C" fn regexp(context: *mut ffi::sqlite3_context, _: c_int, values: *mut *mut ffi::sqlite3_value) {

@@ -1,4 +1,4 @@
-//! Gives Rust access to the memory reserve of vendor/glue/node/memory_reserve.c.
+//! Wraps the emergency memory reserve (vendor/glue/node/memory_reserve.c), which serves small allocations when malloc fails.
 
 use std::ptr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -8,22 +8,23 @@ use std::time::Duration;
 use crate::engine::sys;
 use crate::error::{Error, Kind};
 
-/// The maximum size of an allocation that may use the whole reserve. Larger ones may use only its first half. Allocations of 1
-/// MiB or more cannot use the reserve.
+/// The maximum size of an allocation that may use the whole reserve. A larger allocation may use only the first half of the
+/// reserve, and one of 1 MiB or more cannot use it at all.
 const SMALL: usize = 64 << 10;
 
-/// The strictest alignment of the reserve's blocks.
+/// The largest alignment, in bytes, that a block from the reserve can satisfy.
 pub(crate) const ALIGNMENT: usize = 128;
 
 /// The size of the test allocation that shows whether memory is available again. A new thread needs about as much
 /// besides its stack.
 const PROBE: usize = 256 << 10;
 
-/// How long a small allocation waits for memory to be freed when the reserve is used up, before the process aborts.
+/// The delay between two attempts of a small allocation when both malloc and the reserve are exhausted.
 const PAUSE: Duration = Duration::from_millis(1);
+/// The number of attempts after which the small allocation fails, which aborts the process.
 const PAUSES: u32 = 2_000;
 
-/// Returns true if memory is short, so that new calls must be refused.
+/// Returns true if the reserve is in use and malloc is still short of memory. New API calls must then be refused.
 #[inline(always)]
 pub(crate) fn is_short() -> bool {
     // SAFETY: a number that C changes by atomic operations only.
@@ -31,14 +32,14 @@ pub(crate) fn is_short() -> bool {
     used.load(Ordering::Relaxed) != 0 && !has_come_back()
 }
 
-/// Counts the allocations that have failed in this process.
+/// Returns the number of allocations that have failed in this process.
 pub(super) fn failures() -> u32 {
     // SAFETY: a number that C changes by atomic operations only.
     unsafe { AtomicU32::from_ptr(&raw mut sys::glue_failed_allocations) }.load(Ordering::Relaxed)
 }
 
-/// Converts the engine's `reason` for a failed start to an error. `before` is the value of `failures()` before the start. If an
-/// allocation has failed since, `reason` is distrusted: the engine often reports a lack of memory as a bad file.
+/// Converts the engine's `reason` for a failed startup to an error. `before` is the value of `failures()` before startup. If an
+/// allocation has failed since, the result is an out-of-memory error, because the engine often misreports that as a bad file.
 pub(super) fn explain_failed_start(reason: String, before: u32) -> Error {
     if failures() == before {
         let is_about_files = reason.contains("raft_start(): io:");
@@ -62,7 +63,8 @@ pub(crate) fn has_come_back() -> bool {
     unsafe { sys::glue_memory_has(PROBE) }
 }
 
-/// Returns true if this thread's thread-local storage is usable.
+/// Returns true if this thread can safely use thread-local variables. libc allocates them on first use, and aborts the process if
+/// that fails.
 #[inline(always)]
 pub(crate) fn thread_is_ready() -> bool {
     // SAFETY: it may be called at any time.
@@ -97,7 +99,7 @@ pub(crate) fn holds(block: *const u8) -> bool {
     unsafe { sys::glue_reserve_is_ours(block.cast()) }
 }
 
-/// Calls malloc without falling back to the reserve, so that the host may free the block.
+/// Calls malloc without falling back to the reserve, so that the application may release the block with libc's `free`.
 pub(crate) fn host_malloc(size: usize) -> *mut u8 {
     // SAFETY: any size is allowed.
     unsafe { sys::glue_host_malloc(size) }.cast()

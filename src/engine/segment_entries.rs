@@ -1,7 +1,8 @@
-//! Reads the entries in a segment of raft's log, and compares two segments. [C src/raft/uv_segment.c]
+//! Reads the entries in a segment file of raft's log, and compares two segments. dqlite's src/raft/uv_segment.c defines the
+//! format.
 //!
-//! A segment begins with a format word, and holds batches: checksums of header and data (4 bytes each), the number of entries,
-//! for each its term, type and size, and then their data.
+//! A segment is an 8-byte format number followed by batches. A batch consists of the checksums of its header and its data (4
+//! bytes each), the number of entries, each entry's term, type and size, and then the entries' data.
 
 use std::ffi::{CStr, OsStr, c_char};
 use std::os::unix::ffi::OsStrExt;
@@ -17,13 +18,13 @@ pub(crate) struct LogEntry<'a> {
     pub(crate) data: &'a [u8],
 }
 
-/// Returns the little-endian word at a byte offset.
+/// Returns the little-endian `u64` at byte offset `at`, or None if it is out of bounds.
 pub(crate) fn word(bytes: &[u8], at: usize) -> Option<u64> {
     let (word, _) = bytes.get(at..)?.split_first_chunk()?;
     Some(u64::from_le_bytes(*word))
 }
 
-/// Returns the entries of the whole batches at the segment's beginning, and the offset at which they end.
+/// Reads a segment up to its first incomplete or corrupt batch. Returns the entries read and the byte offset at which they end.
 pub(crate) fn read(segment: &[u8]) -> (Vec<LogEntry<'_>>, usize) {
     let (mut entries, mut end) = (Vec::new(), 0);
     if word(segment, 0) == Some(1) {
@@ -38,7 +39,7 @@ pub(crate) fn read(segment: &[u8]) -> (Vec<LogEntry<'_>>, usize) {
 
 /// The parsed header of a batch.
 pub(super) struct Outline {
-    /// The checksum of the header in the lower half, and that of the data in the upper one.
+    /// The header's checksum in the low 32 bits, and the data's checksum in the high 32 bits.
     pub(super) checksums: u64,
     /// The number of entries.
     pub(super) count: usize,
@@ -64,7 +65,7 @@ pub(super) fn outline(bytes: &[u8]) -> Option<Outline> {
     })
 }
 
-/// Returns the outlines of consecutive batches, without verifying checksums.
+/// Returns the parsed headers of consecutive batches, without verifying checksums.
 pub(super) fn outlines(mut bytes: &[u8]) -> impl Iterator<Item = Outline> {
     std::iter::from_fn(move || {
         let batch = outline(bytes)?;
@@ -73,12 +74,12 @@ pub(super) fn outlines(mut bytes: &[u8]) -> impl Iterator<Item = Outline> {
     })
 }
 
-/// Returns the outline of a batch whose header has the right checksum.
+/// Parses a batch's header. Returns None if it is malformed or its checksum is wrong.
 pub(super) fn header(bytes: &[u8]) -> Option<Outline> {
     outline(bytes).filter(|batch| checksum(&bytes[8..batch.data], 0) == batch.checksums as u32)
 }
 
-/// Returns a batch's entries and its size; None if it is not whole.
+/// Returns a batch's entries and its size in bytes, or None if the batch is incomplete or corrupt.
 fn batch(bytes: &[u8]) -> Option<(Vec<LogEntry<'_>>, usize)> {
     let batch = header(bytes)?;
     let mut rest = bytes.get(batch.data..batch.size)?;
@@ -95,7 +96,7 @@ fn batch(bytes: &[u8]) -> Option<(Vec<LogEntry<'_>>, usize)> {
     Some((entries, batch.size))
 }
 
-/// What can be read behind damage.
+/// An item found in the part of a segment that follows a corrupt batch.
 pub(crate) enum Remnant<'a> {
     /// An entry of a batch whose header is intact. `data` is None if the batch's data is damaged.
     Entry { kind: u8, data: Option<&'a [u8]> },
@@ -103,7 +104,8 @@ pub(crate) enum Remnant<'a> {
     Unreadable,
 }
 
-/// Searches the rest of a damaged segment for batches, which begin at multiples of 8 bytes.
+/// Lists what is still readable in `rest`, the part of a segment from its first corrupt batch on. Looks for a valid batch header
+/// at every multiple of 8 bytes.
 pub(crate) fn remnants(mut rest: &[u8]) -> Vec<Remnant<'_>> {
     let mut found = Vec::new();
     let whole_header = |bytes: &[u8]| header(bytes).filter(|outline| outline.size <= bytes.len());
@@ -124,7 +126,8 @@ pub(crate) fn remnants(mut rest: &[u8]) -> Vec<Remnant<'_>> {
     found
 }
 
-/// Returns true if two segments with the same first index hold different entries at some index. Their batches may differ.
+/// Returns true if two segments with the same first index hold different entries at an index that both contain. How the entries
+/// are grouped into batches does not matter.
 pub(crate) fn differ(one: &[u8], other: &[u8]) -> bool {
     read(one).0.iter().zip(&read(other).0).any(|(one, other)| one != other)
 }

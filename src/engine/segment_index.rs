@@ -1,8 +1,9 @@
 //! Stores the index of a log segment's first entry in the segment, and verifies that index at startup.
 //!
-//! dqlite numbers the entries of an open segment by counting those before it. If a file is missing, or a copy mixes files of
-//! different times, the entries would get wrong indexes and be applied to the wrong state. The header of each entry has three
-//! bytes that dqlite skips, and that are zero in a segment's first batch. Those of the first entry hold its index.
+//! dqlite numbers the entries of an open segment by counting the entries in earlier segments. If a file is missing, or a copy
+//! mixes files of different times, the entries would get wrong indexes and be applied to the wrong state. Each entry header has
+//! three bytes that dqlite ignores, and that are zero in a segment's first batch. This module stores the first entry's index in
+//! that entry's three bytes.
 
 use std::ffi::c_char;
 use std::ops::Range;
@@ -13,9 +14,11 @@ use super::checksum::checksum;
 use super::segment_entries::word;
 use super::write_text;
 
-/// Byte ranges in a segment: the first batch's header checksum, its entry count, and the three bytes that store the index.
+/// The byte range in a segment of the first batch's header checksum.
 const CHECKSUM: Range<usize> = 8..12;
+/// The byte range in a segment of the first batch's entry count.
 const COUNT: Range<usize> = 16..24;
+/// The byte range in a segment that stores the first entry's index.
 const INDEX: Range<usize> = 33..36;
 const ENTRY_HEADER: usize = 16;
 
@@ -35,8 +38,8 @@ fn store(segment: &mut [u8], index: u64) -> Option<()> {
     Some(())
 }
 
-/// Returns the index of the first entry, if the segment stores it. Only a remainder is stored, so the matching index nearest to
-/// `expected` is chosen. The caller must have verified the first batch's checksum.
+/// Returns the index of the first entry, if the segment stores it. Only the index modulo `MODULUS` is stored, so this picks the
+/// matching index nearest to `expected`. The caller must have verified the first batch's checksum.
 pub(crate) fn stored(segment: &[u8], expected: u64) -> Option<u64> {
     let [low, middle, high] = segment.get(INDEX)?.try_into().ok()?;
     let remainder = u64::from(u32::from_le_bytes([low, middle, high, 0])).checked_sub(1)?;
@@ -46,7 +49,7 @@ pub(crate) fn stored(segment: &[u8], expected: u64) -> Option<u64> {
     Some(earlier.unwrap_or(expected.saturating_add(ahead)))
 }
 
-/// Says why the segment cannot continue a log whose next index is `expected`.
+/// Returns an error message if the segment stores a first index other than `expected`.
 fn mismatch(segment: &[u8], expected: u64) -> Option<String> {
     let first = stored(segment, expected).filter(|first| *first != expected)?;
     Some(if first > expected {
@@ -70,6 +73,8 @@ unsafe extern "C" fn glue_store_first_index(segment: *mut u8, size: usize, index
     let _ = catch_unwind(AssertUnwindSafe(|| store(segment, index)));
 }
 
+/// Returns true if the segment stores a first index other than `expected`, and then writes an error message to `reason`.
+///
 /// # Safety
 /// `segment` points to `size` bytes, and `reason` to `reason_size` writable ones.
 // SAFETY: as above.

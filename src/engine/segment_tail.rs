@@ -1,8 +1,9 @@
 //! Decides whether unreadable bytes at the end of the log are an interrupted write or damage.
 //!
-//! A write is acknowledged only when all its sectors are on the disk, and a sector that was never written holds zeros. But
-//! pages of databases hold zeros too. So each batch stores how many of its sectors are not blank, in three bytes of its header
-//! that dqlite skips. If fewer are found, the write did not end. A segment's first batch uses these bytes for its index.
+//! A write is acknowledged only when all its sectors are on disk, and a sector that was never written holds zeros. But database
+//! pages can hold zeros too. So each batch stores its number of non-zero sectors in three header bytes that dqlite ignores. If
+//! fewer are found, the write was interrupted. A segment's first batch uses these bytes for its log index instead
+//! (`segment_index`).
 
 use std::ffi::{CStr, OsStr, c_char};
 use std::fs::{self, File, OpenOptions};
@@ -28,14 +29,15 @@ const SECTOR: usize = 512;
 const PREPARED: usize = 8 << 20;
 /// The position of a segment's first batch.
 const FIRST_BATCH: usize = 8;
-/// The bytes of a batch that hold 1 + the number of its data sectors that are not blank.
+/// The byte range in a batch's header that stores the number of non-zero data sectors plus 1. A stored 0 means no count.
 const COUNT: Range<usize> = 25..28;
 /// The size of the header of a batch with one entry.
 const SHORTEST_HEADER: usize = 32;
-/// The maximum size of a batch that is searched for a flipped bit even if sectors may be missing.
+/// The maximum batch size at which a checksum mismatch that one flipped bit explains counts as damage even without a matching
+/// sector count. In a larger batch, an interrupted write is too likely to look the same by chance.
 const SMALL: usize = 32 << 10;
 
-/// `enum glue_tail`.
+/// The cause of unreadable bytes at the end of the log. The values match C's `enum glue_tail`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) enum Tail {
@@ -116,7 +118,8 @@ fn rest_of_sector(segment: &[u8], at: usize) -> &[u8] {
     segment.get(at..end).unwrap_or_default()
 }
 
-/// Returns true if a sector with a part of the header at `at` was never written.
+/// Returns true if the batch header at `at` lies at least partly in a zeroed sector, which means that the sector was never
+/// written.
 fn lacks_header_sector(segment: &[u8], at: usize) -> bool {
     let first = rest_of_sector(segment, at);
     is_blank(first) || (first.len() < SHORTEST_HEADER && is_blank(rest_of_sector(segment, at + first.len())))
@@ -160,8 +163,8 @@ fn keep(dir: &Path, segment: &str, at: usize) -> io::Result<String> {
     File::open(dir)?.sync_all().map(|()| name)
 }
 
-/// Marks the member as in doubt before an unreadable write is dropped. Returns false if marking failed; the write must then be
-/// kept.
+/// Prepares for dropping an unreadable last write: records the possible data loss in the `in-doubt` file, and tries to save a
+/// copy of the bytes. Returns false if `in-doubt` could not be written; the write must then be kept.
 fn prepare_to_drop(dir: &Path, segment: &str, at: usize) -> bool {
     let reason = format!("{segment} was unreadable from byte {at} on");
     if let Err(error) = doubt_files::mark(dir, &reason, false) {
@@ -191,6 +194,8 @@ unsafe extern "C" fn glue_store_sector_count(buffer: *mut u8, size: usize, at: u
     or_default(|| store_count(buffer, at));
 }
 
+/// Calls `judge` for C, to classify the unreadable end of a segment. A panic gives `Tail::Damaged`.
+///
 /// # Safety
 /// `segment` points to `size` bytes.
 // SAFETY: as above.
@@ -201,6 +206,8 @@ unsafe extern "C" fn glue_judge_tail(segment: *const u8, size: usize, at: usize,
     caught(|| judge(segment, at, has_counts)).unwrap_or(Tail::Damaged)
 }
 
+/// Calls `prepare_to_drop` for C. Returns false if the segment's unreadable end must not be dropped.
+///
 /// # Safety
 /// Both strings are NUL-terminated.
 // SAFETY: as above.

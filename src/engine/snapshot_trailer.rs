@@ -1,4 +1,5 @@
-//! Ties a snapshot's `.meta` file to its name and to the databases, with a trailer that other engines do not read.
+//! Adds a trailer to a snapshot's `.meta` file, so that a renamed, swapped or damaged snapshot is detected. The trailer holds the
+//! term, the index, and the size and checksum of the databases. Other dqlite versions ignore it.
 //!
 //! The trailer is in the `.meta` file because that file is never sent to another member.
 
@@ -29,10 +30,10 @@ impl Content {
     }
 }
 
-/// The trailer that follows the configuration in a `.meta` file.
+/// The result of reading the trailer, which follows raft's configuration in a `.meta` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trailer {
-    /// There is no trailer, because go-dqlite or 0.2 wrote the snapshot.
+    /// There is no trailer, because go-dqlite or version 0.2 of this library wrote the snapshot.
     Absent,
     Whole(Content),
     /// The trailer is invalid, or belongs to another term or index.
@@ -64,13 +65,15 @@ pub(crate) fn read(meta: &[u8], term: u64, index: u64) -> Trailer {
     parse().unwrap_or(Trailer::Damaged)
 }
 
-/// `struct raft_buffer`.
+/// A chunk of a snapshot's data, with the layout of C's `struct raft_buffer`.
 #[repr(C)]
 struct Piece {
     start: *const u8,
     size: usize,
 }
 
+/// Computes the total size and the checksum of the buffers.
+///
 /// # Safety
 /// `pieces` points to `count` valid buffers.
 unsafe fn content_of(pieces: *const Piece, count: usize) -> Content {
@@ -102,6 +105,9 @@ unsafe extern "C" fn glue_trailer_make(
     or_fail_node(|| *into = encode(term, index, unsafe { content_of(pieces, count) }));
 }
 
+/// Returns true if the trailer in the `.meta` file matches the term, the index and the data in `pieces`, or if the file has no
+/// trailer.
+///
 /// # Safety
 /// `pieces` points to `count` valid buffers, and both strings are NUL-terminated.
 // SAFETY: as above.

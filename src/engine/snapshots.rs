@@ -1,4 +1,5 @@
-//! Reports failed snapshots and databases that fail the engine's check, which the engine does not log itself.
+//! Logs warnings that the engine does not log itself: a snapshot that could not be taken, or a database from a snapshot that
+//! fails `PRAGMA quick_check`.
 //!
 //! The submodules decide when snapshots are taken, and build their content.
 

@@ -14,7 +14,7 @@ use crate::statements::functions::{self, TrimSet};
 /// The maximum size of a `trim` character set that is kept on the stack. Most sets are small: a space or some punctuation.
 const FEW_CHARACTERS: usize = 16;
 
-/// Defines the functions and returns SQLite's code.
+/// Registers all of `FUNCTIONS` on the connection. Returns SQLite's result code.
 ///
 /// # Safety
 /// `conn` is an open connection.
@@ -78,8 +78,9 @@ enum Answer<'a> {
     Null,
     Number(usize),
     Text(&'a [u8]),
-    /// A new text or blob, with the length of its content.
+    /// A newly allocated text and its length in bytes.
     NewText(Buffer<u8>, usize),
+    /// A newly allocated blob and its length in bytes.
     NewBlob(Buffer<u8>, usize),
 }
 
@@ -89,6 +90,8 @@ enum Failure {
     Bug,
 }
 
+/// SQLite's callback for all of `FUNCTIONS`. Runs the function named by the user data, and passes its result or error to SQLite.
+///
 /// # Safety
 /// SQLite calls it as `define` has registered it.
 unsafe extern "C" fn call(context: *mut ffi::sqlite3_context, count: c_int, values: *mut *mut ffi::sqlite3_value) {
@@ -209,7 +212,7 @@ fn unhex(values: &mut [Value], _: Context) -> Result<Answer<'_>, Failure> {
     Ok(length.map_or(Answer::Null, |length| Answer::NewBlob(result, length)))
 }
 
-/// The context of the running function.
+/// SQLite's context for the SQL function call in progress.
 #[derive(Clone, Copy)]
 struct Context(*mut ffi::sqlite3_context);
 
@@ -221,8 +224,8 @@ impl Context {
     }
 }
 
-/// An argument of the running function, or a copy of one. Reading may convert the value in place, which invalidates earlier
-/// borrows.
+/// An argument of the SQL function call in progress, or a copy of one. Reading may convert the value in place, which invalidates
+/// earlier borrows.
 #[repr(transparent)]
 struct Value(NonNull<ffi::sqlite3_value>);
 

@@ -1,5 +1,5 @@
-//! Opens plain SQLite files with the embedded SQLite. These connections use SQLite's ordinary file system, so they reach
-//! neither the engine's databases nor the host's SQLite.
+//! Opens plain SQLite files with the embedded SQLite. These connections use the standard "unix" VFS, so they are independent of
+//! the replicated databases and of any SQLite that the application links.
 
 use std::ffi::{CStr, c_int, c_void};
 use std::fs;
@@ -25,7 +25,7 @@ const BUSY_MS: c_int = 5_000;
 /// The number of SQLite VM steps between two checks for cancellation. That many steps take a few milliseconds.
 const STEPS: c_int = 100_000;
 
-/// What a file is opened for.
+/// Whether a file is opened read-only as untrusted input, or read-write.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     /// A user's file. It is only read, and its schema is not trusted.
@@ -34,19 +34,19 @@ pub(crate) enum Access {
     Own,
 }
 
-/// An open file. Used by one thread at a time.
+/// A connection to a plain SQLite file. Used by one thread at a time.
 pub(crate) struct SqliteFile {
     raw: NonNull<ffi::sqlite3>,
     path: PathBuf,
 }
 
-/// The rows of a statement.
+/// A prepared statement whose result rows are read one at a time.
 pub(crate) struct Cursor<'f> {
     file: &'f SqliteFile,
     raw: NonNull<ffi::sqlite3_stmt>,
 }
 
-/// A value as it is stored.
+/// A column value in its SQLite storage class, without conversion.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Cell<'a> {
     Null,
@@ -56,7 +56,7 @@ pub(crate) enum Cell<'a> {
     Blob(&'a [u8]),
 }
 
-/// Initializes SQLite once. Its automatic initialization is not safe for threads that begin at the same time.
+/// Initializes SQLite once. SQLite's automatic initialization is not safe if several threads trigger it at the same time.
 pub(super) fn make_ready() -> Result<()> {
     fork::check_sqlite()?;
     // SAFETY: it may be called at any time; if it fails, the next use of SQLite says so. Every use of SQLite
@@ -117,7 +117,7 @@ impl SqliteFile {
         }
     }
 
-    /// Starts the one statement in `sql`.
+    /// Prepares the first statement in `sql` and returns a cursor over its rows.
     pub(crate) fn query(&self, sql: &str) -> Result<Cursor<'_>> {
         let sql = c_string(sql.as_bytes(), "SQL")?;
         let mut raw = ptr::null_mut();
@@ -129,7 +129,7 @@ impl SqliteFile {
         }
     }
 
-    /// The first value of a query's first row; 0 if there is none.
+    /// Runs a query and returns the first column of its first row. Returns 0 if there is no row or the value is not an integer.
     pub(crate) fn number(&self, sql: &str) -> Result<i64> {
         let mut found = self.query(sql)?;
         if found.step()? { found.integer(0) } else { Ok(0) }
@@ -161,8 +161,8 @@ impl SqliteFile {
         }
     }
 
-    /// Copies all pages, including those in the WAL, into an empty database. Calls `between` between steps, and aborts if it
-    /// fails.
+    /// Copies all pages, including those in the WAL, into the empty database `target`. Calls `between` after each batch of pages,
+    /// and stops if that returns an error.
     pub(crate) fn copy_into(&self, target: &Self, between: &mut dyn FnMut() -> Result<()>) -> Result<()> {
         const PAGES_OF_STEP: c_int = 1024;
         let main = c"main".as_ptr();
@@ -223,7 +223,7 @@ impl SqliteFile {
     }
 }
 
-/// Advice for errors that SQLite reports because the file is opened read-only.
+/// Returns advice for the user if the SQLite error `code` results from opening the file read-only.
 fn way_out(code: c_int) -> Option<&'static str> {
     match code {
         ffi::SQLITE_READONLY_ROLLBACK | ffi::SQLITE_READONLY_RECOVERY => Some(
@@ -279,7 +279,8 @@ impl Cursor<'_> {
         found.ok_or_else(|| Error::internal(format!("{}: no memory for a value", self.file.path.display())))
     }
 
-    /// Returns a column of the current row as a string. The string is empty unless the value is a text or a blob.
+    /// Returns a column of the current row as a string. Invalid UTF-8 is replaced, an integer is formatted in decimal, and a real
+    /// or NULL gives an empty string.
     pub(crate) fn text(&mut self, column: usize) -> Result<String> {
         Ok(match self.cell(column)? {
             Cell::Text(bytes) | Cell::Blob(bytes) => match str::from_utf8(bytes) {
@@ -327,8 +328,8 @@ unsafe extern "C" fn ask(place: *mut c_void) -> c_int {
     catch_unwind(AssertUnwindSafe(stop)).unwrap_or(true).into()
 }
 
-/// Fails if this process holds a lock on the file. Closing any descriptor of a file releases all of the process's locks on it,
-/// and the host's SQLite would not notice.
+/// Fails if `path` is not a regular file or this process holds a POSIX lock on it. Closing any descriptor of a file releases all
+/// of the process's locks on it, and the application's own SQLite would not notice.
 fn check_unlocked(path: &Path) -> Result<()> {
     let file = fs::metadata(path).map_err(|error| Error::invalid(format!("{}: {error}", path.display())))?;
     if !file.is_file() {
@@ -365,7 +366,7 @@ mod tests {
     use super::*;
     use crate::engine::sql_functions;
 
-    /// Generates SQL literals from few different bytes, so that they often contain each other. Most are not UTF-8.
+    /// Generates SQL values from small alphabets, so that one value is often a substring of another. Most are not valid UTF-8.
     fn value() -> impl Strategy<Value = String> {
         let of = |bytes: &'static [u8]| prop::collection::vec(prop::sample::select(bytes), 0..20);
         let bytes = prop_oneof![

@@ -1,7 +1,7 @@
 //! Counts the memory of this library's SQLite, and refuses allocations of statements that would exceed the memory limit.
 //!
-//! SQLite's own heap limit does not fit: it takes a global mutex for each allocation, and it would also refuse the allocations
-//! with which the engine applies committed transactions.
+//! SQLite's own heap limit is unsuitable: it takes a global mutex for each allocation, and it would also refuse the allocations
+//! that the engine needs to apply committed transactions.
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
@@ -23,7 +23,8 @@ struct Counter(AtomicU64);
 /// rarely write to the same cache line.
 static COUNTERS: [Counter; 16] = [const { Counter(AtomicU64::new(0)) }; 16];
 
-/// The number of threads that run a limited statement. While it is 0, allocations skip the thread-local variable.
+/// The number of threads that are running a statement under a memory limit. While it is 0, allocations skip the lookup of
+/// `STATEMENT`.
 static LIMITED_THREADS: AtomicU32 = AtomicU32::new(0);
 
 thread_local! {
@@ -73,7 +74,7 @@ pub(super) fn is_limited() -> bool {
     STATEMENT.get().is_some()
 }
 
-/// Counts `bytes` for this thread's statement. Returns false if they do not fit.
+/// Charges `bytes` to the statement that this thread is running. Returns false if that would exceed the memory limit.
 #[inline]
 pub(super) fn take(bytes: u64) -> bool {
     LIMITED_THREADS.load(Relaxed) == 0 || update(|statement| statement.take(bytes, total)).unwrap_or(true)
@@ -113,7 +114,7 @@ unsafe fn hand_out(start: *mut u64, size: u64) -> *mut c_void {
     }
 }
 
-/// Returns the start and the size of a block.
+/// Returns the address of a block's header, which is what malloc returned, and the size stored there.
 ///
 /// # Safety
 /// `block` is a result of `hand_out` that was not freed.
@@ -126,7 +127,7 @@ unsafe fn header_of(block: *mut c_void) -> (*mut u64, u64) {
     }
 }
 
-/// SQLite's `xMalloc`. SQLite passes only positive sizes to the allocator's functions, and only blocks that they have returned.
+/// SQLite's `xMalloc`. Here and in the functions below, SQLite passes only positive sizes and only blocks from this allocator.
 unsafe extern "C" fn allocate(size: c_int) -> *mut c_void {
     or_default(|| {
         let size = size.unsigned_abs();

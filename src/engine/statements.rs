@@ -1,11 +1,11 @@
-//! Lets the glue call `statements`. vendor/glue/leader/statements.h declares and documents these functions.
+//! Exposes the `statements` module to the C glue code. vendor/glue/leader/statements.h declares and documents these functions.
 //!
-//! That header declares them as hidden, so the library does not export them. The glue passes only
-//! pointers that are valid for the call, and uses a connection's state with the loop lock, which makes the references in the
-//! signatures sound.
+//! That header declares them as hidden, so the library does not export them. The glue passes only pointers that are valid for the
+//! call, and uses a connection's state only while it holds the event loop's lock. This makes the references in the signatures
+//! sound.
 //!
-//! A failed assertion of the engine's VFS leaves a call of SQLite by longjmp (vendor/glue/node/assertions.c). So no value with a
-//! destructor may be alive here or in `statements` while SQLite runs.
+//! When an assertion fails in the engine's VFS, a longjmp exits the running SQLite call (vendor/glue/node/assertions.c). So no
+//! value with a destructor may be alive here or in `statements` while SQLite runs.
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int};
@@ -27,7 +27,7 @@ const USE_OF_STATISTICS: c_int = 0x800;
 
 type Statement = *mut ffi::sqlite3_stmt;
 
-/// `struct glue_statements`.
+/// The statement cache and analysis results of one connection. C sees it as the opaque `struct glue_statements`.
 struct Statements {
     conn: Sqlite,
     bounds: Bounds,
@@ -64,6 +64,8 @@ unsafe fn head<'a>(text: *const c_char, most: usize) -> &'a [u8] {
     unsafe { slice::from_raw_parts(text.cast(), libc::strnlen(text, most)) }
 }
 
+/// Returns the SQL text of a prepared statement, or an empty string for NULL.
+///
 /// # Safety
 /// `stmt` is NULL, or is not finalized while the result is used.
 unsafe fn text_of<'a>(stmt: Statement) -> &'a CStr {
@@ -97,6 +99,8 @@ impl Sqlite {
     }
 }
 
+/// Steps the statement once and returns its first column as an integer. Returns None if it yields no row or is NULL.
+///
 /// # Safety
 /// `stmt` is NULL or valid.
 unsafe fn step_to_number(stmt: Statement) -> Option<i64> {
@@ -106,6 +110,8 @@ unsafe fn step_to_number(stmt: Statement) -> Option<i64> {
     }
 }
 
+/// Reads the current row of an EXPLAIN statement.
+///
 /// # Safety
 /// `listing` is at a row of EXPLAIN, and stays there while the result is used.
 unsafe fn instruction<'a>(listing: Statement) -> Instruction<'a> {
@@ -181,7 +187,7 @@ impl Connection for Sqlite {
 }
 
 impl Statements {
-    /// Defines or removes the function behind REGEXP. Returns whether that has changed anything.
+    /// Registers or removes the SQL function `regexp`. Returns true if the registration has changed.
     fn set_regexp(&mut self, defined: bool) -> bool {
         // SAFETY: the connection is open and the engine's.
         let changed = self.has_regexp != defined && unsafe { regexp::define(self.conn.raw, defined) } == ffi::SQLITE_OK;
@@ -189,10 +195,12 @@ impl Statements {
         changed
     }
 
-    /// Calls `prepare`, and defines REGEXP when a statement needs it. Returns SQLite's code.
+    /// Calls `prepare`, and retries after registering `regexp` if the statement needs that function. Returns SQLite's result
+    /// code.
     ///
-    /// The function is marked as not usable in schemas. With such a function defined, SQLite calls a schema corrupt that names it
-    /// in a check or an index, as one from another program may. Without the function it loads the schema.
+    /// `regexp` is registered with SQLITE_DIRECTONLY. While it is registered, SQLite reports a schema as corrupt if a CHECK or an
+    /// index uses it, which a schema from another program may do. Without the function SQLite loads that schema, so
+    /// SQLITE_CORRUPT causes a retry without it.
     fn prepare_with_regexp(&mut self, prepare: &mut impl FnMut() -> c_int) -> c_int {
         let mut code = prepare();
         if code == ffi::SQLITE_CORRUPT && self.set_regexp(false) {

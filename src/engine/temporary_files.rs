@@ -1,8 +1,8 @@
-//! Puts SQLite's temporary files into a data directory when the system has no writable directory for them, or when a node has a
-//! memory limit and that directory is in memory.
+//! Puts SQLite's temporary files into a node's data directory in two cases: the system has no writable temporary directory, or
+//! the node has a memory limit and the temporary directory is a tmpfs.
 //!
-//! SQLite's own settings do not fit: the environment belongs to the host, and `sqlite3_temp_directory` would also override a
-//! directory that works. So the function that opens files is wrapped, in the SQLite inside this library only.
+//! SQLite's own settings cannot do this: environment variables belong to the application, and `sqlite3_temp_directory` would also
+//! override a directory that works. So the VFS's `xOpen` is wrapped, in this library's embedded SQLite only.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -97,8 +97,8 @@ unsafe extern "C" fn open(
     opened.flatten().unwrap_or(ffi::SQLITE_INTERNAL)
 }
 
-/// Returns true if SQLite would choose a tmpfs, whose files count against a cgroup's memory limit. A directory that the user has
-/// chosen for SQLite alone is respected. [sqlite.org/tempfiles.html, 5]
+/// Returns true if SQLite's temporary directory is a tmpfs, whose files count against a cgroup's memory limit. Returns false if
+/// the user has set SQLITE_TMPDIR, so that this choice is respected. See sqlite.org/tempfiles.html, section 5.
 fn default_is_in_memory() -> bool {
     let variable = |name| CString::new(env::var_os(name)?.into_vec()).ok();
     let usual = [c"/var/tmp", c"/usr/tmp", c"/tmp"].map(CString::from);
@@ -124,8 +124,8 @@ fn open_in_fallback(open_as: impl Fn(*const c_char) -> c_int) -> bool {
     })
 }
 
-/// Returns a random temporary file name in `dir`. It begins with `tmp-`, so the next start removes a file that a killed process
-/// left behind.
+/// Returns a random temporary file name in `dir`. It begins with `tmp-`, because the engine deletes files with that prefix at
+/// startup, including any that a killed process left behind.
 fn file_name(dir: &Path) -> CString {
     let number = fork::random();
     let path = dir.join(format!("tmp-sqlite-{number:016x}"));

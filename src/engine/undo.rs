@@ -1,4 +1,5 @@
-//! Lets the glue keep and read earlier states of databases (vendor/glue/gateway/version_requests.c).
+//! Exposes the undo records (`pages::Undo`) to the C glue code in vendor/glue/gateway/version_requests.c. They hold old versions
+//! of changed pages, so that readers can see an earlier state of a database.
 
 use std::ffi::{CStr, c_char, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,7 +19,8 @@ pub(super) static FUNCTIONS: sys::glue_undo_functions = sys::glue_undo_functions
     fetch: Some(fetch),
 };
 
-/// Calls `body` with the node's undo records, the database's name and its current pages. A panic invalidates all records.
+/// Calls `body` with the node's undo records, the database's name and a function that looks up its current pages. If `body`
+/// panics, all undo records are discarded and the result is None.
 ///
 /// # Safety
 /// `database` comes from the glue, which holds the loop lock during the call.

@@ -14,20 +14,21 @@ use super::{Engine, Raw, cipher, sys};
 use crate::error::{Error, Kind, Result};
 use crate::tls::SharedSession;
 
-/// The limits for outside clients after their first request.
+/// The limits for a client in another process, which apply after its first request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// The most bytes of incomplete requests, over all connections.
+    /// The maximum total size of partly received requests on all connections, in bytes.
     pub(crate) arriving: u64,
-    /// The longest pause inside a request.
+    /// The maximum time that a client may pause in the middle of sending a request.
     pub(crate) pause: Duration,
     /// How long a client may leave its answer unread.
     pub(crate) unread: Duration,
-    /// The timeout for unacknowledged data when `unread` does not apply.
+    /// How long sent data may remain unacknowledged by a client that is still reading. `unread` applies to one that has stopped
+    /// reading.
     pub(crate) unacknowledged: Duration,
 }
 
-/// An event on an outside client's connection.
+/// An event on the connection of a client in another process.
 #[derive(Debug)]
 pub(crate) enum Event<'a> {
     /// A request's header has arrived, but not its body.
@@ -40,11 +41,12 @@ pub(crate) enum Event<'a> {
     Flooded,
 }
 
-/// The checks for an outside client's connection. The engine drops them when it has finished with the connection.
+/// The request validator and access rights for the connection of a client in another process. The engine drops this value when it
+/// has finished with the connection.
 pub(crate) struct Check {
     /// Checks an event on the engine's event loop, so it must be quick. False closes the connection.
     pub(crate) ask: Box<dyn FnMut(Event<'_>) -> bool + Send>,
-    /// None: the client may write.
+    /// The restriction of a read-only client, or None if the client may write.
     pub(crate) read_only: Option<ReadOnly>,
 }
 
@@ -53,7 +55,7 @@ pub(crate) trait PragmaFilter {
     fn allows(pragma: &[u8], argument: Option<&[u8]>) -> bool;
 }
 
-/// Makes the SQLite connection of a client read-only.
+/// Marks a client as read-only, and holds the filter that decides which PRAGMAs it may run.
 #[derive(Clone, Copy)]
 pub(crate) struct ReadOnly(&'static sys::glue_pragma_filter);
 
@@ -69,6 +71,8 @@ impl ReadOnly {
     }
 }
 
+/// Calls `F::allows` for C. Returns false if `pragma` is NULL or the filter panics.
+///
 /// # Safety
 /// Both are NULL or NUL-terminated strings.
 unsafe extern "C" fn allows<F: PragmaFilter>(pragma: *const c_char, argument: *const c_char) -> bool {
@@ -79,8 +83,8 @@ unsafe extern "C" fn allows<F: PragmaFilter>(pragma: *const c_char, argument: *c
 }
 
 impl Engine {
-    /// Hands an outside client's connection to the engine. `first` holds the bytes already read, up to one validated
-    /// request.
+    /// Hands the connection of a client in another process to the engine. `first` holds the bytes already read from the socket,
+    /// which include at most one request. That request must have been validated.
     pub(crate) fn take(
         &self,
         socket: OwnedFd,
@@ -148,8 +152,8 @@ impl Engine {
     }
 }
 
-/// A direct route to an engine connection that bypasses its socket, usable while that connection exists. Requests start on the
-/// caller's thread.
+/// A fast path that passes requests to an in-process engine connection without using its socket. It is usable while that
+/// connection exists. Requests start on the caller's thread.
 pub(crate) struct Path {
     engine: Arc<Engine>,
     raw: NonNull<sys::glue_path>,
@@ -170,11 +174,11 @@ impl Path {
         })
     }
 
-    /// Passes one whole request to the engine, while the connection is idle. Returns None if the engine did not take
-    /// it, and the request must use the socket. Otherwise returns the number of bytes in `answer`; the rest arrives on
-    /// the socket.
+    /// Passes one complete request to the engine. The connection must be idle. Returns the number of response bytes written to
+    /// `answer`; any remainder arrives on the socket. Returns None if the engine declined, in which case the caller must send the
+    /// request through the socket.
     ///
-    /// `sent` is the number of bytes that were written to `socket`, the caller's end, before.
+    /// `socket` is the caller's end of the connection, and `sent` is the total number of bytes written to it so far.
     pub(crate) fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize> {
         let node = self.engine.node.read();
         let Raw(raw) = (*node)?;
@@ -217,6 +221,8 @@ pub(super) fn millis(duration: Duration) -> c_uint {
     c_uint::try_from(duration.as_millis()).unwrap_or(c_uint::MAX)
 }
 
+/// Passes a connection event from C to `Check::ask`. Returns false if the connection must be closed.
+///
 /// # Safety
 /// `data` came from `take` and was not left yet; the glue asks on one thread at a time. `bytes` are `size` readable bytes.
 pub(super) unsafe extern "C" fn check(
@@ -245,6 +251,8 @@ pub(super) unsafe extern "C" fn check(
     catch_unwind(AssertUnwindSafe(|| (check.ask)(moment))).unwrap_or(false)
 }
 
+/// Frees a connection's `Check` when the engine has finished with the connection.
+///
 /// # Safety
 /// `data` came from `take`, and is not used again.
 pub(super) unsafe extern "C" fn left(data: *mut c_void) {

@@ -10,9 +10,11 @@ unsafe extern "C" {
     fn glue_wrong(kind: c_int);
 }
 
-/// The kinds of mistake. vendor/glue/node/sanitizer_check.c makes the same ones in C, with numbers that are 10 higher.
+/// The `kind` that causes a heap buffer overread.
 const HEAP: c_int = 0;
+/// The `kind` that causes a data race.
 const RACE: c_int = 1;
+/// Added to a `kind` to make the same mistake in C (vendor/glue/node/sanitizer_check.c).
 const C: c_int = 10;
 
 #[unsafe(no_mangle)]

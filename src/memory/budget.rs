@@ -13,8 +13,9 @@ use crate::net::fork::PerProcess;
 /// The interval at which the cgroup's limit is reread, because it can change while the process runs.
 const READ_AGAIN: Duration = Duration::from_secs(1);
 
-/// Warning thresholds in percent of the capacity: the node warns at the first, and re-arms the warning below the second.
+/// The node logs a warning when its databases reach this percentage of the size that the memory limit allows them.
 const NEAR: u64 = 80;
+/// The percentage below which the databases must shrink before that warning is logged again.
 const FAR: u64 = 70;
 
 /// The bytes of the databases of all nodes of this process.
@@ -28,13 +29,14 @@ pub(crate) struct Budget {
     cgroup: Mutex<(Option<u64>, Instant)>,
     data: AtomicU64,
     all_data: &'static AtomicU64,
-    /// The last log index found on disk at startup. It is `u64::MAX` until known, so that all entries count as stored.
+    /// The last log index found on disk at startup. It is `u64::MAX` while the node is loading, so that every entry counts as
+    /// coming from disk.
     last_stored: AtomicU64,
     warned: AtomicBool,
     refused_writes: AtomicU64,
 }
 
-/// The figures of the memory limit for the metrics.
+/// A node's database size, memory limit and refused writes, as reported in the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Figures {
     pub(crate) data: u64,
@@ -91,7 +93,7 @@ impl Budget {
         }
     }
 
-    /// The bytes that the log may take in memory; None: there is no limit.
+    /// Returns the maximum bytes that the raft log may use in memory, or None if there is no limit.
     pub(crate) fn log_allowance(&self) -> Option<u64> {
         let cgroup = self.cgroup.lock().0;
         self.set.or(cgroup).map(|limit| limit / 16)
@@ -125,7 +127,8 @@ impl Budget {
         self.last_stored.store(last_index, Relaxed);
     }
 
-    /// Checks a transaction of `written` bytes on the leader, which makes its database larger by `growth`.
+    /// Checks on the leader whether a transaction fits into the memory limit. It writes `written` bytes and grows its database by
+    /// `growth` bytes.
     pub(crate) fn admit_write(&self, written: u64, growth: u64) -> Result<(), Refusal> {
         if growth == 0 && written <= SMALL_TRANSACTION {
             return Ok(());
@@ -145,12 +148,14 @@ impl Budget {
         self.usage().refuse_statement()
     }
 
-    /// Returns the bytes of earlier pages that the node may keep for the extension; None: there is no limit.
+    /// Returns the maximum bytes of old page versions that the node may keep for readers that use the SQLite extension, or None
+    /// if there is no limit.
     pub(crate) fn undo_allowance(&self) -> Option<u64> {
         self.usage().undo_allowance()
     }
 
-    /// Checks whether readers may retain `kept` bytes of replaced pages. Logs a warning and returns false if not.
+    /// Returns true if open reads may keep `kept` bytes of old page versions in memory. Otherwise logs a warning that the oldest
+    /// reads are being ended.
     pub(crate) fn admits_readers(&self, kept: u64) -> bool {
         let Err(refusal) = self.usage().admit_readers(kept) else {
             return true;
@@ -162,7 +167,8 @@ impl Budget {
         false
     }
 
-    /// Checks whether a log entry fits into memory. The entry is from another leader, or was stored before this node started.
+    /// Checks whether applying log entry `index`, which grows a database by `growth` bytes, fits into memory. This is for entries
+    /// that this node did not check as leader: those received from a leader or loaded at startup.
     pub(crate) fn admit_entry(&self, index: u64, growth: u64) -> Result<(), Refusal> {
         let usage = self.usage();
         let after = usage.data + growth;
@@ -179,13 +185,14 @@ impl Budget {
         usage.admit_received(size, usage.data.saturating_add(size))
     }
 
-    /// Returns the extra bytes allowed for snapshots in progress, and likewise for log retained for lagging members. None means
-    /// unlimited.
+    /// Returns the maximum bytes for each of two uses: old page versions that snapshots in progress keep, and log entries kept
+    /// for lagging members. None means unlimited.
     pub(crate) fn spare(&self) -> Option<u64> {
         self.usage().spare()
     }
 
-    /// Checks a snapshot in the data directory, if the start is about to load it.
+    /// Checks whether a snapshot of `size` bytes from the data directory fits into memory. Always succeeds once startup has
+    /// finished.
     pub(crate) fn admit_stored_snapshot(&self, size: u64) -> Result<(), Refusal> {
         if self.last_stored.load(Relaxed) != u64::MAX {
             return Ok(());

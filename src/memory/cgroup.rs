@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 /// The threshold from which a limit counts as unlimited. Cgroup v1 reports "no limit" as a number near 2^63.
 const UNLIMITED: u64 = 1 << 62;
 
-/// The folder of the group that limits the process's memory.
+/// The directory of the cgroup that limits the process's memory, for cgroup version 1 or 2.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Group {
     V1(PathBuf),
@@ -64,7 +64,8 @@ impl Group {
     }
 }
 
-/// Returns a group's folder and the mount point above it. A container mounts only a part of the hierarchy.
+/// Returns the directory of the cgroup `path`, and the mount point that contains it. `mounts` is the content of
+/// /proc/self/mountinfo, and `kind` is the file system type. A container may mount only a part of the hierarchy.
 fn locate(path: &str, mounts: &str, kind: &str) -> Option<(PathBuf, PathBuf)> {
     // A later mount hides an earlier one at the same place.
     mounts.lines().rev().find_map(|line| {

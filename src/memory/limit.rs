@@ -1,7 +1,8 @@
 //! Decides which data fits into a node's memory limit, without I/O.
 //!
-//! A limit is divided in three. Writes may grow the databases to its `capacity`. A member accepts data up to its `ceiling`, so that
-//! members with the same limit never fail; the room between the two is for one transaction. The rest is for the log and the host.
+//! Two thresholds lie below the limit. A leader lets writes grow the databases up to the `capacity`. A member accepts replicated
+//! data up to the higher `ceiling`, so it never fails on data from a leader with the same limit. The gap between them is for one
+//! transaction. The memory above the ceiling is for the raft log and the application.
 
 use std::fmt;
 
@@ -10,7 +11,7 @@ const MIB: u64 = 1 << 20;
 /// The lowest limit that may be set.
 pub(super) const LOWEST: u64 = 16 * MIB;
 
-/// The setting that turns all checks off.
+/// The limit value that means "unlimited" and turns all checks off.
 const NONE: u64 = u64::MAX;
 
 /// The number of copies of a transaction in memory: the WAL frames, the log entry, and the log writer's buffer.
@@ -28,15 +29,15 @@ fn ceiling(limit: u64) -> u64 {
     limit - (64 * MIB).min(limit / 4)
 }
 
-/// A node's limits and data, in bytes.
+/// A node's memory limits and database sizes, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
     /// The limit that the user has set. It takes the place of the cgroup's.
     pub(super) set: Option<u64>,
     pub(super) cgroup: Option<u64>,
-    /// The databases of this node.
+    /// The total size of this node's databases.
     pub(super) data: u64,
-    /// The databases of the process's other nodes, which share the cgroup.
+    /// The total size of the databases of the process's other nodes, which share the cgroup.
     pub(super) others: u64,
 }
 
@@ -51,14 +52,14 @@ pub(crate) struct Refusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Excess {
     Growth,
-    /// A transaction does not fit beside this many bytes of databases.
+    /// A transaction does not fit into the memory that the databases leave. The value is their size in bytes.
     Transaction(u64),
-    /// The bytes that the node would have to hold.
+    /// Data from the leader does not fit. The value is the number of bytes that the node would have to hold.
     Received(u64),
     Stored,
-    /// The bytes that all statements may take.
+    /// A statement needs too much memory. The value is the number of bytes allowed for all statements together.
     Statement(u64),
-    /// The bytes that readers keep.
+    /// Open reads keep too many old page versions in memory. The value is their size in bytes.
     Readers(u64),
 }
 
@@ -73,7 +74,8 @@ impl Usage {
         self.limit().map(|limit| capacity(limit).saturating_sub(others))
     }
 
-    /// Checks a transaction of `written` bytes on the leader, which makes its database larger by `growth`.
+    /// Checks on the leader whether a transaction fits into the memory limit. It writes `written` bytes and grows its database by
+    /// `growth` bytes.
     pub(super) fn admit_write(&self, written: u64, growth: u64) -> Result<(), Refusal> {
         if growth > 0 && self.capacity().is_some_and(|capacity| self.data + growth > capacity) {
             return Err(self.beyond_limit(Excess::Growth));
@@ -100,15 +102,15 @@ impl Usage {
         self.within_cgroup(after, Excess::Stored)
     }
 
-    /// Returns the extra bytes allowed for each of two uses: old page versions for snapshots in progress, and log for lagging
-    /// members. Returns None (unlimited) without a cgroup, because nothing would then kill the process.
+    /// Returns the maximum bytes for each of two uses: old page versions that snapshots in progress keep, and log entries kept
+    /// for lagging members. Returns None (unlimited) without a cgroup limit, because nothing would then kill the process.
     pub(super) fn spare(&self) -> Option<u64> {
         let limit = self.cgroup.and(self.limit())?;
         Some((self.capacity()? + limit / 16).saturating_sub(self.data) / 2)
     }
 
-    /// Returns the bytes that SQLite may allocate for all statements and connections: two thirds of the room. The last third is for
-    /// the pages that a transaction writes, or those that readers keep.
+    /// Returns the bytes that SQLite may allocate for all statements and connections: two thirds of the free memory (`room`). The
+    /// last third is for pages that a transaction writes, or old page versions that readers keep.
     pub(super) fn statement_allowance(&self) -> Option<u64> {
         self.room().map(|room| room / 3 * 2)
     }
@@ -118,7 +120,8 @@ impl Usage {
         self.beyond_limit(Excess::Statement(self.statement_allowance().unwrap_or(0)))
     }
 
-    /// Checks the bytes of replaced pages that stay in memory because of readers.
+    /// Checks whether open reads may keep `kept` bytes of old page versions in memory. They may use a third of the free memory
+    /// (`room`).
     pub(super) fn admit_readers(&self, kept: u64) -> Result<(), Refusal> {
         match self.room() {
             Some(room) if kept > room / 3 => Err(self.beyond_limit(Excess::Readers(kept))),
@@ -126,12 +129,13 @@ impl Usage {
         }
     }
 
-    /// Returns the bytes of earlier pages that the node may keep for the extension, which are as many as for other readers.
+    /// Returns the maximum bytes of old page versions that the node may keep for readers that use the SQLite extension. Like
+    /// other readers they get a third of the free memory (`room`), but at least 4 MiB.
     pub(super) fn undo_allowance(&self) -> Option<u64> {
         self.room().map(|room| (room / 3).max(4 * MIB))
     }
 
-    /// Returns the bytes between the databases and the ceiling.
+    /// Returns the free memory: the limit's `ceiling` minus the size of the databases. None means unlimited.
     fn room(&self) -> Option<u64> {
         let others = if self.set.is_some() { 0 } else { self.others };
         self.limit()
@@ -146,7 +150,8 @@ impl Usage {
         }
     }
 
-    /// Fails if `needed` bytes would exceed the cgroup's limit, at which the kernel would kill the process.
+    /// Fails if `needed` bytes plus the other nodes' databases would exceed the `ceiling` of the cgroup's limit, at which the
+    /// kernel kills the process. A higher user-set limit replaces the cgroup's. Always succeeds without a cgroup limit.
     fn within_cgroup(&self, needed: u64, what: Excess) -> Result<(), Refusal> {
         let Some(cgroup) = self.cgroup else { return Ok(()) };
         let limit = cgroup.max(self.set.unwrap_or(0));

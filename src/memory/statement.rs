@@ -1,28 +1,30 @@
 //! Decides whether a running statement may allocate more memory, without I/O.
 //!
-//! All statements of the process share one allowance. When it is used up, only statements that have taken much are refused, so
-//! that one large query does not fail the small ones beside it.
+//! All statements of the process share one memory allowance. When it is used up, only statements that have allocated a lot are
+//! refused, so that one large query does not make concurrent small ones fail.
 
 const MIB: u64 = 1 << 20;
 
 /// The bytes that a statement may allocate even when the shared allowance is used up. That is enough for a few page caches and a
 /// sort.
 const ALWAYS: u64 = 8 * MIB;
-/// Like `ALWAYS`, if the allowance is exceeded by more than `EXCESS`. It is enough for one page cache.
+/// The lower per-statement limit that replaces `ALWAYS` when the shared allowance is exceeded by more than `EXCESS` bytes. It is
+/// enough for one page cache.
 const AT_LEAST: u64 = 3 * MIB;
 const EXCESS: u64 = 16 * MIB;
 
-/// The allowance is checked each time this many bytes were allocated, because the process's total is slow to compute.
+/// The number of bytes that a statement allocates between two checks of the shared allowance. Checks are batched because the
+/// process's total is slow to compute.
 const STEP: u64 = 64 << 10;
 
-/// The memory of one running statement, in bytes.
+/// The memory accounting of one running statement, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StatementMemory {
     allowance: u64,
     /// The bytes that the statement has allocated and not freed.
     taken: u64,
-    /// The bytes that the connection already held. Counted only if the allowance was used up then and the statement may add to
-    /// them.
+    /// The size of the connection's page cache when the statement began. It is 0 unless the shared allowance was already used up
+    /// and the statement may grow that cache.
     held: u64,
     /// The value of `taken` at which the allowance is checked next.
     next_check: u64,
@@ -30,7 +32,8 @@ pub(crate) struct StatementMemory {
 }
 
 impl StatementMemory {
-    /// Starts accounting for a statement. `taken` is the memory that it allocated for earlier parts of its result.
+    /// Starts accounting for a statement. `allowance` is the limit for all statements together. `taken` is the memory that this
+    /// statement allocated for earlier batches of its result, and `held` is the page cache size to charge to it.
     pub(crate) fn new(allowance: u64, taken: u64, held: u64) -> Self {
         Self {
             allowance,

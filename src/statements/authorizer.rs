@@ -1,12 +1,12 @@
 //! Refuses unsafe statements while SQLite compiles them.
 //!
-//! PRAGMA optimize may run ANALYZE, but SQLite calls it read-only. The engine would run it beside another connection's
-//! transaction and deadlock on the write lock, so it is treated as a write. The table pragma_optimize and FTS3's
-//! function optimize do the same inside a SELECT, and are refused; FTS3 also offers a statement for that.
+//! PRAGMA optimize may run ANALYZE, but SQLite reports it as read-only. The engine would run it concurrently with another
+//! connection's transaction and deadlock on the write lock, so it is treated as a write. The table `pragma_optimize` and FTS3's
+//! function `optimize` write from inside a SELECT, and are refused. FTS3 offers an INSERT command that does the same.
 //!
-//! PRAGMAs that change SQLite for the whole process are refused, because with a heap limit one client could starve all
-//! nodes. So is ATTACH with an expression as file name: the engine checks only quoted names, so an expression could
-//! open any file of the host, or a node's database without its log.
+//! PRAGMAs that change SQLite for the whole process are refused, because one client could starve all nodes by setting a heap
+//! limit. ATTACH with an expression as its file name is refused too. The engine checks only literal names, so an expression could
+//! open any file on the machine, or a node's database while bypassing the raft log.
 
 use super::text;
 
@@ -22,21 +22,22 @@ pub(crate) enum Action<'a> {
     Attach { is_literal: bool },
 }
 
-/// The values are those of `enum glue_verdict`.
+/// The authorizer's decision about an `Action`. The values match C's `enum glue_verdict`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) enum Verdict {
     Allowed,
     Refused,
-    /// Refused if SQLite compiles it internally while another statement runs. A client's own statements never overlap in that
-    /// way.
+    /// Refused if SQLite compiles it internally while another statement is running, as the table `pragma_optimize` does. Allowed
+    /// if the client sends it directly.
     RefusedWithinStatement,
-    /// Refused on a spare connection, which serves a handle's reads while its main connection is busy. The client avoids sending
-    /// connection-dependent statements there, but cannot detect them inside views.
+    /// Refused on a spare connection: an extra connection that a client opens for reads while its main one is busy. The result
+    /// would depend on which connection runs the statement. The client avoids sending these statements there, but cannot detect
+    /// them inside views.
     RefusedOnSpare,
-    /// The statement by which a client marks this connection as a spare.
+    /// `PRAGMA dqlitepy_spare`, with which a client marks this connection as an extra one for reads (see `RefusedOnSpare`).
     MarksSpare,
-    /// The statement that a client sends in place of PRAGMA busy_timeout.
+    /// `PRAGMA dqlitepy_busy_timeout = N`, which a client sends in place of `PRAGMA busy_timeout`.
     SetsBusyLimit,
 }
 

@@ -3,9 +3,9 @@
 //! Such a statement may run on the event loop without interruption, even inside a transaction, which SQLite would roll
 //! back if a write was interrupted (vendor/glue/leader/immediate_statements.c).
 //!
-//! A result holds for one text and one version of the schema. No other connection changes the schema while a statement
-//! runs here. Anything else that changes compiled programs (settings, temporary objects) is a statement on the same
-//! connection, and is noticed.
+//! A cached result is valid for one statement shape (`hash::shape`) and one schema version. No other connection changes the
+//! schema while a statement runs on this one. Everything else that affects compilation, such as settings and temporary objects,
+//! is changed by a statement on this connection, which clears the cache.
 
 use std::ffi::CStr;
 
@@ -15,8 +15,8 @@ use super::{hash, text};
 /// The maximum length of an SQL text that is examined, in bytes.
 const LONGEST: usize = 4096;
 const SHAPES: usize = 256;
-/// The maximum total time of a transaction's writes for its COMMIT to count as bounded. A COMMIT takes about as long as the
-/// writes did.
+/// A COMMIT counts as quick (*bounded*) only if the transaction's writes took at most this long in total. A COMMIT takes about as
+/// long as the writes did.
 const LONGEST_COMMIT_NS: u64 = 1_000_000;
 
 #[derive(Clone, Copy, Default)]
@@ -32,7 +32,8 @@ pub(crate) struct Bounds {
     change_is_pending: bool,
     /// True if a statement that may invalidate compiled programs is pending or has run in the open transaction.
     is_unsettled: bool,
-    /// A statement may have created temporary objects or attached a database.
+    /// True if the last statement may have created a temporary object or attached a database, so that `has_own_objects` must be
+    /// refreshed.
     may_have_own_objects: bool,
     has_own_objects: bool,
     /// The total time of the transaction's writes in ns, or `u64::MAX` if the time of one write is unknown.
@@ -61,7 +62,8 @@ impl Bounds {
         }
     }
 
-    /// Notes a statement that is about to run.
+    /// Updates the state for a statement that is about to run. Clears the cached results if it may change how other statements
+    /// compile.
     pub(crate) fn enter(&mut self, conn: &impl Connection, sql: &[u8]) {
         let changes_programs = text::may_change_programs(sql);
         // SQLite is asked after such a statement has run, because a table may be called "templates".
@@ -87,7 +89,7 @@ impl Bounds {
         self.is_unsettled = true;
     }
 
-    /// Adds the time of a statement to that of its transaction.
+    /// Adds a statement's run time, in nanoseconds, to the total of the open transaction.
     pub(crate) fn spent(&mut self, ns: u64) {
         self.spent_ns = self.spent_ns.saturating_add(ns);
     }
@@ -97,8 +99,8 @@ impl Bounds {
         self.has_own_objects
     }
 
-    /// Returns true if the statement is known to finish quickly. A statement is examined only when its shape is seen for the
-    /// second time.
+    /// Returns true if the statement is known to finish quickly. Returns false without examining a statement the first time that
+    /// its shape (`hash::shape`) is seen.
     pub(crate) fn is_bounded(&mut self, conn: &impl Connection, sql: &CStr) -> bool {
         if self.is_unsettled || sql.count_bytes() > LONGEST {
             return false;

@@ -1,7 +1,7 @@
 //! Caches compiled statements, so that SQL which a connection sends repeatedly is compiled only once.
 //!
-//! Compiling is more than half of what a short statement costs. SQLite compiles a kept statement again when the schema has
-//! changed. Many PRAGMAs work while they are compiled, so only statements that work on rows are kept.
+//! Compiling takes more than half of a short statement's time. SQLite recompiles a cached statement when the schema has changed.
+//! Many PRAGMAs take effect at compile time, so only statements that read or change rows are cached.
 
 use super::{hash, text};
 
@@ -11,7 +11,7 @@ const PLACES: usize = 16;
 
 pub(crate) struct Cache<S> {
     kept: [Option<S>; PLACES],
-    /// For each cache slot, the hash of the last SQL text that was offered to it.
+    /// For each cache slot, the hash of the last SQL text that `place_for` mapped to it. A text is cached only when it repeats.
     seen: [u32; PLACES],
 }
 
@@ -30,7 +30,8 @@ impl<S> Cache<S> {
         self.kept[key(sql)? as usize % PLACES].take_if(|kept| has_text(kept))
     }
 
-    /// Returns the cache slot for a finished statement. Returns None the first time that a text is seen.
+    /// Returns the slot in which to cache a finished statement. Returns None if the text is not cacheable, or differs from the
+    /// last one that mapped to that slot.
     pub(crate) fn place_for(&mut self, sql: &[u8]) -> Option<&mut Option<S>> {
         let key = key(sql)?;
         let at = key as usize % PLACES;

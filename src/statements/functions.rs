@@ -1,8 +1,9 @@
 //! Implements SQLite's trim, instr, replace and unhex in time proportional to the total length of the arguments.
 //!
-//! The time of SQLite's own grows with their product, and nothing can interrupt them: two texts of a megabyte keep a connection,
-//! the write lock and the stop of the node waiting for hours. The results are the same, also for bytes that are not UTF-8; a test
-//! in src/engine/sqlite.rs compares them. The caller provides all memory, so that it can report a shortage.
+//! SQLite's built-in versions take time proportional to the product of the lengths, and cannot be interrupted. Two texts of a
+//! megabyte would block a connection, the write lock and the node's shutdown for hours. These versions give the same results,
+//! even for invalid UTF-8; a test in src/engine/sqlite.rs compares them. The caller provides all buffers, so that it can report
+//! allocation failures.
 
 use std::iter;
 
@@ -43,9 +44,9 @@ pub(crate) fn until_nul(text: &[u8]) -> &[u8] {
     memchr(0, text).map_or(text, |end| &text[..end])
 }
 
-/// The characters that trim removes, sorted by length, content and place.
+/// The characters that `trim` removes, sorted by byte length, then content, then position in the SQL argument.
 ///
-/// In bytes that are not UTF-8 several characters may match. Then the one with the first place in the argument counts.
+/// In invalid UTF-8, several characters of the set may match at one position. The one that comes first in the SQL argument wins.
 pub(crate) struct TrimSet<'a>(&'a [&'a [u8]]);
 
 impl<'a> TrimSet<'a> {
@@ -56,7 +57,8 @@ impl<'a> TrimSet<'a> {
         Self(room)
     }
 
-    /// Returns the length of the candidate that comes first in the set's argument.
+    /// Returns the byte length of the candidate that appears earliest in the SQL argument that lists the set, or None if no
+    /// candidate is in the set.
     fn first_of<'t>(&self, candidates: impl Iterator<Item = &'t [u8]>) -> Option<usize> {
         let find = |wanted: &[u8]| {
             let at = self.0.partition_point(|it| (it.len(), *it) < (wanted.len(), wanted));
@@ -124,7 +126,8 @@ pub(crate) fn instr_in_text(text: &[u8], needle: &[u8]) -> usize {
     }
 }
 
-/// Returns the pieces of the text with `replacement` for each `needle`.
+/// Yields the slices that, concatenated, form `text` with each `needle` replaced. Each item is an unchanged part followed by
+/// `replacement`, or by an empty slice at the end.
 pub(crate) fn replace<'a>(text: &'a [u8], needle: &[u8], replacement: &'a [u8]) -> impl Iterator<Item = [&'a [u8]; 2]> {
     let mut rest = Some(text);
     iter::from_fn(move || {
@@ -137,7 +140,7 @@ pub(crate) fn replace<'a>(text: &'a [u8], needle: &[u8], replacement: &'a [u8]) 
     })
 }
 
-/// Decodes a character as SQLite does, also one that is not valid.
+/// Decodes one UTF-8 character to a code point, treating invalid sequences as SQLite does.
 fn code_point(character: &[u8]) -> u32 {
     match *character {
         [first, ref rest @ ..] if is_lead_byte(first) => {
@@ -153,10 +156,10 @@ fn code_point(character: &[u8]) -> u32 {
     }
 }
 
-/// Decodes pairs of hexadecimal digits, between which the characters of `ignored` may stand. Returns the number of bytes in
-/// `out`; None if the text contains other characters, or half a byte.
+/// Decodes pairs of hexadecimal digits into `out`, skipping characters of `ignored` between pairs. Returns the number of bytes
+/// written, or None if the text contains another character or an unpaired digit.
 ///
-/// `room` has one element for each of the `characters` of `ignored`, and `out` half the length of the text.
+/// `room` is scratch space with one element per character of `ignored`. `out` must be half as long as `text`.
 pub(crate) fn unhex(text: &[u8], ignored: &[u8], room: &mut [u32], out: &mut [u8]) -> Option<usize> {
     room.iter_mut()
         .zip(characters(ignored))

@@ -1,6 +1,6 @@
 //! Hashes SQL with FNV-1a, so that statements which differ only in their literals get the same hash.
 //!
-//! Applications without bound parameters send another text each time.
+//! This matters for applications that put values into the SQL text instead of binding parameters.
 
 use memchr::memchr;
 
@@ -45,8 +45,8 @@ pub(crate) fn kind(mut sql: &[u8], database: &[u8]) -> u32 {
     add_32(hash, database)
 }
 
-/// Hashes a statement without the numbers, strings and blobs in the VALUES of an INSERT. Statements of one shape compile to the
-/// same instructions.
+/// Hashes a statement's *shape*: its text without the numbers, strings and blobs in the VALUES of an INSERT. Statements with the
+/// same shape compile to the same instructions.
 pub(super) fn shape(sql: &[u8]) -> u64 {
     let Some((head, mut values)) = split_at_values(sql) else {
         return add_64(START_64, sql);

@@ -1,7 +1,7 @@
 //! Classifies and checks the statements that clients send to this node, without I/O. `engine/statements.rs` and
 //! `engine/sql_functions.rs` connect these rules to SQLite.
 //!
-//! Texts are bytes, because a client may send any. Nothing here allocates memory or panics.
+//! SQL is handled as bytes, because a client may send invalid UTF-8. Nothing here allocates memory or panics.
 //!
 //! | file | decides |
 //! | --- | --- |

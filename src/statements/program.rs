@@ -1,19 +1,21 @@
 //! Examines the program that SQLite compiles for a statement, as EXPLAIN lists it.
 //!
-//! A bounded program contains only instructions that take as long as a look-up, and no jump back: no scans, no triggers, no
-//! virtual tables, few functions, and nothing that reads or frees the old content of a row, which may be large. What remains are
-//! INSERTs of one row into tables with indexes, checks and foreign keys, and statements that begin or end a transaction.
+//! A program is *bounded* if it finishes quickly whatever the database contains. It has no backward jump, and no instruction
+//! slower than an index lookup. That excludes scans, triggers, virtual tables, most functions, and reading or freeing a row's old
+//! content, which may be large. What remains are single-row INSERTs, even with indexes, checks and foreign keys, and statements
+//! that begin or end a transaction.
 
 use std::ffi::CStr;
 
-/// The maximum number of insert instructions in a bounded program. It is enough for a table with many indexes.
+/// The maximum number of insert instructions in a program that counts as quick (*bounded*). It is enough for a table with many
+/// indexes.
 const MOST_INSERTS: u32 = 64;
-/// The bit of P5 that marks a row of a table, as opposed to an entry in an index.
+/// The bit in an insert instruction's operand P5 that is set for a table row and clear for an index entry.
 const IS_ROW: i32 = 1;
 const FEW_PAGES: i64 = 256;
 
-/// A query for the root page of sqlite_sequence (used by AUTOINCREMENT). It returns no row if that table is large, because SQLite
-/// scans the table from the start.
+/// A query for the root page of sqlite_sequence (used by AUTOINCREMENT). It returns no row if that table has more than 100 rows,
+/// because each INSERT scans it and would no longer be quick.
 const SEQUENCE_ROOT: &CStr = c"SELECT rootpage FROM main.sqlite_schema WHERE name = 'sqlite_sequence' AND \
                                (SELECT count(*) FROM (SELECT 1 FROM main.sqlite_sequence LIMIT 101)) <= 100";
 
@@ -56,9 +58,9 @@ pub(crate) enum Listing {
     Complete,
 }
 
-/// The operations that these rules need from a SQLite connection.
+/// The operations on a SQLite connection that are needed to analyse statements.
 pub(crate) trait Connection {
-    /// Shows the statement's instructions to `visit` until that returns false.
+    /// Runs EXPLAIN on `sql`, and calls `visit` for each instruction until it returns false.
     fn explain(&self, sql: &CStr, visit: &mut dyn FnMut(&Instruction<'_>) -> bool) -> Listing;
     /// Returns the first value of the query's first row.
     fn first_number(&self, sql: &CStr) -> Option<i64>;
@@ -68,7 +70,8 @@ pub(crate) trait Connection {
     fn has_attached_databases(&self) -> bool;
 }
 
-/// The amount of data that a statement works on. The values are those of `enum glue_extent`.
+/// The most data that one uninterruptible instruction of a statement works on, or a reason why the statement cannot be retried.
+/// The values match C's `enum glue_extent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) enum Extent {
@@ -77,7 +80,7 @@ pub(crate) enum Extent {
     Counts,
     /// One instruction works on a whole table, or the amount is unknown.
     Tables,
-    /// A write that calls changes() or total_changes(), and so cannot be repeated.
+    /// The statement writes and calls changes() or total_changes(), so a retry could give a different result.
     ReadsChanges,
 }
 
@@ -115,7 +118,7 @@ pub(super) enum Bound {
     Unbounded,
     /// The statement begins or ends a transaction and works on no table.
     ControlsTransaction,
-    /// The statement is bounded while the schema has this version.
+    /// The statement finishes quickly as long as the schema has this version.
     InSchema(i32),
 }
 
@@ -148,10 +151,12 @@ struct Walk {
     inserts: u32,
     /// A bit set of the cursors that only insert new rows and never overwrite one.
     new_rows_only: u64,
-    /// The address of the instruction that has to refuse an existing row.
+    /// The address of the instruction that runs if a uniqueness check finds an existing row. It must be a Halt or a Goto, so that
+    /// the row is not overwritten.
     refusal: Option<i32>,
-    /// The cursor that was opened last, and the root page of its table.
+    /// The cursor that was opened last.
     cursor: Option<i32>,
+    /// The root page of the table or index that `cursor` refers to.
     root: i32,
     /// The address at which the loop over sqlite_sequence begins.
     loop_start: Option<i32>,

@@ -1,4 +1,4 @@
-//! Tests the rules with scripted programs, without SQLite.
+//! Tests the statement analysis with hand-written instruction lists, without SQLite.
 
 use std::cell::Cell;
 use std::ffi::CStr;
@@ -31,7 +31,7 @@ const COMMIT: [Row; 4] = [
     ("Goto", 0, 1, 0, ""),
 ];
 
-/// A connection that compiles every text to one program.
+/// A mock connection that returns the same instructions for any SQL.
 #[derive(Default)]
 struct Scripted {
     program: Vec<Row>,

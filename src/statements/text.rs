@@ -1,7 +1,7 @@
 //! Reads the first words of a statement.
 //!
-//! These functions run several times for each statement, on bytes that need not be UTF-8. So they do not use the tokenizer of
-//! `db`, which splits a whole `str`.
+//! These functions run several times for each statement, on bytes that need not be UTF-8. So they do not use the `db` module's
+//! tokenizer, which needs a `str` and scans all of it.
 
 use memchr::{memchr, memchr2_iter, memmem};
 
@@ -11,18 +11,20 @@ const TRANSACTION_VERBS: [&str; 6] = ["BEGIN", "COMMIT", "END", "ROLLBACK", "SAV
 /// The maximum number of bytes that `works_on_rows` reads.
 pub(crate) const LONGEST_ROW_VERB: usize = "REPLACE".len();
 
-/// Whether the text begins with the verb of a statement that reads or changes rows, without blanks before it.
+/// Returns true if the text begins with a keyword that reads or changes rows (`ROW_VERBS`). Leading whitespace is not skipped.
 pub(crate) fn works_on_rows(sql: &[u8]) -> bool {
     ROW_VERBS.iter().any(|verb| has_prefix(sql, verb))
 }
 
-/// Returns true if the statement may invalidate compiled programs. Only row statements and transaction control cannot.
+/// Returns true if the statement may change how other statements compile. That is assumed for all statements except those that
+/// read or change rows and those that control transactions.
 pub(super) fn may_change_programs(sql: &[u8]) -> bool {
     let sql = skip_spaces(sql);
     !works_on_rows(sql) && !TRANSACTION_VERBS.iter().any(|verb| has_prefix(sql, verb))
 }
 
-/// Whether the statement has one of the words that temporary objects and attached databases need.
+/// Returns true if the statement may create a temporary object or attach a database: it contains "temp" or "attach" and is not a
+/// PRAGMA.
 pub(super) fn may_create_own_objects(sql: &[u8]) -> bool {
     !has_prefix(skip_spaces(sql), "PRAGMA") && (contains(sql, "temp") || contains(sql, "attach"))
 }
@@ -46,8 +48,9 @@ pub(crate) fn is_pragma(sql: &[u8], name: &[u8]) -> bool {
     verb.eq_ignore_ascii_case(b"PRAGMA") && pragma.eq_ignore_ascii_case(name)
 }
 
-/// Whether the statement may do all its work in one instruction, which nothing can interrupt: a DELETE of all rows, many
-/// PRAGMAs, and changes of the schema.
+/// Returns true if the statement may do all its work in one SQLite VM instruction, which cannot be interrupted. That is assumed
+/// for a DELETE without WHERE, and for every statement that does not begin with one of `ROW_VERBS`, such as a PRAGMA or a schema
+/// change.
 pub(crate) fn is_one_step(sql: &[u8]) -> bool {
     let verb = split_name(sql).0;
     if verb.eq_ignore_ascii_case(b"DELETE") {
@@ -98,7 +101,8 @@ fn skip_blanks(mut sql: &[u8]) -> &[u8] {
     }
 }
 
-/// Returns the first name without its quotes, and the text after it. Names that contain quotes do not matter here.
+/// Returns the first keyword or identifier without its quotes, and the text after it. Escaped quotes are not handled, because no
+/// name that callers look for contains one.
 fn split_name(sql: &[u8]) -> (&[u8], &[u8]) {
     let (closing, rest) = match skip_blanks(sql) {
         [quote @ (b'"' | b'\'' | b'`'), rest @ ..] => (*quote, rest),

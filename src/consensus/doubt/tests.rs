@@ -1,4 +1,4 @@
-//! Tests the rules for a member in doubt. The simulator tests them together with raft.
+//! Tests when a member that may have lost entries may vote again. tests/simulation tests these rules together with raft.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Tests which directories count as set back.
+//! Tests the detection of a data directory that was rolled back to an earlier copy.
 
 use super::*;
 
@@ -35,7 +35,8 @@ impl Member {
     }
 }
 
-/// Exchanges greetings until both are silent. Returns the ids of those that found themselves set back.
+/// Exchanges greetings until neither member has a reply. Returns the ids of the members that detected a rollback of their own
+/// directory.
 fn meet<'a>(mut from: &'a mut Member, mut to: &'a mut Member) -> Vec<u64> {
     let mut set_back = Vec::new();
     for sent in 0..10 {

@@ -1,5 +1,5 @@
-//! Exports the recorder to the glue. vendor/glue/storage/manifest.h declares and documents the functions. The glue passes only
-//! pointers that are valid for the call, which makes the references in the signatures sound.
+//! Exposes the manifest's `Recorder` to the C glue code. vendor/glue/storage/manifest.h declares and documents the functions. The
+//! glue passes only pointers that are valid for the call, which makes the references in the signatures sound.
 
 use std::ffi::{CStr, OsStr, c_char};
 use std::os::unix::ffi::OsStrExt;

@@ -4,8 +4,8 @@
 //! The file is a list of facts. Each is written after it has become true on the disk, and is withdrawn before it becomes false.
 //! So any mixture of older and newer lines is true, and the file needs neither atomic nor synchronous writes.
 //!
-//! go-dqlite and 0.2 change the directory without updating the file. But every engine except ours deletes the file `.probe`
-//! when it starts. That file holds a random token, which is a part of each line's checksum: without it no line counts.
+//! go-dqlite and version 0.2 of this library change the directory without updating the manifest. But they delete the file
+//! `.probe` at startup. That file holds a random token that seeds each line's checksum, so deleting it invalidates all lines.
 //! docs/reference/data-directory.md describes the format.
 
 mod glue;
@@ -20,19 +20,21 @@ use super::segment_entries::{self, word};
 pub(crate) const MANIFEST: &str = "manifest";
 const TOKEN: &str = ".probe";
 
-/// The size of a line. It divides a sector, so a power loss does not tear one.
+/// The size of a manifest line in bytes. It divides the sector size, so a power loss cannot leave a line half written.
 const LINE: usize = 128;
 
-/// The files with raft's term and vote. Odd versions go to the first one.
+/// The files in which raft stores its term and vote. The engine alternates between them: an odd `Vote::version` goes to the
+/// first.
 pub(crate) const VOTE_FILES: [&str; 2] = ["metadata1", "metadata2"];
 
-/// Returns the directory's token, or None if another engine (go-dqlite or 0.2) has used the directory since this library did.
+/// Returns the random token that seeds the manifest's checksums. Returns None if its file is missing or invalid, as after
+/// go-dqlite or version 0.2 has used the directory.
 pub(crate) fn token(dir: &Path) -> Option<u32> {
     let text = fs::read_to_string(dir.join(TOKEN)).ok()?;
     u32::from_str_radix(text.strip_suffix('\n')?, 16).ok()
 }
 
-/// The content of `metadata1` or `metadata2`.
+/// Raft's stored term and vote: the content of the file `metadata1` or `metadata2`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Vote {
     pub(crate) version: u64,
@@ -59,7 +61,7 @@ impl Vote {
     }
 }
 
-/// A prefix of a segment's entries that ends at a batch boundary.
+/// The index range and hash of the leading entries of a log segment, up to the end of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Run {
     first: u64,
@@ -80,7 +82,8 @@ impl Run {
         }
     }
 
-    /// Extends the run batch by batch and yields each result. The caller must have computed or verified the batches' checksums.
+    /// Yields the run as extended by each successive batch in `batches`. The caller must have computed or verified the batches'
+    /// checksums.
     fn extended(self, batches: &[u8]) -> impl Iterator<Item = Self> {
         segment_entries::outlines(batches).scan(self, |run, batch| {
             run.last = run.last.saturating_add(batch.count as u64);
@@ -156,7 +159,8 @@ impl Manifest {
         self.lines.iter().flatten().copied()
     }
 
-    /// Returns true if this library has written all open segments of the directory.
+    /// Returns true if the manifest has a valid line. In that case this library, and no other engine, wrote all open segments in
+    /// the directory.
     pub(crate) fn is_current(&self) -> bool {
         self.facts().next().is_some()
     }
@@ -165,7 +169,7 @@ impl Manifest {
         self.lines.contains(&None)
     }
 
-    /// Returns the highest index that is known to have been on the disk, or 0.
+    /// Returns the highest log index that is known to have been on disk, or 0.
     pub(crate) fn end(&self) -> u64 {
         let end = |fact| match fact {
             Fact::End(index) => index,
@@ -189,15 +193,16 @@ impl Manifest {
         })
     }
 
-    /// Returns the file names of the segment that held entry `index`: its closed name and, if known, its open name.
+    /// Returns the possible file names of the segment that held entry `index`: `FIRST-LAST`, and `open-N` if N is known.
     pub(crate) fn segment_of(&self, index: u64) -> Option<(String, Option<String>)> {
         let run = self.runs().find(|run| (run.first..=run.last).contains(&index))?;
         let open = (run.open > 0).then(|| format!("open-{}", run.open));
         Some((format!("{:016}-{:016}", run.first, run.last), open))
     }
 
-    /// Returns true if the entries in `segment` differ from those recorded. `segment` must end at a batch boundary. A segment
-    /// shorter than the recorded run is not compared: `end` or a gap in the log reveals the truncation.
+    /// Returns true if the entries in `segment`, whose first index is `first`, differ from those recorded. `segment` must end at
+    /// a batch boundary. A segment with fewer entries than recorded is not compared, because `Self::end` or a gap in the log
+    /// reveals the truncation.
     pub(crate) fn contradicts(&self, first: u64, segment: &[u8]) -> bool {
         self.runs().filter(|run| run.first == first).any(|recorded| {
             let mut found = Run::empty(first).extended(segment.get(8..).unwrap_or_default());

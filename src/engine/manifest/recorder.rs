@@ -1,7 +1,7 @@
 //! Keeps the manifest of a running node up to date.
 //!
-//! A write of the log only changes facts in memory. The thread `dqlite-manifest` copies them to the file, so a slow disk delays
-//! no caller. It syncs the file for a new segment, a snapshot or a vote, and leaves the rest to the kernel.
+//! Appending to the raft log updates the manifest only in memory. The thread `dqlite-manifest` writes the changes to the file, so
+//! a slow disk delays no caller. The thread syncs the file only after a new segment, a snapshot or a vote.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -40,7 +40,7 @@ struct Shared {
     /// The facts to record. This lock is never held during I/O, because every log write takes it.
     facts: Mutex<Facts>,
     wake: Condvar,
-    /// The file's current content. Lock this before `facts`.
+    /// What the manifest file currently contains. To avoid deadlock, take this lock before `facts`.
     stored: Mutex<Stored>,
 }
 
@@ -49,7 +49,7 @@ struct Shared {
 struct Facts {
     end: u64,
     votes: Vec<Vote>,
-    /// The recorded runs. The last one belongs to the segment that is being written.
+    /// The recorded entry range of each segment, oldest first. The last one belongs to the segment that is being written.
     runs: Vec<Run>,
     has_changed: bool,
     needs_sync: bool,
@@ -60,7 +60,7 @@ struct Facts {
 
 /// The current content of the manifest file.
 struct Stored {
-    /// The directory's token, or None if it has none yet.
+    /// The random token that seeds the lines' checksums, or None if the directory has none yet.
     token: Option<u32>,
     /// The lines of the file. None marks one whose content is unknown.
     lines: Vec<Option<Fact>>,
@@ -118,8 +118,8 @@ impl Recorder {
         (reach < end).then(|| (reach + 1, end))
     }
 
-    /// Records the state loaded at startup and starts the writer thread. `last` is the last index of the log that raft continues
-    /// with.
+    /// Records the state loaded at startup and starts the writer thread. `last` is raft's last log index after loading.
+    /// `has_entries` is false if raft has discarded the loaded segments in favour of a snapshot.
     pub(super) fn begin(&self, last: u64, has_entries: bool) {
         let loaded = self.loading.lock().take().map(|it| it.runs).unwrap_or_default();
         let read = |name: &&str| Vote::parse(&fs::read(self.shared.dir.join(name)).ok()?);
@@ -162,7 +162,7 @@ impl Recorder {
         self.shared.changed(facts, begins_segment);
     }
 
-    /// Notes a snapshot that is on the disk, and forgets the segments that earlier snapshots have removed.
+    /// Records that a snapshot at `index` is on disk, and drops the records of segments that have been deleted.
     pub(super) fn snapshot_written(&self, index: u64) {
         let oldest = oldest_segment(&self.shared.dir).unwrap_or(0).min(index);
         let mut facts = self.shared.facts.lock();
@@ -171,7 +171,8 @@ impl Recorder {
         self.shared.changed(facts, true);
     }
 
-    /// Records a vote and writes the manifest immediately. The caller has just waited for the disk anyway.
+    /// Records a vote and writes the manifest immediately, since the caller has just waited for the disk anyway. During startup,
+    /// the write is postponed if the directory has no valid manifest yet.
     pub(super) fn vote_written(&self, vote: Vote) {
         let mut facts = self.shared.facts.lock();
         facts.votes.retain(|other| other.version + 1 == vote.version);
@@ -183,7 +184,7 @@ impl Recorder {
         }
     }
 
-    /// Durably withdraws all facts about the entries from `index` on. Call it before they are removed.
+    /// Durably removes the manifest's records of the log entries from `index` on. Call it before those entries are deleted.
     pub(super) fn forget_from(&self, index: u64) -> io::Result<()> {
         let mut facts = self.shared.facts.lock();
         facts.runs.retain(|run| run.last < index);

@@ -1,6 +1,6 @@
 //! Compiles regular expressions and matches them in linear time. A match can be interrupted.
 //!
-//! The crate's own searches cannot be interrupted, so its automata are run byte by byte here.
+//! The search functions of `regex_automata` cannot be interrupted, so this module runs its automata byte by byte.
 
 use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::nfa::thompson::{self, NFA, State, WhichCaptures};
@@ -11,9 +11,9 @@ use regex_automata::util::{start, syntax};
 const LONGEST: usize = 10_000;
 /// The largest compiled pattern, in bytes. `\w{1,255}` needs half of it.
 pub(super) const LARGEST: usize = 10 << 20;
-/// The deepest nesting of groups, because compiling them is recursive.
+/// The maximum nesting depth of a pattern. Compilation is recursive, so this bounds its stack use.
 const DEEPEST: u32 = 50;
-/// The work between two checks for an interrupt, as bytes of text times states of the pattern. It takes a few
+/// The amount of work between two checks for an interrupt, measured as text bytes times NFA states. That much work takes a few
 /// milliseconds at most.
 const WORK_BETWEEN_LOOKS: usize = 1 << 20;
 
@@ -118,7 +118,7 @@ fn run_nfa(nfa: &NFA, text: &[u8], stride: usize, stop: &mut dyn FnMut() -> bool
     Ok(false)
 }
 
-/// Returns a short message for a compile error. Of a syntax error only the last line is used, because the others repeat the
+/// Returns a short message for a compile error. For a syntax error it is the last line, because the other lines repeat the
 /// pattern.
 fn reason(error: &thompson::BuildError) -> String {
     if error.size_limit().is_some() {

@@ -1,4 +1,5 @@
-//! Reference-counts the database pages that snapshot images use, so that the VFS neither changes nor frees those pages.
+//! Reference-counts the database pages that in-memory snapshots (`Image`) point to, so that the VFS neither changes nor frees
+//! them.
 //!
 //! Pages do not overlap, so an address divided by the page size identifies a page wherever it was allocated.
 
@@ -6,10 +7,11 @@ use std::collections::HashMap;
 
 use crate::pages::PAGE_SIZE;
 
-/// The number of page slots in one address range. Databases mostly fill whole ranges, so tracking a page costs two bytes.
+/// The number of reference counts in a `Range`, which covers that many consecutive pages of address space. Databases mostly fill
+/// whole ranges, so tracking a page costs two bytes.
 const SLOTS: usize = 512;
 
-/// A flag above a slot's reference count. It is set once the database has freed the page.
+/// The top bit of a slot, whose other bits are the reference count. It is set once the database has freed the page.
 const FREED: u16 = 1 << 15;
 
 struct Range {
@@ -35,8 +37,8 @@ fn by_range(pages: &[usize]) -> impl Iterator<Item = &[usize]> {
 }
 
 impl HeldPages {
-    /// Increments the reference count of each page, in order. Returns the number of pages done, which is less than all if memory
-    /// runs out.
+    /// Increments the reference count of each page address, in order. Returns how many were incremented, which is fewer than all
+    /// if memory runs out or a count would overflow.
     pub(super) fn hold(&mut self, pages: &[usize]) -> usize {
         let mut done = 0;
         for neighbours in by_range(pages) {

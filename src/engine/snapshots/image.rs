@@ -1,8 +1,9 @@
-//! A snapshot of all databases as a list of pieces of memory, without a copy of their pages.
+//! Builds an *image*: a snapshot of all databases as a list of memory ranges (*pieces*) that point to the pages instead of
+//! copying them.
 //!
-//! The pieces make up the bytes that dqlite writes and sends: a format and the number of databases, and of each its name, two
-//! lengths and its pages. vendor/glue/storage/snapshot_rules.h declares and documents the functions. The glue passes only pointers
-//! that are valid for the call, which makes the references in the signatures sound.
+//! Concatenated, the pieces form dqlite's snapshot format: a format number, the number of databases, and for each database its
+//! name, its file and WAL lengths, and its pages. vendor/glue/storage/snapshot_rules.h declares and documents the functions. The
+//! C glue passes only pointers that are valid for the call, which makes the references in the signatures sound.
 
 use std::alloc::{Layout, alloc};
 use std::ffi::{CStr, c_char, c_void};
@@ -25,7 +26,7 @@ const LARGEST_PIECE: usize = 1 << 20;
 /// The reference counts of pages. They are process-wide, because all nodes of a process share the memory for pages.
 static HELD: PerProcess<Mutex<HeldPages>> = PerProcess::new();
 
-/// The number of images. While there is none, writing and freeing a page need no lock.
+/// The number of live `Image`s. While it is 0, writing or freeing a page does not need to lock `HELD`.
 static IMAGES: AtomicUsize = AtomicUsize::new(0);
 
 /// The number of pages that only images keep in memory, because their databases have replaced or freed them.
@@ -39,7 +40,7 @@ pub(in crate::engine) fn replaced_bytes() -> u64 {
     }
 }
 
-/// `struct raft_buffer`.
+/// The address and length of a part of the snapshot, with the layout of C's `struct raft_buffer`.
 #[repr(C)]
 struct Piece {
     start: usize,

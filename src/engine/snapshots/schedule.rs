@@ -1,8 +1,9 @@
-//! Decides when a node writes a snapshot, unless the application has set a number of entries.
+//! Decides when a node writes a snapshot, unless the application has configured a fixed number of entries between snapshots.
 //!
-//! A start holds the snapshot and the log behind it in memory, and a snapshot writes all data. So a snapshot is due when these two
-//! exceed the data by a share of the data. That bounds the memory of a start, and the bytes that snapshots add to each write do
-//! not depend on the size of the data. vendor/glue/storage/snapshot_rules.h declares the functions.
+//! At startup a node loads the last snapshot and all later log entries into memory. A new snapshot is due when their total size
+//! exceeds the size of the databases by a fifth plus a fixed allowance. This bounds the memory needed at startup. It also keeps
+//! the snapshot cost per write independent of the database size, although each snapshot writes all data.
+//! vendor/glue/storage/snapshot_rules.h declares the functions.
 
 use crate::engine::boundary::or_fail_node;
 
@@ -11,22 +12,24 @@ const MB: u64 = 1 << 20;
 /// The size of a log segment. A snapshot closes the open segment, which wastes its remaining preallocated space.
 const SEGMENT: u64 = 8 * MB;
 
-/// A segment with less room than this counts as full.
+/// A segment with fewer free bytes than this counts as full.
 const LAST_ROOM: u64 = MB / 4;
 
-/// The maximum fixed allowance by which snapshot plus log may exceed the data, on top of the proportional allowance. Small
-/// databases get less, so that they start quickly.
+/// The upper bound of the fixed allowance: the bytes by which snapshot plus log may exceed 120% of the database size. Small
+/// databases get a smaller allowance, so that they start quickly.
 const MOST_BASE: u64 = 32 * MB;
+/// The lower bound of the fixed allowance.
 const LEAST_BASE: u64 = 4 * MB;
 
 /// A log with fewer entries than this replays quickly, so it gets the maximum fixed allowance (`MOST_BASE`).
 const FEW_ENTRIES: u64 = 1024;
 
-/// The minimum size limit for a log that only adds data; a larger snapshot raises the limit to its own size. Such a log wastes no
-/// space, but loads more slowly than a snapshot.
+/// A snapshot is also due when the log reaches this size or the size of the last snapshot, whichever is larger. This covers a log
+/// that only adds data: it wastes no space, but loads more slowly than a snapshot.
 const LEAST_GROWTH: u64 = 64 * MB;
 
-/// `struct glue_sizes`, in bytes without compression.
+/// The sizes that decide whether a snapshot is due, in uncompressed bytes (`entries` is a count). `struct glue_sizes` in
+/// snapshot_rules.h has the same layout and documents the fields.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 struct Sizes {
