@@ -47,9 +47,30 @@ def test_a_cluster_without_the_old_data_deletes_none_of_it(node: Cluster, folder
     assert len(listed(folder)["histories"]) < 6
     assert re.search(f"{old} +former, not carried over +{re.escape(node[1].address)}", ok("backup", "--list", folder.name))
     assert query_backup(folder, "SELECT a FROM t", "--database", "app.db", "--from-cluster", old) == ["old"]
+    plan = run("restore", node.list, folder.name, "--dry-run", "--json")
+    assert f"--from-cluster {old}" in json.loads(plan.stdout)["warning"]
+    assert f"--from-cluster {old}" in plan.stderr
     with new_cluster("rebuilt", "--restore-from", folder.name) as rebuilt:
         assert f"--from-cluster {old}" in rebuilt[1].log()
         assert sql(rebuilt, "SELECT a FROM t", "users.db") == "old"
+
+
+@pytest.mark.parametrize(("source", "expected"), [(0, ["app.db"]), (1, ["app.db", "test.db"])])
+def test_a_restore_leaves_out_an_owner_that_was_passed_over(
+    node: Cluster, folder: Folder, source: int, expected: list[str]
+) -> None:
+    fill(node, "old", "app.db")
+    ok("backup", node.list, folder.name)
+    with new_cluster("staging") as staging:
+        fill(staging, "test", "test.db")
+        ok("backup", staging.list, folder.name)
+        chosen = status([node, staging][source])["cluster_id"]
+    options = ["--restore-from", folder.name, "--restore-from-cluster", chosen, "--backup", folder.name]
+    with new_cluster("rebuilt", *options) as rebuilt:
+        write_and_wait(rebuilt, folder, 1, "", "--database", "app.db")
+        for choice in ([], ["--from-cluster", status(rebuilt)["cluster_id"]]):
+            plan = json.loads(ok("restore", node.list, folder.name, "--dry-run", "--json", *choice))
+            assert [database["name"] for database in plan["databases"]] == expected
 
 
 def test_serve_warns_if_restore_from_was_forgotten(node: Cluster, folder: Folder) -> None:

@@ -237,20 +237,61 @@ def test_an_empty_new_cluster_records_no_deletions(node: Cluster, folder: Folder
     assert stored_version(folder) == 1
 
 
-def test_a_store_of_0_2_is_restored_and_continued(node: Cluster, folder: Folder, clock: WrongClock) -> None:
+def copy_store_of_0_2(folder: Folder) -> None:
+    """Fills the folder with app.db at version 4 and Secret.db, whose key is in the file `key`."""
     shutil.copytree(Path(__file__).with_name("store-of-0.2"), folder.root, dirs_exist_ok=True)
     Path("key").write_text(IDENTITY)
+
+
+def test_a_mark_of_0_2_in_the_future_hides_no_newer_backup(node: Cluster, folder: Folder, clock: WrongClock) -> None:
+    copy_store_of_0_2(folder)
+    [mark] = folder.root.glob("v1/app.db/*/0000000003-*.mark")
+    mark.rename(mark.with_name(f"0000000003-{time.gmtime().tm_year + 2}0101T000000.000Z.mark"))
+    set_version(node, 5)
+    with clock.applied(-HOUR):
+        ok("backup", node.list, folder.name)
+    assert (stored_version(folder), stored_version(folder, "--time", "10 minutes ago")) == (5, 5)
+
+
+def test_a_new_cluster_deletes_nothing_of_0_2(node: Cluster, folder: Folder, clock: WrongClock) -> None:
+    copy_store_of_0_2(folder)
+    for version, days_ago in [(5, 9), (6, 6), (7, 3)]:
+        set_version(node, version)
+        with clock.applied(-days_ago * DAY):
+            done = run("backup", node.list, folder.name, "--keep", "1d")
+        assert (done.returncode, re.findall(r"the cluster lacks (\S+),", done.stderr)) == (0, ["Secret.db"])
+    assert restorable_names(node, folder) == ["Secret.db", "app.db"]
+    assert (stored_version(folder), stored_version(folder, "--time", "2024-12-28T00:00:00Z")) == (7, 4)
+    assert len({path.parent for path in folder.root.glob("v1/app.db/*/*")}) == 1
+    with Follower(node, folder) as follower:
+        write_and_wait(node, folder, 8, "", "--database", "app.db")
+        follower.stop()
+    assert restorable_names(node, folder) == ["Secret.db", "app.db"]
+    shutil.rmtree(folder.root / re.findall(r"remove (\S+)", done.stderr)[0])
+    assert run("backup", node.list, folder.name).stderr == ""
+
+
+def test_a_store_of_0_2_is_restored_and_continued(node: Cluster, folder: Folder, clock: WrongClock) -> None:
+    copy_store_of_0_2(folder)
     ok("backup", "--verify", folder.name, "--identity", "key")
     times = ["06:33:26.334", "06:33:27.298", "06:33:28.296", "06:33:30.332"]
     assert [stored_version(folder, "--time", f"2024-12-27T{at}Z") for at in times] == [1, 2, 3, 4]
     assert "Left out: gone.db was deleted" in ok("restore", node.list, folder.name, "--identity", "key", "--yes")
     assert (sql(node, "SELECT group_concat(a) FROM t"), sql(node, "SELECT a FROM t", "Secret.db")) == ("2,3,4", "secret")
-    ok("delete", node.list, "Secret.db", "--yes")
-    for version, days_ago in [(5, 9), (6, 6), (7, 3)]:
-        set_version(node, version)
-        with clock.applied(-days_ago * DAY):
-            ok("backup", node.list, folder.name, "--keep", "1d")
-        assert (stored_version(folder), restorable_names(node, folder)) == (version, ["app.db"])
+    # Only the record of descent is wanted from this start. Its backups are removed, because the next ones lie in the past.
+    options = ["--restore-from", folder.name, "--restore-identity", str(Path("key").resolve()), "--backup", folder.name]
+    with one_node("rebuilt", *options) as rebuilt:
+        assert rebuilt[1].stop() == 0
+        for database in set(folder.root.glob("v2/*")) - {folder.root / "v2/.clusters"}:
+            shutil.rmtree(database)
+        rebuilt[1].arguments = ()
+        rebuilt[1].serve()
+        ok("delete", rebuilt.list, "Secret.db", "--yes")
+        for version, days_ago in [(5, 9), (6, 6), (7, 3)]:
+            set_version(rebuilt, version)
+            with clock.applied(-days_ago * DAY):
+                ok("backup", rebuilt.list, folder.name, "--keep", "1d")
+            assert (stored_version(folder), restorable_names(node, folder)) == (version, ["app.db"])
     assert not list(folder.root.glob("v1/app.db/*/*"))
     ok("backup", "--verify", folder.name, "--identity", "key")
 

@@ -277,6 +277,8 @@ def test_no_message_contains_a_secret(keyless: MockStore, monkeypatch: pytest.Mo
         (STORE, {**KEYS, "HTTP_PROXY": "nothing://user:hidden@127.0.0.1"}, "does not have the form"),
         ("s3://user:hidden@backups/db", KEYS, "does not have the form"),
         ("gs://backups", {"GOOGLE_APPLICATION_CREDENTIALS": "google", "GOOGLE_BASE_URL": keyless.url}, "not the key file"),
+        ("az://backups/db?sv=1&sig=hidden", {**azure, "AZURE_STORAGE_SAS_TOKEN": "sv=1&sig=a"}, "remove the query"),
+        ("gs://backups/db?hidden", {"GOOGLE_APPLICATION_CREDENTIALS": "google", "GOOGLE_BASE_URL": keyless.url}, "the query"),
         ("az://backups", {**azure, "AZURE_STORAGE_SAS_TOKEN": "sv=1&sig=hidden%2B"}, "Denied"),
         ("az://backups", {**azure, "AZURE_STORAGE_KEY": "hidden!"}, "not Base64"),
         ("az://backups", {**azure, "AZURE_CLIENT_ID": "c", "AZURE_TENANT_ID": "t", "AZURE_CLIENT_SECRET": "hidden"}, "Denied"),

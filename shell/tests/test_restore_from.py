@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import re
+import shutil
 import subprocess
 import threading
 import time
@@ -77,6 +79,33 @@ def test_a_killed_restore_continues_and_leaves_no_file(
         member.serve(None, "--restore-from", STORE)
         member.wait_for_log(" serves ")
         assert (sql(cluster, "SELECT a FROM t"), list(Path(member.dir).glob(".dqlitepy-*"))) == ("old", [])
+
+
+def test_a_resumed_restore_does_not_mix_states(node: Cluster, folder: Folder, tmp_path: Path) -> None:
+    def store(value: str) -> None:
+        for database in ("a.db", "b.db"):
+            sql(node, f"{TABLE}; DELETE FROM t; INSERT INTO t VALUES ('{value}')", database)
+        ok("backup", node.list, folder.name)
+
+    store("old")
+    earlier = rfc3339(time.time() + 0.001)
+    store("new")
+    shutil.copytree(folder.root, "intact")
+    for path in folder.root.glob("v2/b.db/*/*.lz4"):
+        path.write_bytes(bytes(path.stat().st_size))
+    (tmp_path / "new").mkdir()
+    with Cluster(tmp_path / "new", 1, node=Server) as cluster:
+        [member] = cluster.nodes
+        serve = ["serve", member.dir, "--address", member.address, "--restore-from"]
+        # A start that has restored nothing does not bind the next one.
+        assert "has no backup of" in fails(*serve, folder.name, "--restore-time", "2020-01-01T00:00:00Z")
+        assert "restored a.db" in fails(*serve, folder.name)
+        for other in ([folder.name, "--restore-time", earlier], ["intact"]):
+            [advice] = re.findall(r"restored a.db from another .* start with `(.*)` again", fails(*serve, *other))
+        shutil.copytree("intact", folder.root, dirs_exist_ok=True)
+        member.serve(None, *advice.split())
+        member.wait_for_log(" serves ")
+        assert [sql(cluster, "SELECT a FROM t", database) for database in ("a.db", "b.db")] == ["new", "new"]
 
 
 def test_a_new_cluster_can_start_with_an_earlier_state(node: Cluster, folder: Folder, tmp_path: Path) -> None:

@@ -92,9 +92,16 @@ impl<'a> Found<'a> {
         self.number < self.history.intact
     }
 
+    /// When the state was last seen. Version 1 has no position that could refute a mark in the future, so that is ignored.
+    fn confirmed(self) -> Time {
+        let state = self.state();
+        let is_ahead = self.history.id.format() == Format::V1 && state.confirmed.since(Moment::now().wall) > PRECISION;
+        if is_ahead { state.time } else { state.confirmed }
+    }
+
     /// Whether the state can be restored and has all that a restore to `time` promises.
     fn covers(self, time: Time) -> bool {
-        self.is_intact() && time.since(self.state().confirmed) <= PRECISION
+        self.is_intact() && time.since(self.confirmed()) <= PRECISION
     }
 }
 
@@ -197,7 +204,7 @@ impl Catalog {
         let is_newer = |timed: &Found<'_>| {
             let state = timed.state();
             numbered.is_none_or(|numbered| {
-                state.confirmed > numbered.state().confirmed && state.time.since(Moment::now().wall) <= PRECISION
+                state.confirmed > numbered.state().confirmed && state.end().since(Moment::now().wall) <= PRECISION
             })
         };
         timed.filter(is_newer).or(numbered)
@@ -205,7 +212,7 @@ impl Catalog {
 
     /// Finds the newest state that covers `time`, or else the one that was seen last before it. That one may be damaged.
     pub(super) fn find(&self, time: Time) -> Option<Found<'_>> {
-        let seen = |found: &Found<'_>| found.state().confirmed.min(time);
+        let seen = |found: &Found<'_>| found.confirmed().min(time);
         let candidates = self.histories.iter().filter_map(|history| {
             let states = (0..history.states.len()).map(|number| Found { history, number });
             // After the clock was set back, the last of these states may lie far before the time.

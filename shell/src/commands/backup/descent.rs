@@ -3,7 +3,7 @@
 //! Owning a store after another cluster does not prove that: the operator may have forgotten `--restore-from`. Without a
 //! record, the missing databases are not deletions, and the other cluster's last backups are the only copy of its data.
 
-use super::format::ClusterId;
+use super::format::{ClusterId, Format, database_folder};
 use super::owners::FOLDER;
 use super::store::Store;
 use crate::failure::Result;
@@ -12,6 +12,7 @@ use crate::failure::Result;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Descent {
     pub(super) cluster: ClusterId,
+    /// `UNKNOWN` if the backups named no cluster, like those of 0.2.
     pub(super) source: ClusterId,
     /// It began with the state of an earlier time, and so may never have had some of the source's databases.
     pub(super) is_rewound: bool,
@@ -57,5 +58,16 @@ pub(super) fn warning(store: &dyn Store, cluster: ClusterId, previous: ClusterId
         "the cluster {cluster} follows the cluster {previous} in {store}, but did not get its data by --restore-from or \
          a recovery. A restore prefers the newer cluster's databases; the last backups of the older one stay. What to \
          do, if its data is missing: `dqlitepy restore CLUSTER {store} --from-cluster {previous}`"
+    )
+}
+
+/// Tells the operator that the cluster lacks a database whose backup names no cluster.
+pub(super) fn absence_warning(store: &dyn Store, database: &str) -> String {
+    let (store, folder) = (store.name(), database_folder(Format::V1, database));
+    format!(
+        "the cluster lacks {database}, which {store} has from 0.2 or from a cluster without an id; a restore brings it \
+         back. What to do, if its data is missing: `dqlitepy restore CLUSTER {store} --database {database}`. If it was \
+         deleted on purpose, remove {folder} and {} from the store",
+        database_folder(Format::V2, database)
     )
 }

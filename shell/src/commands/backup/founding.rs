@@ -54,6 +54,18 @@ struct Origin {
     cluster: Option<ClusterId>,
 }
 
+impl Origin {
+    /// Returns the options of `serve` that choose this state. `cluster` is the one whose backups are read.
+    fn options(&self, cluster: ClusterId) -> String {
+        let options = [
+            Some(format!("--restore-from {}", self.store.name())),
+            self.time.map(|time| format!("--restore-time {time}")),
+            cluster.known().map(|id| format!("--restore-from-cluster {id}")),
+        ];
+        options.into_iter().flatten().collect::<Vec<_>>().join(" ")
+    }
+}
+
 /// The running node.
 pub(super) struct Member<'a> {
     pub(super) node: &'a Node,
@@ -251,6 +263,15 @@ fn explain(failure: Failure) -> Failure {
 fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> {
     let (store, identities) = (&*origin.store, &origin.identities);
     let plan = Plan::new(store, &[], origin.time, origin.cluster)?;
+    let begun = text_rows(claim, "SELECT name FROM begun")?.concat();
+    let mut complete = Vec::new();
+    for database in begun {
+        // A restore is atomic, so one that was begun and has left content is complete.
+        if databases::has_content(&open(member, &database)?)? {
+            complete.push(database);
+        }
+    }
+    record_options(claim, &origin.options(plan.cluster), &complete)?;
     if let (Some(time), true) = (origin.time, plan.choices.is_empty()) {
         let reasons: String = plan.omitted.iter().map(|reason| format!("; {reason}")).collect();
         return Err(Failure::new(format!(
@@ -278,15 +299,12 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
             "the backup is encrypted, and --restore-identity is missing",
         ));
     }
-    let begun = text_rows(claim, "SELECT name FROM begun")?.concat();
     for choice in &plan.choices {
         let database = &choice.database;
-        let session = member.node.open(database)?;
-        session.set_timeout(connect::milliseconds(member.connection.timeout_ms))?;
-        // A restore is atomic, so one that was begun and has left content is complete.
-        if begun.contains(database) && databases::has_content(&session)? {
+        if complete.contains(database) {
             continue;
         }
+        let session = open(member, database)?;
         let file = TemporaryFile::new()?;
         choice.fetch(store, identities, &file, &mut |_, _| (member.proceed)())?;
         if databases::has_content(&session)? {
@@ -306,9 +324,32 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         say("info", &format!("restored {}", choice.describe()));
         choice.warning().inspect(|warning| say("info", warning));
     }
-    match plan.cluster.known() {
-        Some(source) if member.continues_store => record_descent(origin, member, source),
-        _ => Ok(()),
+    let has_source = plan.cluster.known().is_some() || !plan.choices.is_empty();
+    if member.continues_store && has_source {
+        record_descent(origin, member, plan.cluster)?;
+    }
+    Ok(())
+}
+
+fn open(member: &Member<'_>, database: &str) -> Result<Session> {
+    let session = member.node.open(database)?;
+    session.set_timeout(connect::milliseconds(member.connection.timeout_ms))?;
+    Ok(session)
+}
+
+/// Records in the claim which state is restored. Fails if an earlier start has taken the databases `complete` from another.
+fn record_options(claim: &Session, options: &str, complete: &[String]) -> Result<()> {
+    claim.execute_batch("CREATE TABLE IF NOT EXISTS origin (options TEXT)")?;
+    let recorded = text_rows(claim, "SELECT options FROM origin")?.concat();
+    match (recorded.first(), complete.first()) {
+        (Some(recorded), Some(database)) if recorded != options => Err(Failure::new(format!(
+            "an earlier start has restored {database} from another store, time or cluster. What to do: start with \
+             `{recorded}` again; to restore another state, give all members new data directories"
+        ))),
+        _ => Ok(claim.execute_batch(&format!(
+            "BEGIN IMMEDIATE; DELETE FROM origin; INSERT INTO origin VALUES ({}); COMMIT",
+            literal(options)
+        ))?),
     }
 }
 

@@ -63,7 +63,8 @@ pub(super) struct Succession {
     has_first_owner: bool,
     /// The newest cluster and those from whose last state it descends.
     ancestors: Vec<ClusterId>,
-    /// The predecessors whose data no later member has got, the newest first.
+    /// The predecessors whose data no later member has got, the newest first. `UNKNOWN` stands for the writer of
+    /// the histories that name no cluster, such as those of 0.2.
     pub(super) abandoned: Vec<ClusterId>,
 }
 
@@ -73,10 +74,11 @@ impl Succession {
         self.members.contains(&cluster) || (self.has_first_owner && !self.owners.contains(&cluster))
     }
 
-    /// Whether the newest cluster has had the databases that this one has stored. Histories without a known owner count as
-    /// the first owner's, because an upgrade from 0.2 leaves no other trace.
+    /// Whether the newest cluster has had the databases that this one has stored. Histories that name no cluster need a
+    /// record of descent too, because nothing tells an upgraded cluster from a new one.
     pub(super) fn descends_from(&self, cluster: ClusterId) -> bool {
         let writer = match self.owners.first() {
+            _ if cluster == ClusterId::UNKNOWN => cluster,
             Some(first) if !self.owners.contains(&cluster) => *first,
             Some(_) => cluster,
             None => self.cluster,
@@ -227,14 +229,36 @@ impl Owners {
         let is_abandoned = |old: &&ClusterId| {
             !(self.descents.iter()).any(|descent| descent.source == **old && members.contains(&descent.cluster))
         };
+        let has_first_owner = generation <= 1;
+        let unnamed = (has_first_owner && cluster != ClusterId::UNKNOWN).then_some(&ClusterId::UNKNOWN);
+        let predecessors = members.iter().skip(1).chain(unnamed);
         Succession {
             cluster,
             ancestors: descent::ancestors(&self.descents, cluster),
-            abandoned: members.iter().skip(1).filter(is_abandoned).copied().collect(),
+            abandoned: predecessors.filter(is_abandoned).copied().collect(),
             members,
             owners: self.claims().map(|claim| claim.cluster).collect(),
-            has_first_owner: generation <= 1,
+            has_first_owner,
         }
+    }
+
+    /// Returns the part of a cluster's succession that a restore reads. It lacks the owners that a later one has passed
+    /// over by taking its data from an earlier one.
+    pub(super) fn lineage(&self, cluster: ClusterId) -> Succession {
+        let mut succession = self.succession(cluster);
+        let (mut sources, mut takes_next) = (Vec::new(), true);
+        succession.members.retain(|member| {
+            let is_read = takes_next || sources.contains(member);
+            if is_read {
+                let known = sources.len();
+                let descents = self.descents.iter().filter(|descent| descent.cluster == *member);
+                sources.extend(descents.map(|descent| descent.source));
+                // A cluster without a source continues its predecessor.
+                takes_next = sources.len() == known;
+            }
+            is_read
+        });
+        succession
     }
 
     /// Returns the successions that together hold all histories of the store, the current owner's first.

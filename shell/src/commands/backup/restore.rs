@@ -94,7 +94,12 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
         for (index, database) in databases.iter_mut().enumerate() {
             database["safety_copy"] = json!(copies.get(index));
         }
-        report::json(&json!({"restored": !options.dry_run, "databases": databases, "omitted": run.plan.omitted}))?;
+        report::json(&json!({
+            "restored": !options.dry_run,
+            "databases": databases,
+            "omitted": run.plan.omitted,
+            "warning": run.plan.warning,
+        }))?;
     }
     Ok(0)
 }
@@ -132,6 +137,9 @@ impl Run<'_> {
 
     /// Shows which states will be restored. `destinations` says for each one where it goes.
     fn show_plan(&self, destinations: &[String]) -> Result<()> {
+        if let Some(warning) = &self.plan.warning {
+            eprintln!("Warning: {}.", for_terminal(warning));
+        }
         for (choice, destination) in self.plan.choices.iter().zip(destinations) {
             self.say(&format!("Restore {} {destination}.", choice.describe()))?;
             if let Some(warning) = choice.warning() {
@@ -200,7 +208,12 @@ impl Run<'_> {
         outcome.unplaced_rows().try_for_each(|line| self.say(&line))?;
         if options.json {
             let (databases, tables) = ([choice.json()], outcome.json());
-            report::json(&json!({"restored": !options.dry_run, "databases": databases, "tables": tables}))?;
+            report::json(&json!({
+                "restored": !options.dry_run,
+                "databases": databases,
+                "tables": tables,
+                "warning": self.plan.warning,
+            }))?;
         }
         match outcome.unplaced_rows().count() {
             count if count == 0 || options.dry_run => Ok(0),

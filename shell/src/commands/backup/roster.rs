@@ -58,7 +58,7 @@ pub(super) fn entries(store: &dyn Store, owners: &Owners) -> Vec<Entry> {
 pub(super) fn choose(store: &dyn Store, owners: &Owners, chosen: Option<ClusterId>) -> Result<Succession> {
     let name = store.name();
     match chosen {
-        Some(cluster) if owners.all().contains(&cluster) => Ok(owners.succession(cluster)),
+        Some(cluster) if owners.all().contains(&cluster) => Ok(owners.lineage(cluster)),
         Some(cluster) => Err(Failure::new(format!(
             "{name} has no backups of the cluster {cluster}. What to do: see `dqlitepy backup --list`"
         ))),
@@ -73,6 +73,6 @@ pub(super) fn choose(store: &dyn Store, owners: &Owners, chosen: Option<ClusterI
                 owners.living().into_iter().map(describe).collect::<Vec<_>>().join(", ")
             )))
         }
-        None => Ok(owners.succession(owners.current())),
+        None => Ok(owners.lineage(owners.current())),
     }
 }

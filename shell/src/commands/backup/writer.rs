@@ -5,14 +5,15 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 use super::catalog::{Catalog, PRECISION, history_ids_in};
 use super::codec::Encoder;
-use super::format::{Format, HistoryId, Kind, Mark, PageHashes, Step};
+use super::descent;
+use super::format::{ClusterId, Format, HistoryId, Kind, Mark, PageHashes, Step};
 use super::history::History;
 use super::job::{Job, Target};
 use super::moment::Moment;
 use super::owners::Succession;
 use super::source::{Reading, Survey};
 use crate::failure::{Failure, Result};
-use crate::terminal::Progress;
+use crate::terminal::{Progress, say};
 
 /// A recent survey of the cluster, and the histories in the store that the cluster continues.
 pub(super) struct Origin {
@@ -123,11 +124,16 @@ fn has_unrecorded_deletion(
         return Ok(false);
     };
     let is_own = origin.survey.cluster.known() == Some(newest.history.id.cluster);
-    Ok(if is_own {
-        index >= Some(newest.state().index)
-    } else {
-        inherits && origin.succession.descends_from(newest.history.id.cluster)
-    })
+    if is_own {
+        return Ok(index >= Some(newest.state().index));
+    }
+    let writer = newest.history.id.cluster;
+    let descends = origin.succession.descends_from(writer);
+    // For a writer with an id, the claim of the store has warned.
+    if !descends && writer == ClusterId::UNKNOWN {
+        say("warning", &descent::absence_warning(&*target.store, database));
+    }
+    Ok(inherits && descends)
 }
 
 /// Returns the step that stores a reading. The encoder fills in the fields that describe the file.

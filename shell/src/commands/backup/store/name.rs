@@ -95,6 +95,13 @@ fn parse_url(scheme: &str, rest: &str) -> Result<BucketLocation> {
         "az" => Service::Azure,
         _ => return Err(Failure::new(format!("{name} is no store. What to do: {FORMS}"))),
     };
+    // 0.2 has accepted a question mark in a prefix at S3.
+    if service != Service::S3 && rest.contains('?') {
+        return Err(Failure::new(format!(
+            "the name of a store at {scheme}:// must not contain \"?\". What to do: remove the query, and give keys in \
+             environment variables, such as AZURE_STORAGE_SAS_TOKEN or GOOGLE_APPLICATION_CREDENTIALS"
+        )));
+    }
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     let folders: Vec<&str> = prefix.split('/').filter(|folder| !folder.is_empty()).collect();
     let is_bucket = !bucket.is_empty() && bucket.chars().all(|c| c.is_ascii_alphanumeric() || "-._~".contains(c));
