@@ -81,7 +81,7 @@ pub(crate) enum Role {
 struct Peer {
     /// The end of the peer's log, as it last reported it.
     end: LogEnd,
-    /// An upper bound on the end of the peer's log when the peer answered the current question.
+    /// The peer's answer to the current `Question`: its log ended here or earlier. None until it answers.
     answer: Option<LogEnd>,
 }
 

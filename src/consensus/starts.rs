@@ -20,7 +20,7 @@ pub(crate) const STORED_SIZE: usize = 8 * WORDS;
 pub(crate) struct Greeting {
     /// The token that the sender created at its latest startup, or 0 until that token is on disk.
     pub(crate) mine: u64,
-    /// The receiver's token, as the sender remembers it.
+    /// The token of the receiver's latest start that the sender knows of.
     pub(crate) yours: u64,
     /// The last value of `yours` that the sender has received and checked against its directory. The receiver may replace the
     /// token that it stores for the sender only after seeing it confirmed here.

@@ -28,7 +28,7 @@ pub(crate) enum Source {
     OwnCopy,
 }
 
-/// The timing of one attempt to take the write lock.
+/// How long a writer has waited for the write lock, and how much longer it may wait in this attempt.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Wait {
     /// The time already spent waiting in earlier attempts. It determines the writer's position in the leader's queue for the

@@ -26,7 +26,7 @@ const KEYS: [&str; 12] = [
 /// URI parameters that SQLite handles itself. They are ignored here, as are drivers' parameters, which begin with an underscore.
 const SQLITE_KEYS: [&str; 7] = ["vfs", "mode", "cache", "psow", "modeof", "nolock", "immutable"];
 
-/// The settings of the local node, which one of this machine's processes runs.
+/// The local node's settings. One process on this machine runs the node.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct NodeSettings {
     pub(super) address: String,

@@ -241,8 +241,8 @@ pub(crate) fn check_snapshot(bytes: &[u8]) -> Result {
     Ok(())
 }
 
-/// Checks a snapshot's WAL, which only engines before 1.17 send: a header and frames of one page each. The last frame
-/// must be a commit.
+/// Checks that a snapshot's WAL consists of a header and whole frames, the last of which is a commit. Only engines before 1.17
+/// send a WAL.
 fn check_wal(wal: &[u8]) -> Result {
     const HEADER: usize = 32;
     const FRAME: usize = 24 + PAGE as usize;

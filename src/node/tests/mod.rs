@@ -386,6 +386,8 @@ fn a_failed_start_leaves_nothing() {
     blocked.start().unwrap();
     blocked.stop().unwrap();
 
+    // A start would restore the file from its copy.
+    std::fs::remove_file(dir.join("info.yaml.copy")).unwrap();
     std::fs::write(dir.join("info.yaml"), "ID: nonsense\n").unwrap();
     let before = names(&dir);
     assert!(blocked.start().unwrap_err().message().contains("info.yaml"));
