@@ -111,6 +111,8 @@ class Twins:
         self.pairs[name] = [Side(kind, path, f"{folder}/{name}-{side}.db") for side, path in enumerate(paths)]
         self.threads[name] = ThreadPoolExecutor(1)
         self.pairs[name][PLAIN].db.execute("PRAGMA synchronous = OFF")
+        # That PRAGMA has read the schema. A statement's error can depend on how old the connection's schema is.
+        self.pairs[name][REPLICATED].db.execute("PRAGMA synchronous")
 
     def disconnect(self, name=None):
         for each in [each for each in self.pairs if name in (each, None)]:

@@ -4,6 +4,7 @@ import itertools
 import os
 import sqlite3
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
@@ -302,8 +303,14 @@ def test_a_leader_of_go_dqlite_gets_rows_in_one_transaction(demo, tmp_path):
         with pytest.raises(libdqlitepy.Error, match="virtual table.*nothing was changed"):
             db.restore(make_file(tmp_path / "virtual.db", EVERYTHING), replace=True)
         source = large_file(tmp_path / "in.db", 9)
+
+        def cancel_late(done, total):
+            # The library drops reports that come within 20 ms of the previous one, and a restore can end in that time.
+            time.sleep(0.02)
+            return done > total * 0.6
+
         with pytest.raises(libdqlitepy.Error, match="progress callback"):
-            db.restore(source, lambda done, total: done > total * 0.6, replace=True)
+            db.restore(source, cancel_late, replace=True)
         assert rows(db) == ["original"]
         db.restore(source, replace=True, safety_copy=tmp_path / "before.db")
         db.dump(tmp_path / "out.db")

@@ -258,6 +258,7 @@ void copy_or_set_back(struct node *node)
 		copy->exists = false;
 		victim = node;
 		hides_set_back = true;
+		node->was_set_back = true;
 	}
 }
 

@@ -80,6 +80,10 @@ static bool is_whole(void *data, const struct glue_piece *piece)
 
 static void left_out(void *data, uint64_t peer, const char *what)
 {
+	/* The answer to a request for votes may arrive after the node has forgotten that request. */
+	if (here->was_set_back && strstr(what, "vote that was not asked for") != NULL) {
+		return;
+	}
 	/* Healthy leaders send these two: a TimeoutNow amid a snapshot, and the whole log after a connection has ended. */
 	if (strstr(what, "snapshot is being installed") == NULL && strstr(what, "which a snapshot holds") == NULL) {
 		violation("node %" PRIu64 " sent %s", peer, what);

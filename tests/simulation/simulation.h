@@ -75,6 +75,7 @@ struct node {
 	struct disk disk;
 	struct process *process; /* NULL: it has crashed */
 	bool host_is_down;
+	bool was_set_back; /* its directory was replaced by an earlier copy */
 };
 
 /* Drawn for each run, so that runs differ in kind and not only in order. */
