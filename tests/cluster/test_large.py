@@ -141,6 +141,9 @@ def test_large(cluster, compressed):
 
     # Away for longer than the log is kept: the snapshot again, into a database that is full.
     third.worker.quit()
+    # The node logs an installation up to a second late, so it may have stopped before it logged the first one.
+    installed = "a snapshot of .* is installed"
+    logged = len(re.findall(installed, said(third)))
     leader = made.leader().open_db()
     # The second snapshot from now on was begun after it went.
     for _ in range(2):
@@ -148,8 +151,7 @@ def test_large(cluster, compressed):
     await_snapshot(leader, newest_snapshot(leader) + KEPT + 1)
     catch_up(made, third, 300)
     # It looks once a second whether it has; the leader may hear of it before.
-    installed = "a snapshot of .* is installed"
-    wait_until(lambda: len(re.findall(installed, said(third))) > 1, 20, lambda: said(third)[-2000:])
+    wait_until(lambda: len(re.findall(installed, said(third))) > logged, 20, lambda: said(third)[-2000:])
 
     written = time.monotonic()
     wait_until(lambda: len(acknowledged(made, written)) > 20, 60, "writes")
