@@ -2727,7 +2727,8 @@ int dqlitepy_session_open_tls(const char *addresses_csv,
  * docs/using/extension.md.
  *
  * It registers the VFS "dqlitepy" as the default. Connections that are opened later use a replicated database if their file is a
- * marker or their URI has vfs=dqlitepy, address or cluster; all other files work as before. Further calls do nothing.
+ * marker or their URI has vfs=dqlitepy, address or cluster; all other files work as before. Further calls do nothing, except
+ * that they make it the default again after sqlite3_shutdown.
  *
  * @param connection the sqlite3 connection that loads the extension; it may be closed afterwards
  * @param message_out NULL, or receives the reason for a failure, which the caller frees with sqlite3_free
