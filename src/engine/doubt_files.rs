@@ -14,10 +14,12 @@ use std::panic::catch_unwind;
 use std::path::Path;
 use std::slice;
 
-use crate::engine::segment_tail::UNREADABLE;
 use crate::error::{Error, Result};
 use crate::log;
 use crate::net::fork;
+
+/// The file name prefix for saved copies of an unreadable last write that was dropped at startup.
+pub(crate) const UNREADABLE: &str = "unreadable-";
 
 pub(crate) const MARK: &str = "in-doubt";
 const STARTS: &str = "starts";

@@ -18,11 +18,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::boundary::{caught, or_default};
 use super::checksum::{POLYNOMIAL, checksum};
 use super::doubt_files;
+pub(crate) use super::doubt_files::UNREADABLE;
 use super::segment_entries::{Outline, header, outline, word};
 use crate::log;
-
-/// The file name prefix for saved copies of an unreadable last write that was dropped at startup.
-pub(crate) const UNREADABLE: &str = "unreadable-";
 
 const SECTOR: usize = 512;
 /// The size with which open segments are created.

@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 
 use super::clock::Time;
 use super::descent;
+use super::descent::FOLDER;
 use super::format::ClusterId;
 use super::moment::Moment;
-use super::owners::{Event, FOLDER, Owners, Succession};
+use super::owners::{Event, Owners, Succession};
 use super::source::Source;
 use super::store::Store;
 use crate::failure::{Failure, Result};

@@ -4,9 +4,11 @@
 //! record, the missing databases are not deletions, and the other cluster's last backups are the only copy of its data.
 
 use super::format::{ClusterId, Format, database_folder};
-use super::owners::FOLDER;
 use super::store::Store;
 use crate::failure::Result;
+
+/// No database has this folder, because a leading dot in a database's name is escaped.
+pub(super) const FOLDER: &str = "v2/.clusters";
 
 /// One cluster began with the data of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,7 +13,6 @@ use super::claim::{EXPIRY, LEASE, RENEW_EVERY, Standing, read_json};
 use super::follow;
 use super::job::Job;
 use super::moment::Moment;
-use super::owners;
 use super::task::{RetryLog, Stop, Task};
 use crate::connect;
 use crate::failure::{Failure, Result};
@@ -100,7 +99,7 @@ impl Candidate {
         self.is_waiting = verdict.standing == Standing::Waiting;
         let path = match verdict.standing {
             // Two clusters that both write need a lease each.
-            Standing::Shared => format!("{}/{}.lease.json", owners::FOLDER, verdict.succession.cluster),
+            Standing::Shared => format!("{}/{}.lease.json", super::descent::FOLDER, verdict.succession.cluster),
             _ => LEASE.to_owned(),
         };
         if !verdict.may_write() {

@@ -21,6 +21,7 @@ use super::codec::Identities;
 use super::descent::Descent;
 use super::format::ClusterId;
 use super::plan::{Choice, Plan};
+use super::source::CLAIM_DATABASE;
 use super::store::{self, Store};
 use super::temporary::{self, TemporaryFile};
 use super::{catalog, databases};
@@ -29,7 +30,6 @@ use crate::failure::{Failure, Result};
 use crate::secret::Secret;
 use crate::terminal::say;
 
-pub(super) const CLAIM_DATABASE: &str = "dqlitepy-restore-from";
 const PENDING_FILE: &str = "restore-pending";
 /// How long a member that joins an empty cluster waits for the founder's claim.
 const CLAIM_WAIT: Duration = Duration::from_secs(10);

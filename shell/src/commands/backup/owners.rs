@@ -3,13 +3,11 @@
 //! The record is a folder of empty files that are only ever added, so it needs no locks. Each change of the owner begins a
 //! new generation. `claim` decides when a cluster adds a file.
 
+use super::descent::FOLDER;
 use super::descent::{self, Descent};
 use super::format::ClusterId;
 use super::store::Store;
 use crate::failure::Result;
-
-/// No database has this folder, because a leading dot in a database's name is escaped.
-pub(super) const FOLDER: &str = "v2/.clusters";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Event {

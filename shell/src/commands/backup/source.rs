@@ -9,12 +9,13 @@ use dqlitepy::{Connection as Session, ErrorKind, Version};
 
 use super::databases::{self, Listed};
 use super::format::{ClusterId, PAGE};
-use super::founding::CLAIM_DATABASE;
 use super::moment::Moment;
 use super::temporary::TemporaryFile;
 use crate::connect::{Connection, text_rows};
 use crate::failure::{Failure, Result};
 use crate::terminal::Progress;
+
+pub(super) const CLAIM_DATABASE: &str = "dqlitepy-restore-from";
 
 /// The error of a leader that cannot send pages.
 const NO_PAGES: ErrorKind = ErrorKind::Sqlite(12);

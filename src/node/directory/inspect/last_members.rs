@@ -1,9 +1,11 @@
 //! Finds the latest member list in the raft log, even if its entry comes after a damaged part.
 
 use super::configuration;
-use super::log::CHANGE;
 use crate::engine::segment_entries::{self, Remnant};
 use crate::node::directory::files::Entry;
+
+/// The raft entry type of a membership change. The entry holds the full member list.
+pub(super) const CHANGE: u8 = 3;
 
 /// Tracks the latest member list while the segments are scanned in log order.
 #[derive(Default)]

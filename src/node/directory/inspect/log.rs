@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use super::last_members::CHANGE;
 use super::last_members::LastMembers;
 use super::{configuration, content};
 use crate::engine::manifest::Manifest;
@@ -12,9 +13,6 @@ use crate::engine::segment_tail::{self, Tail};
 use crate::engine::{segment_entries, segment_index};
 use crate::error::Result;
 use crate::node::directory::files::{self, Entry};
-
-/// The raft entry type of a membership change. The entry holds the full member list.
-pub(super) const CHANGE: u8 = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct Log {
