@@ -70,7 +70,7 @@ tsan: setup ## build with the thread sanitizer over Rust, its library and C, and
 leave-one-out: setup ## build without each fix of the engine in turn: its test must fail (two hours); FIXES="deaf vfs/delete-twice"
 	scripts/leave-one-out $(FIXES)
 
-cures: leave-one-out ## the former name of leave-one-out
+cures: leave-one-out ## the same as leave-one-out
 
 lint: setup ## style and types of the scripts and of the Python files
 	scripts/lint

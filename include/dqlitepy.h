@@ -28,7 +28,7 @@
 #include <stdint.h>
 
 /* The library's version at compile time; dqlitepy_version_number() tells the one at run time. */
-#define DQLITEPY_VERSION "0.2.0"
+#define DQLITEPY_VERSION "0.3.0"
 
 #ifdef __cplusplus
 extern "C" {
@@ -597,7 +597,7 @@ dqlitepy_node_id dqlitepy_generate_node_id(const char *address);
 int dqlitepy_version_number(void);
 
 /**
- * Returns the version of this library, such as "0.2.0".
+ * Returns the version of this library, such as "0.3.0".
  *
  * @return a static string, which must not be freed
  * @since 0.1.0
@@ -1307,8 +1307,8 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * or not.
  *
  * The result is a JSON object such as `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index":
- * 30, "applied_index": 30, "version": "0.2.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of
- * the leader that the node knows, or 0. Nodes of go-dqlite and of earlier builds do not know the request:
+ * 30, "applied_index": 30, "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of
+ * the leader that the node knows, or 0. Nodes of go-dqlite and of some builds of 0.2 do not know the request:
  * all members but the first two are null then.
  *
  * The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
@@ -2072,7 +2072,7 @@ int dqlitepy_rows_close(dqlitepy_handle rows);
  * @param progress counts bytes; may be NULL
  * @param data passed to `progress`
  * @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. A leader of go-dqlite
- *   or of an earlier build needs as much memory again as the database has, and sends at most 2 GiB.
+ *   or of some builds of 0.2 needs as much memory again as the database has, and sends at most 2 GiB.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
  *   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
@@ -2091,7 +2091,7 @@ int dqlitepy_session_dump(dqlitepy_handle session,
  * sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
  *
  * A database without tables takes a file of any size. One with tables is replaced in one commit of at most 480 MiB. A leader
- * of go-dqlite or of an earlier build gets rows instead of pages, with the limits of dqlitepy_session_load_file, and
+ * of go-dqlite or of some builds of 0.2 gets rows instead of pages, with the limits of dqlitepy_session_load_file, and
  * atomically only up to that size.
  *
  * @param session the session, whose other calls wait until the restore is done

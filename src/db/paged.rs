@@ -297,7 +297,7 @@ fn cluster_of(session: &mut Session, known: &Position, deadline: Instant) -> Att
     }
     // Ending the connection lets the next statement find a later leader.
     Err(Failed::Ended(Error::invalid(
-        "the leader runs go-dqlite or an earlier release, which cannot serve the SQLite extension: upgrade it, or transfer the \
-         leadership to a member of this release",
+        "the leader runs go-dqlite or version 0.2, and cannot serve the SQLite extension: upgrade it, or transfer the \
+         leadership to a member that runs 0.3",
     )))
 }

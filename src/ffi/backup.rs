@@ -51,7 +51,7 @@ unsafe fn watched(
 /// @param progress counts bytes; may be NULL
 /// @param data passed to `progress`
 /// @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. A leader of go-dqlite
-///   or of an earlier build needs as much memory again as the database has, and sends at most 2 GiB.
+///   or of some builds of 0.2 needs as much memory again as the database has, and sends at most 2 GiB.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
 ///   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
@@ -87,7 +87,7 @@ pub const DQLITEPY_RESTORE_EMPTY_FIRST: c_uint = 2;
 /// sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
 ///
 /// A database without tables takes a file of any size. One with tables is replaced in one commit of at most 480 MiB. A leader
-/// of go-dqlite or of an earlier build gets rows instead of pages, with the limits of dqlitepy_session_load_file, and
+/// of go-dqlite or of some builds of 0.2 gets rows instead of pages, with the limits of dqlitepy_session_load_file, and
 /// atomically only up to that size.
 ///
 /// @param session the session, whose other calls wait until the restore is done

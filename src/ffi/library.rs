@@ -133,7 +133,7 @@ pub extern "C" fn dqlitepy_version_number() -> c_int {
     NUMBER
 }
 
-/// Returns the version of this library, such as "0.2.0".
+/// Returns the version of this library, such as "0.3.0".
 ///
 /// @return a static string, which must not be freed
 /// @since 0.1.0

@@ -12,8 +12,8 @@ use crate::render::Tree;
 /// or not.
 ///
 /// The result is a JSON object such as `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index":
-/// 30, "applied_index": 30, "version": "0.2.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of
-/// the leader that the node knows, or 0. Nodes of go-dqlite and of earlier builds do not know the request:
+/// 30, "applied_index": 30, "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of
+/// the leader that the node knows, or 0. Nodes of go-dqlite and of some builds of 0.2 do not know the request:
 /// all members but the first two are null then.
 ///
 /// The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or

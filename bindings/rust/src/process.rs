@@ -9,7 +9,7 @@ use crate::call::{check, milliseconds, text_output};
 use crate::error::Result;
 use crate::ffi;
 
-/// Returns the version of the linked library, such as "0.2.0".
+/// Returns the version of the linked library, such as "0.3.0".
 #[must_use]
 pub fn version() -> &'static str {
     // SAFETY: the function returns a static string.

@@ -303,7 +303,7 @@ impl ReadIndex {
                         self.find_feed(&mut conn, deadline);
                     }
                     return Err(behind(
-                        "the leader is a node of go-dqlite or of an earlier release, which does not say how much is committed",
+                        "the leader runs go-dqlite or version 0.2, and does not say how much is committed: upgrade it to 0.3",
                     ));
                 }
                 Ok(other) => return Err(behind(unexpected("INDEX", &other).message())),

@@ -48,7 +48,7 @@ impl SharedSession {
         self.aside(&mut |_, _| true, |task| {
             let Some(mut reader) = snapshot::Reader::open(task, since)? else {
                 let message =
-                    "the leader is go-dqlite or an earlier release, which cannot send pages: dump the database instead";
+                    "the leader runs go-dqlite or version 0.2, and cannot send pages: upgrade it to 0.3, or dump the database";
                 return Err(failure(code::NOT_OPEN, message));
             };
             let snapshot = reader.snapshot;

@@ -130,7 +130,7 @@ impl Restore<'_> {
         if let Checked::PagesOnly(reason) = &source.checked {
             return Err(reason
                 .clone()
-                .with("only a leader of this release can restore this file; nothing was changed"));
+                .with("restoring this file needs 0.3 on the leader; nothing was changed"));
         }
         file::replace(task, &source.file, |task| {
             let target = Target::read(task)?;
@@ -345,8 +345,8 @@ fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     };
     match older_member(task.own.connector(), task.deadline())? {
         Some(address) => Err(Error::invalid(format!(
-            "the member {address} runs go-dqlite or an earlier release, and could not start with this database ({reason}): \
-             upgrade it first"
+            "the member {address} runs go-dqlite or version 0.2, and could not start with this database ({reason}): \
+             upgrade it first, to 0.3"
         ))),
         None => Ok(true),
     }

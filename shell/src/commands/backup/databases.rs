@@ -58,7 +58,7 @@ pub(super) fn listed_in(status: &Value) -> Option<Vec<Listed>> {
 
 pub(super) fn cannot_list() -> Failure {
     Failure::new(
-        "the leader is a node of go-dqlite or of an earlier release, which cannot list its databases. What to do: for a \
+        "the leader runs go-dqlite or version 0.2, and cannot list its databases. What to do: upgrade it to 0.3, or for a \
          backup, name each database",
     )
 }

@@ -198,8 +198,8 @@ impl Poll {
             Response::Failure {
                 code: UNKNOWN_REQUEST, ..
             } => Err(Error::misuse(
-                "the leader is a node of go-dqlite or of an earlier release, which tells changes only to voters and stand-bys: \
-                 open the session on such a node",
+                "the leader runs go-dqlite or version 0.2, and tells changes only to voters and stand-bys: \
+                 open the session on such a node, or upgrade the leader to 0.3",
             )),
             other => Err(unexpected("STATUS", &other)),
         }
