@@ -84,7 +84,7 @@ pub(crate) static CLIENT_CALL: Settable = Settable::new(10_000);
 /// continues in the background.
 pub(crate) static START: Settable = Settable::new(30_000);
 
-/// The timeout for asking one node who the leader is. It keeps an unreachable host from using up the whole call's timeout.
+/// The timeout for asking one node who the leader is. It keeps an unreachable host from using up the caller's whole timeout.
 pub(crate) const PROBE: Duration = Duration::from_secs(2);
 
 /// A short timeout for a node that should answer at once. For example, a leader search waits this long for the likeliest node
@@ -109,12 +109,12 @@ pub(crate) const PROBES: usize = 10;
 /// trips to a majority, so a leader that needs longer has lost its followers and may have been replaced.
 pub(crate) const CHANGE: Duration = Duration::from_secs(5);
 
-/// How long a stopping node may take to transfer leadership. Writes are blocked during the transfer, so waiting longer would be
-/// worse than an election.
+/// How long a stopping leader may take to transfer leadership. Writes are blocked during the transfer, so after this long it is
+/// faster to let the others hold an election.
 pub(crate) const GIVE_LEAD: Duration = Duration::from_millis(500);
 
-/// The maximum replication lag, in bytes, of the voter to which a stopping leader transfers leadership. Writes are blocked while
-/// that voter catches up, whereas an election without the unacknowledged entries takes about 0.1 s.
+/// The maximum replication lag, in bytes, at which a stopping leader still transfers leadership to a voter. Writes are blocked
+/// while the voter catches up, so with more lag an election (about 0.1 s) is faster.
 pub(crate) const HEIR_LACKS: u64 = 1 << 20;
 
 /// The timeout for stopping a node.
@@ -174,7 +174,7 @@ pub(crate) const CACHED_STATEMENTS: usize = 16;
 pub(crate) const GROUP: usize = 64;
 pub(crate) const GROUP_BYTES: usize = PIPELINE_BYTES;
 
-/// The minimum remaining time that a call needs in order to run other callers' statements in a group commit.
+/// The minimum time until its deadline that a call must have left to run a group commit on behalf of other callers.
 pub(crate) const GROUP_TIME: Duration = Duration::from_secs(2);
 
 /// How long past its deadline a call waits for a group commit that already contains its statement.
@@ -196,8 +196,8 @@ pub(crate) const PIPELINE_BYTES: usize = 64 << 10;
 /// The maximum bytes of values or SQL in one bulk request, which carries many statements or parameter sets. That is a few
 /// milliseconds of work for the leader.
 pub(crate) const BULK_BYTES: usize = 64 << 10;
-/// The minimum number of parameter sets for which a batch is sent as a bulk request. Smaller batches are faster as individual
-/// requests, because a bulk request always goes through the leader's thread pool.
+/// The minimum number of parameter sets for which a batch is sent as one (bulk) request. Smaller batches are faster as one
+/// request per set, because a bulk request is always handed to the leader's thread pool.
 pub(crate) const BULK_SETS: usize = 16;
 
 /// The highest parameter number that the engine's SQLite allows.
@@ -225,8 +225,8 @@ pub(crate) const QUEUE_MOST: usize = 1 << 20;
 /// The maximum number of worker threads, shared by all request queues. Each busy session needs one.
 pub(crate) const QUEUE_THREADS: usize = 64;
 
-/// The higher worker thread limit that applies to sessions inside a transaction. All other threads may be waiting for that
-/// transaction, so it must still get a thread.
+/// The worker thread limit for sessions inside a transaction. It is higher than `QUEUE_THREADS`, because all other threads may be
+/// blocked on that transaction's lock.
 pub(crate) const QUEUE_THREADS_URGENT: usize = 256;
 
 /// The idle time after which a queue's thread exits.

@@ -31,7 +31,8 @@ pub(crate) enum Level {
 /// The callback that receives the messages.
 pub(crate) type Sink = Box<dyn Fn(Level, &str) + Send + Sync>;
 
-/// True if a sink may be installed. It is only a hint, because a forked child inherits the flag but not the sink.
+/// A fast check for whether a log callback may be installed. It can be wrong in a forked child, which inherits the flag but not
+/// the callback.
 static WANTED: AtomicBool = AtomicBool::new(false);
 
 static STATE: PerProcess<Mutex<State>> = PerProcess::new();
@@ -51,11 +52,11 @@ struct State {
     queue: VecDeque<(Level, String)>,
     /// The number of messages that were dropped because the queue was full.
     dropped: u64,
-    /// The sink is being called right now.
+    /// Whether the log callback is running right now.
     calling: bool,
-    /// The number of `set` calls that are waiting for the old sink to finish. New messages are discarded meanwhile.
+    /// The number of `set` calls that are waiting for the old log callback to finish. New messages are discarded meanwhile.
     ending: usize,
-    /// Whether the delivering thread is running. It exits when there is no sink.
+    /// Whether the thread that delivers messages is running. It exits when the log callback is removed.
     has_thread: bool,
 }
 
@@ -147,7 +148,7 @@ fn queue(level: Level, mut message: String) {
     }
 }
 
-/// Delivers queued messages to the sink until there is no sink.
+/// The body of the log thread: delivers queued messages to the log callback until the callback is removed.
 fn hand_over() {
     HANDS_OVER.set(true);
     let mut state = STATE.get().lock();

@@ -22,7 +22,8 @@ pub(crate) type Changed = Box<dyn FnOnce(Result<u64>) + Send>;
 pub(crate) enum Change {
     /// The database has already changed, and has this version.
     Made(u64),
-    /// The callback is registered. Pass the contained ticket number to `Replica::forget` to cancel it.
+    /// The database has not changed yet, and the callback is registered. Holds the id with which `Replica::forget` cancels the
+    /// callback.
     Awaited(u64),
 }
 
@@ -38,7 +39,7 @@ struct State {
     applied: u64,
     /// The number of threads that wait on `moved`.
     waiting: usize,
-    /// The index of the last installed snapshot, which may have changed every database.
+    /// The log index of the last snapshot installed. Every database counts as changed at that index.
     restored: u64,
     databases: HashMap<String, Database>,
     tickets: u64,
@@ -101,7 +102,8 @@ impl Replica {
         }
     }
 
-    /// Records a database version that was polled from the leader, on a node that receives no log.
+    /// Records that the database `name` has reached `version` on the leader. Used on nodes that poll the leader because they
+    /// receive no Raft log.
     pub(super) fn changed_at_leader(&self, name: &str, version: u64) {
         let due = self.state.lock().change(name, version);
         call(due);
@@ -150,8 +152,8 @@ impl Replica {
         state.applied >= index
     }
 
-    /// Returns the database's version if it is above `since`. Otherwise calls `changed` to create a callback, and registers that
-    /// callback for the next version above `since`.
+    /// Subscribes to the first version of a database above `since`. If that version exists already, returns it. Otherwise
+    /// registers the callback that `changed` returns.
     pub(crate) fn when_changed(&self, name: &str, since: u64, changed: impl FnOnce() -> Changed) -> Result<Change> {
         let mut state = self.state.lock();
         if state.closed {
@@ -225,7 +227,7 @@ impl State {
 }
 
 impl Database {
-    /// Removes the waiters that wait for `version` or an earlier one, and returns each one's callback paired with `version`.
+    /// Removes the waiters that `version` satisfies, and returns their callbacks, each paired with `version`.
     fn due(&mut self, version: u64) -> Vec<(Changed, u64)> {
         let due = self.waiters.extract_if(.., |waiter| waiter.since < version);
         due.map(|waiter| (waiter.changed, version)).collect()

@@ -54,8 +54,8 @@ impl Cluster {
         self.voters == [self.standing.id]
     }
 
-    /// Returns the highest value that a majority of the voters has reached. `value_of` maps a voter's id to its value. This
-    /// node's own value counts as `u64::MAX`.
+    /// Returns the highest value that a majority of the voters has reached, as Raft does to compute its commit index. `value_of`
+    /// maps a voter's id to its value. This node's own value counts as `u64::MAX`.
     pub(super) fn reached_by_majority(&self, value_of: impl Fn(u64) -> u64) -> u64 {
         let value = |id: &u64| match *id == self.standing.id {
             true => u64::MAX,
@@ -66,8 +66,8 @@ impl Cluster {
         values.clone().filter(reached).max().unwrap_or(0)
     }
 
-    /// Updates `records` to hold one (id, record) pair per voter other than this node. Existing records are kept, and new voters
-    /// get a default one.
+    /// Syncs the per-voter state in `records` with the current voters other than this node. Keeps existing entries, adds default
+    /// ones for new voters, and drops the rest.
     pub(super) fn align<T: Default>(&self, records: &mut Vec<(u64, T)>) {
         records.retain(|(id, _)| self.is_voter(*id));
         for &id in &self.voters {

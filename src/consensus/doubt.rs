@@ -1,7 +1,8 @@
-//! Decides when a member that may have lost acknowledged entries may vote again (docs/internals/adr/0020).
+//! Decides when a member that may have lost acknowledged log entries may vote again (docs/internals/adr/0020).
 //!
 //! Raft is safe because a voter refuses candidates that lack an entry which it has acknowledged. A member that may have lost
-//! entries (it is *in doubt*) cannot judge that from its own log, so it asks the others how far its log may have reached.
+//! entries (it is *in doubt*) cannot make that check. So it first asks the other members where their logs end, as an upper bound
+//! of its own lost log.
 
 use super::cluster::{record, record_mut};
 
@@ -13,59 +14,60 @@ pub(crate) struct LogEnd {
     pub(crate) index: u64,
 }
 
-/// A query about a peer's log. It is sent as a pre-vote, which every raft implementation answers without changing its state.
-/// `struct glue_doubt_question` has the same layout.
+/// A query that asks a peer where its log ends. It is sent as a Raft pre-vote request, which every implementation answers without
+/// changing its state. C's `struct glue_doubt_question` has the same layout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) struct Question {
-    /// The term field of the pre-vote, used as a nonce. Replies echo it, which proves that they were sent after this query.
+    /// A nonce, sent in the term field of the pre-vote request. Replies echo it, which matches them to this query.
     pub(crate) number: u64,
-    /// The last log entry that the pre-vote claims to have. go-dqlite and version 0.2 of this library grant the pre-vote if they
-    /// have no leader and their log is not newer.
+    /// The log end that the pre-vote request claims for this member. A peer that grants the request thereby confirms that its own
+    /// log is not newer. go-dqlite and version 0.2 of this library grant it only while they have no leader.
     pub(crate) bound: LogEnd,
-    /// The id of the current leader if its term is later than any in which this member may have lost entries, otherwise 0. The
-    /// pre-vote sent to it carries the leadership-transfer flag, so that it compares logs even though it leads. This is needed
-    /// for older go-dqlite leaders, which write no entry when elected. An entry of the new term would otherwise show that this
-    /// member has caught up.
+    /// The id of a leader to query as well, or 0. Set only if the leader's term is later than any in which this member may have
+    /// lost entries.
+    ///
+    /// The pre-vote request to this leader has the leadership-transfer flag, which makes even a leader compare logs. Usually an
+    /// entry of the new term shows that this member has caught up, but older go-dqlite leaders write no entry when elected.
     pub(crate) leader: u64,
 }
 
-/// The minimum amount by which `Question::number` exceeds the current term. Together with `SUFFIX` in the low bits, this
-/// distinguishes a `Question` from a real pre-vote.
+/// The minimum distance between the current term and the fake term of a log query (`Question::number`). This distance and the low
+/// bits `SUFFIX` distinguish the query from a real pre-vote request.
 const DISTANCE: u64 = 1 << 20;
 const SUFFIX_BITS: u32 = 10;
 const SUFFIX: u64 = 0x2d7;
-/// The number of random bits in `Question::number`. It is small enough that the number stays well within 2^32 of the current
-/// term, beyond which members refuse a message.
+/// The number of random bits in the fake term of a log query (`Question::number`). It must be small, because members refuse a
+/// term that is more than 2^32 above their own.
 const RANDOM_BITS: u32 = 20;
 
-/// Returns true if a pre-vote for `term` is not a real one, but a `Question` from a member that may have lost entries.
+/// Returns true if a pre-vote request for `term` is really a log query (`Question`) from a member that may have lost entries.
 pub(crate) fn is_question(term: u64, current_term: u64) -> bool {
     term % (1 << SUFFIX_BITS) == SUFFIX && term > current_term.saturating_add(DISTANCE)
 }
 
-/// The minimum number of terms that `leap` skips. It exceeds the number of elections that a cluster holds without storing an
-/// entry. Leaps must stay small, because a new member refuses terms beyond 2^32, and a real pre-vote must not look like a
-/// `Question`.
+/// The minimum number of terms that a member skips after losing its stored term and vote (see `leap`). It exceeds the number of
+/// elections that a cluster can hold without storing an entry. It must not be much larger: a new member refuses terms beyond
+/// 2^32, and `is_question` treats a distant term as a log query.
 const SHORTEST_LEAP: u64 = 1 << 16;
 const LEAP_SPREAD: u64 = 1 << 19;
-/// The number of terms after a `leap` that are attributed to ordinary elections. A term beyond that shows an earlier, longer
-/// leap.
+/// How many terms ordinary elections may add after this member has skipped terms with `leap`. If a peer's term is further ahead,
+/// the cluster must have skipped more terms on an earlier occasion.
 const AFTER_LEAP: u64 = 256;
-/// The number of terms that `term_beyond` adds to the term it heard. It exceeds the number of elections that other members can
-/// hold before a deposed leader or a candidate notices.
+/// The safety margin, in terms, that `term_beyond` adds to a peer's term. It exceeds the number of elections that can take place
+/// before a deposed leader or a candidate notices them.
 const STEP: u64 = 64;
 
-/// Returns a new, much higher term for a member that has lost its stored term and vote, so that it does not vote twice in one
-/// term. `known` is the highest term in its files. The distance is random, so that restoring the same copy twice gives different
-/// terms.
+/// Returns the term at which a member restarts after losing its stored term and vote. The term is far above `known`, the highest
+/// one in the member's files, so that the member cannot vote twice in one term. The distance is random, so that restoring the
+/// same backup twice gives different terms.
 pub(crate) fn leap(known: u64, random: u64) -> u64 {
     known.saturating_add(SHORTEST_LEAP + random % LEAP_SPREAD)
 }
 
-/// Returns a term above `heard` if that term, seen in a peer's message, is far above `leapt_to`, the result of this member's
-/// `leap`. The cluster has then made a longer leap before, and the member may already have voted or acknowledged entries in term
-/// `heard`.
+/// Returns a higher term to move to if `leap` did not skip far enough, or None if it did. `leapt_to` is the result of `leap`, and
+/// `heard` is a peer's term. If `heard` is far above `leapt_to`, this member may have voted or acknowledged entries in term
+/// `heard` before it lost its data.
 pub(crate) fn term_beyond(leapt_to: u64, heard: u64) -> Option<u64> {
     (heard.saturating_sub(leapt_to) > AFTER_LEAP).then(|| heard.saturating_add(STEP))
 }
@@ -81,7 +83,7 @@ pub(crate) enum Role {
 struct Peer {
     /// The end of the peer's log, as it last reported it.
     end: LogEnd,
-    /// The peer's answer to the current `Question`: its log ended here or earlier. None until it answers.
+    /// An upper bound of the peer's log end, from its reply to the current query. None until it replies.
     answer: Option<LogEnd>,
 }
 
@@ -90,24 +92,27 @@ pub(crate) struct Doubt {
     /// The latest term in which this member may have acknowledged an entry that it has lost.
     last_term: u64,
     highest_term: u64,
-    /// The members whose answers are needed.
+    /// The members that must report their log end before this member may vote again, by id.
     peers: Vec<(u64, Peer)>,
     /// Whether this member knows which peers to ask.
     knows_peers: bool,
     question: Question,
     was_refused: bool,
-    /// True once every peer has answered a query as a non-leader. From then on, no leader can commit an entry by counting an
-    /// acknowledgement that this member has forgotten. Only answers to later queries cover all committed entries.
+    /// True once every peer has replied that it is not the leader. After that, no old leader can still commit an entry by
+    /// counting an acknowledgement from before this member's data loss. So only the replies to later queries are trusted to cover
+    /// all committed entries.
     leaders_have_ended: bool,
-    /// The highest log end in the peers' answers, once they are conclusive. A log that reaches it contains every committed entry
-    /// that this member acknowledged and then lost.
+    /// The newest log end that the peers have reported, or None until all have reported reliably. A log that is at least this new
+    /// contains every committed entry that this member has lost.
     end_by_peers: Option<LogEnd>,
-    /// Like `end_by_peers`, but taken from a leader's answer.
+    /// The log end that a leader has reported, if any. Once this member's log reaches it, the member has recovered its lost
+    /// entries.
     end_by_leader: Option<LogEnd>,
 }
 
 impl Doubt {
-    /// Creates the state. `term` must not be below any term in which this member has acknowledged or voted.
+    /// Creates the state of a member that may have lost log entries. `term` must be at least the last term in which the member
+    /// voted or acknowledged an entry.
     pub(crate) fn new(term: u64) -> Self {
         Self {
             last_term: term,
@@ -116,9 +121,9 @@ impl Doubt {
         }
     }
 
-    /// Chooses the peers to query: the other voters, or the stand-bys if this member is the only voter, since they then hold the
-    /// only other copies. `members` combines the member list in the log with the last one stored separately, because the log may
-    /// have lost membership changes.
+    /// Chooses the peers that must report their log end: the other voters, or the stand-bys if there is no other voter. `members`
+    /// must include both the member list in the log and the separately stored one, because the log may have lost membership
+    /// changes.
     pub(crate) fn set_members(&mut self, own_id: u64, members: impl Iterator<Item = (u64, Role)> + Clone) {
         let others = |role| (members.clone()).filter_map(move |(id, of)| (of == role && id != own_id).then_some(id));
         let has_voters = others(Role::Voter).next().is_some();
@@ -140,8 +145,10 @@ impl Doubt {
         }
     }
 
-    /// Returns the current query, or starts a new one if it is outdated or fully answered. Send it to each peer for which
-    /// `lacks_answer` is true, and to `leader` unless that is 0. `own` is the end of this member's log.
+    /// Returns the query that asks the peers where their logs end. Creates a new query if the last one is outdated or fully
+    /// answered. `own` is the end of this member's log.
+    ///
+    /// The caller sends the query to each peer for which `lacks_answer` is true, and to `Question::leader` unless that is 0.
     pub(crate) fn question(&mut self, term: u64, leader: u64, own: LogEnd, random: u64) -> Question {
         self.highest_term = self.highest_term.max(term);
         let bound = self.peers.iter().map(|(_, peer)| peer.end).fold(own, LogEnd::max);
@@ -162,8 +169,8 @@ impl Doubt {
         record(&self.peers, id).is_some_and(|peer| peer.answer.is_none())
     }
 
-    /// Records the term and log end from a peer's vote request. The request may be stale, so it does not count as an answer and
-    /// only affects the next query.
+    /// Records the term and log end in a peer's vote request, as a hint for the next query. The request may be stale, so it does
+    /// not count as the peer's answer.
     pub(crate) fn hear_candidate(&mut self, from: u64, term: u64, end: LogEnd) {
         self.highest_term = self.highest_term.max(term);
         if let Some(peer) = record_mut(&mut self.peers, from) {
@@ -223,9 +230,9 @@ impl Doubt {
         self.knows_peers && self.peers.iter().all(|(_, peer)| peer.answer.is_some())
     }
 
-    /// Returns true if this member must force an election, because the leader of `term` has not reported its log end. That leader
-    /// may still count this member's lost entries as replicated, and does not say when the member has caught up. A leader of a
-    /// later term starts counting afresh.
+    /// Returns true if this member must force an election before it can recover. That is so if the leader of `term` may predate
+    /// the data loss and has not reported its log end. That leader may still count the lost entries as stored on this member,
+    /// whereas a new leader starts counting afresh.
     pub(crate) fn needs_new_term(&self, term: u64) -> bool {
         term <= self.last_term && self.end_by_leader.is_none()
     }
@@ -235,8 +242,8 @@ impl Doubt {
         self.end_by_peers.is_some_and(|end| candidate >= end)
     }
 
-    /// Returns true if this member's log on disk, which ends at `stored`, again has every entry that it may have lost. An entry
-    /// of a term after `last_term` proves that, because the leader that wrote it had all earlier committed entries.
+    /// Returns true if this member has recovered all entries that it may have lost. `stored` is the end of its log on disk. An
+    /// entry of a term after `last_term` is enough proof, because the leader that wrote it had all earlier committed entries.
     pub(crate) fn is_over(&self, stored: LogEnd) -> bool {
         stored.term > self.last_term || self.may_vote_for(stored) || self.end_by_leader.is_some_and(|end| stored >= end)
     }
@@ -245,8 +252,8 @@ impl Doubt {
         self.end_by_peers.is_some()
     }
 
-    /// Returns true if this member, while it has no leader, is waiting for peer `id`. It first waits for each peer's answer, and
-    /// then for entries from the peers with the newest log.
+    /// Returns true if this member's recovery is waiting for peer `id` while there is no leader. The member first waits for every
+    /// peer to report its log end, and then for entries from the peers with the newest log.
     pub(crate) fn waits_for(&self, id: u64) -> bool {
         match self.end_by_peers {
             None => self.lacks_answer(id),

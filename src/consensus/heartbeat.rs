@@ -2,8 +2,8 @@
 
 use super::cluster::{Cluster, record, record_mut};
 
-/// The minimum election timeout at which the leader sends this module's heartbeats. Below it, raft's own timers detect a failed
-/// leader fast enough.
+/// The minimum election timeout for which the leader sends extra heartbeats besides Raft's own. With a shorter timeout, Raft
+/// detects a failed leader fast enough.
 pub(super) const LEAST_TIMEOUT_MS: u64 = 3000;
 
 const LONGEST_DIAL_PAUSE_MS: u64 = 5000;
@@ -15,7 +15,7 @@ const LONGEST_DIAL_PAUSE_MS: u64 = 5000;
 pub(crate) struct Beat {
     /// The leader's term. In an answer, 0 means that the member does not follow this leader.
     pub(crate) term: u64,
-    /// The leader's clock when it sent the beat. The answer repeats it.
+    /// The time on the leader's clock at which it sent the heartbeat. The reply echoes it.
     pub(crate) sent_at: u64,
     /// How long, in ms, the follower waits without hearing from the leader before it may start an election. If 0, raft's timers
     /// decide.
@@ -27,15 +27,15 @@ pub(super) const fn patience(election_timeout: u64) -> u64 {
     election_timeout * 2 / 7
 }
 
-/// Like `patience`, for an idle cluster. The default of 1035 ms is the idle heartbeat interval plus 660 ms for a short network
-/// outage and TCP's retransmission.
+/// Returns how long a follower in an idle cluster waits for a heartbeat before it may start an election. The default is 1035 ms:
+/// the idle heartbeat interval, plus 660 ms to survive a short network outage and TCP's retransmission.
 pub(super) const fn patience_at_rest(election_timeout: u64) -> u64 {
     election_timeout * 69 / 200
 }
 
 #[derive(Default)]
 struct Voter {
-    /// The send time of the last beat that the voter answered as a follower of this leader, or 0.
+    /// When this leader sent the last heartbeat that the voter has acknowledged, or 0.
     followed_at: u64,
     answered_at: u64,
     dialled_at: u64,
@@ -69,7 +69,8 @@ impl Heartbeat {
         cluster.standing.election_timeout / if self.at_rest { 8 } else { 20 }
     }
 
-    /// Returns the next beat for `to`. Returns None if this node is not the leader, its event loop hangs, or `to` is not a voter.
+    /// Returns the next heartbeat to send to member `to`. Returns None if this node is not the leader, its event loop hangs, or
+    /// `to` is not a voter.
     pub(crate) fn next_beat(&self, cluster: &Cluster, to: u64, now: u64) -> Option<Beat> {
         let timeout = cluster.standing.election_timeout;
         let hangs = now.saturating_sub(self.loop_ran_at) >= timeout * 3 / 2;
@@ -92,23 +93,23 @@ impl Heartbeat {
         }
     }
 
-    /// Returns true if all voters have answered a recent beat. They would then quickly notice a failure of this leader.
+    /// Returns true if every voter has answered a recent heartbeat, and so would quickly notice a failure of this leader.
     pub(crate) fn reaches_all(&self, cluster: &Cluster, now: u64) -> bool {
         let longest = patience_at_rest(cluster.standing.election_timeout);
         let follows = |voter: &Voter| voter.followed_at != 0 && now.saturating_sub(voter.followed_at) < longest;
         cluster.leads() && !self.voters.is_empty() && self.voters.iter().all(|(_, voter)| follows(voter))
     }
 
-    /// Returns true if this voter has not answered for three beat intervals.
+    /// Returns true if the voter `id` has not answered for three heartbeat intervals.
     pub(crate) fn is_late(&self, cluster: &Cluster, id: u64, now: u64) -> bool {
         record(&self.voters, id).is_some_and(|voter| now.saturating_sub(voter.answered_at) > 3 * self.interval(cluster))
     }
 
     /// Returns true if the caller must open a heartbeat connection to voter `id`, and records the attempt. `heard` is true if a
-    /// raft message has just arrived from that voter.
+    /// Raft message has just arrived from that voter.
     ///
-    /// TCP backs off exponentially while a voter is unreachable. Once the voter is heard again, a new connection gets through at
-    /// once.
+    /// A voter that is reachable again but still misses heartbeats gets a new connection, because the old one is stuck in TCP's
+    /// exponential backoff.
     pub(crate) fn begin_dial(&mut self, cluster: &Cluster, id: u64, heard: bool, now: u64) -> bool {
         let uses_beats = cluster.leads() && cluster.standing.election_timeout >= LEAST_TIMEOUT_MS;
         let is_stuck = heard && self.is_late(cluster, id, now);

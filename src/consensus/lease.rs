@@ -8,19 +8,20 @@
 
 use super::cluster::{Cluster, record, record_mut};
 
-/// The duration of a lease, counted from the beginning of a round.
+/// The duration of the leader's read lease, counted from when it sends a round of lease requests.
 pub(super) const LEASE_MS: u64 = 100;
 
-/// The lowest previous-log index that marks an AppendEntries message as a lease request. Older releases refuse indexes above
-/// 10^15, which leaves 48 bits for the term and round.
+/// The base of the fake log indexes that mark an AppendEntries message as a lease request. The low 48 bits hold the term and the
+/// round number. The base cannot be higher, because older releases refuse indexes above 10^15.
 const FIRST_REQUEST: u64 = 1 << 49;
 const ROUND_BITS: u32 = 34;
 const ROUND_MASK: u64 = (1 << ROUND_BITS) - 1;
 const TERM_MASK: u64 = (1 << 14) - 1;
 
-/// The maximum number of unconfirmed lease rounds. Further reads share the next round.
+/// The maximum number of rounds of lease requests that may be in flight at once. Further reads wait and share the next round.
 const MOST_OPEN_ROUNDS: u64 = 4;
-/// The number of recent rounds whose start time is kept. An answer to an older round confirms that round but gives no lease.
+/// The number of recent rounds of lease requests whose start time is stored. A reply to an older round still confirms the
+/// leadership, but does not extend the lease.
 const REMEMBERED_ROUNDS: usize = 8;
 /// The maximum number of unanswered requests per voter. It bounds the backlog for a voter that does not read them.
 const MOST_UNANSWERED: u32 = 64;
@@ -29,8 +30,8 @@ pub(crate) fn is_lease_request(previous_index: u64) -> bool {
     previous_index >> 48 == FIRST_REQUEST >> 48
 }
 
-/// Encodes a term and a round as the previous-log index of a lease request. The term is included because a voter's reply to a
-/// stale request carries the voter's current term, in which the same node may be the leader again.
+/// Encodes `term` and `round` into the fake log index that a lease request carries and its reply echoes. The term is included so
+/// that a late reply cannot be mistaken for one to a request of a later term.
 fn request_index(term: u64, round: u64) -> u64 {
     FIRST_REQUEST | ((term & TERM_MASK) << ROUND_BITS) | (round & ROUND_MASK)
 }
@@ -61,14 +62,14 @@ impl Lease {
         cluster.align(&mut self.voters);
     }
 
-    /// Returns true if this node is the leader and has committed an entry of its term, or is the only voter. Before that, a
-    /// leader knows neither what is committed nor which voters count.
+    /// Returns true if this node is the leader, and either has committed an entry in its current term or is the only voter. Until
+    /// then, a new leader knows neither the commit index nor the committed member list.
     fn is_established(cluster: &Cluster) -> bool {
         cluster.leads() && (cluster.standing.committed_term == cluster.standing.term || cluster.is_only_voter())
     }
 
-    /// Returns the remaining lease time in ms, during which no other leader can be elected. A leader that is no longer a voter
-    /// has no lease, because a single remaining voter would elect itself when it starts.
+    /// Returns the remaining time of the leader's read lease, in ms. No other leader can be elected during that time. A leader
+    /// that is no longer a voter has no lease, because a single remaining voter would elect itself when it starts.
     pub(crate) fn time_left(&self, cluster: &Cluster, now: u64) -> u64 {
         if !Self::is_established(cluster) || !cluster.votes() {
             return 0;
@@ -81,8 +82,8 @@ impl Lease {
         cluster.reached_by_majority(|id| record(&self.voters, id).map_or(0, |voter| voter.answered_round))
     }
 
-    /// Returns the round of lease requests that a majority must confirm before a read that arrives now without a lease is
-    /// answered.
+    /// Returns the number of the next round of lease requests. Without a lease, a read that arrives now must wait until a
+    /// majority has confirmed that round.
     pub(crate) fn next_round(&self) -> u64 {
         self.round + 1
     }
@@ -93,8 +94,8 @@ impl Lease {
         self.time_left(cluster, now) > 0 || (Self::is_established(cluster) && self.confirmed_round(cluster) >= round)
     }
 
-    /// Returns true if the lease is less than half of `LEASE_MS` from expiring and no round began recently. A read should then
-    /// begin a round, so that later reads find a lease.
+    /// Returns true if the leader should renew its read lease early, so that later reads need not wait. That is so if less than
+    /// half of the lease is left and no renewal has begun recently.
     pub(crate) fn needs_renewal(&self, cluster: &Cluster, time_left: u64, now: u64) -> bool {
         let is_recent = self.round > 0 && now.saturating_sub(self.began_at[slot(self.round)]) < LEASE_MS / 2;
         time_left < LEASE_MS / 2 && !is_recent && cluster.leads()
@@ -111,8 +112,8 @@ impl Lease {
         self.began_at[slot(self.round)] = now;
     }
 
-    /// Returns the previous-log index to put into the current round's lease request to member `id`, and counts the request as
-    /// unanswered. Returns None if the member has too many unanswered requests.
+    /// Returns the fake log index to send in the next lease request to member `id`, and counts that request as unanswered.
+    /// Returns None if the member already has too many unanswered requests.
     pub(crate) fn request_for(&mut self, id: u64) -> Option<u64> {
         if let Some(voter) = record_mut(&mut self.voters, id) {
             if voter.unanswered >= MOST_UNANSWERED {

@@ -1,8 +1,8 @@
 //! Decides when a leader may answer reads, when a member may vote, and when a silent leader counts as failed. This module does no
 //! I/O.
 //!
-//! Reads are safe because of `lease` and `promise` alone (docs/internals/adr/0015). `heartbeat` and `silence` only decide how
-//! soon a leader is replaced. `doubt` and `starts` keep a member that has lost data from voting (adr/0020).
+//! `lease` and `promise` prevent stale reads (docs/internals/adr/0015). `heartbeat` and `silence` only decide how soon a failed
+//! leader is replaced. `doubt` and `starts` keep a member that has lost data from voting (adr/0020).
 //!
 //! Times are in milliseconds, from a clock that keeps running while the process is stopped or the machine is suspended.
 
@@ -32,14 +32,14 @@ pub(crate) struct Rules {
     pub(crate) promise: Promise,
     pub(crate) heartbeat: Heartbeat,
     pub(crate) silence: Silence,
-    /// The recovery state of a member that may have lost log entries. It is used only while the C glue code treats this member as
-    /// such (*in doubt*).
+    /// The recovery state of this member after a possible loss of log entries. Unused at other times.
     pub(crate) doubt: Doubt,
     pub(crate) starts: Starts,
 }
 
 impl Rules {
-    /// Copies raft's current state, and resets what belongs to a former term, leader or list of voters.
+    /// Updates the copy of Raft's state. If the term, the leader or the voters have changed, resets the state that depended on
+    /// them.
     pub(crate) fn observe(
         &mut self,
         standing: Standing,
@@ -66,8 +66,9 @@ impl Rules {
         }
     }
 
-    /// Handles a received AppendEntries message by extending the period in which this node must not vote, to protect the sender's
-    /// lease. The message must be of the current term or a later one, and raft must not have answered it yet.
+    /// Handles a received AppendEntries message. If the sender may derive a read lease from the reply, blocks this node from
+    /// voting until that lease has expired. Call it before Raft replies, and only for messages of the current term or a later
+    /// one.
     pub(crate) fn receive_append(&mut self, from: u64, term: u64, previous_index: u64, has_entries: bool, now: u64) {
         if has_entries {
             let follows = (from, term) == (self.cluster.standing.leader, self.cluster.standing.term);
@@ -88,8 +89,8 @@ impl Rules {
         answer
     }
 
-    /// Returns how long this node must wait before it votes, even for itself. After a result of 0, the node answers no beat until
-    /// the next `observe`. This keeps the heartbeat thread from making a promise while the vote is cast.
+    /// Returns how many ms this node must still wait before it may vote, even for itself. Returning 0 also suspends heartbeat
+    /// replies until the next `observe`, so that the node cannot promise not to vote while it is voting.
     pub(crate) fn wait_before_vote(&mut self, now: u64) -> u64 {
         let wait = self.promise.time_left(now);
         if wait == 0 {

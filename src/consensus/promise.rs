@@ -1,4 +1,4 @@
-//! Tracks a member's *promise*: the period during which it must not vote, because a leader's read lease may depend on that.
+//! Tracks a member's *promise* not to vote for a while. The leader's read lease relies on these promises.
 //!
 //! A promise ends only by expiring. It survives a closed connection, a leadership transfer and a restart. Each promise is at
 //! least a fifth longer than the lease that depends on it, which covers clocks whose rates differ by 15%.
@@ -8,17 +8,17 @@ use super::lease::LEASE_MS;
 
 pub(super) const PROMISE_MS: u64 = LEASE_MS * 5 / 4;
 
-/// The maximum read lease of a leader that runs an older release, which sends no lease requests. That leader takes a lease of
-/// half an election timeout, up to this limit, whenever it commits an entry.
+/// The longest read lease that a leader running an older release of this library may hold. Such a leader does not ask the voters.
+/// With each commit it assumes a lease of half an election timeout, capped at this value.
 const LONGEST_EARLIER_LEASE_MS: u64 = 1500;
 
 #[derive(Default)]
 pub(crate) struct Promise {
     until: u64,
-    /// The time until which this node must not vote because its leader may run an older release, which takes leases without
+    /// The time until which this node must not vote, in case its leader runs an older release that assumes a read lease without
     /// asking.
     earlier_until: u64,
-    /// The last term whose leader has sent a lease request. The request shows that the leader does not run an earlier release.
+    /// The last term in which the leader sent a lease request, and so is known to ask before it takes a read lease.
     requested_in: u64,
 }
 
@@ -36,9 +36,9 @@ impl Promise {
         self.earlier_until = 0;
     }
 
-    /// Extends the period without voting if the leader of `term` may run an older release, which takes leases without asking.
-    /// Call it before acknowledging an entry or a heartbeat. `patience` is the silence timeout from the leader's last heartbeat,
-    /// or 0.
+    /// Blocks voting for a while in case the leader of `term` runs an older release, which assumes a read lease after each
+    /// acknowledgement. Call it before acknowledging an entry or a heartbeat. `patience` is the heartbeat timeout that the leader
+    /// has requested, or 0.
     pub(super) fn note_earlier_release(&mut self, cluster: &Cluster, term: u64, patience: u64, now: u64) {
         if term != self.requested_in {
             let length = earlier_promise(cluster.standing.election_timeout, patience);
@@ -51,8 +51,9 @@ impl Promise {
     }
 }
 
-/// Returns how long a member must not vote after acknowledging a leader of an older release. `patience` is the silence timeout
-/// from that leader's heartbeats, or 0. If it is set, the leader's lease is at most 7/10 of it.
+/// Returns how long a member must not vote after an acknowledgement, so that the read lease of a leader running an older release
+/// expires first. `patience` is the heartbeat timeout that the leader has requested, or 0. With a timeout, the lease lasts at
+/// most 7/10 of it.
 fn earlier_promise(election_timeout: u64, patience: u64) -> u64 {
     match patience {
         0 => (election_timeout / 2).min(LONGEST_EARLIER_LEASE_MS) * 6 / 5,

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use super::cluster::Cluster;
 use super::heartbeat::{Beat, LEAST_TIMEOUT_MS, patience, patience_at_rest};
 
-/// The valid range of `Beat::patience`: how long a leader may ask its followers to wait in silence before they start an election.
+/// The valid range of the heartbeat timeout that a leader may request from its followers (`Beat::patience`).
 const PATIENCE_MS: RangeInclusive<u64> = patience(LEAST_TIMEOUT_MS)..=60_000;
 
 /// The maximum time, in election timeouts, for which a follower accepts heartbeats from a leader that sends no raft messages.
@@ -16,24 +16,24 @@ pub(crate) struct Silence {
     /// When the leader's last heartbeat or raft message arrived.
     heard_at: u64,
     heard_raft_at: u64,
-    /// When the last beat was sent, by the leader's clock.
+    /// The time on the leader's clock at which it sent the last heartbeat.
     beat_sent_at: u64,
     /// How long to wait in silence before starting an election, as requested by the last heartbeat. 0 if there is no valid
     /// request.
     patience: u64,
-    /// How long the leader had been silent when the heartbeat thread last found nothing to read. Comparing `heard_at` with the
-    /// clock instead would also count time during which this process was paused.
+    /// How long the leader had been silent when the heartbeat thread last checked. This is measured by that thread rather than
+    /// computed from `heard_at`, so that a pause of this process is not mistaken for a silent leader.
     noticed: u64,
-    /// The id of the last leader that sent a lease request, which shows that it also sends heartbeats. The short silence timeout
-    /// applies to that leader even before its first heartbeat.
+    /// The id of the last leader that is known to send heartbeats, because it has sent a lease request. The heartbeat timeout
+    /// applies to that leader even before its first heartbeat arrives.
     beating_leader: u64,
     refuses_beats: bool,
     /// The deadline of a leadership transfer to this node.
     takes_over_until: u64,
 }
 
-/// Returns how long the leader must be silent before a member votes for another candidate. This is shorter than `patience`, the
-/// timeout for starting an election, because members notice a silence at slightly different times.
+/// Returns how long the leader must be silent before a member may vote for another candidate. It is a little shorter than the
+/// heartbeat timeout `patience`, because the candidate may notice the silence before the voters do.
 fn before_voting(patience: u64) -> u64 {
     patience * 7 / 8
 }
@@ -67,8 +67,8 @@ impl Silence {
         self.patience
     }
 
-    /// Rejects heartbeats for one election timeout while leadership is transferred to this node. Heartbeats from a leader of an
-    /// older release would otherwise keep renewing this node's promise not to vote.
+    /// Starts ignoring heartbeats for one election timeout, because leadership is being transferred to this node. Otherwise each
+    /// heartbeat from a leader of an older release would block this node from voting for itself.
     pub(crate) fn take_over(&mut self, cluster: &Cluster, now: u64) {
         self.takes_over_until = now + cluster.standing.election_timeout;
     }
@@ -100,29 +100,29 @@ impl Silence {
         cluster.follows() && self.patience != 0
     }
 
-    /// Returns the silence timeout for a leader whose first beat has not arrived yet. It is longer than the interval between
-    /// raft's messages.
+    /// Returns how long to wait for the leader while its first heartbeat is expected but has not arrived, or None in any other
+    /// state. The timeout is longer than the interval between Raft's own messages.
     fn patience_before_beats(&self, cluster: &Cluster) -> Option<u64> {
         let standing = cluster.standing;
         let expects = cluster.follows() && self.patience == 0 && standing.leader == self.beating_leader;
         (expects && standing.election_timeout >= LEAST_TIMEOUT_MS).then(|| patience_at_rest(standing.election_timeout))
     }
 
-    /// Returns the time at which the event loop must call `has_lost_leader`. This applies only before the leader's first
-    /// heartbeat; afterwards the heartbeat thread watches the leader.
+    /// Returns when the event loop must next check for a failed leader with `has_lost_leader`. Returns None after the leader's
+    /// first heartbeat, because the heartbeat thread then takes over that check.
     pub(crate) fn loop_deadline(&self, cluster: &Cluster) -> Option<u64> {
         let patience = self.patience_before_beats(cluster).filter(|_| cluster.votes())?;
         Some(self.heard_at + patience)
     }
 
-    /// Returns when the heartbeat thread has to call `notice` if nothing arrives.
+    /// Returns the deadline for the leader's next heartbeat. If none arrives by then, the heartbeat thread must call `notice`.
     pub(crate) fn thread_deadline(&self, cluster: &Cluster) -> Option<u64> {
         let steps = [before_voting(self.patience), self.patience];
         let next = steps.into_iter().find(|step| *step > self.noticed)?;
         self.has_beats(cluster).then_some(self.heard_at + next)
     }
 
-    /// Records that the heartbeat thread found nothing to read from the leader.
+    /// Records how long the leader has been silent. The heartbeat thread calls this when its wait for a message times out.
     pub(crate) fn notice(&mut self, now: u64) {
         self.noticed = self.length(now);
     }
@@ -149,8 +149,8 @@ impl Silence {
         }
     }
 
-    /// Returns true if the node keeps following its leader although raft's election timer has expired. Large entries and busy
-    /// processors delay raft's messages, so a leader whose beats still arrive gets more time.
+    /// Returns true if the node should ignore the expiry of Raft's election timer, because the leader's heartbeats still arrive.
+    /// Raft's own messages may merely be delayed by large entries or a busy CPU.
     pub(crate) fn outlasts_timer(&mut self, cluster: &Cluster, now: u64) -> bool {
         let missed = now.saturating_sub(self.heard_raft_at);
         self.refuses_beats = missed >= MOST_MISSED_TIMEOUTS * cluster.standing.election_timeout;

@@ -3,7 +3,7 @@
 //! Each time a member starts, it creates a unique *token*, which it and the other members store. If a peer remembers a token that
 //! the member's directory lacks, the directory is a copy from before that startup.
 
-/// The maximum number of this member's start tokens that are stored, and also the maximum number of peers whose token is stored.
+/// The capacity of two stored lists: this member's recent startup tokens, and the last startup token of each peer.
 const KEPT: usize = 32;
 /// The number of random low bits in a start token. The higher bits count the member's startups. A token of 0 means none.
 const RANDOM_BITS: u32 = 24;
@@ -14,16 +14,17 @@ const WORDS: usize = 3 * KEPT + 2;
 /// checksum.
 pub(crate) const STORED_SIZE: usize = 8 * WORDS;
 
-/// The message in which two members exchange their start tokens. `struct glue_greeting` has the same layout.
+/// The message in which two members exchange startup tokens, to detect a data directory that was restored from an old copy. C's
+/// `struct glue_greeting` has the same layout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) struct Greeting {
     /// The token that the sender created at its latest startup, or 0 until that token is on disk.
     pub(crate) mine: u64,
-    /// The token of the receiver's latest start that the sender knows of.
+    /// The receiver's latest startup token, as far as the sender knows.
     pub(crate) yours: u64,
-    /// The last value of `yours` that the sender has received and checked against its directory. The receiver may replace the
-    /// token that it stores for the sender only after seeing it confirmed here.
+    /// An acknowledgement: the last `yours` token that the sender has received and checked against its data directory. The
+    /// receiver keeps the sender's old token until it is acknowledged here.
     pub(crate) checked: u64,
 }
 
@@ -31,14 +32,15 @@ pub(crate) struct Greeting {
 struct Peer {
     id: u64,
     token: u64,
-    /// The value of `Greeting::yours` last received from this peer and checked. It is not stored on disk.
+    /// The last of this member's own startup tokens that the peer has sent back (`Greeting::yours`) and that was checked. Kept
+    /// only in memory.
     checked: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct Starts {
-    /// True if the directory had no log when this state was created. A peer met for the first time may then remember a token from
-    /// this member's previous directory, which does not indicate a rollback.
+    /// True if the data directory had no log when this state was first created. A new peer may then know a startup token from a
+    /// wiped earlier directory, which must not be mistaken for a rollback.
     began_empty: bool,
     /// This member's start tokens, newest first.
     own: [u64; KEPT],
@@ -89,13 +91,13 @@ impl Starts {
         token == 0 || self.own.contains(&token) || is_forgotten
     }
 
-    /// Returns true if the greeting shows that this member's directory was rolled back: the sender remembers a start token that
-    /// the directory lacks. In that case, write the `in-doubt` file before calling `take`.
+    /// Returns true if this member's data directory was rolled back to an old copy. The sign is that peer `from` remembers a
+    /// startup token that the directory lacks. The caller must then write the `in-doubt` file before it calls `take`.
     pub(crate) fn is_set_back(&self, from: u64, greeting: Greeting) -> bool {
         !self.knows(greeting.yours) && (self.peer(from).is_some() || !self.began_empty)
     }
 
-    /// Processes a greeting. Returns true if the sender needs an answer.
+    /// Stores the startup tokens received from peer `from`. Returns true if the caller must send a greeting back.
     pub(crate) fn take(&mut self, from: u64, greeting: Greeting) -> bool {
         if !self.knows(greeting.yours) {
             self.add_own(greeting.yours);
@@ -150,7 +152,7 @@ impl Starts {
     }
 }
 
-/// FNV-1a over words. Each step is a bijection, so a change of one word always changes the result.
+/// Computes FNV-1a over 64-bit words. Each step is a bijection, so changing one word always changes the result.
 fn checksum(words: impl Iterator<Item = u64>) -> u64 {
     words.fold(0xcbf2_9ce4_8422_2325, |sum, word| {
         (sum ^ word).wrapping_mul(0x100_0000_01b3)

@@ -18,7 +18,7 @@ fn observe(rules: &mut Rules, id: u64, term: u64, committed_term: u64, voters: &
     rules.observe(standing, voters.iter().copied(), false, START);
 }
 
-/// Returns the rules of node `id` in a cluster whose leader is node 1.
+/// Creates the consensus state of node `id` in a cluster whose leader is node 1.
 fn node(id: u64, voters: &[u64]) -> Rules {
     let mut rules = Rules::default();
     observe(&mut rules, id, TERM, TERM, voters);

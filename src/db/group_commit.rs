@@ -1,8 +1,8 @@
 //! Implements group commit: concurrent writes share one transaction and the cost of its commit.
 //!
-//! A thread that finds the session busy queues a ticket. One waiting thread leads the group. Once the session is free, that
-//! thread runs the statements of all tickets in one transaction and gives each ticket its result. No success is reported before
-//! the commit.
+//! A thread that finds the session busy queues its statement as a `Ticket`. One waiting thread becomes the group leader. Once the
+//! session is free, that thread runs all queued statements in one transaction and hands each thread its result. No success is
+//! reported before the commit.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,7 +14,7 @@ use crate::db::sql::{Kind as Sql, Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 
-/// The queue entry of a waiting thread: its SQL statement, and a slot for the `Assignment` that wakes it.
+/// A statement that is queued for group commit, and the slot through which its waiting thread is woken.
 pub(super) struct Ticket {
     sql: Box<str>,
     turn: Mutex<Option<Assignment>>,
@@ -23,7 +23,7 @@ pub(super) struct Ticket {
 
 /// The message that wakes a waiting thread.
 pub(super) enum Assignment {
-    /// The thread leads the next group: it locks the session and takes the waiting tickets.
+    /// The thread must run the next group commit: lock the session and execute the queued statements.
     Lead,
     /// Another thread has run the statement, with this result.
     Done(Result<Changes>),
@@ -36,7 +36,7 @@ pub(super) struct Group(Mutex<Queue>);
 #[derive(Default)]
 struct Queue {
     waiting: Vec<Arc<Ticket>>,
-    /// Whether a waiting thread has been chosen to lead the next group.
+    /// Whether a waiting thread has been chosen to run the next group commit.
     led: bool,
 }
 
@@ -70,8 +70,8 @@ impl Group {
         ticket
     }
 
-    /// Waits until the ticket's thread must lead a group or its statement has run. Returns None if the statement was still queued
-    /// at the deadline.
+    /// Blocks until another thread has run the queued statement, or this thread is chosen to run the group commit. Returns None
+    /// if the statement is still queued at the deadline.
     pub(super) fn wait(&self, ticket: &Arc<Ticket>, deadline: Instant) -> Option<Assignment> {
         let turn = ticket.wait(deadline);
         if turn.is_some() || self.leave(ticket) {
@@ -86,7 +86,8 @@ impl Group {
         }))
     }
 
-    /// Dequeues the tickets for one transaction, starting with the caller's ticket `own`. The others wait for the next group.
+    /// Dequeues the statements for one group commit, starting with the caller's statement `own`. Those that do not fit stay
+    /// queued.
     pub(super) fn take(&self, own: &Arc<Ticket>, deadline: Instant) -> Vec<Arc<Ticket>> {
         let mut queue = self.0.lock();
         // In the order in which they came, behind the one that has to be among them.
@@ -108,7 +109,8 @@ impl Group {
         taken
     }
 
-    /// Removes the ticket of a thread that was chosen to lead but cannot, and makes the next waiting thread lead.
+    /// Dequeues the statement of a thread that was chosen to run the group commit but cannot, and chooses the next waiting thread
+    /// instead.
     pub(super) fn resign(&self, ticket: &Arc<Ticket>) {
         *ticket.turn.lock() = Some(Assignment::Lead);
         self.leave(ticket);

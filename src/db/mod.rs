@@ -61,7 +61,8 @@ pub(crate) struct Database {
     wake: Arc<WakeSlot>,
     session: Mutex<Session>,
     group: Group,
-    /// Whether the main session is in a transaction. A spare session would not see its uncommitted changes.
+    /// Whether the main session is in a transaction. Reads must then stay on that session, because other connections cannot see
+    /// its uncommitted changes.
     private: AtomicBool,
     tainted: AtomicBool,
     spares: Mutex<Vec<Session>>,
@@ -175,7 +176,7 @@ impl Database {
         self.fetch_on(&mut session, statement, sink, deadline)
     }
 
-    /// Runs a read on a spare session, because the main one is busy.
+    /// Runs a read on an extra connection while the main session is busy.
     fn fetch_beside(&self, statement: &Statement<'_>, sink: Sink<'_>, deadline: Instant) -> Result<()> {
         let kept = self.spares.lock().pop();
         let mut spare = match kept {
@@ -207,7 +208,8 @@ impl Database {
         fetched
     }
 
-    /// Publishes the session's state after a statement, for threads that do not hold its lock.
+    /// Copies the session's transaction and connection state into atomic flags after a statement, so that other threads can read
+    /// them without the lock.
     fn note(&self, session: &Session, statement: &Statement<'_>) {
         self.private.store(session.in_transaction(), Ordering::Release);
         if statement.taints_session() {
@@ -215,7 +217,8 @@ impl Database {
         }
     }
 
-    /// Locks the main session. Fails if the handle was interrupted since the caller read the interrupt counter `interrupts`.
+    /// Locks the main session. `interrupts` is the handle's interrupt count at the start of the call; this fails if the count has
+    /// changed since.
     fn lock(&self, interrupts: u64, deadline: Instant) -> Result<MutexGuard<'_, Session>> {
         let session = self.session.try_lock_until(deadline).ok_or_else(|| self.too_busy())?;
         self.wake.check()?;
@@ -236,7 +239,7 @@ impl Database {
     }
 }
 
-/// Runs a call that another thread may interrupt. An interrupt drops the connection even if the call did not notice it.
+/// Runs `call` so that another thread can interrupt it. After an interrupt the connection is closed, even if `call` succeeded.
 fn endable<T>(session: &mut Session, call: impl FnOnce(&mut Session) -> Result<T>) -> Result<T> {
     session.wake().enter()?;
     let done = call(session);
@@ -246,13 +249,13 @@ fn endable<T>(session: &mut Session, call: impl FnOnce(&mut Session) -> Result<T
     done
 }
 
-/// Returns true if the error means that a spare connection refused a statement that needs the main connection. SQLite reports a
-/// denied table with an error code, but a denied function only in the message.
+/// Returns true if an extra read connection has refused a statement that must run on the main connection. The message is checked
+/// too, because SQLite has no distinct error code for a denied function.
 fn is_own_to_connection(error: &Error) -> bool {
     error.sqlite_code() == NOT_AUTHORIZED || error.message().starts_with("not authorized to use function")
 }
 
-/// Whether any statement in `sql` may change the database.
+/// Returns true if any statement in `sql` may change the database.
 pub(crate) fn may_change(sql: &str) -> bool {
     statements(sql).any(|statement| session::failure::may_change(&statement))
 }

@@ -31,8 +31,7 @@ pub(crate) enum Source {
 /// How long a writer has waited for the write lock, and how much longer it may wait in this attempt.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Wait {
-    /// The time already spent waiting in earlier attempts. It determines the writer's position in the leader's queue for the
-    /// lock.
+    /// The time already spent waiting in earlier attempts. The leader uses it to order the writers that wait for the lock.
     pub(crate) so_far: Duration,
     pub(crate) more: Duration,
 }
@@ -42,8 +41,8 @@ pub(crate) type Learn<'a> = &'a mut dyn FnMut(Source, &Update<'_>);
 
 pub(crate) struct PagedSession {
     session: Session,
-    /// Placeholder SQL statements (this field and the next two) that stand for the page requests. The session uses them to decide
-    /// on retries and to track the transaction.
+    /// A dummy SELECT that is passed to the session along with page reads. The session's retry and transaction logic takes a
+    /// statement, but page requests have no SQL. The next two fields are dummies for the same reason.
     read: Statement<'static>,
     begin: Statement<'static>,
     commit: Statement<'static>,
@@ -71,8 +70,8 @@ impl PagedSession {
         self.session.is_inside()
     }
 
-    /// Requests a database version that is recent enough for the read mode, and passes the pages changed since the caller's
-    /// version `known` to `learn`. `learn` is not called if the node runs in this process and `known` is up to date.
+    /// Finds out which pages have changed since `known`, the caller's version of the database, and passes them to `learn`. The
+    /// answer is as fresh as the read mode requires. `learn` is not called if an in-process node shows that nothing has changed.
     pub(crate) fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let read = &self.read;
         // An earlier user may have lost the write lock with the connection.
@@ -93,8 +92,8 @@ impl PagedSession {
         })
     }
 
-    /// Takes the write lock, and passes the newest version and the pages changed since `known` to `learn`. Fails with SQLITE_BUSY
-    /// if another writer keeps the lock for too long.
+    /// Takes the database's write lock. Passes the newest version, and the pages changed since the caller's version `known`, to
+    /// `learn`. Fails with SQLITE_BUSY if another writer keeps the lock for too long.
     pub(crate) fn lock(&mut self, known: Position, wait: Wait, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let [wait_ms, waited_ms] =
             [wait.more, wait.so_far].map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
@@ -118,7 +117,8 @@ impl PagedSession {
         self.session.take_back(deadline);
     }
 
-    /// Reads `count` pages starting at `first`, as of `position`. The write lock may be lost during the call.
+    /// Reads `count` pages, starting at page `first`, from the database version `position`. The write lock may be lost during the
+    /// call.
     pub(crate) fn fetch(
         &mut self,
         position: Position,
@@ -205,8 +205,8 @@ impl PagedSession {
         committed
     }
 
-    /// Ends a transaction that has changed no page, and releases the write lock. Without a log entry to commit, a read on the
-    /// leader verifies that the lock was still held. Fails with `Kind::TransactionLost` if that read fails.
+    /// Ends a write transaction that has changed nothing, and releases the write lock. Sends a read request to verify that the
+    /// leader still holds the lock for this session, and fails with `Kind::TransactionLost` if not.
     pub(crate) fn commit_nothing(&mut self, known: Position, deadline: Instant) -> Result<()> {
         let read = &self.read;
         let proven = self.session.attempts(read, deadline, |session| {
@@ -258,8 +258,8 @@ fn version_request(known: &Position, cluster: u64) -> Request<'static> {
     Request::Version { lineage, index, term }
 }
 
-/// Sends `request` and passes the database version in the response to `learn`. `cluster` is the id of the connected node's
-/// cluster, which the response does not include.
+/// Sends a request whose response is a database version with its changed pages, and passes that response to `learn`. The response
+/// lacks the cluster id, so `cluster` is filled in.
 fn ask(
     session: &mut Session,
     request: &Request<'_>,

@@ -11,15 +11,15 @@ pub(crate) fn caught<T>(body: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(body)).ok()
 }
 
-/// Runs `body`, and returns the default value if it panics. For C callbacks that return nothing or whose default value signals
-/// failure.
+/// Runs `body`, and returns the default value if it panics. Use it for C callbacks that return nothing, or whose default value
+/// signals failure.
 #[inline(always)]
 pub(crate) fn or_default<T: Default>(body: impl FnOnce() -> T) -> T {
     caught(body).unwrap_or_default()
 }
 
-/// Runs `body` for a C callback that cannot report errors. A panic stops the node as failed, like a failed assertion in the
-/// engine. On a thread that does not belong to the engine, a panic makes this return the default value instead.
+/// Runs `body`, and stops the node as failed if it panics. Use it for C callbacks that cannot report errors. On a thread that
+/// does not belong to the engine, a panic returns the default value instead.
 #[inline(always)]
 pub(crate) fn or_fail_node<T: Default>(body: impl FnOnce() -> T) -> T {
     caught(body).unwrap_or_else(|| {
@@ -31,7 +31,7 @@ pub(crate) fn or_fail_node<T: Default>(body: impl FnOnce() -> T) -> T {
 #[cold]
 fn fail_node() {
     unsafe extern "C" {
-        /// Defined in vendor/glue/node/assertions.c.
+        /// Fails the node that owns the calling thread, if there is one. Defined in vendor/glue/node/assertions.c.
         fn glue_fail_node_if_any(what: *const c_char);
     }
     // SAFETY: the argument is a string. The call leaves by longjmp, and the panic has already dropped all values of the body.

@@ -16,7 +16,8 @@ pub(crate) fn checksum(bytes: &[u8], crc: u32) -> u32 {
     digest.finalize() as u32
 }
 
-/// Computes `checksum` for the glue. vendor/glue/storage/storage_glue.h declares this function as hidden, so it is not exported.
+/// Exposes `checksum` to the C code. vendor/glue/storage/storage_glue.h declares this function with hidden visibility, so the
+/// library does not export it.
 ///
 /// # Safety
 /// `data` points to `size` bytes, unless `size` is 0.

@@ -38,7 +38,7 @@ pub(super) fn cipher(session: Option<SharedSession>, ended: Option<Ended>) -> sy
     }
 }
 
-/// Frees the result of `cipher` when C has refused the connection and so has not taken ownership.
+/// Frees a TLS session that `cipher` wrapped for C. Call it only if C has refused the connection, and so has not taken ownership.
 pub(super) fn take_back(cipher: &sys::glue_cipher) {
     if !cipher.session.is_null() {
         // SAFETY: made by `cipher`, and nobody else has it.

@@ -17,8 +17,8 @@ use crate::engine::boundary::{or_default, or_fail_node};
 /// The consensus rules, shared by the event loop and the heartbeat thread.
 type Shared = Mutex<Rules>;
 
-/// Locks the rules. Panics if the mutex is poisoned, because the rules may be inconsistent. This also propagates a panic of the
-/// heartbeat thread, which cannot fail the node itself.
+/// Locks the consensus state. Panics if the mutex is poisoned, because the state may be inconsistent. A panic on the heartbeat
+/// thread thus reaches the event loop, which stops the node.
 fn lock(shared: &Shared) -> MutexGuard<'_, Rules> {
     shared.lock().unwrap_or_else(|_| resume_unwind(Box::new(())))
 }

@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::log;
 use crate::net::fork;
 
-/// The file name prefix for saved copies of an unreadable last write that was dropped at startup.
+/// The file name prefix under which a node saves the unreadable end of its log before truncating it at startup.
 pub(crate) const UNREADABLE: &str = "unreadable-";
 
 pub(crate) const MARK: &str = "in-doubt";
@@ -79,8 +79,8 @@ pub(crate) fn mark_with_end(dir: &Path, reason: &str, lost_term: bool, known_end
         .map_err(|error| Error::internal(format!("writing {}: {error}", dir.join(MARK).display())))
 }
 
-/// Logs an error if the `in-doubt` file shows that the log once reached beyond `last_index`. Called when the member has finished
-/// recovering, so the later entries are lost for good.
+/// Logs an error if log entries are permanently lost: the `in-doubt` file shows that the log once reached beyond `last_index`.
+/// Call it when the member has recovered all that it can from its peers.
 fn report_loss(dir: &Path, last_index: u64) {
     let Some(mark) = read(dir).filter(|mark| mark.known_end > last_index) else {
         return;

@@ -16,7 +16,7 @@ type Node<'a> = Option<&'a Callbacks>;
 /// A C buffer that receives the error message when the memory limit refuses an operation.
 type Reason = [c_char; sys::GLUE_ERRMSG_SIZE as usize];
 
-/// Calls `body` with the node's budget. Returns None without a node or after a panic.
+/// Calls `body` with the node's memory budget. Returns None if `node` is NULL or `body` panics.
 fn with<T>(node: Node, body: impl FnOnce(&Budget) -> T) -> Option<T> {
     let budget = &node?.budget;
     caught(|| body(budget))

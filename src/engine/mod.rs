@@ -65,10 +65,10 @@ pub(crate) struct Options<'a> {
     pub(crate) address: &'a str,
     pub(crate) dir: &'a Path,
     pub(crate) busy_timeout_ms: u32,
-    /// None selects the engine's default timers.
+    /// The network latency from which the engine derives its timeouts. None selects the default timeouts.
     pub(crate) network_latency_ms: Option<u32>,
     pub(crate) snapshot_compression: bool,
-    /// None selects the engine's defaults.
+    /// When to take snapshots and how much log to keep. None selects the engine's defaults.
     pub(crate) snapshots: Option<Snapshots>,
     pub(crate) block_size: Option<u32>,
     /// Whether requests from this process may run on the caller's thread instead of the event loop's (docs/internals/adr/0009).
@@ -124,7 +124,7 @@ impl Snapshots {
 /// How the engine initialises raft's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// Uses the state on disk. A node without any waits to be added to a cluster.
+    /// Uses the Raft state on disk. If there is none, the node waits to be added to a cluster.
     AsIs,
     /// Founds a new cluster with this node as its only member.
     Bootstrap,
@@ -136,15 +136,17 @@ pub(crate) enum Start {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) leads: bool,
-    /// True if nothing was ever written: the log has only the first configuration and barrier entries, and no session is open.
+    /// True if the node holds no user data and no session is open. Its log then has only the initial configuration and no-op
+    /// (barrier) entries.
     pub(crate) blank: bool,
-    /// The cluster was founded by this node and never had another member.
+    /// True if this node founded the cluster and no other member has ever joined.
     pub(crate) lone: bool,
     /// The leader's id, 0 if none is known.
     pub(crate) leader: u64,
-    /// The id of this leader's best successor: the other voter that has replicated most of the log. 0 if there is none.
+    /// The id of the best voter to transfer leadership to: the one that has replicated most of this leader's log. 0 if there is
+    /// none.
     pub(crate) heir: u64,
-    /// The bytes of the log that `heir` has not acknowledged.
+    /// The replication lag of the voter `heir`, in bytes of unacknowledged log entries.
     pub(crate) heir_lacks: u64,
     pub(crate) term: u64,
     pub(crate) last_index: u64,
@@ -156,7 +158,7 @@ pub(crate) struct Status {
     /// The node's role as its protocol number, or None if the node is not a member.
     pub(crate) role: Option<u64>,
     pub(crate) databases: u64,
-    /// Attempts to take a snapshot that have failed since the start.
+    /// The number of failed attempts to take a snapshot since the node started.
     pub(crate) snapshot_failures: u64,
     pub(crate) memory: memory::Figures,
 }
@@ -220,7 +222,7 @@ pub(crate) enum Reach {
     Failed,
 }
 
-/// The callbacks through which the engine asks and informs the node that owns it.
+/// The callbacks that the C engine makes to the Rust node that owns it.
 ///
 /// Except for `prepare`, `connect` and `lost`, they run on the engine's event loop and must not block.
 pub(crate) trait Owner: Send + Sync {
@@ -235,7 +237,7 @@ pub(crate) trait Owner: Send + Sync {
     fn progress(&self, progress: &Progress);
     /// Returns true if this part of a member's message is well-formed. False closes the member's connection.
     fn is_whole(&self, peer: u64, piece: Piece<'_>) -> bool;
-    /// Reports that a member's message was dropped, because no correct cluster could produce it.
+    /// Reports that a Raft message from `peer` was dropped, because it is impossible in a correctly working cluster.
     fn left_out(&self, peer: u64, what: &str);
     /// Reports that the log entry `index` was applied, and which database it changed. Also called for entries replayed at
     /// startup.
@@ -248,7 +250,7 @@ pub(crate) trait Owner: Send + Sync {
     }
     /// Reports that the leader, the members or their roles have changed.
     fn changed(&self);
-    /// Returns the node's encoded profile (`wire::Profile`), or no bytes.
+    /// Returns the node's encoded self-description for clients (`wire::Profile`), or an empty vector if it has none.
     fn profile(&self) -> Vec<u8> {
         Vec::new()
     }
@@ -274,10 +276,10 @@ unsafe impl Sync for Raw {}
 
 struct Callbacks {
     owner: Arc<dyn Owner>,
-    /// The error that `Owner::prepare` returned. It is stored here because only its message, not its `Kind`, can pass through C.
+    /// The error that `Owner::prepare` returned. It is kept on the Rust side, because passing it through C would lose its `Kind`.
     refusal: Mutex<Option<Error>>,
     lost: AtomicBool,
-    /// Keeps the data directory registered as a fallback for SQLite's temporary files while the engine's threads may run.
+    /// A guard that lets SQLite use the data directory for temporary files. It must live as long as the engine's threads.
     _temporary_files: temporary_files::Fallback,
     address: String,
     histories: Mutex<Histories>,
@@ -370,8 +372,8 @@ impl Engine {
         self.ask(sys::glue_node_inspect, timeout)
     }
 
-    /// Like `inspect`, but if the node is empty (`Status::blank`), it also refuses all further writes. Call this before
-    /// discarding the log, so that no write arrives in between.
+    /// Returns the node's Raft state like `inspect`. If the node has no data (`Status::blank`), it also refuses all further
+    /// writes, so that the caller can safely discard its log.
     pub(crate) fn give_up(&self, timeout: Duration) -> Result<Status> {
         self.ask(sys::glue_node_give_up, timeout)
     }
@@ -415,8 +417,8 @@ impl Engine {
         })
     }
 
-    /// Sets the member list that this node reports to clients while it does not receive the raft log. Each member is (id,
-    /// address, role number). With an empty list, the node reports raft's configuration again.
+    /// Overrides the member list that this node reports to clients, for use while it does not receive the Raft log. Each member
+    /// is (id, address, role number). An empty list removes the override.
     pub(crate) fn tell(&self, members: &[(u64, &str, u64)]) -> Result<()> {
         let addresses = members
             .iter()
@@ -461,7 +463,7 @@ impl Engine {
     }
 }
 
-/// Drops the callbacks, unless the node has failed. In that case they are leaked, because a background job may still call them.
+/// Drops the callbacks, or leaks them if the node has failed. A failed node's background jobs may still call them.
 fn forget_if_lost(callbacks: Box<Callbacks>) {
     if callbacks.lost.load(Ordering::Acquire) {
         Box::leak(callbacks);

@@ -119,7 +119,7 @@ unsafe extern "C" fn glue_receipts_outcome(
     found: &mut RawReceipt,
 ) -> c_int {
     or_fail_node(|| {
-        /// A placeholder without receipts, used for log entries that are not commands.
+        /// A dummy command without write results. It stands in for log entries that are not commands, such as membership changes.
         const NO_COMMAND: &[u8] = &[0; 8];
         // SAFETY: the glue passes a function for this log, whose entries stay while the caller has the loop lock.
         let command =

@@ -8,23 +8,24 @@ use std::time::Duration;
 use crate::engine::sys;
 use crate::error::{Error, Kind};
 
-/// The maximum size of an allocation that may use the whole reserve. A larger allocation may use only the first half of the
-/// reserve, and one of 1 MiB or more cannot use it at all.
+/// The maximum size of an allocation that may use all of the emergency memory reserve. Larger allocations may use only its first
+/// half, and those of 1 MiB or more cannot use it.
 const SMALL: usize = 64 << 10;
 
 /// The largest alignment, in bytes, that a block from the reserve can satisfy.
 pub(crate) const ALIGNMENT: usize = 128;
 
-/// The size of the test allocation that shows whether memory is available again. A new thread needs about as much
-/// besides its stack.
+/// The size of the test allocation that checks whether memory is available again. It is roughly the heap memory that a new thread
+/// needs.
 const PROBE: usize = 256 << 10;
 
-/// The delay between two attempts of a small allocation when both malloc and the reserve are exhausted.
+/// The retry interval of a small allocation while both malloc and the emergency reserve are exhausted.
 const PAUSE: Duration = Duration::from_millis(1);
-/// The number of attempts after which the small allocation fails, which aborts the process.
+/// The maximum number of retries of a small allocation while memory is exhausted. If the last one fails, the process aborts.
 const PAUSES: u32 = 2_000;
 
-/// Returns true if the reserve is in use and malloc is still short of memory. New API calls must then be refused.
+/// Returns true if the process is out of memory: the emergency reserve is in use and malloc still fails. New API calls must then
+/// be refused.
 #[inline(always)]
 pub(crate) fn is_short() -> bool {
     // SAFETY: a number that C changes by atomic operations only.
@@ -38,8 +39,9 @@ pub(super) fn failures() -> u32 {
     unsafe { AtomicU32::from_ptr(&raw mut sys::glue_failed_allocations) }.load(Ordering::Relaxed)
 }
 
-/// Converts the engine's `reason` for a failed startup to an error. `before` is the value of `failures()` before startup. If an
-/// allocation has failed since, the result is an out-of-memory error, because the engine often misreports that as a bad file.
+/// Converts the engine's error message `reason` for a failed startup to an `Error`. Returns an out-of-memory error if an
+/// allocation failed during startup, because the engine often misreports that as a damaged file. `before` is the value of
+/// `failures()` before startup.
 pub(super) fn explain_failed_start(reason: String, before: u32) -> Error {
     if failures() == before {
         let is_about_files = reason.contains("raft_start(): io:");
@@ -56,7 +58,7 @@ pub(super) fn explain_failed_start(reason: String, before: u32) -> Error {
     )
 }
 
-/// Returns true if malloc can provide `PROBE` bytes again.
+/// Returns true if memory is available again, which it tests by allocating `PROBE` bytes.
 #[cold]
 pub(crate) fn has_come_back() -> bool {
     // SAFETY: any size is allowed.
@@ -93,7 +95,7 @@ pub(crate) fn take(size: usize) -> *mut u8 {
     ptr::null_mut()
 }
 
-/// Returns true if the block is from the reserve, so that only this library can free it.
+/// Returns true if the block comes from the emergency reserve rather than malloc. Only this library can free such a block.
 pub(crate) fn holds(block: *const u8) -> bool {
     // SAFETY: only the address counts.
     unsafe { sys::glue_reserve_is_ours(block.cast()) }

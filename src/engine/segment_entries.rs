@@ -132,8 +132,8 @@ pub(crate) fn differ(one: &[u8], other: &[u8]) -> bool {
     read(one).0.iter().zip(&read(other).0).any(|(one, other)| one != other)
 }
 
-/// Returns true if two segment files differ. An unreadable file counts as different, because the caller would otherwise remove
-/// one of them. vendor/glue/storage/storage_glue.h declares this function as hidden.
+/// Returns true if two log segment files hold different entries. An unreadable file counts as different, because the caller
+/// deletes one of two equal files. vendor/glue/storage/storage_glue.h declares this function with hidden visibility.
 ///
 /// # Safety
 /// All three are NUL-terminated.

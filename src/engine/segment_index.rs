@@ -1,9 +1,8 @@
 //! Stores the index of a log segment's first entry in the segment, and verifies that index at startup.
 //!
-//! dqlite numbers the entries of an open segment by counting the entries in earlier segments. If a file is missing, or a copy
-//! mixes files of different times, the entries would get wrong indexes and be applied to the wrong state. Each entry header has
-//! three bytes that dqlite ignores, and that are zero in a segment's first batch. This module stores the first entry's index in
-//! that entry's three bytes.
+//! dqlite does not store that index for an open segment, but derives it by counting the entries in earlier segments. With a
+//! missing or outdated file, the entries would get wrong indexes and be applied to the wrong state. This module stores the index
+//! in three bytes of the first entry's header, which dqlite leaves zero and ignores.
 
 use std::ffi::c_char;
 use std::ops::Range;
@@ -59,8 +58,8 @@ fn mismatch(segment: &[u8], expected: u64) -> Option<String> {
     })
 }
 
-/// Stores the first entry's index in a segment. vendor/glue/storage/storage_glue.h declares this function and the next as hidden,
-/// so they are not exported.
+/// Stores the first entry's index in a log segment, for the C code. vendor/glue/storage/storage_glue.h declares this function and
+/// the next with hidden visibility, so the library does not export them.
 ///
 /// # Safety
 /// `segment` points to `size` bytes that nothing else uses during the call.

@@ -23,16 +23,16 @@ use super::segment_entries::{Outline, header, outline, word};
 use crate::log;
 
 const SECTOR: usize = 512;
-/// The size with which open segments are created.
+/// The size in bytes to which new log segment files are preallocated.
 const PREPARED: usize = 8 << 20;
-/// The position of a segment's first batch.
+/// The byte offset of the first batch of entries in a log segment.
 const FIRST_BATCH: usize = 8;
 /// The byte range in a batch's header that stores the number of non-zero data sectors plus 1. A stored 0 means no count.
 const COUNT: Range<usize> = 25..28;
 /// The size of the header of a batch with one entry.
 const SHORTEST_HEADER: usize = 32;
-/// The maximum batch size at which a checksum mismatch that one flipped bit explains counts as damage even without a matching
-/// sector count. In a larger batch, an interrupted write is too likely to look the same by chance.
+/// The maximum batch size for which a single flipped bit is accepted as proof of corruption. A larger batch also needs a matching
+/// sector count, because an interrupted write could look like a flipped bit by chance.
 const SMALL: usize = 32 << 10;
 
 /// The cause of unreadable bytes at the end of the log. The values match C's `enum glue_tail`.
@@ -51,7 +51,8 @@ pub(crate) fn is_blank(bytes: &[u8]) -> bool {
     bytes.chunks(SECTOR).all(|part| *part == ZEROS[..part.len()])
 }
 
-/// Counts the non-zero sectors that lie entirely within the data of the batch at `at`. `bytes` must start at a sector boundary.
+/// Counts the disk sectors of a batch's data that are not all zeros. The batch starts at offset `at`, and a sector that it shares
+/// with its header is skipped. `bytes` must start at a sector boundary.
 fn filled_sectors(bytes: &[u8], at: usize, batch: &Outline) -> usize {
     let (begin, end) = (
         (at + batch.data).next_multiple_of(SECTOR),
@@ -72,8 +73,9 @@ fn store_count(bytes: &mut [u8], at: usize) -> Option<()> {
     Some(())
 }
 
-/// Classifies the unreadable, non-zero tail that starts at `at` in the last non-empty open segment. `has_counts` is true if this
-/// library wrote the segment. Other engines leave arbitrary bytes in place of the sector count.
+/// Decides whether the unreadable bytes at the end of the log come from an interrupted write or from corruption. They start at
+/// offset `at` of `segment`, the last non-empty open segment. `has_counts` is true if this library wrote the segment, so that its
+/// batches hold valid sector counts.
 pub(crate) fn judge(segment: &[u8], at: usize, has_counts: bool) -> Tail {
     let rest = segment.get(at..).unwrap_or_default();
     // A crash interrupts only the last write, which is one batch. It leaves the file's size, and the format valid or zero.
@@ -180,7 +182,8 @@ fn prepare_to_drop(dir: &Path, segment: &str, at: usize) -> bool {
     true
 }
 
-/// Stores the sector count in a batch. vendor/glue/storage/storage_glue.h declares and documents this function and the next two.
+/// Stores the number of non-zero sectors in a batch's header, for the C code. vendor/glue/storage/storage_glue.h declares and
+/// documents this function and the next two.
 ///
 /// # Safety
 /// `buffer` points to `size` bytes that nothing else uses during the call.
@@ -223,7 +226,8 @@ mod tests {
 
     const DATA: usize = 6 * SECTOR;
 
-    /// Returns a segment with a batch at `at`, whose data has blank sectors like a page of a database.
+    /// Builds a log segment with one batch at offset `at`. Some sectors of the batch's data are all zeros, as in a real database
+    /// page.
     fn segment(at: usize) -> Vec<u8> {
         let mut data = vec![7; DATA];
         data[SECTOR..4 * SECTOR].fill(0);

@@ -11,7 +11,8 @@ use libsqlite3_sys as ffi;
 
 use crate::statements::functions::{self, TrimSet};
 
-/// The maximum size of a `trim` character set that is kept on the stack. Most sets are small: a space or some punctuation.
+/// The maximum number of characters to trim for which `trim` uses a stack buffer instead of allocating. Most calls trim only a
+/// space or some punctuation.
 const FEW_CHARACTERS: usize = 16;
 
 /// Registers all of `FUNCTIONS` on the connection. Returns SQLite's result code.
@@ -74,7 +75,7 @@ static FUNCTIONS: [Function; 6] = [
 ];
 
 enum Answer<'a> {
-    /// NULL. If a conversion ran out of memory, SQLite fails the statement itself.
+    /// The function returns NULL. Also used when a conversion runs out of memory, because SQLite then fails the statement itself.
     Null,
     Number(usize),
     Text(&'a [u8]),

@@ -321,7 +321,7 @@ unsafe fn bytes<'a>(start: *const c_void, size: c_int) -> Option<&'a [u8]> {
     }
 }
 
-/// SQLite's progress handler. A non-zero result interrupts the statement.
+/// The progress handler that SQLite calls during a long statement. Returns non-zero to interrupt the statement.
 unsafe extern "C" fn ask(place: *mut c_void) -> c_int {
     // SAFETY: `stoppable` passes a reference that lives as long as the handler.
     let stop = unsafe { &mut *place.cast::<&mut dyn FnMut() -> bool>() };

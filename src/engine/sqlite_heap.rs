@@ -1,4 +1,4 @@
-//! Counts the memory of this library's SQLite, and refuses allocations of statements that would exceed the memory limit.
+//! Tracks the memory that the embedded SQLite allocates, and fails a statement's allocation if it would exceed the memory limit.
 //!
 //! SQLite's own heap limit is unsuitable: it takes a global mutex for each allocation, and it would also refuse the allocations
 //! that the engine needs to apply committed transactions.
@@ -100,7 +100,8 @@ fn counter_of(start: *mut u64) -> &'static AtomicU64 {
     &COUNTERS[(start.addr() >> 26) % COUNTERS.len()].0
 }
 
-/// Writes the header, counts the block, and returns the part that SQLite uses.
+/// Prepares a malloc block for SQLite: stores `size` in its header, adds it to the memory counters, and returns the pointer after
+/// the header.
 ///
 /// # Safety
 /// `start` is a block of malloc with `HEADER + size` bytes.
@@ -127,7 +128,8 @@ unsafe fn header_of(block: *mut c_void) -> (*mut u64, u64) {
     }
 }
 
-/// SQLite's `xMalloc`. Here and in the functions below, SQLite passes only positive sizes and only blocks from this allocator.
+/// Implements SQLite's `xMalloc`. SQLite passes only positive sizes and only this allocator's blocks to this function and those
+/// below.
 unsafe extern "C" fn allocate(size: c_int) -> *mut c_void {
     or_default(|| {
         let size = size.unsigned_abs();

@@ -195,12 +195,11 @@ impl Statements {
         changed
     }
 
-    /// Calls `prepare`, and retries after registering `regexp` if the statement needs that function. Returns SQLite's result
-    /// code.
+    /// Calls `prepare` to compile a statement, and registers the SQL function `regexp` on demand. Returns SQLite's result code.
     ///
-    /// `regexp` is registered with SQLITE_DIRECTONLY. While it is registered, SQLite reports a schema as corrupt if a CHECK or an
-    /// index uses it, which a schema from another program may do. Without the function SQLite loads that schema, so
-    /// SQLITE_CORRUPT causes a retry without it.
+    /// If the function is missing, this registers it and retries. If SQLite reports a corrupt schema, this removes the function
+    /// and retries. The reason is that `regexp` is SQLITE_DIRECTONLY, so SQLite rejects a schema whose CHECK or index uses it,
+    /// but only while it is registered.
     fn prepare_with_regexp(&mut self, prepare: &mut impl FnMut() -> c_int) -> c_int {
         let mut code = prepare();
         if code == ffi::SQLITE_CORRUPT && self.set_regexp(false) {

@@ -29,8 +29,8 @@ static DIRECTORIES: PerProcess<Mutex<Directories>> = PerProcess::new();
 
 #[derive(Default)]
 struct Directories {
-    /// The data directories of the running nodes. The first usable one serves all nodes of the process, because SQLite does not
-    /// say which database a temporary file is for.
+    /// The data directories of the running nodes. All temporary files go to the first usable one, because SQLite does not say
+    /// which database a file is for.
     usable: Vec<PathBuf>,
     /// The temporary file name for each directory used so far. One name is enough, because SQLite unlinks the file right after
     /// opening it. Entries are never removed, because SQLite keeps a pointer to the name.

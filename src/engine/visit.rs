@@ -23,8 +23,8 @@ pub(crate) struct Limits {
     pub(crate) pause: Duration,
     /// How long a client may leave its answer unread.
     pub(crate) unread: Duration,
-    /// How long sent data may remain unacknowledged by a client that is still reading. `unread` applies to one that has stopped
-    /// reading.
+    /// The timeout for a client's TCP acknowledgement of sent data. If the client has merely stopped reading, `unread` applies
+    /// instead.
     pub(crate) unacknowledged: Duration,
 }
 
@@ -55,7 +55,7 @@ pub(crate) trait PragmaFilter {
     fn allows(pragma: &[u8], argument: Option<&[u8]>) -> bool;
 }
 
-/// Marks a client as read-only, and holds the filter that decides which PRAGMAs it may run.
+/// The restriction of a read-only client: the filter that decides which PRAGMAs it may run.
 #[derive(Clone, Copy)]
 pub(crate) struct ReadOnly(&'static sys::glue_pragma_filter);
 
@@ -152,8 +152,8 @@ impl Engine {
     }
 }
 
-/// A fast path that passes requests to an in-process engine connection without using its socket. It is usable while that
-/// connection exists. Requests start on the caller's thread.
+/// A fast path for an in-process connection. It passes requests to the engine on the caller's thread instead of through the
+/// socket. It is usable only while that connection exists.
 pub(crate) struct Path {
     engine: Arc<Engine>,
     raw: NonNull<sys::glue_path>,
@@ -200,7 +200,8 @@ impl Path {
         asked.then_some(room)
     }
 
-    /// Returns the node's last applied index if it is known without a request. With `needs_lease`, only the leader returns one.
+    /// Returns the node's last applied log index, or None if finding it out would take a request to the engine. If `needs_lease`
+    /// is true, also returns None unless the node is the leader.
     pub(crate) fn settled(&self, needs_lease: bool) -> Option<u64> {
         let node = self.engine.node.read();
         let Raw(raw) = (*node)?;

@@ -1,4 +1,4 @@
-//! Makes deliberate mistakes in sanitized builds, to prove that the sanitizer covers Rust and C.
+//! Contains deliberate memory and threading bugs, to verify that the sanitizers detect bugs in both Rust and C.
 //!
 //! Built with `--cfg sanitized` by scripts/asan, scripts/tsan and scripts/valgrind; tests-c/wrong runs it.
 
@@ -10,11 +10,11 @@ unsafe extern "C" {
     fn glue_wrong(kind: c_int);
 }
 
-/// The `kind` that causes a heap buffer overread.
+/// The `kind` argument that selects a deliberate heap buffer overread.
 const HEAP: c_int = 0;
-/// The `kind` that causes a data race.
+/// The `kind` argument that selects a deliberate data race.
 const RACE: c_int = 1;
-/// Added to a `kind` to make the same mistake in C (vendor/glue/node/sanitizer_check.c).
+/// The offset added to the `kind` argument to trigger the same bug in C instead of Rust (vendor/glue/node/sanitizer_check.c).
 const C: c_int = 10;
 
 #[unsafe(no_mangle)]

@@ -19,8 +19,8 @@ static MALLOC: Malloc = Malloc;
 /// The alignment that malloc guarantees. Larger alignments use an aligned allocation.
 const NATURAL: usize = 16;
 
-/// The size from which a growing buffer is enlarged straight to at least `ROOM` bytes (`render::text` relies on this). Untouched
-/// pages use no memory unless the application has called mlockall.
+/// The size threshold for large buffers. A buffer that grows to this size is given a capacity of at least `ROOM` bytes, which
+/// `render::text` relies on. The unused pages cost no memory unless the application has called mlockall.
 const LARGE: usize = 1 << 20;
 
 /// The minimum capacity of a large buffer. It exceeds glibc's DEFAULT_MMAP_THRESHOLD_MAX, so the block is memory-mapped. A
@@ -120,8 +120,8 @@ unsafe fn resize(block: *mut c_void, had: usize, size: usize) -> *mut c_void {
     unsafe { libc::realloc(block, size) }
 }
 
-/// Allocates at least `size` and at least `ROOM` bytes, and requests huge pages. Returns NULL if memory is short. The block is
-/// aligned to a huge page to keep malloc's header outside the first one; writing the header would otherwise split that page.
+/// Allocates a block of at least `max(size, ROOM)` bytes and asks the kernel to back it with huge pages. Returns NULL if memory
+/// is short. The block is aligned to a huge page, because malloc's header would otherwise split the first one.
 fn roomy(size: usize) -> *mut c_void {
     let size = size.max(ROOM).next_multiple_of(HUGE);
     // SAFETY: the alignment is a power of two and divides the size.
@@ -189,8 +189,8 @@ fn from_reserve(bytes: &[u8]) -> *mut c_char {
     block.cast()
 }
 
-/// Returns the capacity to which a string of `size` bytes is shrunk before the caller gets it. Large strings are rounded up to
-/// whole huge pages, because splitting one costs more than it saves.
+/// Returns the largest capacity worth keeping for a string of `size` bytes that is handed to the caller. Large strings are
+/// rounded up to whole huge pages, because splitting one costs more than it saves.
 fn worth(size: usize) -> usize {
     const SHORT: usize = 128;
     if size < HUGE / 4 {
@@ -213,7 +213,7 @@ mod tests {
     use super::into_c_string;
     use std::ffi::CStr;
 
-    /// Page faults of this thread so far.
+    /// Returns the number of page faults that this thread has caused.
     fn faults() -> i64 {
         let mut usage = std::mem::MaybeUninit::<libc::rusage>::zeroed();
         // SAFETY: the struct is of the right type and writable; all zeros are valid.

@@ -76,8 +76,8 @@ pub(super) fn check_memory() -> Result<()> {
     ))
 }
 
-/// Returns a closure for `guard` that passes the output parameters `outputs` to `body`. The caller thus borrows and clears the
-/// outputs before `guard` runs, so they are defined even if `guard` rejects the call.
+/// Binds the output parameters `outputs` to `body`, and returns a closure to pass to `guard`. This way the outputs are cleared
+/// before `guard` runs, and so have defined values even if `guard` rejects the call.
 pub(super) fn with<O, T>(outputs: Result<O>, body: impl FnOnce(O) -> Result<T>) -> impl FnOnce() -> Result<T> {
     move || body(outputs?)
 }

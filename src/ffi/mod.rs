@@ -103,7 +103,7 @@ fn object<T: Object>(handle: dqlitepy_handle) -> Result<Arc<T>> {
     handle::get(handle)
 }
 
-/// Creates a handle for a result's rows. On failure the rows are closed, but the statement's changes are not undone.
+/// Creates a handle for a query's rows. If that fails, the rows are closed, but any changes that the query made remain.
 fn rows_handle(rows: ResultRows) -> Result<dqlitepy_handle> {
     let changes = rows.may_change();
     handle::insert(rows).map_err(|error| without_rows(changes, error))

@@ -111,7 +111,7 @@ pub extern "C" fn dqlitepy_node_start(handle: dqlitepy_handle) -> c_int {
     })
 }
 
-/// Stores the warning of a successful start, if there is one, as the thread's last error.
+/// Stores any warning from a successful node startup as this thread's last error message.
 fn tell_warning(node: &Node) {
     if let Some(warning) = node.warning() {
         warn(&warning);

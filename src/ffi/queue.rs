@@ -544,7 +544,8 @@ pub extern "C" fn dqlitepy_queue_rows_close(queue: dqlitepy_handle, token: u64, 
     })
 }
 
-/// Returns the SQL text and, if there are values, the statement with those values bound.
+/// Reads the caller's SQL and parameter values. Returns the SQL text, and also a statement bound to the values unless there are
+/// none.
 ///
 /// # Safety
 /// As for dqlitepy_queue_session_exec_batch.

@@ -4,8 +4,8 @@ use slab::Slab;
 
 use super::sync::{AtomicU64, Mutex, Ordering};
 
-/// The number of bits of a handle's slab index. From the top, a handle has one zero bit (so that it is positive as a signed
-/// integer), the type tag, the serial number and the slab index.
+/// The number of low bits of a handle that hold its slab index. Above them are the serial number, the type tag, and a zero sign
+/// bit.
 const PLACE_BITS: u32 = 22;
 const SERIAL_BITS: u32 = 38;
 pub(crate) const KIND_SHIFT: u32 = PLACE_BITS + SERIAL_BITS;

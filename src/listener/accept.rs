@@ -24,9 +24,9 @@ pub(super) struct Acceptor {
 /// The result of one attempt to accept.
 pub(super) enum Arrival {
     Connection(Socket),
-    /// The connection was accepted and closed, because no descriptor was left.
+    /// The connection was accepted and closed at once, because the process has no free file descriptor.
     TurnedAway,
-    /// The connection ended before it was accepted.
+    /// The client disconnected before the connection was accepted.
     Vanished,
     Nothing,
 }

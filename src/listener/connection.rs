@@ -28,7 +28,7 @@ pub(super) struct Connection {
     id: u64,
     client: End,
     phase: Phase,
-    /// Whether the connection was handed to the engine, and so counts towards the listener's limit.
+    /// Whether the connection counts towards the connection limit, which it does once it has been handed to the engine.
     is_counted: bool,
     manner: Encryption,
     deadline: Option<Instant>,
@@ -48,13 +48,13 @@ enum Encryption {
 enum Phase {
     /// The first request has not arrived completely.
     Greeting(Greeting),
-    /// The engine serves the connection through its own descriptor.
+    /// The connection has been handed to the engine, which serves it through a duplicate of the socket.
     Served {
         /// The client has closed its sending side, and may be gone.
         ended: bool,
     },
-    /// The engine has closed the connection or never received it. The listener is sending the final message `last_words`, and has
-    /// written `sent` bytes of it.
+    /// The connection is closing, and the listener is sending its final message. `last_words` is that message, and `sent` is the
+    /// number of bytes written so far.
     Flushing { last_words: Vec<u8>, sent: usize },
     /// The final message is sent, and the listener waits for the client to close.
     Lingering,
@@ -99,7 +99,8 @@ impl Connection {
         matches!(self.phase, Phase::Served { ended: true })
     }
 
-    /// Returns true if the currently trusted certificates no longer grant the rights that the client got in its TLS handshake.
+    /// Returns true if the client must be disconnected after a certificate reload, because its certificate no longer grants the
+    /// rights that it got in the handshake.
     pub(super) fn is_locked_out(&self, tls: Option<&Tls>) -> bool {
         self.client.is_locked_out(tls)
     }

@@ -21,7 +21,8 @@ pub(super) struct Told {
     since: u64,
 }
 
-/// Returns true for root and for this process's own user (except `nobody`). They could read the TLS key anyway.
+/// Returns true if this user id may connect without TLS: root, or this process's own user unless that is `nobody`. These users
+/// could read the TLS key anyway.
 fn is_trusted(user: Option<u32>) -> bool {
     user.is_some_and(|user| user == 0 || (user == sys::user() && user != sys::NOBODY))
 }
@@ -37,7 +38,8 @@ pub(super) struct Context {
     pub(super) told: Told,
     /// The number of open connections that were handed to the engine.
     pub(super) served: usize,
-    /// The limit for `served`. Connections that have not sent a valid request yet do not count.
+    /// The maximum number of connections handed to the engine (`served`). Connections that have not sent a valid request yet do
+    /// not count.
     pub(super) most: usize,
     /// The time at which the current iteration of the event loop began.
     pub(super) now: Instant,

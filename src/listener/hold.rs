@@ -1,10 +1,12 @@
-//! Refuses clients from other processes while the node's own process restores the databases. This state is called a *hold*.
+//! Blocks clients in other processes from opening databases while this process restores them from a backup. The block is called a
+//! *hold*.
 
 use parking_lot::Mutex;
 
 use crate::wire::{Header, Refused, Request};
 
-/// OPEN and DUMP are the only request types that name a database. Any other access to a database requires an earlier OPEN.
+/// The type code of the OPEN request. OPEN and DUMP are the only requests that name a database, so blocking them blocks all
+/// access.
 const OPEN: u8 = 3;
 const DUMP: u8 = 15;
 /// The engine's error code for "not the leader". On this code, clients search for the leader again and retry until their timeout.
@@ -12,8 +14,8 @@ const NOT_LEADER: u64 = 10250;
 
 #[derive(Default)]
 pub(crate) struct Hold {
-    /// While clients are blocked, the only database that they may still open (none if the name is empty). None while clients are
-    /// not blocked.
+    /// Some while clients are blocked, with the name of the one database that they may still open (empty for none). None while
+    /// they are not blocked.
     exception: Mutex<Option<String>>,
 }
 

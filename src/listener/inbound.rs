@@ -18,11 +18,11 @@ pub(super) const PARSE: u64 = 1005;
 /// The result of checking the bytes of a connection's first request that have arrived so far.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The number of further bytes needed before the check can continue.
+    /// The request is incomplete. Holds the number of further bytes needed to continue the check.
     More(usize),
     /// A complete and valid request of a client.
     Request,
-    /// Another node opens a raft connection or a connection for heartbeats.
+    /// The request comes from another node, which is opening a Raft or heartbeat connection.
     Link { id: u64, address: String },
     /// A JOIN request: this node is asked to join, as node `id`, the cluster whose leader has the address `leader`.
     Join { id: u64, leader: String },
@@ -32,8 +32,8 @@ pub(super) enum Step {
     Stranger,
 }
 
-/// Buffers a connection's protocol version and first request. It takes no further bytes, so that the engine can continue reading
-/// after them.
+/// A buffer for the start of a connection: the protocol version and the first request. It never reads past that request, so that
+/// the engine can take over the socket from there.
 #[derive(Default)]
 pub(super) struct Greeting {
     bytes: Vec<u8>,
@@ -51,8 +51,8 @@ impl Greeting {
         head.map_or(Ok(()), |head| permissions::check_request(rights, Header::parse(head)))
     }
 
-    /// Fails if `hold` currently blocks access to the database that the first request names. The request must be complete and
-    /// valid.
+    /// Fails if the first request opens a database that is blocked during a restore (see `Hold`). The request must be complete
+    /// and valid.
     pub(super) fn check_hold(&self, hold: &Hold) -> Result<(), Refused> {
         let request = self.bytes.get(WORD..).and_then(<[u8]>::split_first_chunk);
         request.map_or(Ok(()), |(head, body)| hold.check(Header::parse(head), body))
@@ -105,7 +105,7 @@ pub(super) struct LaterRequests {
 }
 
 impl LaterRequests {
-    /// Fails if `hold` currently blocks access to the database that this request names. Call it between [`Self::header`] and
+    /// Fails if this request opens a database that is blocked during a restore (see `Hold`). Call it between [`Self::header`] and
     /// [`Self::body`].
     pub(super) fn check_hold(&self, hold: &Hold, body: &[u8]) -> Result<(), Refused> {
         self.header.map_or(Ok(()), |header| hold.check(header, body))

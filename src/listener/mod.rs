@@ -80,7 +80,7 @@ pub(crate) struct Limits {
     /// The maximum number of concurrent connections. Each takes up to two descriptors. A small `ulimit -n` lowers this limit,
     /// because half of the process's descriptors are left to the host program.
     pub(crate) connections: usize,
-    /// Extra connections that are reserved for raft, so that clients cannot cut the node off from its cluster.
+    /// The number of extra connections reserved for Raft peers, so that clients cannot cut the node off from its cluster.
     pub(crate) links: usize,
     /// The maximum size of a request body. SQLite accepts values and SQL texts of up to 10^9 bytes, so 1 GiB is enough. At 2 GiB
     /// the engine's 32-bit buffer size overflows and its loop spins forever.
@@ -95,8 +95,8 @@ pub(crate) struct Limits {
     pub(crate) handshake: Duration,
     /// The maximum time between two bytes of a partly received request.
     pub(crate) pause: Duration,
-    /// How long a client may leave its answer unread. It is long because the kernel's timer cannot tell a program that
-    /// pauses between two rows from a dead host.
+    /// How long a client may leave a response unread before it is disconnected. The default is long, because a live client may
+    /// pause between reading two rows and the kernel cannot tell that from a dead host.
     pub(crate) unread: Duration,
     /// The timeout for sending a connection's final message, usually an error, before closing it.
     pub(crate) drain: Duration,

@@ -118,7 +118,8 @@ impl PragmaFilter for ReaderPragmas {
 mod tests {
     use super::*;
 
-    /// `needed` must list every supported request type, except for the two that only members may send (CONNECT and PULSE).
+    /// `needed` assigns rights to every supported request type, except for the two that only cluster members may send (CONNECT
+    /// and PULSE).
     #[test]
     fn the_list_agrees_with_the_table_of_requests() {
         for kind in 0..=u8::MAX {

@@ -32,8 +32,7 @@ const ACCEPTS: usize = 64;
 /// The number of descriptors per connection: the listener's and the engine's.
 const DESCRIPTORS: u64 = 2;
 
-/// The epoll tokens of the wake-up eventfd and of the first listening socket. Connection ids start after the last listening
-/// socket.
+/// The epoll token of the wake-up eventfd. The tokens of the listening sockets follow, and then the connection ids.
 const WAKE: u64 = 0;
 const LISTENERS: u64 = 1;
 
@@ -43,7 +42,7 @@ pub(super) struct Reactor {
     connections: HashMap<u64, Connection>,
     /// The next connection id. Ids are never reused, so a late event for a closed connection is ignored.
     next_id: u64,
-    /// The value of the certificate reload counter `Tls::generation` when the connections' certificates were last checked.
+    /// The certificate reload count (`Tls::generation`) at which the open connections were last revalidated.
     generation: u64,
 }
 
@@ -188,8 +187,8 @@ impl Reactor {
         }
     }
 
-    /// Registers a new connection. At the connection limit, evicts a half-closed or still handshaking one, or else closes the new
-    /// one.
+    /// Registers a newly accepted connection. At the connection limit, makes room by closing a connection that is half-closed or
+    /// has not sent its first request. If there is none, closes the new connection.
     fn admit(&mut self, stream: Socket) {
         if self.cx.is_full() {
             self.evict(Connection::has_ended);
@@ -210,8 +209,8 @@ impl Reactor {
         }
     }
 
-    /// Closes the oldest connection that matches the predicate `kind`, and returns false if there is none. Legitimate peers send
-    /// their first request at once, so evicting the oldest keeps idle connections from locking them out.
+    /// Closes the oldest connection for which `kind` returns true. Returns false if there is none. Choosing the oldest keeps idle
+    /// connections from locking out real clients, which send their first request at once.
     fn evict(&mut self, kind: fn(&Connection) -> bool) -> bool {
         let candidates = self.connections.iter().filter(|(_, connection)| kind(connection));
         let Some(oldest) = candidates.map(|(id, _)| *id).min() else {

@@ -78,7 +78,8 @@ impl End {
         session.map_or(Ok(Rights::Member), |session| session.lock().rights())
     }
 
-    /// Returns true if the currently trusted certificates no longer grant the rights that the client got in its TLS handshake.
+    /// Returns true if the client must be disconnected after a certificate reload, because its certificate no longer grants the
+    /// rights that it got in the handshake.
     pub(super) fn is_locked_out(&self, tls: Option<&Tls>) -> bool {
         let both = tls.zip(self.session.as_ref());
         both.is_some_and(|(tls, session)| !tls.still_grants(&mut session.lock()))

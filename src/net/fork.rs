@@ -21,7 +21,7 @@ static SQLITE_IS_LOST: AtomicBool = AtomicBool::new(false);
 /// one thread.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 
-/// Installs the fork handler when the library is loaded. Installing it later could race with a fork.
+/// A load-time constructor that installs the fork handler. Installing the handler later could race with a fork.
 #[used]
 // SAFETY: the loader calls what stands there, once, as a function without arguments that it needs.
 #[unsafe(link_section = ".init_array")]
@@ -91,8 +91,8 @@ impl<T: Default> PerProcess<T> {
         }
     }
 
-    /// Returns the most recently created value, if any, without creating one. In a forked child this is an ancestor's value until
-    /// the first `get` returns. Only the atomic fields of an ancestor's value may be used.
+    /// Returns the most recently created value, or None if there is none. In a forked child that has not called `get` yet, this
+    /// is a parent process's value. The caller may then use only its atomic fields.
     pub(crate) fn newest(&'static self) -> Option<&'static T> {
         // SAFETY: as in `get`.
         unsafe { self.current.load(Ordering::Acquire).as_ref() }.map(|(_, value)| value)
@@ -162,7 +162,7 @@ mod tests {
     use std::fs::File;
     use std::os::fd::{AsRawFd, OwnedFd};
 
-    /// Runs `body` in a forked child and returns the exit code. `body` must not take locks.
+    /// Runs `body` in a forked child and returns the child's exit code. `body` must not take locks.
     fn in_forked_child(body: impl FnOnce() -> i32) -> i32 {
         // SAFETY: the child makes system calls only and ends.
         unsafe {

@@ -20,7 +20,7 @@ pub(super) fn listen(at: SocketAddr, backlog: i32) -> Option<Socket> {
     Some(socket)
 }
 
-/// The users whose Unix socket a client trusts.
+/// Which users may own a Unix socket that a client connects to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
     SameUser,

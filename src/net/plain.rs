@@ -6,7 +6,8 @@ use std::time::Instant;
 
 use crate::net::{self, Address};
 
-/// A ClientHello of TLS 1.2 without extensions, which every TLS server answers with a handshake message or an alert.
+/// Builds a minimal TLS 1.2 ClientHello, for probing whether a server speaks TLS. Every TLS server answers it with a handshake
+/// message or an alert.
 fn client_hello() -> Vec<u8> {
     let mut hello = vec![0x16, 3, 1, 0, 51, 1, 0, 0, 47, 3, 3];
     hello.extend([0x5a; 32]);
@@ -15,7 +16,7 @@ fn client_hello() -> Vec<u8> {
     hello
 }
 
-/// Whether the node at `address` speaks TLS.
+/// Returns true if the node at `address` speaks TLS.
 pub(crate) fn expects_tls(address: &Address, deadline: Instant) -> bool {
     let Ok(mut stream) = net::dial(address, deadline) else {
         return false;

@@ -140,8 +140,9 @@ impl Secure {
         Ok(())
     }
 
-    /// Returns Some(true) if decrypted data is available, Some(false) if the stream has ended, and None otherwise. `peek` must
-    /// report the same for the raw socket. That alone is not enough, because some TLS records carry no application data.
+    /// Polls the TLS stream without blocking. Returns Some(true) if decrypted data is available, Some(false) if the stream has
+    /// ended, and None otherwise. `peek` polls the raw socket in the same way. Its answer alone is not enough, because some TLS
+    /// records carry no application data.
     pub(super) fn speaks(&self, socket: &impl Raw, peek: impl Fn() -> Option<bool>) -> Option<bool> {
         let mut state = self.0.lock();
         loop {

@@ -29,22 +29,23 @@ pub(crate) const UNACKNOWLEDGED: Duration = Duration::from_secs(30);
 /// milliseconds. The kernel's default is 4 MB.
 const UNSENT: u32 = 256 << 10;
 
-/// The time in ns after receiving data during which a request skips the check for a closed connection. It is about one request's
-/// transit time, in which a close could not be seen anyway.
+/// How long, in ns, a connection is assumed to be open after data has arrived on it. A request sent within this time skips the
+/// check for a closed connection. It is about the network latency, so the check could not see a close yet anyway.
 const JUST: u64 = 20_000;
 
-/// The time limit for sending a TLS protocol message that carries no data.
+/// The timeout for sending a TLS control message, which carries no application data.
 const ANSWER: Duration = Duration::from_secs(1);
 
 /// A direct path to a node in this process, which bypasses the socket.
 pub(crate) trait Shortcut: Send + Sync {
-    /// Passes one whole request to the node. Returns None if the node did not take it; the caller must then use the socket.
-    /// Otherwise returns the number of response bytes written to `answer`. Any remaining bytes arrive on the socket.
+    /// Passes one whole request directly to the in-process node. Returns the number of response bytes written to `answer`; any
+    /// remaining bytes arrive on the socket. Returns None if the node declined, in which case the caller must send the request
+    /// through the socket.
     ///
-    /// `sent` is the total number of bytes written to `socket` so far. The node takes the request only if it has read them all.
+    /// `sent` is the total number of bytes written to `socket` so far. The node declines unless it has read them all.
     fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize>;
-    /// Returns the node's last applied raft log index if it can be read without a request. If `needs_lease` is true, returns None
-    /// unless the node is the leader.
+    /// Returns the node's last applied Raft log index, or None if finding it out would take a request. If `needs_lease` is true,
+    /// also returns None unless the node is the leader.
     fn settled(&self, needs_lease: bool) -> Option<u64>;
 }
 
@@ -56,7 +57,7 @@ pub(crate) struct Stream {
     receive_timeout: AtomicU32,
     /// Whether bytes have arrived since the last write, which means that the next read continues a response.
     continuing: AtomicBool,
-    /// The time at which data last arrived, in ns since `began`.
+    /// When data last arrived, in ns since the stream was created (`began`).
     heard: AtomicU64,
     began: Instant,
     /// The total number of bytes written to the socket.
@@ -147,8 +148,8 @@ pub(crate) fn keep_little_unsent(socket: &impl AsFd) -> io::Result<()> {
     SockRef::from(socket).set_tcp_notsent_lowat(UNSENT)
 }
 
-/// The timeout of the first TCP connection attempt, after which a second one is made. A host that is closing the port may drop
-/// the first SYN, and the kernel would retransmit it only after a second.
+/// The timeout of the first TCP connection attempt. It is short so that a dropped SYN is retried quickly; the kernel would wait a
+/// second. A host may drop a SYN while it is closing the port.
 const AGAIN: Duration = Duration::from_millis(50);
 
 /// Why no connection was made.
@@ -253,7 +254,8 @@ fn connect(candidate: &SocketAddr, limit: Duration) -> io::Result<TcpStream> {
     }
 }
 
-/// Checks a new connection and sets its socket options.
+/// Sets the socket options of a new connection. Fails if the socket has connected to itself, which can happen with an unused
+/// local port.
 fn settle(stream: TcpStream) -> io::Result<TcpStream> {
     // A port that nobody listens on can be drawn as our own end's port, and then we talk to
     // ourselves.
@@ -324,13 +326,14 @@ impl Stream {
         self.shortcut.is_some()
     }
 
-    /// See [`Shortcut::settled`].
+    /// Returns the last applied log index of the in-process node behind this stream, if it is available. See
+    /// [`Shortcut::settled`].
     pub(crate) fn settled(&self, needs_lease: bool) -> Option<u64> {
         self.shortcut.as_ref()?.settled(needs_lease)
     }
 
-    /// Sends a whole request through the shortcut, if there is one; see [`Shortcut::ask`]. All earlier requests must
-    /// have been answered.
+    /// Passes a whole request directly to the in-process node, if this stream leads to one. See [`Shortcut::ask`]. All earlier
+    /// requests must have been answered.
     pub(crate) fn ask(&self, request: &[u8], answer: &mut [u8]) -> Option<usize> {
         let shortcut = self.shortcut.as_ref()?;
         if self.is_woken() {
@@ -415,7 +418,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Returns true if data arrived within the last `JUST` ns, so that checking for a closed connection is pointless.
+    /// Returns true if data arrived so recently (within `JUST` ns) that the connection can be assumed to be open.
     pub(crate) fn was_just_heard(&self) -> bool {
         let heard = self.heard.load(Ordering::Relaxed);
         heard > 0 && self.age() - heard < JUST
@@ -457,9 +460,9 @@ impl Stream {
         Waker(Arc::downgrade(&self.shared))
     }
 
-    /// Makes the socket's receive timeout no longer than the remaining time. Returns false if the deadline has passed.
+    /// Sets the socket's receive timeout so that it expires no later than `deadline`. Returns false if the deadline has passed.
     ///
-    /// Setting the timeout costs a system call, so it is rounded down to a power of two and kept while it fits. If it
+    /// To save system calls, the timeout is rounded down to a power of two and is changed only when it no longer fits. If it
     /// expires early, the read checks the clock and waits again.
     fn prepare_wait(&self, deadline: Instant) -> io::Result<bool> {
         let left = deadline.saturating_duration_since(Instant::now());

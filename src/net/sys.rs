@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use crate::memory;
 
-/// Signals that a thread's own faults raise. Blocking them would only hide the fault from the host's handlers.
+/// The signals that a fault in a thread raises, such as SIGSEGV. They are never blocked, so that the host program's handlers see
+/// the fault.
 const SYNCHRONOUS: [libc::c_int; 7] = [
     libc::SIGSEGV,
     libc::SIGBUS,
@@ -129,7 +130,7 @@ impl Interest {
     pub(crate) const NOTHING: Self = Self(0);
     pub(crate) const READ_LEVEL: Self = Self(libc::EPOLLIN as u32);
     pub(crate) const WRITE_LEVEL: Self = Self(libc::EPOLLOUT as u32);
-    /// The peer has closed its sending side. Reported once.
+    /// Waits for the peer to close its sending side. The event is edge-triggered, so it is reported once.
     pub(crate) const END: Self = Self(libc::EPOLLRDHUP as u32 | libc::EPOLLET as u32);
 }
 
@@ -150,7 +151,7 @@ impl Ready {
         self.has(libc::EPOLLRDHUP | libc::EPOLLHUP | libc::EPOLLERR)
     }
 
-    /// Returns true if neither direction works any more.
+    /// Returns true if the connection has failed or is closed in both directions.
     pub(crate) fn broken(self) -> bool {
         self.has(libc::EPOLLHUP | libc::EPOLLERR)
     }
@@ -254,8 +255,8 @@ impl EventFd {
         Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
     }
 
-    /// Wakes the reader. Does nothing if the host has closed the descriptor, because its number may since refer to another file.
-    /// Write errors are ignored: they only occur when the counter is full, which also wakes the reader.
+    /// Signals the eventfd to wake its reader. Does nothing if the host program has closed the descriptor, whose number may now
+    /// refer to another file. Write errors are ignored: they mean that the counter is full, which wakes the reader too.
     pub(crate) fn signal(&self) {
         let one = 1_u64;
         // SAFETY: it takes any number.
@@ -403,8 +404,8 @@ pub(crate) fn user() -> u32 {
 
 /// Returns true if any process, in any container, has the file open for writing. `file` must be open for reading.
 ///
-/// It tries to take a read lease (`F_SETLEASE`), which the kernel refuses if there is a writer. Returns false on network file
-/// systems and on file systems without leases, where writers cannot be detected.
+/// This tries to take a read lease (`F_SETLEASE`), which the kernel refuses if there is a writer. It returns false on network
+/// file systems and on file systems without leases, where writers cannot be detected.
 pub(crate) fn has_writer(file: &File) -> bool {
     /// The `fcntl` command that selects the signal for a broken lease. The crate libc defines it only for some targets.
     const F_SETSIG: libc::c_int = 10;

@@ -26,8 +26,8 @@ pub(crate) struct Config {
     /// Whether connections without TLS are accepted too, or None if that was not set.
     pub(crate) accepts_plain: Option<bool>,
     pub(crate) goal: Goal,
-    /// A switch that keeps clients in other processes from opening databases. Shared with the listener, so that it can be turned
-    /// off while the node runs.
+    /// The switch that blocks clients in other processes from opening databases during a restore. It is shared with the listener,
+    /// so that it can be turned off while the node runs.
     pub(crate) hold: Arc<Hold>,
 }
 
@@ -99,13 +99,12 @@ impl Goal {
 /// Whether a node whose directory is empty may found a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Bootstrap {
-    /// The node may found a cluster if it is alone or first in its cluster list.
+    /// The node may found a new cluster if it has no other node configured, or is the first in the configured address list.
     #[default]
     Auto,
     Never,
-    /// The node may found a cluster regardless of its position in the cluster list.
+    /// The node may found a new cluster regardless of its position in the configured address list.
     Force,
-    /// The node may found a cluster if it is alone, or if it is first in its cluster list and all other listed nodes report that
-    /// they are empty.
+    /// Like `Auto`, but all other nodes in the configured address list must first confirm that they have no data.
     Unanimous,
 }

@@ -31,7 +31,7 @@ pub(crate) fn yaml(data: &[u8]) {
 /// The timeout for processing one input.
 const LIMIT_MS: u32 = 500;
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The number of inputs after which a node is replaced, because their effects accumulate.
+/// The number of fuzz inputs after which the node is replaced with a fresh one, because the inputs' effects accumulate.
 const INPUTS_EACH: u64 = 5000;
 
 /// A running node under test, with its address and data directory.
@@ -81,7 +81,7 @@ impl Live {
         })
     }
 
-    /// Asserts that the node serves queries, at the latest once an interrupted statement has ended.
+    /// Asserts that the node answers a query, after waiting for any interrupted statement to end.
     fn check_alive(&self) {
         let began = Instant::now();
         while let Err(error) = self.node.query("SELECT 1") {
@@ -123,7 +123,7 @@ static PORT: Mutex<Option<Live>> = Mutex::new(None);
 static STATEMENT: Mutex<Option<Live>> = Mutex::new(None);
 static LINK: Mutex<Option<Live>> = Mutex::new(None);
 
-/// The id of the nonexistent second member in the cluster of `LINK`.
+/// The id of the second member in the cluster of the `link` fuzz target. No node with this id is running.
 const ABSENT: u64 = 2;
 const NOWHERE: &str = "127.0.0.1:1";
 
@@ -274,7 +274,7 @@ impl Input<'_> {
         taken.to_vec()
     }
 
-    /// Generates a number, mostly one close to `near`.
+    /// Generates a number from the fuzzer input. Most results are close to `near`.
     fn number(&mut self, near: u64) -> u64 {
         match self.byte() % 4 {
             0 => near,

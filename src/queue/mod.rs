@@ -47,8 +47,8 @@ static IDS: AtomicU64 = AtomicU64::new(1);
 /// The maximum number of results that `Queue::poll` returns when memory is short.
 const FEW: usize = 64;
 
-/// A flag bit that gives a request without a session its own lane (a sequence of tasks that the pool runs in order). Other
-/// requests use their session's memory address as the lane id.
+/// The bit that marks the lane id of a request without a session. The pool runs the tasks of one lane in order. A session's
+/// requests share a lane, whose id is the session's memory address; any other request gets its own lane.
 const ALONE: u64 = 1 << 63;
 
 /// The object behind a queue handle.
@@ -66,7 +66,7 @@ struct QueueState {
 #[derive(Default)]
 struct State {
     closed: bool,
-    /// The number of `Place`s that are reserved but not yet submitted.
+    /// The number of queue slots (`Place`) that are reserved for requests not yet submitted.
     reserved: usize,
     pending: HashMap<u64, Pending>,
     done: VecDeque<Completion>,
@@ -81,9 +81,9 @@ struct Pending {
 
 /// The event that will complete a request.
 enum Completer {
-    /// A pool thread finishes the call.
+    /// The request completes when a pool thread has finished running it.
     Thread(Arc<Cancellation>),
-    /// A database changes.
+    /// The request completes when its database changes.
     Change(Subscription),
 }
 
@@ -99,7 +99,7 @@ pub(crate) struct Completion {
     pub(crate) outcome: Result<Outcome>,
 }
 
-/// Reserved room for one request. Dropping it without submitting releases the room.
+/// A reserved slot in the queue for one request. Dropping it without submitting a request frees the slot.
 pub(crate) struct Place(Option<Arc<QueueState>>);
 
 struct Request {
@@ -220,8 +220,8 @@ impl Queue {
 }
 
 impl State {
-    /// Cancels the thread pool requests for which `meant` returns true, except those that close a session or rows. Interrupts the
-    /// running ones, and removes and returns the waiting ones.
+    /// Cancels the thread pool requests that match the predicate `meant`. Interrupts the running ones, and removes and returns
+    /// the waiting ones. Requests that close a session or a result are never cancelled.
     fn end(&self, meant: impl Fn(&Pending) -> bool) -> Vec<Request> {
         let meant = |pending: &&Pending| meant(pending) && !pending.closes;
         // All of them before the first is taken out: its place would be free, and what stood behind it would run without it.
@@ -235,8 +235,8 @@ impl State {
             .remove(|request| self.pending.get(&request.id).is_some_and(|it| meant(&it)))
     }
 
-    /// Removes the requests that wait for a database change and for which `meant` returns true. Returns their subscriptions,
-    /// which the caller must end after releasing the queue's lock.
+    /// Removes the change subscriptions whose request matches the predicate `meant`, and returns them. The caller must end them
+    /// after releasing the queue's lock.
     fn unsubscribe(&mut self, meant: impl Fn(&Pending) -> bool) -> Vec<Subscription> {
         let waits = |it: &Pending| matches!(it.by, Completer::Change(_)) && meant(it);
         let taken = self.pending.extract_if(|_, pending| waits(pending));

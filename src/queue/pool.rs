@@ -23,17 +23,17 @@ pub(super) trait Task: Send + 'static {
 
 pub(super) struct Pool<T> {
     inner: Mutex<Inner<T>>,
-    /// Notified once for each lane that becomes ready.
+    /// Notified once each time that a task becomes runnable, to wake an idle thread.
     work: Condvar,
     idle: Duration,
 }
 
 struct Inner<T> {
     lanes: HashMap<u64, Lane<T>>,
-    /// The ids of runnable lanes whose next task is urgent. An entry may be stale: its lane may have been removed or started
-    /// since.
+    /// The lanes (per-session task sequences) that are ready to run an urgent task, by id. An entry is stale if its lane has
+    /// since been removed or started.
     urgent: VecDeque<u64>,
-    /// Like `urgent`, for lanes whose next task is not urgent.
+    /// The lanes that are ready to run a task of normal priority, by id. Entries may be stale, as in `urgent`.
     ready: VecDeque<u64>,
     threads: usize,
     ordinary_running: usize,

@@ -44,7 +44,7 @@ pub(crate) enum Outcome {
 pub(super) struct Cancellation {
     cancel: Arc<Cancel>,
     session: Option<Arc<SharedSession>>,
-    /// Interrupts a request that opens a session, and so has no session to be interrupted through yet.
+    /// The interrupt handle for a request that opens a session. Other requests are interrupted through their session.
     opening: Arc<WakeSlot>,
 }
 
@@ -113,7 +113,8 @@ impl Work {
     }
 }
 
-/// Wraps `rows` in an `Outcome` and makes them non-blocking, because a queue's caller must not block on later batches either.
+/// Makes `rows` non-blocking and wraps them in an `Outcome`. A queue's caller must never block, not even when it reads further
+/// rows.
 fn loaded(rows: ResultRows) -> Outcome {
     rows.never_wait();
     Outcome::Rows(rows)
@@ -136,8 +137,8 @@ impl Cancellation {
         }
     }
 
-    /// Returns the cancellation error instead of a session that was opened after its request was cancelled. Other outcomes are
-    /// returned unchanged.
+    /// Replaces a successfully opened session with the cancellation error if its request was cancelled meanwhile. Returns all
+    /// other outcomes unchanged.
     pub(super) fn explain(&self, outcome: Result<Outcome>) -> Result<Outcome> {
         match outcome {
             Ok(Outcome::Session(session)) => self.opening.check().map(|()| Outcome::Session(session)),

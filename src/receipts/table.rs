@@ -7,24 +7,24 @@ use super::format::{Receipt, read_command};
 /// The table's maximum size in bytes, enough for about 65,000 receipts without rows. When it is exceeded, the older half of the
 /// receipts is evicted.
 const CAPACITY: usize = 8 << 20;
-/// The memory in bytes that one writer's entry takes in the hash map, at the map's lowest load factor.
+/// The hash map's memory overhead per stored receipt, in bytes, at the map's lowest load factor.
 const OVERHEAD: usize = 128;
 
 /// A query for the outcome of a write request.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Question {
-    /// The term of the leader that the request was sent to. Only an entry of this term can hold its receipt.
+    /// The term of the leader that the write was sent to. If the write was committed, its log entry has this term.
     pub(crate) term: u64,
     pub(crate) writer: u64,
     pub(crate) request: u64,
-    /// The index of a log entry that was committed before the request was sent.
+    /// A lower bound for the write's log index: an index that was already committed when the write was sent.
     pub(crate) since: u64,
-    /// The last log index that could hold the request's receipt, as reported by an earlier `Outcome::NotYet`. 0 if unknown.
+    /// An upper bound for the write's log index, from an earlier `Outcome::NotYet`. 0 if it is unknown.
     pub(crate) fence: u64,
 }
 
-/// The raft state of the node that answers a `Question`.
+/// The Raft state of the node that is asked for the outcome of a write.
 #[repr(C)]
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Standing {
@@ -39,7 +39,8 @@ pub(crate) struct Standing {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome<'a> {
-    /// The outcome is not decided yet. The client must ask again, and pass this value as `Question::fence`.
+    /// It is not known yet whether the write will be committed. The client must ask again, and pass `fence` back as
+    /// `Question::fence`.
     NotYet {
         fence: u64,
     },
@@ -62,13 +63,13 @@ impl Kept {
     }
 }
 
-/// The latest receipt of each writer that this node has applied. The table may differ between members, because it never affects
-/// the data.
+/// The result (receipt) of the latest applied write of each client connection. The table is not replicated state, so it may
+/// differ between members.
 #[derive(Default)]
 pub(crate) struct Table {
     last: HashMap<u64, Kept>,
     size: usize,
-    /// The last log index whose receipts may be missing from the table. All later entries are covered.
+    /// The highest log index whose write results may be missing from the table. The table is complete for all later entries.
     gap_until: u64,
 }
 
@@ -163,8 +164,8 @@ impl Table {
     }
 }
 
-/// Returns None if the node has applied every log entry that could ever hold the request's receipt. Otherwise returns the last
-/// log index that could hold it, or 0 if that index is not known yet.
+/// Checks whether the write in `question` could still be applied. Returns None if it cannot, so that its outcome is final.
+/// Otherwise returns the highest log index that the write could have, or 0 if that is not known yet.
 fn pending_fence(question: &Question, node: &Standing) -> Option<u64> {
     // Terms rise along the log. Merely knowing a later leader is not enough: if it commits nothing, the old one may return.
     if node.applied_term > question.term {

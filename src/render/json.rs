@@ -12,7 +12,7 @@ use crate::wire::{Malformed, Rows, Value};
 #[derive(Default)]
 pub(crate) struct JsonArray {
     out: Text,
-    /// The text before each column's value: `,{"first":`, then `,"next":`.
+    /// The JSON text that precedes each column's value, such as `,{"id":` for the first column and `,"name":` for the others.
     keys: Vec<Vec<u8>>,
     rows: u64,
 }
@@ -25,8 +25,8 @@ impl JsonArray {
         Self::default()
     }
 
-    /// Returns false if memory for the JSON of `rows` cannot be reserved. The size estimate is too low for values that consist
-    /// mostly of escapes.
+    /// Tries to reserve memory for the JSON of `rows`, and returns false if that fails. The estimated size is too low for values
+    /// that consist mostly of escapes.
     pub(crate) fn can_take(&mut self, rows: &Rows<'_>) -> bool {
         self.out.can_take(rows.body().len().saturating_mul(2))
     }

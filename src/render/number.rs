@@ -67,8 +67,9 @@ pub(super) fn real(out: &mut Text, x: f64) {
     }
 }
 
-/// Returns `x` in thousandths if it is below 10^12 and three decimals parse back to the same double. These digits are also the
-/// shortest form, because distinct numbers of up to 15 digits map to distinct doubles.
+/// A fast path for formatting floats with at most three decimals. Returns `x * 1000` as an integer if `x` is below 10^12 and
+/// these digits parse back to exactly `x`. They are then also the shortest form, because a double distinguishes all numbers of up
+/// to 15 digits.
 #[inline(always)]
 fn short(x: f64) -> Option<u64> {
     let thousandths = (x * 1000.0 + 0.5) as i64;

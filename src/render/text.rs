@@ -6,18 +6,18 @@
 pub(super) struct Text {
     bytes: Vec<u8>,
     len: usize,
-    /// Memory ran out, and the content is invalid.
+    /// Whether an allocation has failed, which makes the content invalid.
     cut: bool,
 }
 
-/// The number of spare bytes that are zeroed at a time. It is small enough that they are still in the CPU cache when they are
-/// overwritten.
+/// The number of bytes of spare capacity that are zero-initialized at a time. It is small so that the bytes are still in the CPU
+/// cache when they are overwritten.
 const STEP: usize = 16 << 10;
 
 /// The smallest capacity, so that a short text needs only one allocation.
 const FIRST: usize = 64;
 
-/// Once a text outgrows `LONG` bytes, its capacity is raised to at least `LARGE` bytes. The allocator grows buffers of that size
+/// The text length above which the buffer grows straight to at least `LARGE` bytes. The allocator grows buffers of that size
 /// without copying and backs them with huge pages, which are cheaper to fault in.
 const LONG: usize = 256 << 10;
 const LARGE: usize = 1 << 20;
@@ -42,8 +42,8 @@ impl Text {
         let _ = self.bytes.try_reserve(size.max(FIRST));
     }
 
-    /// Reserves room for `more` further bytes plus `END`, and returns false if memory runs out. Sizes below `LARGE` are assumed
-    /// to fit without reserving, as long as the buffer is also below that size.
+    /// Tries to reserve room for `more` further bytes, and returns false if memory runs out. Returns true without reserving if
+    /// both `more` and the buffer are smaller than `LARGE`.
     pub(super) fn can_take(&mut self, more: usize) -> bool {
         let missing = (self.len + more + END).saturating_sub(self.bytes.len());
         let short = more < LARGE && self.bytes.capacity() < LARGE;

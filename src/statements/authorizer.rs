@@ -28,12 +28,11 @@ pub(crate) enum Action<'a> {
 pub(crate) enum Verdict {
     Allowed,
     Refused,
-    /// Refused if SQLite compiles it internally while another statement is running, as the table `pragma_optimize` does. Allowed
-    /// if the client sends it directly.
+    /// The action is allowed in a statement sent by the client, but refused in one that SQLite compiles internally while running
+    /// another. The table `pragma_optimize` does the latter.
     RefusedWithinStatement,
-    /// Refused on a spare connection: an extra connection that a client opens for reads while its main one is busy. The result
-    /// would depend on which connection runs the statement. The client avoids sending these statements there, but cannot detect
-    /// them inside views.
+    /// The action is refused on a client's extra read connections, because its result depends on which connection runs it. The
+    /// client normally keeps such statements on its main connection, but cannot detect them inside views.
     RefusedOnSpare,
     /// `PRAGMA dqlitepy_spare`, with which a client marks this connection as an extra one for reads (see `RefusedOnSpare`).
     MarksSpare,
@@ -61,7 +60,7 @@ pub(crate) fn judge(action: Action<'_>) -> Verdict {
     }
 }
 
-/// Whether a statement may write although SQLite calls it read-only.
+/// Returns true if the statement may write even though SQLite reports it as read-only.
 pub(crate) fn writes_unannounced(sql: &[u8]) -> bool {
     text::is_pragma(sql, b"optimize")
 }

@@ -1,11 +1,11 @@
-//! Remembers for one connection which statements are bounded: they end quickly whatever the database contains.
+//! Caches, for one connection, which statements are *bounded*: certain to finish quickly, whatever the database contains.
 //!
-//! Such a statement may run on the event loop without interruption, even inside a transaction, which SQLite would roll
-//! back if a write was interrupted (vendor/glue/leader/immediate_statements.c).
+//! A bounded statement may run directly on the event loop, because it never has to be interrupted. That matters inside a
+//! transaction, which SQLite rolls back if a write is interrupted (vendor/glue/leader/immediate_statements.c).
 //!
-//! A cached result is valid for one statement shape (`hash::shape`) and one schema version. No other connection changes the
-//! schema while a statement runs on this one. Everything else that affects compilation, such as settings and temporary objects,
-//! is changed by a statement on this connection, which clears the cache.
+//! The cache key is the statement's text without its literal values (`hash::shape`), and an entry is valid for one schema
+//! version. No other connection changes the schema while a statement runs on this one. Anything else that affects compilation,
+//! such as a setting or a temporary object, is changed by a statement on this connection, which clears the cache.
 
 use std::ffi::CStr;
 
@@ -15,22 +15,23 @@ use super::{hash, text};
 /// The maximum length of an SQL text that is examined, in bytes.
 const LONGEST: usize = 4096;
 const SHAPES: usize = 256;
-/// A COMMIT counts as quick (*bounded*) only if the transaction's writes took at most this long in total. A COMMIT takes about as
-/// long as the writes did.
+/// The maximum total run time of a transaction's writes for which its COMMIT is still assumed to be quick. A COMMIT takes about
+/// as long as the writes did.
 const LONGEST_COMMIT_NS: u64 = 1_000_000;
 
 #[derive(Clone, Copy, Default)]
 struct Entry {
     shape: u64,
-    /// The cached result for this statement shape, or None if it has not been examined.
+    /// Whether the statement is certain to finish quickly, or None if it has not been analysed yet.
     bound: Option<Bound>,
 }
 
 pub(crate) struct Bounds {
     entries: [Entry; SHAPES],
-    /// True if a statement that may invalidate compiled programs has been compiled but has not run yet.
+    /// True if a statement that may change how others compile, such as DDL or a PRAGMA, has been compiled but has not run yet.
     change_is_pending: bool,
-    /// True if a statement that may invalidate compiled programs is pending or has run in the open transaction.
+    /// True while cached results cannot be trusted, because a statement that may change how others compile is about to run or has
+    /// run in the open transaction.
     is_unsettled: bool,
     /// True if the last statement may have created a temporary object or attached a database, so that `has_own_objects` must be
     /// refreshed.
@@ -94,13 +95,14 @@ impl Bounds {
         self.spent_ns = self.spent_ns.saturating_add(ns);
     }
 
-    /// Whether the connection has temporary objects or attached databases.
+    /// Returns true if the connection has temporary objects or attached databases.
     pub(crate) fn has_own_objects(&self) -> bool {
         self.has_own_objects
     }
 
-    /// Returns true if the statement is known to finish quickly. Returns false without examining a statement the first time that
-    /// its shape (`hash::shape`) is seen.
+    /// Returns true if the statement is known to finish quickly. The analysis is done only for repeated statements, so this
+    /// returns false the first time that it sees one. Statements that differ only in inserted values count as the same
+    /// (`hash::shape`).
     pub(crate) fn is_bounded(&mut self, conn: &impl Connection, sql: &CStr) -> bool {
         if self.is_unsettled || sql.count_bytes() > LONGEST {
             return false;

@@ -11,7 +11,7 @@ const PLACES: usize = 16;
 
 pub(crate) struct Cache<S> {
     kept: [Option<S>; PLACES],
-    /// For each cache slot, the hash of the last SQL text that `place_for` mapped to it. A text is cached only when it repeats.
+    /// The hash of the last SQL text seen for each cache slot. A statement is cached only when its text is seen twice in a row.
     seen: [u32; PLACES],
 }
 
@@ -30,8 +30,8 @@ impl<S> Cache<S> {
         self.kept[key(sql)? as usize % PLACES].take_if(|kept| has_text(kept))
     }
 
-    /// Returns the slot in which to cache a finished statement. Returns None if the text is not cacheable, or differs from the
-    /// last one that mapped to that slot.
+    /// Returns the cache slot in which to store the finished statement `sql`. Returns None if the text is not cacheable or has
+    /// not repeated: it must equal the previous text that mapped to the same slot.
     pub(crate) fn place_for(&mut self, sql: &[u8]) -> Option<&mut Option<S>> {
         let key = key(sql)?;
         let at = key as usize % PLACES;

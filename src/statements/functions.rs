@@ -11,7 +11,7 @@ use memchr::{memchr, memchr_iter, memmem};
 
 use super::text::split_while;
 
-/// The maximum needle length that is searched without memmem, whose setup cost pays off only for longer needles.
+/// The maximum needle length for a naive substring search. Longer needles use `memmem`, whose setup cost then pays off.
 const SHORT_NEEDLE: usize = 32;
 
 fn is_lead_byte(byte: u8) -> bool {
@@ -44,9 +44,10 @@ pub(crate) fn until_nul(text: &[u8]) -> &[u8] {
     memchr(0, text).map_or(text, |end| &text[..end])
 }
 
-/// The characters that `trim` removes, sorted by byte length, then content, then position in the SQL argument.
+/// The set of characters that SQL's `trim` removes, sorted for binary search: by byte length, then content, then position in the
+/// function's argument.
 ///
-/// In invalid UTF-8, several characters of the set may match at one position. The one that comes first in the SQL argument wins.
+/// With invalid UTF-8, several characters of the set may match at one position. The one listed first in the argument wins.
 pub(crate) struct TrimSet<'a>(&'a [&'a [u8]]);
 
 impl<'a> TrimSet<'a> {
@@ -57,8 +58,8 @@ impl<'a> TrimSet<'a> {
         Self(room)
     }
 
-    /// Returns the byte length of the candidate that appears earliest in the SQL argument that lists the set, or None if no
-    /// candidate is in the set.
+    /// Looks up the `candidates` in the set, and returns the byte length of the matching character. If several match, the one
+    /// listed first in `trim`'s argument wins. Returns None if none matches.
     fn first_of<'t>(&self, candidates: impl Iterator<Item = &'t [u8]>) -> Option<usize> {
         let find = |wanted: &[u8]| {
             let at = self.0.partition_point(|it| (it.len(), *it) < (wanted.len(), wanted));

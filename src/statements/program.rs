@@ -7,19 +7,20 @@
 
 use std::ffi::CStr;
 
-/// The maximum number of insert instructions in a program that counts as quick (*bounded*). It is enough for a table with many
-/// indexes.
+/// The maximum number of insert instructions in a statement that is still assumed to finish quickly. It is enough for a table
+/// with many indexes.
 const MOST_INSERTS: u32 = 64;
 /// The bit in an insert instruction's operand P5 that is set for a table row and clear for an index entry.
 const IS_ROW: i32 = 1;
 const FEW_PAGES: i64 = 256;
 
-/// A query for the root page of sqlite_sequence (used by AUTOINCREMENT). It returns no row if that table has more than 100 rows,
-/// because each INSERT scans it and would no longer be quick.
+/// The query for the root page of `sqlite_sequence`, the table behind AUTOINCREMENT. It returns no row if that table has more
+/// than 100 rows. Each INSERT scans the table, so an INSERT is then no longer assumed to be quick.
 const SEQUENCE_ROOT: &CStr = c"SELECT rootpage FROM main.sqlite_schema WHERE name = 'sqlite_sequence' AND \
                                (SELECT count(*) FROM (SELECT 1 FROM main.sqlite_sequence LIMIT 101)) <= 100";
 
-/// SQL functions that are common in defaults and checks, and that take no longer than reading their arguments.
+/// The SQL functions that a statement may call and still be assumed to finish quickly. They are common in defaults and checks,
+/// and take no longer than reading their arguments.
 const SHORT_FUNCTIONS: [&str; 16] = [
     "abs",
     "current_date",
@@ -39,7 +40,7 @@ const SHORT_FUNCTIONS: [&str; 16] = [
     "upper",
 ];
 
-/// One row of EXPLAIN. [sqlite.org/opcode.html]
+/// One instruction of a compiled SQLite statement, as listed by EXPLAIN. [sqlite.org/opcode.html]
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Instruction<'a> {
     pub(crate) address: i32,
@@ -70,15 +71,15 @@ pub(crate) trait Connection {
     fn has_attached_databases(&self) -> bool;
 }
 
-/// The most data that one uninterruptible instruction of a statement works on, or a reason why the statement cannot be retried.
-/// The values match C's `enum glue_extent`.
+/// Classifies a statement by whether it can be interrupted quickly and retried. SQLite cannot be interrupted within an
+/// instruction, so this mostly describes how much data one instruction may process. The values match C's `enum glue_extent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) enum Extent {
     Rows,
-    /// One instruction counts the rows of a table.
+    /// The statement has an instruction that counts all rows of a table.
     Counts,
-    /// One instruction works on a whole table, or the amount is unknown.
+    /// The statement has an instruction that processes a whole table, or an unknown amount of data.
     Tables,
     /// The statement writes and calls changes() or total_changes(), so a retry could give a different result.
     ReadsChanges,
@@ -107,7 +108,7 @@ pub(crate) fn extent(conn: &impl Connection, sql: &CStr) -> Extent {
     }
 }
 
-/// Whether the database has so few pages that counting rows takes no longer than finding one.
+/// Returns true if the database is so small that counting a table's rows is as fast as looking up one row.
 pub(crate) fn is_small_database(conn: &impl Connection) -> bool {
     conn.first_number(c"PRAGMA main.page_count")
         .is_some_and(|pages| (0..=FEW_PAGES).contains(&pages))
@@ -142,17 +143,18 @@ pub(super) fn bound(conn: &impl Connection, sql: &CStr) -> Bound {
     }
 }
 
-/// The state of a scan over a program's instructions. A program begins with a jump to its tail, which starts the transaction and
-/// computes constants. The tail then jumps back to the second instruction.
+/// The state of the scan that checks whether a compiled statement is certain to finish quickly. A SQLite program begins with a
+/// jump to its final instructions (the *tail*), which start the transaction, compute constants, and jump back to the second
+/// instruction.
 #[derive(Default)]
 struct Walk {
     tail: i32,
     has_left_tail: bool,
     inserts: u32,
-    /// A bit set of the cursors that only insert new rows and never overwrite one.
+    /// A bit set, indexed by SQLite cursor number, of the cursors that only insert new rows and never overwrite one.
     new_rows_only: u64,
-    /// The address of the instruction that runs if a uniqueness check finds an existing row. It must be a Halt or a Goto, so that
-    /// the row is not overwritten.
+    /// The address of the instruction that runs when a uniqueness check finds a conflict. The scan requires a Halt or a Goto
+    /// there, because anything else could overwrite the existing row.
     refusal: Option<i32>,
     /// The cursor that was opened last.
     cursor: Option<i32>,

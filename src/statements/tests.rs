@@ -268,7 +268,7 @@ fn the_authorizer_refuses_what_reaches_beyond_the_database() {
     assert_eq!(judge(Action::Attach { is_literal: true }), Verdict::Allowed);
 }
 
-/// A quadratic implementation would take hours for this input.
+/// `trim` takes linear time on invalid UTF-8 that forms one very long character. A quadratic implementation would take hours.
 #[test]
 fn trim_takes_linear_time_on_one_endless_character() {
     let text = [vec![0xc3], vec![0x80; 1 << 20]].concat();

@@ -29,12 +29,12 @@ pub(super) fn may_create_own_objects(sql: &[u8]) -> bool {
     !has_prefix(skip_spaces(sql), "PRAGMA") && (contains(sql, "temp") || contains(sql, "attach"))
 }
 
-/// Whether the first word is `word`, in any case.
+/// Returns true if the first word of `sql` is `word`, ignoring case.
 pub(crate) fn begins_with(sql: &[u8], word: &[u8]) -> bool {
     split_name(sql).0.eq_ignore_ascii_case(word)
 }
 
-/// Whether the statement is `PRAGMA name`, with or without a schema.
+/// Returns true if the statement is `PRAGMA name`, with or without a schema prefix.
 pub(crate) fn is_pragma(sql: &[u8], name: &[u8]) -> bool {
     let sql = skip_blanks(sql);
     if !matches!(sql, [b'p' | b'P', ..]) {
@@ -48,9 +48,8 @@ pub(crate) fn is_pragma(sql: &[u8], name: &[u8]) -> bool {
     verb.eq_ignore_ascii_case(b"PRAGMA") && pragma.eq_ignore_ascii_case(name)
 }
 
-/// Returns true if the statement may do all its work in one SQLite VM instruction, which cannot be interrupted. That is assumed
-/// for a DELETE without WHERE, and for every statement that does not begin with one of `ROW_VERBS`, such as a PRAGMA or a schema
-/// change.
+/// Returns true if the statement may be uninterruptible, because it may do all its work in one SQLite VM instruction. That is
+/// assumed for a DELETE without WHERE, and for anything other than a query or a row change, such as a PRAGMA or a schema change.
 pub(crate) fn is_one_step(sql: &[u8]) -> bool {
     let verb = split_name(sql).0;
     if verb.eq_ignore_ascii_case(b"DELETE") {
@@ -61,7 +60,7 @@ pub(crate) fn is_one_step(sql: &[u8]) -> bool {
         .any(|known| verb.eq_ignore_ascii_case(known.as_bytes()))
 }
 
-/// Whether the statement may add a column that uses REGEXP.
+/// Returns true if the statement may be an ALTER TABLE that adds a column using REGEXP.
 pub(crate) fn alters_with_regexp(sql: &[u8]) -> bool {
     begins_with(sql, b"ALTER") && contains(sql, "regexp")
 }

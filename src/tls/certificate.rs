@@ -34,8 +34,8 @@ pub(super) struct Facts {
     pub(super) names: Vec<String>,
     /// How many of the names are DNS names.
     pub(super) dns_names: usize,
-    /// The DER content of the issuer's name. The next fields hold that of the subject's name, the signature algorithm and the
-    /// SubjectPublicKeyInfo.
+    /// The DER content of the issuer's name. The next three fields likewise hold the DER content of the subject's name, the
+    /// signature algorithm and the SubjectPublicKeyInfo.
     pub(super) issuer: Vec<u8>,
     pub(super) subject: Vec<u8>,
     pub(super) signature: Vec<u8>,

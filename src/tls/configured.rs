@@ -16,7 +16,8 @@ use super::{PoolSource, Settings, source::now};
 use crate::error::{Error, Result};
 use crate::log;
 
-/// `dqlitepy certs` writes this organizational unit into the certificates of administrators and readers.
+/// The organizational unit (OU) that marks a certificate as having restricted rights. `dqlitepy certs` writes it into the
+/// certificates of administrators and readers.
 const RESTRICTED: &[u8] = b"dqlitepy restricted client";
 
 /// The least time between two checks for changed files.
@@ -31,7 +32,7 @@ const WARN_AGAIN: i64 = 24 * 3600;
 pub(crate) struct Tls {
     sources: Sources,
     current: RwLock<Arc<Loaded>>,
-    /// Counts how often `current` was replaced.
+    /// The number of times that the certificates have been reloaded.
     generation: AtomicU64,
     looked: Mutex<Look>,
     warned_at: AtomicI64,
@@ -50,7 +51,8 @@ struct Sources {
 }
 
 impl Sources {
-    /// Returns each file's inode, size and change time, in this order: `certificate`, `key`, `pool`, then `others`.
+    /// Returns the inode, size and change time of each certificate or key file, for detecting changes. The order is
+    /// `certificate`, `key`, `pool`, then `others`.
     fn stamps(&self) -> Vec<Option<Stamp>> {
         let own = [Some(&self.certificate), Some(&self.key), self.pool.as_ref()];
         let others = self.others.iter().map(|(_, pem)| Some(pem));
@@ -62,7 +64,8 @@ impl Sources {
     }
 }
 
-/// The number of leading entries in `Sources::stamps` that belong to `certificate`, `key` and `pool`.
+/// The number of files that make up the node's own credentials: `certificate`, `key` and `pool`. They come first in the result of
+/// `Sources::stamps`.
 const OWN_STAMPS: usize = 3;
 
 /// The last check for changed files: its time, and each file's inode, size and change time.
@@ -91,8 +94,8 @@ impl Tls {
         Ok(tls)
     }
 
-    /// Returns a copy for one node that also trusts the certificates in `pools`. Changes to the copy do not affect other nodes of
-    /// the process.
+    /// Returns a copy of this configuration that additionally trusts the certificates in `pools`. Each node gets its own copy, so
+    /// that its settings do not affect other nodes of the process.
     pub(crate) fn for_node(&self, pools: Vec<PoolSource>) -> Result<Arc<Self>> {
         let mut look = self.looked.lock();
         self.read_changed(&mut look);
@@ -141,9 +144,11 @@ impl Tls {
         }
     }
 
-    /// Reloads the certificates if a file has changed. The node's own credentials and each entry of `Sources::others` are
-    /// replaced independently, so that a half-finished renewal cannot keep a removed authority trusted. An entry of `others` that
-    /// failed to load is retried after any file changes, because that change may have fixed it.
+    /// Reloads the certificate files that have changed.
+    ///
+    /// The node's own credentials and each set of trusted client certificates are reloaded independently. So an invalid file
+    /// cannot keep an authority trusted that was removed from another file. A set that failed to load is retried whenever any
+    /// file changes.
     fn read_changed(&self, look: &mut Look) {
         look.at = Instant::now();
         let stamps = self.sources.stamps();
@@ -222,8 +227,8 @@ impl Tls {
         session.is_granted_by(&self.current().pools)
     }
 
-    /// Returns true if our own certificate was issued for an administrator or a reader. Its holder must not bypass TLS through
-    /// the Unix socket, where it would get all rights.
+    /// Returns true if our own certificate has restricted rights, because it was issued for an administrator or a reader. This
+    /// client must then not use the Unix socket, which would bypass TLS and grant it all rights.
     pub(crate) fn is_restricted(&self) -> bool {
         memchr::memmem::find(&self.current().identity.facts.subject, RESTRICTED).is_some()
     }

@@ -83,9 +83,9 @@ fn blocks(content: &[u8], is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Vec<u8
     Ok(found)
 }
 
-/// Returns true if the PEM block that follows the text `before` is commented out. That is so if its line starts with `#`, or if
-/// the content has several lines and unrelated text precedes the block on its line. OpenSSL skips these blocks, so an operator
-/// may have disabled a trusted certificate in this way.
+/// Returns true if a PEM block is commented out. `before` is all text before the block. A block counts as commented out if its
+/// line starts with `#`, or if other text precedes it on any line but the first. OpenSSL skips such blocks, so an operator may
+/// have disabled a certificate in this way.
 fn is_commented_out(before: &str) -> bool {
     let (has_lines, line) = before
         .rsplit_once('\n')

@@ -5,13 +5,13 @@ use std::fmt;
 /// The permissions of a peer whose certificate is accepted. Each level includes the levels before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rights {
-    /// Reading databases.
+    /// May read databases.
     Reader,
-    /// Writing and creating databases.
+    /// May also write and create databases.
     Client,
-    /// Changing the members, their roles and the leader.
+    /// May also change the members, their roles and the leader.
     Administrator,
-    /// Opening Raft connections, as a cluster member.
+    /// May also open Raft connections, as a cluster member.
     Member,
 }
 

@@ -23,7 +23,7 @@ pub(super) struct Identity {
     pair: Arc<CertifiedKey>,
     pub(super) facts: Facts,
     members: Certificates,
-    /// An error text if our own certificate chain uses an unsupported algorithm, in which case peers cannot verify the chain.
+    /// The error message if our own certificate chain uses an algorithm that peers cannot verify, otherwise None.
     pub(super) flaw: Option<String>,
 }
 

@@ -54,7 +54,8 @@ pub(crate) const FIRST_BYTE: u8 = 0x16;
 
 /// The prefix of the error that a node sends to a client without TLS. Clients match on it, so it must not change.
 pub(crate) const NEEDS_TLS: &str = "this node takes encrypted connections only";
-/// A fragment of the error message for a certificate that the peer has refused.
+/// The part of the error message that says that the peer has rejected our certificate. Clients match on it to avoid useless
+/// retries.
 pub(crate) const NOT_ACCEPTED: &str = "does not accept the certificate of this side";
 
 /// The TLS settings of a node or client. Each value is either PEM text or the path of a PEM file.
@@ -63,7 +64,7 @@ pub(crate) struct Settings {
     /// The certificate, followed by its chain of intermediate certificates.
     pub(crate) certificate: String,
     pub(crate) key: Secret,
-    /// The trusted certificates. None selects those in `certificate`, as in go-dqlite's shell.
+    /// The certificates trusted for cluster members. If None, those in `certificate` are trusted, as in go-dqlite's shell.
     pub(crate) pool: Option<String>,
     /// The certificates trusted for clients that may read and write, but not change the cluster's membership.
     pub(crate) clients: Option<String>,

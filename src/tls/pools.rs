@@ -1,7 +1,9 @@
-//! Decides which rights a certificate grants. Each pool (set of trusted certificates) stands for one level of rights.
+//! Decides which rights a peer's certificate grants. There is one set of trusted certificates (a *pool*) for each level of
+//! rights.
 //!
-//! Pools overlap if their authorities share a root. The pool whose authority is nearest to the certificate in the chain then
-//! decides. In a tie, the pool with the fewest rights wins. By reordering or padding its chain, a peer can at most cause a tie.
+//! Several pools may accept a certificate if their authorities share a root. The pool whose authority is nearest to the
+//! certificate in the chain then wins. In a tie, the pool with the fewest rights wins. By reordering or padding its chain, a peer
+//! can at most cause a tie.
 
 use std::sync::Arc;
 
@@ -23,10 +25,10 @@ const MOST_INTERMEDIATES: usize = 6;
 #[derive(Debug)]
 pub(super) struct Pools {
     members: Pool,
-    /// `members` plus the certificates in our own chain. It never decides whether a certificate is accepted. When several pools
-    /// accept one, it replaces `members` in finding the pool with the nearest issuer.
+    /// The certificates trusted for members, plus our own certificate chain. Used only to break ties: if several pools accept a
+    /// peer, this set measures how near the peer's issuer is to the members' authorities. It never makes a certificate trusted.
     near_members: Pool,
-    /// The pools with fewer rights than members, in ascending order of rights. None of them is empty.
+    /// The sets of trusted certificates for peers with fewer rights than members, in ascending order of rights. No set is empty.
     others: Vec<(Rights, Pool)>,
 }
 
@@ -73,8 +75,8 @@ impl Pools {
         Ok(pools)
     }
 
-    /// Returns true if the single certificate in `authority` is our own certificate (the first of `own`), or has issued it as a
-    /// member's certificate. That authority must not be given fewer rights, or the members would refuse each other.
+    /// Returns true if the one certificate in `authority` is our own member certificate or its issuer. `own` is our certificate
+    /// chain. Such an authority must not be trusted with fewer rights, or the members would refuse each other.
     fn is_of_members(&self, own: &[CertificateDer<'_>], authority: &Pool) -> bool {
         let Some((own, rest)) = own.split_first() else {
             return false;
@@ -94,15 +96,16 @@ impl Pools {
         self.others.is_empty()
     }
 
-    /// Finds a pool in `others` with a certificate that the members' pool also trusts, and returns that pool's rights.
+    /// Checks whether a certificate that is meant to grant restricted rights is also trusted for members. If so, returns those
+    /// restricted rights.
     pub(super) fn below_members(&self) -> Option<Rights> {
         let is_below = |pool: &Pool| pool.certificates().any(|authority| self.members.covers(authority));
         let found = self.others.iter().find(|(_, pool)| is_below(pool));
         found.map(|(rights, _)| *rights)
     }
 
-    /// Checks whether switching from the pools `before` to `self` would give restricted peers the rights of members. If so,
-    /// returns the rights that these peers had before.
+    /// Checks whether replacing the trusted certificates `before` with `self` would raise restricted peers to the rights of
+    /// members. If so, returns those peers' previous rights.
     pub(super) fn promotes(&self, before: &Self) -> Option<Rights> {
         let is_promoted =
             |authority| self.members.covers(authority) && !self.others.iter().any(|(_, pool)| pool.covers(authority));

@@ -21,7 +21,8 @@ pub(crate) struct Session {
     identity: Arc<Identity>,
     /// The peer's rights, and when they were granted.
     rights: Option<(Rights, UnixTime)>,
-    /// Decrypted bytes moved out of rustls so that it accepts more input. `read` has already returned the first `taken` of them.
+    /// A buffer of decrypted bytes, drained from rustls so that it accepts more input. The first `taken` bytes have already been
+    /// returned by `read`.
     waiting: Vec<u8>,
     taken: usize,
     ended: bool,
@@ -172,8 +173,9 @@ impl Session {
         Ok(rights)
     }
 
-    /// Returns true if the trusted certificates in `pools` still grant the peer's rights. Cluster members always keep their
-    /// rights, so that replacing the CA does not interrupt replication. A certificate's expiry after the handshake is ignored.
+    /// Returns true if the peer keeps its rights after the trusted certificates have been replaced with `pools`. Cluster members
+    /// always do, so that replacing the CA does not interrupt replication. A certificate that has expired since the handshake
+    /// still counts as valid.
     pub(super) fn is_granted_by(&self, pools: &Arc<Pools>) -> bool {
         match (self.rights, &self.accepted) {
             (Some((rights, at)), Some(before)) if rights != Rights::Member && !Arc::ptr_eq(before, pools) => {

@@ -26,8 +26,8 @@ pub(super) struct Accepted {
 #[derive(Debug)]
 pub(super) struct Expected {
     pub(super) pools: Arc<Pools>,
-    /// The first DNS name in our own certificate. A node's certificate may match this name instead of the dialed host, because in
-    /// go-dqlite clusters all members' certificates have the same name.
+    /// The first DNS name in our own certificate. The peer's certificate is also accepted if it has this name instead of the
+    /// dialled host name, because all members of a go-dqlite cluster share one name.
     pub(super) own_name: Option<ServerName<'static>>,
     pub(super) provider: Arc<CryptoProvider>,
 }
@@ -78,7 +78,8 @@ macro_rules! signatures {
 }
 
 impl ClientCertVerifier for Accepted {
-    /// Sends no authority hints. A client whose certificate matches none of the hints might send no certificate at all.
+    /// Returns an empty list, so that the server tells clients no acceptable CA names. A client whose certificate matches none of
+    /// them might otherwise send no certificate at all.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -124,8 +124,8 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Returns the position of the first NUL. It scans the first words inline, because most texts are too short for a
-/// vectorised search to pay.
+/// Returns the position of the first NUL byte. It checks the first few 8-byte words inline, because most texts are too short to
+/// benefit from a vectorised search.
 #[inline]
 fn first_nul(bytes: &[u8]) -> Option<usize> {
     const NEAR: usize = 8;

@@ -13,7 +13,7 @@ pub(crate) trait Field<'a> {
     /// The field's type in [`super::Request`].
     type Value: Copy;
 
-    /// Returns the lowest schema (version of the request's layout) that can encode `value`.
+    /// Returns the lowest version of the request's layout (its *schema*) that can encode `value`.
     fn schema(_value: Self::Value) -> u8 {
         0
     }
@@ -25,7 +25,7 @@ pub(crate) trait Field<'a> {
     fn get(from: &mut Cursor<'a>, schema: u8) -> Result<Self::Value, Refused>;
 }
 
-/// Any 64-bit value.
+/// A field type for any 64-bit integer.
 pub(crate) struct Word;
 
 impl<'a> Field<'a> for Word {
@@ -40,7 +40,7 @@ impl<'a> Field<'a> for Word {
     }
 }
 
-/// Any 32-bit value. These fields come in pairs, to keep the message aligned to 8 bytes.
+/// A field type for any 32-bit integer. These fields come in pairs, to keep the message aligned to 8 bytes.
 pub(crate) struct Half;
 
 impl<'a> Field<'a> for Half {
@@ -55,7 +55,7 @@ impl<'a> Field<'a> for Half {
     }
 }
 
-/// Any text.
+/// A field type for any NUL-terminated text.
 pub(crate) struct Text;
 
 impl<'a> Field<'a> for Text {
@@ -70,7 +70,7 @@ impl<'a> Field<'a> for Text {
     }
 }
 
-/// Any bytes.
+/// A field type for any byte string.
 pub(crate) struct Blob;
 
 impl<'a> Field<'a> for Blob {
@@ -112,8 +112,8 @@ macro_rules! stricter {
 }
 
 stricter! {
-    /// SQL that may hold several statements. Schema 1 of PREPARE prepares the first one and returns the offset of the rest.
-    /// [protocol 5]
+    /// A field type for SQL that may hold several statements. It needs layout version 1 of the PREPARE request, which prepares
+    /// the first statement and returns the offset of the rest. [protocol 5]
     Script: Text at schema 1, _sql => {}
 }
 
@@ -205,7 +205,7 @@ impl<'a> Field<'a> for RoleNumber {
     }
 }
 
-/// The parameters of a statement, always the last field.
+/// A field type for a statement's parameter values. It is always the last field of a request.
 pub(crate) struct Tuple;
 
 impl<'a> Field<'a> for Tuple {

@@ -10,7 +10,7 @@ const NAME: usize = 1024;
 /// Parses the body of FILES incrementally.
 #[derive(Debug)]
 pub(crate) struct Files {
-    /// The number of files that have not begun yet, or None until the file count has arrived.
+    /// The number of files whose header has not been parsed yet, or None until the file count has arrived.
     files: Option<u64>,
     state: State,
     /// Buffers an 8-byte field that has arrived only in part.
@@ -66,7 +66,7 @@ impl Files {
         Ok(None)
     }
 
-    /// Whether all announced files have been received.
+    /// Returns true if all files of the response have been received.
     pub(crate) fn is_complete(&self) -> bool {
         self.files == Some(0)
             && matches!(self.state, State::Name | State::Content(0))

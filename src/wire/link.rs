@@ -9,7 +9,8 @@ use super::fields::ENDINGS;
 
 type Result<T = ()> = std::result::Result<T, Malformed>;
 
-/// Raft's message types (`APPEND_ENTRIES` to `TIMEOUT_NOW`) and log entry types (`COMMAND` to `CHANGE`). [C src/raft.h]
+/// The type code of Raft's AppendEntries message. The constants below hold the other message types and the log entry types.
+/// [C src/raft.h]
 const APPEND_ENTRIES: u16 = 1;
 const APPEND_ENTRIES_RESULT: u16 = 2;
 const REQUEST_VOTE: u16 = 3;
@@ -20,7 +21,8 @@ const COMMAND: u16 = 1;
 const BARRIER: u16 = 2;
 const CHANGE: u16 = 3;
 
-/// The highest accepted log index. No real log reaches it, and it fits the 16 digits that log file names have for an index.
+/// The highest accepted log index. No real log reaches it, and it fits into the 16 digits that a log file's name has for an
+/// index.
 const LAST_INDEX: u64 = 1_000_000_000_000_000;
 
 /// The maximum number of members in a Raft configuration. It bounds the time that the engine spends comparing all pairs of

@@ -98,7 +98,7 @@ impl Header {
         u64::from(self.words) * 8
     }
 
-    /// Whether a response with this header is a FAILURE.
+    /// Returns true if this header belongs to a FAILURE response.
     pub(crate) fn is_failure(self) -> bool {
         self.kind == response::FAILURE
     }

@@ -7,8 +7,8 @@
 use super::cursor::{Cursor, Malformed, begin, finish, put_text, put_u64};
 use super::table::Request;
 
-/// The magic value in a LEADER request's unused field that asks for the profile. It must match
-/// vendor/glue/connections/node_profile.c.
+/// The magic value with which a client asks for the node's `Profile`. It is sent in the otherwise unused field of a LEADER
+/// request, and must match vendor/glue/connections/node_profile.c.
 const MARK: u64 = u64::from_le_bytes(*b"profile?");
 
 const NEW: u64 = 1;

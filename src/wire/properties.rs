@@ -295,7 +295,7 @@ proptest! {
         }
     }
 
-    /// A failure that follows partial rows is detected, and rows are never mistaken for a failure.
+    /// A query failure that is appended to a partial result is detected, and valid rows are never mistaken for a failure.
     #[test]
     fn failures_behind_rows(
         owned in vec(value(), 1..20),

@@ -7,21 +7,23 @@ use super::response::{EMPTY, FAILURE};
 use super::table::{Request, request_name, spec};
 use super::{Header, MAX_REQUEST_BODY};
 
-/// An upper bound of the bytes that a request needs for its header, fixed-size fields and padding.
+/// An upper bound of a request's size in bytes without its variable-length data: the header, the fixed-size fields and the
+/// padding.
 const LEAST: usize = 128;
 
 /// The offset of the header's two unused bytes. [protocol 2]
 const EXTRA: usize = 6;
 
-/// The transaction state that a connection must be in for an EXEC or EXEC_SQL request to run. The condition is sent in the
-/// header's unused bytes, which upstream dqlite ignores. If it is not met, this library's patched dqlite
-/// (vendor/glue/gateway/requests.c) answers with code 12, the code for an unknown statement.
+/// A condition on an EXEC or EXEC_SQL request: the transaction state that the connection must be in for the request to run.
+///
+/// The condition is sent in the header's unused bytes, which upstream dqlite ignores. This library's nodes
+/// (vendor/glue/gateway/requests.c) refuse a request whose condition is not met with code 12 (unknown statement).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum When {
     Always = 0,
     InTransaction = 1,
     OutsideTransaction = 2,
-    /// Like `InTransaction`, and marks a batch: the request's parameters hold several parameter sets or statements.
+    /// The request runs only inside a transaction, and carries several parameter sets or statements in its parameters.
     /// [protocol 5.4]
     Bulk = 3,
 }

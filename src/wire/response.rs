@@ -54,7 +54,7 @@ impl From<Role> for u64 {
 }
 
 impl TryFrom<u64> for Role {
-    /// The invalid role number.
+    /// The role number that could not be converted.
     type Error = u64;
 
     fn try_from(number: u64) -> Result<Self, u64> {
@@ -98,23 +98,24 @@ pub(crate) struct Status<'a> {
     /// For each entry of `databases`, a log index (little-endian) after which that database has not changed. Empty if the node
     /// runs version 0.2 of this library.
     pub(crate) database_versions: &'a [[u8; 8]],
-    /// Present only while the node does not vote because it may have lost acknowledged entries. On the wire it follows
+    /// Why the node has suspended voting, if it may have lost acknowledged log entries. Otherwise None. On the wire it follows
     /// `database_versions`.
     pub(crate) doubt: Option<Doubt<'a>>,
 }
 
-/// Why a node may have lost acknowledged log entries, and what it waits for before it votes again.
+/// The state of a node that has suspended voting because it may have lost acknowledged log entries: the cause, and the members
+/// that it waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Doubt<'a> {
     pub(crate) reason: &'a [u8],
-    /// If true, the node waits for log entries from any one member in `addresses`. If false, it waits for an answer from each of
-    /// them.
+    /// What the node needs before it votes again. True: log entries from any one member in `addresses`. False: an answer from all
+    /// of them.
     pub(crate) awaits_entries: bool,
     pub(crate) addresses: Vec<&'a [u8]>,
 }
 
-/// Identifies a connection in the receipts that the leader stores. A receipt is a write's result, kept in the Raft log for a
-/// client that has lost the response. [protocol 5.6]
+/// The id under which the leader stores the results of a connection's writes in the Raft log. A client that has lost a response
+/// uses the id to look up the result. [protocol 5.6]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Writer {
     pub(crate) id: u64,
@@ -148,7 +149,8 @@ pub(crate) enum Response<'a> {
     /// The database is open.
     Db {
         id: u32,
-        /// The connection's id in write receipts. Present only if the OPEN request asked for it and the leader supports receipts.
+        /// The id under which the leader stores the results of this connection's writes. Present only if the OPEN request asked
+        /// for it and the leader supports that.
         writer: Option<Writer>,
     },
     /// The statement is prepared. `tail` is the byte offset of the SQL after the first statement, and is present only in schema
@@ -159,7 +161,8 @@ pub(crate) enum Response<'a> {
         params: u64,
         tail: Option<u64>,
     },
-    /// The statement ran. The counters describe the connection's last write, which may be an earlier statement.
+    /// The statement has run. The rowid and row count are those of the connection's last write, which may be an earlier
+    /// statement.
     Result {
         last_insert_id: i64,
         rows_affected: u64,
@@ -176,12 +179,12 @@ pub(crate) enum Response<'a> {
         weight: u64,
     },
     Status(Status<'a>),
-    /// The leader's commit index, or 0 if the leader does not replicate its log to the member that asked.
+    /// The leader's commit index. It is 0 if the member that asked does not receive the leader's log.
     Index {
         index: u64,
     },
-    /// The leader has taken a snapshot of the database. `size` is its total number of pages. `count` is the number of pages that
-    /// later PAGES requests will return.
+    /// The leader has taken a snapshot of the database, whose pages the client can now fetch with PAGES requests. `size` is the
+    /// database's total number of pages, and `count` is the number of pages to fetch.
     Snapshot {
         version: Version,
         size: u64,
@@ -289,7 +292,7 @@ impl<'a> Response<'a> {
     }
 }
 
-/// Decodes the responses that consist of a fixed sequence of fields.
+/// Decodes a response whose body is a fixed sequence of fields. `code` is the response type.
 fn fixed<'a>(code: u8, from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed> {
     Ok(match code {
         kind::NODE => Response::Node {
@@ -473,8 +476,8 @@ fn doubt<'a>(from: &mut Cursor<'a>) -> Result<Doubt<'a>, Malformed> {
     })
 }
 
-/// Decodes `at` as a FAILURE body. Trailing bytes are refused, because they indicate a different layout. An error code misread
-/// from that layout could make the client repeat a write.
+/// Decodes the bytes `at` as the body of a FAILURE response. Fails on trailing bytes, which indicate a different layout.
+/// Misreading the error code could make the client repeat a write.
 fn failure(at: &[u8]) -> Result<Response<'_>, Malformed> {
     let mut from = Cursor::new(at);
     let code = from.u64("failure code")?;
@@ -486,9 +489,10 @@ fn failure(at: &[u8]) -> Result<Response<'_>, Malformed> {
     Ok(Response::Failure { code, message })
 }
 
-/// Decodes a FAILURE whose body starts with the rows written before the query failed. The error code is located from the end: the
-/// message comes last and the code is far below 2^56, so the last NUL before the final 8 bytes is the code's top byte. The rows
-/// must end exactly where the code begins.
+/// Decodes a FAILURE response whose body starts with the rows that the query produced before it failed.
+///
+/// The error code is found by searching from the end. It precedes the message and its top byte is zero, so that byte is the last
+/// NUL before the body's final 8 bytes. The rows must end exactly where the code begins.
 fn failure_behind_rows(header: Header, body: &[u8]) -> Result<Response<'_>, Malformed> {
     let unreadable = Malformed {
         what: "failure behind rows",

@@ -29,7 +29,8 @@ pub(crate) struct Spec {
     pub(super) bad_schema: u64,
 }
 
-/// Maps a `served by` or `sent by` keyword of the `requests!` table to the value of `Spec::leader_only` or `Spec::client`.
+/// Converts a keyword in the `served by` or `sent by` column of the `requests!` table to a bool, for `Spec::leader_only` or
+/// `Spec::client`.
 macro_rules! column {
     (leader) => {
         true
@@ -48,7 +49,7 @@ macro_rules! column {
     };
 }
 
-/// Maps a `sent by` keyword of the `requests!` table to the value of `Spec::administers`.
+/// Converts a keyword in the `sent by` column of the `requests!` table to a bool, for `Spec::administers`.
 macro_rules! administers {
     (administrator) => {
         true

@@ -321,7 +321,7 @@ fn rows_of_the_vectors() {
     complete(v::S21, &names, &[(1..=17).map(int).collect()]);
 }
 
-/// A full ROWS message of 255 rows, like the response to `vectors::R32`, ends with the marker for more rows.
+/// A full ROWS message of 255 rows ends with the marker that announces more rows, as in the recorded response to `vectors::R32`.
 #[test]
 fn a_part_that_is_not_the_last() {
     let mut bytes = bytes("0102000007000000 0100000000000000 6e00000000000000");

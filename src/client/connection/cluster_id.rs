@@ -89,8 +89,8 @@ impl Identity {
         ids
     }
 
-    /// Returns true if this cluster was recovered from the cluster `other`, and `other` had a member at `address`. This tells a
-    /// real successor from a copy of the data that was recovered at an unrelated address.
+    /// Returns true if this cluster is the result of recovering the cluster `other`, which had a member at `address`. Checking
+    /// the address rules out a copy of the data that was recovered somewhere else.
     pub(crate) fn replaces(&self, other: ClusterId, address: &str) -> bool {
         self.replaced.iter().any(|(id, place)| *id == other && place == address)
     }

@@ -27,8 +27,8 @@ impl Wake for Waker {
     }
 }
 
-/// Interrupts the blocking calls of one handle, by waking everything that they wait on. A slot serves one call at a
-/// time; concurrent calls each use a child slot.
+/// An interrupt handle for blocking calls. A call registers a waker for each thing that it waits on, and an interrupt invokes all
+/// of them. Concurrent calls each need their own child slot.
 #[derive(Default)]
 pub(crate) struct WakeSlot {
     state: Mutex<State>,
@@ -73,7 +73,7 @@ impl Drop for Uncover {
 }
 
 impl Cancel {
-    /// Runs `body` with this token as the thread's cancellation token.
+    /// Runs `body` with this cancellation token installed in a thread-local, where the calls inside `body` find it.
     pub(crate) fn cover<T>(self: &Arc<Self>, body: impl FnOnce() -> T) -> T {
         COVER.set(Some(Arc::clone(self)));
         let _uncover = Uncover;
@@ -137,8 +137,9 @@ impl WakeSlot {
         Ok(child)
     }
 
-    /// Runs `body` in a new child slot, which `interrupt_children` can interrupt. If an interrupted `body` fails, its error is
-    /// replaced with `Kind::Interrupted`. A `Kind::Unknown` error is kept, because the operation may have taken effect.
+    /// Runs `body` as a call that `interrupt_children` can interrupt, and passes it a new child slot. If `body` fails after an
+    /// interrupt, the error becomes `Kind::Interrupted`. Only `Kind::Unknown` is kept, because it means that the operation may
+    /// have taken effect.
     pub(crate) fn call<T>(&self, body: impl FnOnce(&Arc<Self>) -> Result<T>) -> Result<T> {
         let slot = self.child()?;
         slot.enter()?;
@@ -161,8 +162,8 @@ impl WakeSlot {
         }
     }
 
-    /// Returns how many times `interrupt_children` has been called. A call that waits for a lock has no child slot yet, so it
-    /// detects an interrupt by comparing this counter before and after the wait.
+    /// Returns how many times `interrupt_children` has been called. A caller compares the count before and after waiting for a
+    /// lock, to detect an interrupt during the wait.
     pub(crate) fn interrupts(&self) -> u64 {
         self.state.lock().interrupts
     }
@@ -176,8 +177,8 @@ impl WakeSlot {
         Ok(())
     }
 
-    /// Attaches this thread's `Cancel` token to the call in progress, which another thread may have started. Fails if the token
-    /// is already cancelled.
+    /// Lets this thread's `Cancel` token cancel the call in progress, even if another thread started that call. Fails if the
+    /// token is already cancelled.
     pub(crate) fn go_on(&self) -> Result<()> {
         let mut state = self.state.lock();
         state.cancel = Cancel::of_this_thread()?;

@@ -22,8 +22,8 @@ pub(crate) trait Local: Send + Sync {
     fn peers(&self) -> Vec<Address>;
     /// Returns the other members' addresses.
     fn members(&self) -> Vec<Address>;
-    /// Returns true if the node at `address` is known to belong to another cluster, even if that cluster lists members
-    /// of ours.
+    /// Returns true if the node at `address` is known to belong to a different cluster than this node. That holds even if the two
+    /// member lists overlap.
     fn is_other_cluster(&self, address: &str) -> bool;
     /// Returns the id of the node's cluster, if it knows one.
     fn cluster_id(&self) -> Option<ClusterId>;
@@ -37,7 +37,7 @@ pub(crate) struct Dialer {
     pub(super) local: Option<Arc<dyn Local>>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) tls: Option<Arc<Tls>>,
-    /// Interrupts blocking operations on these connections, unless the caller passes another `WakeSlot`.
+    /// The default interrupt handle for blocking operations on the opened connections.
     pub(super) call: Arc<WakeSlot>,
 }
 

@@ -1,8 +1,7 @@
-//! Determines how up to date this node's copy of the databases is.
+//! Implements Raft's read index, which tells whether this node's replica is fresh enough for a read.
 //!
-//! The node asks the leader for its commit index; this file calls that INDEX request a question. Once the node has
-//! applied that index, it has every write that was acknowledged before the question. Concurrent reads share one
-//! question.
+//! The node asks the leader for its commit index with an INDEX request (a *question*). Once the node has applied that index, it
+//! has every write that was acknowledged before the request. Concurrent reads share one request.
 
 mod changes;
 
@@ -26,16 +25,17 @@ const NOT_LEADER: u64 = 10250;
 /// The error code of a FAILURE response from a node that does not support the request. [protocol 8]
 const UNKNOWN_REQUEST: u64 = 1005;
 
-/// The pause between INDEX requests while there is no leader.
+/// The retry interval for asking for the commit index while the cluster has no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
-/// The pause between INDEX requests while this node's copy is unusable and reads go to the leader.
+/// The retry interval for asking for the commit index while this node's replica cannot serve reads.
 const RECOVERY_PAUSE: Duration = Duration::from_millis(200);
-/// The interval between INDEX requests while callers wait for database changes. Each request subscribes this node to immediate
-/// commit notifications, so a new leader starts to send them after at most this long.
+/// The interval for sending INDEX requests while callers wait for database changes. Each request renews this node's subscription
+/// to the leader's commit notifications, so it also subscribes with a new leader.
 const LISTEN_PAUSE: Duration = Duration::from_secs(1);
-/// How long one INDEX request subscribes this node to commit notifications, in ms.
+/// The duration in ms of the subscription to the leader's commit notifications that one INDEX request sets up.
 const LISTEN_MS: u64 = 5000;
-/// The minimum interval between the background thread's INDEX requests, regardless of the freshness that reads demand.
+/// The minimum interval at which the background thread asks the leader for its commit index, however fresh the reads want their
+/// data to be.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 
 /// A timestamp in ns since boot (`CLOCK_BOOTTIME`). This clock keeps running while the host is suspended; one that stopped would
@@ -92,33 +92,33 @@ pub(crate) struct ReadIndex {
     connector: OnceLock<Box<dyn FindLeader>>,
     /// The time up to which this replica is current: it has every write acknowledged before then. 0 means unknown.
     current_at: LatestBootTime,
-    /// Whether this node was last seen as the leader. Its sessions then use the leader's read path.
+    /// Whether this node was the leader when last checked. If so, its sessions read as the leader rather than from the replica.
     leads: AtomicBool,
-    /// The time of the last read that asked for this node's replica.
+    /// When a read last tried to use this node's replica.
     wanted_at: LatestBootTime,
-    /// The smallest staleness limit, in ns, that a read has requested since the background thread's last INDEX request.
-    /// `u64::MAX` if there was none.
+    /// The strictest staleness limit, in ns, that reads have requested since the background thread last asked the leader for its
+    /// commit index. `u64::MAX` if there was none.
     wanted_age: AtomicU64,
     /// The last time at which a caller was waiting for a database change.
     listened_at: LatestBootTime,
     /// Whether the background thread is running.
     refreshes: AtomicBool,
     questions: Mutex<Questions>,
-    /// Notified when an INDEX request has ended.
+    /// Notified when a request for the leader's commit index has succeeded or failed.
     answered: Condvar,
     polls: Polls,
 }
 
 #[derive(Default)]
 struct Questions {
-    /// Whether an INDEX request is in progress.
+    /// Whether a request for the leader's commit index is in progress.
     asking: bool,
     conn: Option<Conn>,
-    /// The last answer: when its request was sent, and the commit index.
+    /// (Time at which the request was sent, leader's commit index) of the last successful INDEX request.
     answer: Option<(BootTime, u64)>,
     /// When the background thread last sent a request.
     refreshed_at: BootTime,
-    /// Why this node's copy is currently unusable. The background thread retries.
+    /// The reason why this node's replica cannot serve reads, or None if it can. The background thread keeps trying to clear it.
     unusable: Option<Error>,
     closed: bool,
 }
@@ -157,7 +157,7 @@ impl ReadIndex {
         self.leads.load(Ordering::Relaxed)
     }
 
-    /// Forgets all answers, because the node restarts with an empty log.
+    /// Discards the cached commit index and freshness state. Called when the node restarts with an empty log.
     pub(crate) fn begin(&self) {
         let mut questions = self.questions.lock();
         (questions.answer, questions.conn) = (None, None);
@@ -239,8 +239,8 @@ impl ReadIndex {
         Ok(())
     }
 
-    /// Returns (send time, commit index) of an INDEX request sent at or after `since`. Sends a new request if the last one is
-    /// older.
+    /// Returns the leader's commit index as of `since` or later, paired with the time at which it was requested. Asks the leader
+    /// if the cached index is older.
     fn answer(&self, since: BootTime, deadline: Instant) -> Result<(BootTime, u64)> {
         let mut questions = self.questions.lock();
         loop {
@@ -257,7 +257,7 @@ impl ReadIndex {
         }
     }
 
-    /// Sends one INDEX request on behalf of all waiting reads.
+    /// Asks the leader for its commit index, with one request for all waiting reads.
     fn ask<'a>(
         &'a self,
         mut questions: MutexGuard<'a, Questions>,
@@ -323,7 +323,8 @@ impl ReadIndex {
         }
     }
 
-    /// Starts the background thread unless it is running. The thread repeats the INDEX request while reads need it.
+    /// Starts the background thread that polls the leader's commit index while reads need it. Does nothing if the thread is
+    /// running.
     fn refresh(self: &Arc<Self>) {
         if self.refreshes.load(Ordering::Acquire) || self.refreshes.swap(true, Ordering::AcqRel) {
             return;
@@ -382,7 +383,7 @@ impl ReadIndex {
     }
 }
 
-/// Creates the `Stale` error that redirects a read to the leader.
+/// Creates a `Kind::Stale` error, which tells the caller to send its read to the leader instead.
 fn behind(reason: &str) -> Error {
     Error::new(Kind::Stale, format!("this node's own copy cannot be used: {reason}"))
 }

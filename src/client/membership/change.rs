@@ -13,12 +13,12 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::wire::{Request, Response, Role};
 
-/// The FAILURE codes for "not the leader". The second code, here and in `LEADERSHIP_LOST`, comes from dqlite servers before 2020.
-/// [protocol 8]
+/// The error codes that mean "not the leader". The second one is sent by dqlite servers older than 2020, as is the second one in
+/// `LEADERSHIP_LOST`. [protocol 8]
 const NOT_LEADER: [u64; 2] = [10250, 8202];
 const LEADERSHIP_LOST: [u64; 2] = [10506, 8458];
 const BUSY: u64 = 5;
-/// The FAILURE code of a leader that is stopping or whose disk is full. The other members may still have stored the change.
+/// The error code that a leader returns when it is stopping or its disk is full. The membership change may still take effect.
 const IO_ERROR: u64 = 10;
 
 /// How long to wait for another membership change, or an election, to end before asking again.
@@ -46,7 +46,8 @@ pub(crate) fn add(connector: &Connector, id: u64, address: &str, deadline: Insta
     change(connector, &request, &doing, &is_added, ALWAYS, deadline)
 }
 
-/// A callback that checks before each retry whether the current member list still allows the change.
+/// A precondition of a membership change. It is called with the current members before each retry, and an error aborts the
+/// change.
 pub(super) type Still<'a> = &'a dyn Fn(&[Member]) -> Result<()>;
 
 const ALWAYS: Still<'static> = &|_| Ok(());
@@ -144,9 +145,9 @@ pub(crate) fn name(role: Role) -> &'static str {
     }
 }
 
-/// Sends `request` to the leader, and retries until it succeeds, the leader refuses, or the deadline passes. Before each retry
-/// the member list is passed to `done`, which reports that the change is already made, and to `still`, which can abort it.
-/// `doing` describes the change in error messages.
+/// Sends a membership change to the leader, and retries until it succeeds, is refused or times out. Before each retry, two
+/// callbacks get the current members: `done` returns true if the change has already been made, and `still` fails if it is no
+/// longer allowed. `doing` describes the change in error messages.
 fn change(
     connector: &Connector,
     request: &Request<'_>,

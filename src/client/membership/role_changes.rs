@@ -33,8 +33,8 @@ pub(crate) fn take_role(connector: &Connector, me: u64, targets: Targets, deadli
     }
 }
 
-/// Promotes node `me` to stand-by if it is the spare in a two-member cluster. The node must ask for this itself, because leaders
-/// that run go-dqlite or version 0.2 of this library do not make this promotion.
+/// Asks the leader to promote node `me` from spare to stand-by in a two-member cluster, so that the data has two replicas.
+/// Leaders that run go-dqlite or version 0.2 of this library do not do that by themselves.
 pub(crate) fn stand_by(connector: &Connector, me: u64, deadline: Instant) -> Result<()> {
     let (mut conn, leader) = connector.leader(deadline)?;
     let present = members(&mut conn, deadline)?;
@@ -49,8 +49,8 @@ pub(crate) fn stand_by(connector: &Connector, me: u64, deadline: Instant) -> Res
     }
 }
 
-/// Returns true if the leader chooses the voters automatically in a cluster of this size. With two members the operator chooses,
-/// unless the target number of voters is 1 or 2.
+/// Returns true if the leader promotes and demotes voters automatically in a cluster with this many `members`. That requires at
+/// least three members, or a target of fewer than three voters. Otherwise the operator chooses the voters.
 pub(crate) fn is_adjusted(targets: Targets, members: usize) -> bool {
     members > 2 || targets.voters < 3
 }

@@ -66,8 +66,8 @@ pub(crate) fn assume(targets: Targets, peers: &[Peer], me: u64) -> Option<Role> 
     }
 }
 
-/// Returns the second promotion that is needed after [`assume`] has made `me` a voter. Two voters tolerate no failure, so the
-/// third member to join also promotes the second. `peers` is the state before `me` was promoted. [protocol 9.1]
+/// Returns the promotion of a third voter, if the joining node `me` is about to become the second voter (see [`assume`]). Two
+/// voters would tolerate no failure. `peers` lists the members before `me` is promoted. [protocol 9.1]
 pub(crate) fn assume_with(targets: Targets, peers: &[Peer], me: u64) -> Option<Change> {
     let alone = online(peers, Role::Voter).count() == 1;
     if !alone || targets.voters < 3 || assume(targets, peers, me) != Some(Role::Voter) {
@@ -117,13 +117,14 @@ pub(crate) fn second_copy(targets: Targets, peers: &[Peer]) -> Option<Change> {
     change(Role::StandBy, ids(online(peers, Role::Spare).filter(|_| is_wanted)))
 }
 
-/// Returns false if [`adjust`] would change nothing, whichever members are online. That is the case if all members are voters and
-/// there are at least three and at most `targets.voters` of them.
+/// Returns true if [`adjust`] might change a role, judging by the members' `roles` alone. Returns false only if all members are
+/// voters and their number is between 3 and `targets.voters`.
 pub(crate) fn may_change(targets: Targets, mut roles: impl ExactSizeIterator<Item = Role>) -> bool {
     !(3..=targets.voters).contains(&roles.len()) || roles.any(|role| role != Role::Voter)
 }
 
-/// Returns the promotion that replaces node `me` when it leaves, or None if `me` is a spare or has no candidate. [protocol 9.4]
+/// Returns the promotion of another member into the role of node `me`, which is leaving. Returns None if `me` is a spare or no
+/// member qualifies. [protocol 9.4]
 pub(crate) fn successors(peers: &[Peer], me: u64) -> Option<Change> {
     let role = find(peers, me)?.role;
     let candidates = match role {
@@ -135,8 +136,8 @@ pub(crate) fn successors(peers: &[Peer], me: u64) -> Option<Change> {
     promote(role, candidates, &domains(equals))
 }
 
-/// Returns true if `me`, a voter without a successor, must become a spare before leaving so that the other voters keep a
-/// majority. This lets the remaining one of two voters continue.
+/// Returns true if the voter `me` must be demoted before it stops, because the other online voters are a majority only once `me`
+/// no longer counts. An example is a cluster of two voters.
 pub(crate) fn should_resign(peers: &[Peer], me: u64) -> bool {
     let votes_now = with_role(peers, Role::Voter).count();
     let others = online(peers, Role::Voter).filter(|peer| peer.id != me).count();
@@ -156,14 +157,15 @@ pub(crate) fn next_leaders(peers: &[Peer], me: u64) -> Vec<u64> {
     ids(voters)
 }
 
-/// Returns true if the member count is below both three and the target number of voters. One voter is then enough, because two
-/// tolerate no failure either. An explicit target of two voters is respected: it puts every write on both members.
+/// Returns true if the cluster has too few members for a second voter to be useful: fewer than three, and fewer than
+/// `targets.voters`. Two voters tolerate no more failures than one. They are used only if the target is exactly two, which puts
+/// every write on both members.
 fn too_small(targets: Targets, peers: &[Peer]) -> bool {
     peers.len() < 3 && peers.len() < targets.voters
 }
 
-/// Returns a promotion to voter in a failure domain that has no voter, if another domain has several. A later change demotes the
-/// surplus voter.
+/// Returns a promotion that spreads the voters over more failure domains: it adds a voter in a domain without one, if another
+/// domain has several. A later change demotes the surplus voter.
 fn spread(peers: &[Peer], voters: &[&Peer]) -> Option<Change> {
     let all = domains(peers.iter().filter(|peer| peer.online));
     let used = domains(voters.iter().copied());

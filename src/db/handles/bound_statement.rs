@@ -164,7 +164,8 @@ fn run_batch(core: &mut Session, statement: &Statement<'_>, sets: &[Vec<Owned>],
     Err(failure)
 }
 
-/// Returns the error for a batch whose implicit transaction was lost. Nothing was committed, so the caller may retry.
+/// Returns the error for a batch whose automatically opened transaction was rolled back. Nothing was committed, so the caller may
+/// retry.
 fn not_kept(failure: &Error, wake: &WakeSlot) -> Error {
     let kind = wake.check().err().map_or(Kind::Retry, |why| why.kind());
     Error::new(

@@ -32,7 +32,8 @@ pub(crate) enum Next {
     Row,
     /// The result has no more rows.
     Done,
-    /// The buffered rows are used up, and the caller must `load` the next part. Occurs only after `never_wait`.
+    /// No buffered row is left, and the caller must call `load` to receive more. Returned only in non-blocking mode (see
+    /// `never_wait`).
     Later,
 }
 
@@ -44,19 +45,20 @@ pub(crate) struct ResultRows {
     /// The cursor's state. The mutex is held during a step to detect concurrent use by two threads.
     stream: Mutex<Stream>,
     closing: AtomicBool,
-    /// Whether steps are non-blocking. If so, the caller requests further parts with `load`.
+    /// Whether the cursor is non-blocking. If so, `step` never waits for the server, and the caller calls `load` to receive more
+    /// rows.
     loaded: AtomicBool,
 }
 
 struct Stream {
     sql: Option<Arc<OwnedStatement>>,
     part: Part,
-    /// The session's connection, held until the last part has arrived.
+    /// The session's connection, borrowed until the last rows have arrived.
     conn: Option<Conn>,
     failed: Option<Error>,
-    /// The total size of the received parts, in bytes.
+    /// The total size of the row messages received so far, in bytes.
     size: u64,
-    /// Whether the result is being closed. Further parts are then discarded and exempt from the size limit.
+    /// Whether the result is being closed. Rows that still arrive are discarded and do not count towards the size limit.
     closing: bool,
     /// The number of returned rows that are not yet added to the metrics.
     read: u64,
@@ -146,12 +148,12 @@ impl ResultRows {
             .is_some_and(|sql| may_change(&sql.get()))
     }
 
-    /// Makes steps return `Next::Later` instead of waiting for the next part.
+    /// Makes the cursor non-blocking: `step` returns `Next::Later` instead of waiting for more rows from the server.
     pub(crate) fn never_wait(&self) {
         self.loaded.store(true, Ordering::Relaxed);
     }
 
-    /// Waits for the next part if all buffered rows have been read.
+    /// Waits for more rows from the server if all buffered rows have been read.
     pub(crate) fn load(&self) -> Result<()> {
         let mut stream = self.lock()?;
         if stream.part.is_finished() && stream.conn.is_some() {
@@ -176,7 +178,8 @@ impl ResultRows {
         }
     }
 
-    /// Handles the end of the buffered rows. Returns None after receiving more rows, or else the status to report to the caller.
+    /// Refills the row buffer after its last row was read. Returns None if more rows were received, `Next::Done` at the end of
+    /// the result, and `Next::Later` if a non-blocking cursor would have to wait.
     fn follow(&self, stream: &mut Stream) -> Result<Option<Next>> {
         if stream.conn.is_some() && self.loaded.load(Ordering::Relaxed) {
             return Ok(Some(Next::Later));
@@ -306,8 +309,8 @@ impl Stream {
         error
     }
 
-    /// Returns the value in `read`, the outcome of decoding rows. If the rows were malformed, marks the result as failed and
-    /// drops the connection, which may be out of sync.
+    /// Converts the row decoder's result `read` to a `Result`. On a decoding error, also ends the query and drops the connection,
+    /// which may be out of sync.
     fn intact<T>(&mut self, session: &SharedSession, read: std::result::Result<T, Malformed>) -> Result<T> {
         read.map_err(|fault| {
             let mut error = Error::internal(format!("the rows make no sense: {fault}"));

@@ -17,8 +17,8 @@ use crate::metrics::Metrics;
 
 const BUSY_IS_SET: u64 = u64::MAX;
 
-/// The initial interval between cancellation checks while a call waits for the session's lock. The interval grows because each
-/// check sends the call to the end of the lock's queue.
+/// The initial interval between cancellation checks while a call waits for the session's lock. The interval grows, because the
+/// call loses its place in the lock's queue with each check.
 const CANCEL_LOOK: Duration = Duration::from_millis(50);
 /// The maximum interval between cancellation checks.
 const LONGEST_LOOK: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ const LONGEST_LOOK: Duration = Duration::from_secs(1);
 /// How long `interrupt_rows` waits for the session's lock, which is only held briefly while rows are streamed.
 const ROWS_LOOK: Duration = Duration::from_millis(50);
 
-/// The kinds of BEGIN.
+/// The transaction mode of a BEGIN statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
     Deferred,
@@ -56,7 +56,7 @@ pub(crate) struct SharedSession {
     metrics: Arc<Metrics>,
     wake: Arc<WakeSlot>,
     timeout: Timeout,
-    /// The busy timeout in milliseconds that the next call must apply, or `BUSY_IS_SET` if none is pending.
+    /// A new busy timeout in ms, which the next call applies to the session. `BUSY_IS_SET` means that no change is pending.
     busy_ms: AtomicU64,
     /// The largest result that one statement may return, in bytes.
     max_result: AtomicU64,
@@ -66,10 +66,10 @@ pub(crate) struct SharedSession {
     in_transaction: AtomicBool,
     closed: AtomicBool,
     reads: Arc<Reads>,
-    /// The source of database versions and change notifications. It belongs to the in-process node on which the session was
-    /// opened. Without such a node, this points to `remote`.
+    /// The source of database versions and change notifications. It is owned by the in-process node, or by the field `remote` if
+    /// there is no such node.
     local: Weak<ReadIndex>,
-    /// Owns the `ReadIndex` that `local` points to if the session has no in-process node.
+    /// Keeps the target of the weak reference `local` alive if the session has no in-process node.
     remote: Option<Arc<ReadIndex>>,
     /// The number of open statement handles. It is added to the capacity of the prepared statement cache.
     statements: AtomicUsize,
@@ -190,8 +190,8 @@ impl SharedSession {
         self.changes()?.confirmed_version(&self.database)
     }
 
-    /// Returns the database's version if it is above `since`. Otherwise registers the callback that `changed` creates for the
-    /// next change, and returns the subscription as the inner `Err`.
+    /// Subscribes to the first database version above `since`. Returns `Ok(Ok(version))` if that version exists already.
+    /// Otherwise registers the callback that `changed` returns, and returns `Ok(Err(subscription))`.
     pub(crate) fn on_change(
         &self,
         since: u64,
@@ -332,8 +332,9 @@ impl SharedSession {
         }
     }
 
-    /// Runs the query `start` and lends the connection to its result, whose id is `rows`. `start` returns the connection only if
-    /// more rows follow. Other calls on the session then fail until the connection is given back.
+    /// Starts a query by calling `start`, and lends the connection to the query's result, whose id is `rows`. Other calls on the
+    /// session fail until the connection is given back. If all rows have already arrived, `start` returns None and nothing is
+    /// lent.
     pub(super) fn lend(
         &self,
         rows: u64,
@@ -361,7 +362,7 @@ impl SharedSession {
         })
     }
 
-    /// Drops the connection of a read that was closed with too many rows left to discard.
+    /// Closes the connection of a query that was abandoned with too many unread rows to drain.
     pub(super) fn rows_dropped(&self, conn: Conn) {
         self.take_back(|core| {
             drop(conn);
@@ -383,8 +384,8 @@ impl SharedSession {
         self.streaming.load(Ordering::Acquire) != 0
     }
 
-    /// Interrupts the thread that waits for the next part of the result with the id `rows`. Does nothing if that result is
-    /// complete.
+    /// Interrupts the thread that is waiting for more rows of the query result with the id `rows`. Does nothing if all rows have
+    /// arrived.
     pub(super) fn interrupt_rows(&self, rows: u64) {
         if self.streaming.load(Ordering::Acquire) != rows {
             return;

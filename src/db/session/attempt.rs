@@ -125,7 +125,7 @@ impl Session {
         described.map_err(|error| Failed::Ended(without_rows(true, error)))
     }
 
-    /// Runs a read in one round trip, without preparing it.
+    /// Runs a read in one round trip, by sending its SQL text instead of preparing it first.
     pub(super) fn fetch_direct(&mut self, statement: &Statement<'_>, sink: Sink<'_>, deadline: Instant) -> Attempt<()> {
         let request = Request::QuerySql {
             db: 0,
@@ -218,8 +218,8 @@ impl Session {
         Ok(prepared)
     }
 
-    /// Queries the last rowid and the number of changed rows after a write that was sent as a query. Only EXEC responses include
-    /// these values. `returned` is the number of rows that the write returned.
+    /// Fetches the last rowid and the number of changed rows after a write that returned rows, because a query response lacks
+    /// both values. `returned` is the number of rows that the write returned.
     fn changes_of(&mut self, statement: &Statement<'_>, returned: i64, deadline: Instant) -> Attempt<Changes> {
         if !matches!(statement.kind, Sql::Insert | Sql::Change) {
             return Ok(Changes::default());
@@ -269,7 +269,8 @@ pub(crate) fn receive_part(
         .map_err(|broken| ended(statement, broken))
 }
 
-/// Parses the rows stored in a receipt (a write's result, kept in the Raft log), after appending the end marker that they lack.
+/// Parses the result rows of a write that were recovered from the Raft log. They are stored without an end marker, so this
+/// appends one to `body`.
 fn whole_rows(body: &mut Vec<u8>) -> Result<Rows<'_>> {
     memory::reserve(body, 8, "rows")?;
     body.extend_from_slice(&[0xff; 8]);
@@ -327,8 +328,8 @@ fn drain(rows: &mut Rows<'_>) -> Result<i64> {
     Ok(count)
 }
 
-/// Returns the rowid and row count to report for `statement`. The server's counters describe the connection's last write, so
-/// values that may come from an earlier statement are replaced with 0.
+/// Returns the rowid and row count to report for `statement`. The server reports those of the connection's last write, even if
+/// that was an earlier statement. So a value that does not apply to `statement` is replaced with 0.
 pub(crate) fn numbers(statement: &Statement<'_>, last_insert_id: i64, rows_affected: u64) -> Changes {
     let rows_affected = i64::try_from(rows_affected).unwrap_or(i64::MAX);
     match statement.kind {

@@ -16,11 +16,11 @@ use crate::memory;
 use crate::metrics::{Call, Count};
 use crate::wire::{Params, Request, Response, Value, When};
 
-/// The number of low bits that hold the error code in the FAILURE response to a bulk request. The higher bits count the
+/// The number of bits of the error code in a failed multi-statement (bulk) request. The bits above them hold the number of
 /// statements that the leader started.
 const CODE_BITS: u32 = 32;
 
-/// Whether the statement may be part of a bulk request.
+/// Returns true if the statement may be sent together with others in one (bulk) request.
 pub(crate) fn fits(statement: &Statement<'_>) -> bool {
     matches!(statement.kind, Sql::Insert | Sql::Change) && !statement.rows && statement.text.len() <= limits::BULK_BYTES
 }
@@ -34,8 +34,8 @@ pub(super) fn size_of_set(set: &[Value<'_>]) -> usize {
 }
 
 impl Session {
-    /// Whether the leader supports bulk requests. Probes the leader once per connection, and must be called inside a transaction.
-    /// A leader without support would run only the first statement of such a request.
+    /// Returns true if the leader can run several statements from one (bulk) request. Probes the leader once per connection, and
+    /// must be called inside a transaction. Other leaders would run only the first statement.
     pub(super) fn knows_bulk(&mut self, deadline: Instant) -> Attempt<bool> {
         if let Some(known) = self.bulk {
             return Ok(known);
@@ -81,8 +81,8 @@ impl Session {
         }
     }
 
-    /// Runs `first` and a prefix of `others` in one request inside the open transaction. All statements must satisfy `fits`.
-    /// Returns how many succeeded, and the error of the next one if it failed.
+    /// Sends `first` and `others` in one request inside the open transaction. The leader may run only some of `others`. Returns
+    /// how many statements succeeded, and the error of the next one if it failed. All statements must satisfy `fits`.
     pub(crate) fn exec_some(
         &mut self,
         first: &Statement<'_>,
@@ -109,8 +109,8 @@ impl Session {
         (done, result)
     }
 
-    /// Sends a bulk request of `sent` statements, and returns the number of changed rows. `done` receives the number of
-    /// successful statements, even after an error.
+    /// Sends a request that holds `sent` statements, and returns the number of changed rows. Sets `done` to the number of
+    /// statements that succeeded, even after an error.
     fn send_bulk(
         &mut self,
         first: &Statement<'_>,

@@ -48,7 +48,7 @@ impl Session {
         }
     }
 
-    /// Returns the connection's total_changes() and changes(). Only the first includes rows that foreign keys have changed.
+    /// Returns the connection's (total_changes(), changes()). Only total_changes() includes rows changed by foreign key actions.
     fn changed_rows(&mut self, deadline: Instant) -> Option<(i64, i64)> {
         let request = Request::QuerySql {
             db: 0,

@@ -17,9 +17,9 @@ const OPEN_WRITER: u64 = 2;
 /// The maximum pause between attempts to open a database. Attempts may go on for minutes while a leader refuses clients.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
-/// The PRAGMA that marks a connection as a spare: an extra one that serves reads while the main connection is busy. Leaders of
-/// this library then refuse views that use last_insert_rowid() or changes(), because only the main connection has the right
-/// values (src/statements/authorizer.rs). Other leaders ignore the PRAGMA.
+/// The PRAGMA that marks a connection as an extra one for reads (a *spare*). The leader then refuses views that use
+/// last_insert_rowid() or changes(), whose values are right only on the main connection. Leaders that do not run this library
+/// ignore the PRAGMA. See src/statements/authorizer.rs.
 const SPARE: &[u8] = b"PRAGMA dqlitepy_spare = 1";
 
 impl Session {

@@ -24,9 +24,11 @@ pub(crate) mod code {
     pub(in crate::db) const UNKNOWN_REQUEST: u64 = 1005;
 }
 
-/// The engine's message for every QUERY_SQL that fails before its first step, whatever the cause. [protocol 11.3]
+/// The misleading error message that dqlite returns whenever a QUERY_SQL request fails before the statement starts to run.
+/// [protocol 11.3]
 const MISREPORTED: &[u8] = b"nonempty statement tail";
-/// The engine's fallback message for code 10 (SQLITE_IOERR). After this error, the other members may still commit the statement.
+/// dqlite's generic message for error code 10 (SQLITE_IOERR). A statement that fails with it may still be committed by the other
+/// members.
 const NO_REASON: &[u8] = b"leader exec failed";
 const LIKELY_REASONS: &str =
     "leader exec failed (its disk may be full, read-only or failing, its memory or descriptors short)";
@@ -39,7 +41,7 @@ const OTHER_ENCODING: &[u8] = b"attached databases must use the same text encodi
 /// run.
 const NO_COLUMNS: &str = "not an error";
 
-/// The advice that is added when the leader's authorizer refuses a statement.
+/// The explanation appended to the error for a statement that the leader does not allow.
 const NOT_REPLICATED: &str =
     "this PRAGMA, ATTACH or VACUUM INTO does not go with a replicated database: leave it out (docs/using/sql.md)";
 
@@ -61,7 +63,8 @@ pub(crate) enum Failed {
 }
 
 impl Failed {
-    /// Returns true if an old server refused the statement as a query because it has no columns. Resend it with EXEC_SQL.
+    /// Returns true if the statement must be resent as an EXEC_SQL request, because the server is old and refuses queries without
+    /// result columns.
     pub(super) fn wants_exec(&self) -> bool {
         matches!(self, Self::Refused(error) if error.message() == NO_COLUMNS)
     }
@@ -94,7 +97,7 @@ pub(crate) fn not_run(broken: &Broken) -> Failed {
     }
 }
 
-/// Classifies a statement that got no answer.
+/// Classifies the failure of a statement whose request got no response.
 pub(crate) fn ended(statement: &Statement<'_>, broken: Broken) -> Failed {
     if !broken.sent {
         return not_run(&broken);
@@ -140,7 +143,8 @@ pub(crate) fn refused(statement: &Statement<'_>, code: u64, message: &[u8]) -> F
 /// The prefix of the error messages that `undecided` creates.
 const ANSWER: &str = "the leader says: ";
 
-/// Returns true if the leader itself reported this error, which proves that the statement did not crash the leader.
+/// Returns true if this error was sent by the leader, rather than caused by a lost connection. The statement then cannot have
+/// crashed the leader.
 pub(super) fn is_answer(error: &Error) -> bool {
     error.message().starts_with(ANSWER)
 }
@@ -178,8 +182,8 @@ pub(crate) fn senseless(statement: &Statement<'_>, request: &str, response: &Res
     Failed::Ended(unread(statement, Error::internal(answer)))
 }
 
-/// Returns the error to report for an unreadable response. For a write, the kind becomes `Kind::Unknown`, because only a complete
-/// response confirms the commit.
+/// Returns the error to report if the response to `statement` cannot be read. For a write, the kind becomes `Kind::Unknown`,
+/// because the write may or may not have been committed.
 pub(crate) fn unread(statement: &Statement<'_>, error: Error) -> Error {
     if !may_change(statement) {
         return error;
@@ -188,7 +192,8 @@ pub(crate) fn unread(statement: &Statement<'_>, error: Error) -> Error {
     Error::new(Kind::Unknown, text)
 }
 
-/// Reclassifies a failure after the caller has received rows, so that no retry returns them twice.
+/// Converts a retryable failure into one that is not retried. Used once the caller has received rows, which a retry would deliver
+/// again.
 pub(super) fn behind_rows(statement: &Statement<'_>, failed: Failed) -> Failed {
     match failed {
         // Its first step was done.
@@ -199,8 +204,8 @@ pub(super) fn behind_rows(statement: &Statement<'_>, failed: Failed) -> Failed {
     }
 }
 
-/// Returns the error for a completed statement whose rows are unavailable. If the statement may have written (`changes`), the
-/// error kind becomes `Kind::Unknown`, so that the caller does not retry the write.
+/// Returns the error for a statement that succeeded but whose rows cannot be delivered. If `changes` is true, the statement may
+/// have written, and the kind becomes `Kind::Unknown` to prevent a retry.
 pub(crate) fn without_rows(changes: bool, error: Error) -> Error {
     if changes {
         return Error::new(Kind::Unknown, error.message()).with("what the statement did stays done");
@@ -218,7 +223,7 @@ const KEPT: &str = "the statements before it in the text were applied";
 const SETTINGS_LOST_AMID: &str = "the connection was lost amid the text, and with it what the session had made on it: the statements before were \
      applied, this one and those behind it were not run";
 
-/// Returns the error for a statement that failed after earlier statements of the same SQL text were committed. The error must not
+/// Adjusts the error of a statement that failed after earlier statements of the same SQL text were committed. The error must not
 /// claim that nothing was changed, or the caller would repeat the committed statements.
 pub(crate) fn behind_kept(error: Error) -> Error {
     match error.kind() {
@@ -236,7 +241,7 @@ pub(crate) fn promising_nothing(error: Error) -> Error {
     }
 }
 
-/// Returns the error for a failed QUERY_SQL whose cause the engine has hidden.
+/// Returns the error for a failed query whose real cause dqlite did not report (see `MISREPORTED`).
 pub(super) fn misreported() -> Error {
     Error::sql(code::ERROR as i32, String::from_utf8_lossy(MISREPORTED))
 }

@@ -1,4 +1,4 @@
-//! Answers reads from this node's replica of a database (the local copy) instead of the leader.
+//! Answers reads from this node's replica of a database (its *local copy*) instead of sending them to the leader.
 
 use std::cell::Cell;
 use std::env;
@@ -20,13 +20,13 @@ const VARIABLE: &str = "DQLITEPY_READ_MODE";
 /// The maximum number of attempts at a local read. An attempt can fail because applying a transaction locks the WAL index.
 const TRIES: usize = 5;
 
-/// Selects whether the leader or the local copy answers a handle's reads.
+/// Selects whether reads are answered by the leader or by this node's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadMode {
     Leader,
-    /// The local copy answers once it contains every write that was acknowledged before the read began.
+    /// This node's replica answers, after it has received every write that was acknowledged before the read began.
     Linearizable,
-    /// The local copy answers if its data is at most this stale.
+    /// This node's replica answers if it lags behind the leader by at most this duration.
     Bounded(Duration),
 }
 
@@ -47,7 +47,7 @@ const LOCAL_ONLY: u64 = 4;
 const AGE_AT: u32 = 32;
 
 impl Reads {
-    /// Sets the mode. With `local_only`, a read that the local copy cannot answer fails instead of going to the leader.
+    /// Sets the read mode. With `local_only`, a read that this node's replica cannot answer fails instead of going to the leader.
     pub(crate) fn set(&self, mode: ReadMode, local_only: bool) {
         let mode = match mode {
             ReadMode::Leader => 0,
@@ -86,7 +86,7 @@ impl Reads {
         }
     }
 
-    /// Records that the leader has just answered the handle.
+    /// Records the time of a response from the leader, so that later reads from the replica are at least as fresh.
     pub(super) fn note_leader(&self) {
         if self.setting.load(Ordering::Relaxed) != 0 {
             self.leader_at.advance(BootTime::now());
@@ -118,25 +118,25 @@ impl ReadMode {
     }
 }
 
-/// A connection to this node's own copy of a database.
+/// A connection to this node's replica of a database.
 pub(crate) struct LocalCopy {
     index: Arc<ReadIndex>,
     session: Session,
 }
 
-/// The outcome of trying a read on this node's own copy.
+/// The outcome of trying a read on this node's replica.
 pub(super) enum Answer<T> {
-    /// The copy has answered.
+    /// The replica has answered the read, with this result.
     Local(Result<T>),
-    /// The copy cannot answer, so the read goes to the leader.
+    /// The replica cannot answer, so the read must be sent to the leader.
     Redirected,
-    /// The read mode or the statement needs the leader.
+    /// The replica was not tried, because the read mode or the statement requires the leader.
     Leader,
 }
 
 impl Session {
-    /// Runs a read on the local copy, if the read mode allows it and the copy is fresh enough. `attempt` sets the flag `taken`
-    /// once it has delivered rows to the caller; the read must not be retried after that.
+    /// Runs a read on this node's replica, if the read mode allows it and the replica is fresh enough. `attempt` sets the flag
+    /// `taken` once it has delivered rows to the caller; the read must not be retried after that.
     pub(super) fn read_locally<T>(
         &mut self,
         statement: &Statement<'_>,
@@ -166,8 +166,8 @@ impl Session {
         }
     }
 
-    /// Runs a read on the local copy without checking its freshness, so the request that `attempt` sends must name the database
-    /// version to read. Returns whether the read succeeded.
+    /// Runs `attempt` on this node's replica if the read mode allows it, and returns true on success. It does not check the
+    /// replica's freshness, so `attempt` must request a specific database version.
     pub(crate) fn try_own_copy(
         &mut self,
         statement: &Statement<'_>,
@@ -184,15 +184,16 @@ impl Session {
     }
 }
 
-/// The statements that begin a transaction and pin its snapshot. BEGIN alone would defer the snapshot to the first read. They are
-/// sent separately, because only single statements can run directly on the caller's thread.
+/// The SQL that begins a read transaction. The SELECT makes SQLite take its snapshot now rather than at the first read. The two
+/// statements are sent separately, because only single statements can run on the caller's thread.
 const BEGIN_SNAPSHOT: &str = "BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1";
 
 /// SQLite's code for a write where only reads are allowed.
 const READ_ONLY: i32 = 8;
 
 impl Session {
-    /// Begins a read-only transaction. It runs on this node's own copy if the read mode allows that and the copy is new enough.
+    /// Begins a read-only transaction. It runs on this node's replica if the read mode allows that and the replica is fresh
+    /// enough.
     pub(super) fn begin_read_only(&mut self, deadline: Instant) -> Result<Changes> {
         let mut both = statements(BEGIN_SNAPSHOT);
         let (Some(begin), Some(read)) = (both.next(), both.next()) else {
@@ -240,7 +241,7 @@ impl Session {
 }
 
 impl LocalCopy {
-    /// Returns a connection to this node's copy of the session's database, or None if this process has no node.
+    /// Returns a connection to this node's replica of the session's database, or None if this process has no node.
     pub(crate) fn of(session: &Session) -> Option<Self> {
         Some(Self {
             index: session.connector().read_index()?,
@@ -256,7 +257,7 @@ impl LocalCopy {
         &mut self.session
     }
 
-    /// Waits until the copy is new enough for `mode`. Fails with the reason if the copy does not catch up.
+    /// Waits until the replica is fresh enough for the read mode `mode`. Fails if it does not catch up in time.
     fn reach(&self, mode: ReadMode, reads: &Reads, deadline: Instant) -> Result<()> {
         let (since, age) = match mode {
             ReadMode::Bounded(age) => (BootTime::now().before(age).max(reads.leader_at.get()), Some(age)),
@@ -265,8 +266,8 @@ impl LocalCopy {
         self.index.reach(since, age, deadline)
     }
 
-    /// Runs a read on the local copy. An outer `Err` says why the copy cannot answer, so the leader may be tried. The inner
-    /// result is final.
+    /// Runs a read on this node's replica. The outer error means that the replica cannot answer, so the caller may try the
+    /// leader. The inner result is the statement's own.
     fn read<T>(
         &mut self,
         mode: ReadMode,

@@ -75,7 +75,8 @@ impl Session {
         self.transaction.lose(reason, false);
     }
 
-    /// Marks a transaction that ended unexpectedly as lost, so that its later statements do not run in autocommit mode.
+    /// Marks the transaction as lost after `error` has rolled it back. Later statements then fail instead of running in
+    /// autocommit mode. Returns the error to report.
     pub(in crate::db) fn lose_silently(&mut self, error: &Error) -> Error {
         self.transaction = Transaction::Lost {
             reason: error.message().to_owned(),

@@ -6,8 +6,8 @@ use crate::error::{Error, Kind, Result};
 /// Tracks the leaders that received a statement but were replaced before they answered. Each call has its own instance.
 #[derive(Default)]
 pub(super) struct LostLeaders {
-    /// The address and term of the leader that did not answer the last attempt. It may still be the leader if only the connection
-    /// broke.
+    /// (Address, term) of the leader that did not answer the last attempt. It counts as lost only once another leader is seen,
+    /// because the cause may be just a broken connection.
     silent: Option<(String, Option<u64>)>,
     first: Option<String>,
 }
@@ -18,7 +18,8 @@ impl LostLeaders {
         self.silent = (!failure::is_answer(error)).then(|| (address.to_owned(), term));
     }
 
-    /// Fails if two earlier leaders were lost while running the statement. `address` and `term` identify the current leader.
+    /// Fails if two leaders have already been lost while running this statement, because it may be crashing them. `address` and
+    /// `term` identify the current leader.
     #[inline]
     pub(super) fn check(&mut self, address: &str, term: Option<u64>) -> Result<()> {
         let Some((lost, _)) = self.silent.take().filter(|it| it.0 != address || it.1 != term) else {

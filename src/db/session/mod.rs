@@ -72,15 +72,17 @@ pub(crate) struct Session {
     address: String,
     /// The prepared statements of the connection.
     pub(super) cache: Cache,
-    /// Whether the leader supports requests that run only in a given transaction state (`When`). None until it is probed.
+    /// Whether the leader supports conditional requests, which run only inside or only outside a transaction (`When`). None until
+    /// it is probed.
     pub(super) conditional: Option<bool>,
     /// Whether the leader supports bulk requests, which carry many statements. None until it is probed.
     pub(super) bulk: Option<bool>,
-    /// The id under which the leader logs the results of this connection's writes, or None if the leader does not log them.
+    /// The id under which the leader stores the results of this connection's writes, so that they can be looked up after a lost
+    /// response. None if the leader does not store them.
     token: Option<Token>,
     pub(super) state: ConnectionState,
     transaction: Transaction,
-    /// Whether statements of the last pipelined batch still ran after an earlier one had failed.
+    /// Whether the last pipelined batch ran further statements after one had failed.
     pub(super) outlived: bool,
     wake: Arc<WakeSlot>,
     /// How long a statement waits for another session's transaction.
@@ -94,7 +96,7 @@ pub(crate) struct Session {
     copy: Option<Box<LocalCopy>>,
     /// Whether the last statement ran on this node's replica.
     copy_answered: bool,
-    /// The open transaction on the leader is read-only.
+    /// Whether the open transaction on the leader is read-only.
     pub(super) read_only: bool,
 }
 
@@ -171,8 +173,8 @@ impl Session {
         &self.connector
     }
 
-    /// Takes the connection to this node's replica out of the session, creating it if needed. Applies the session's limits on
-    /// result size and cached statements to it. Returns None if the session has no in-process node.
+    /// Removes the connection to this node's replica from the session and returns it, creating it if needed. The connection gets
+    /// this session's result size and cache limits. Returns None if this process has no node.
     pub(super) fn take_copy(&mut self) -> Option<Box<LocalCopy>> {
         let mut copy = match self.copy.take() {
             Some(copy) => copy,
@@ -199,7 +201,8 @@ impl Session {
         }
     }
 
-    /// Returns a session on the same database with its own connection. An interrupt of this session reaches it too.
+    /// Returns a new session on the same database, with its own connection. Interrupting this session also interrupts the new
+    /// one.
     pub(super) fn sibling(&self) -> Self {
         let mut sibling = Self::new(
             Arc::clone(&self.connector),
@@ -389,7 +392,7 @@ impl Session {
         started.map(|()| None)
     }
 
-    /// Takes back the connection that `start` returned, after the result has ended or failed.
+    /// Returns the connection that `start` lent to a query result, after that result has ended or failed.
     pub(super) fn give_back(&mut self, mut conn: Conn) {
         conn.take_at_most(u64::MAX);
         self.answering().conn = Some(conn);
@@ -582,7 +585,7 @@ impl Session {
     }
 }
 
-/// Returns the kind of call under which the metrics count a statement.
+/// Returns the category under which the metrics count a statement.
 fn about(statement: &Statement<'_>) -> Call {
     match statement.kind {
         _ if statement.controls_transaction() => Call::Transaction,

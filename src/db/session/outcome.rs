@@ -1,5 +1,5 @@
-//! Finds out whether a write whose response was lost has been committed (docs/internals/adr/0017). It asks the cluster for the
-//! write's receipt: the result that the leader stores in the write's Raft log entry.
+//! Finds out whether a write was committed after its response was lost (docs/internals/adr/0017). The leader stores each write's
+//! result, called a *receipt*, in the write's Raft log entry, and this module asks the cluster for it.
 
 use std::time::{Duration, Instant};
 
@@ -15,16 +15,17 @@ use crate::metrics::Count;
 use crate::receipts::{Outcome, Question};
 use crate::wire::{Request, Response, Writer};
 
-/// The interval at which a connection renews its `Token`. The token holds a log index from which members search for a receipt, so
-/// a recent one limits how much history they need to answer "not applied".
+/// The interval at which a connection renews its `Token`. The token holds the log index from which members search for the result
+/// of a lost write, so renewing it limits the history that they must keep.
 const RENEW: Duration = Duration::from_secs(5);
-/// The pause between two OUTCOME requests.
+/// The polling interval while the outcome of a write whose response was lost is still undecided.
 const PAUSE: Duration = Duration::from_millis(5);
 /// The number of "not decided yet" answers after which the session looks for the leader again. A deposed leader in a network
 /// partition would give that answer forever.
 const QUESTIONS: u32 = 20;
 
-/// The id under which the leader writes receipts for this connection.
+/// The id under which the leader stores the results of this connection's writes, so that they can be looked up after a lost
+/// response.
 pub(super) struct Token {
     writer: Writer,
     renewed: Instant,
@@ -42,7 +43,7 @@ impl Token {
     }
 }
 
-/// The result of a write, from its receipt.
+/// The result of a committed write, recovered from the Raft log after its response was lost.
 pub(in crate::db) struct Applied {
     last_rowid: i64,
     changes: u64,
@@ -54,7 +55,7 @@ enum Answer {
     Applied(Applied),
     NotApplied,
     NotYet,
-    /// No usable answer: the node no longer has the receipt, does not support receipts, or does not respond.
+    /// The node cannot tell the write's outcome: it has discarded the result, does not store results, or does not respond.
     None,
 }
 
@@ -63,14 +64,14 @@ impl Applied {
         numbers(statement, self.last_rowid, self.changes)
     }
 
-    /// Returns the body of the lost ROWS message, without its end marker.
+    /// Returns the write's encoded result rows, in the format of a ROWS message without its end marker.
     pub(in crate::db) fn rows(self) -> Attempt<Vec<u8>> {
         self.payload.ok_or_else(|| Failed::Ended(rows_are_lost()))
     }
 }
 
 impl Session {
-    /// Whether the connected leader runs this release, and therefore supports receipts and page requests.
+    /// Returns true if the connected leader stores write results for later lookup. Such a leader also supports page requests.
     pub(in crate::db) fn has_current_leader(&self) -> bool {
         self.token.is_some()
     }
@@ -83,7 +84,8 @@ impl Session {
         }
     }
 
-    /// Sends a WRITER request, which renews the `Token` and sets the connection's last_insert_rowid() unless `last_rowid` is 0.
+    /// Sends a WRITER request, which renews the id under which the leader stores this connection's write results. The request
+    /// also sets last_insert_rowid() to `last_rowid`, unless that is 0.
     pub(super) fn send_writer(&mut self, last_rowid: i64, deadline: Instant) -> Attempt<()> {
         let last_rowid = last_rowid.cast_unsigned();
         match self.conn()?.call(&Request::Writer { last_rowid }, deadline) {
@@ -96,9 +98,9 @@ impl Session {
         }
     }
 
-    /// Determines the outcome of the connection's last request after it failed. If the request may have committed, this closes
-    /// the connection and looks up the receipt. Returns the request's result if it was applied, or else a failure that states
-    /// what is known.
+    /// Finds out whether the last request was committed although it failed with an unknown outcome. Closes the connection and
+    /// looks up the write's stored result in the cluster. Returns that result if the write was committed, or else a failure that
+    /// states what is known.
     pub(in crate::db) fn resolve(
         &mut self,
         statement: &Statement<'_>,
@@ -218,8 +220,8 @@ impl Session {
         best
     }
 
-    /// Commits a no-op write. Members can decide an outcome only after applying an entry of the new leader's term, and an idle
-    /// go-dqlite leader appends no entry by itself.
+    /// Commits a no-op write, so that the members can decide the outcome of a write whose response was lost. They need a
+    /// committed entry of the new leader's term for that, and an idle go-dqlite leader does not append one.
     fn commit_nothing(&mut self, deadline: Instant) {
         let run =
             |session: &mut Self, sql: &str| statements(sql).try_for_each(|it| session.exec(&it, deadline).map(drop));
@@ -234,7 +236,7 @@ impl Session {
     }
 }
 
-/// Sends one OUTCOME request. Returns None if the connection has failed.
+/// Asks one node for the outcome of a write whose response was lost. Returns None if the connection fails.
 fn ask(conn: &mut Conn, question: &mut Question, deadline: Instant) -> Option<Answer> {
     let Question {
         term,

@@ -1,4 +1,5 @@
-//! Buffers one part (one ROWS message) of a query result, so that its rows stay valid when the connection reads on.
+//! Buffers one message of a query's result rows (a *part*), so that the rows stay valid while the connection receives further
+//! data.
 
 use std::ffi::CString;
 
@@ -17,7 +18,7 @@ pub(crate) struct Part {
     next: usize,
     /// The values of the row that was read last; empty if there is none.
     row: Vec<Cell>,
-    /// No other part follows this one.
+    /// Whether this is the last message of the query result.
     last: bool,
     /// Whether all rows of this part have been read.
     finished: bool,
@@ -42,7 +43,7 @@ struct Place {
 }
 
 impl Part {
-    /// A result without rows and columns.
+    /// Creates a result without rows and columns.
     pub(crate) fn empty() -> Self {
         Self {
             last: true,
@@ -58,7 +59,8 @@ impl Part {
         (self.last, self.finished) = (true, true);
     }
 
-    /// Initializes the part from `rows`, and copies the column names. The caller must then move the message body into the part.
+    /// Prepares to read a new message of rows, and copies the column names from `rows`. The caller must then move the message
+    /// body into `self`.
     pub(super) fn describe(&mut self, rows: &Rows<'_>) -> Result<(), Error> {
         self.columns = rows.columns();
         self.next = rows.position();
@@ -151,7 +153,8 @@ impl Part {
         Ok(most)
     }
 
-    /// Checks that the end marker found after the rows agrees with `self.last`, which was read from the body's last 8 bytes.
+    /// Checks that the end marker reached after the last row matches `self.last`, which was read earlier from the message's last
+    /// 8 bytes.
     fn check_end(&self, end: Option<End>) -> Result<(), Malformed> {
         if (end == Some(End::Complete)) == self.last {
             return Ok(());

@@ -25,8 +25,8 @@ const DEFERS: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE sql LIKE 
 pub(crate) struct Begun {
     /// The result of each statement; None if it did not run.
     pub(crate) answers: Vec<Option<Result<Changes>>>,
-    /// Whether the schema may have deferred foreign keys. They are checked only at COMMIT, so in a shared transaction one
-    /// statement could hide another statement's violation.
+    /// Whether the schema may have deferred foreign keys. These are checked only at COMMIT, so statements must not share a
+    /// transaction: one could hide another's violation.
     pub(crate) defers_checks: bool,
 }
 
@@ -54,7 +54,7 @@ impl Session {
     }
 
     /// Begins a transaction and pipelines the statements `all` in it. They must return no rows. Returns None without running
-    /// anything if the leader does not support conditional requests (`When`).
+    /// anything if the leader does not support requests that run only inside a transaction (`When`).
     pub(crate) fn begin_with(&mut self, all: &[Statement<'_>], deadline: Instant) -> Result<Option<Begun>> {
         let Some(begin) = statements("BEGIN IMMEDIATE").next() else {
             return Ok(None);
@@ -191,8 +191,8 @@ impl Session {
         failed.map_or(Ok(total), Err)
     }
 
-    /// Returns true if the leader supports conditional requests (`When`). Each connection probes once, by sending a harmless
-    /// statement with a false condition. A leader with support answers `NOT_OPEN` instead of running the statement.
+    /// Returns true if the leader supports requests that run only inside or only outside a transaction (`When`). Probes once per
+    /// connection, by sending a harmless statement whose condition is false. A leader with support refuses it with `NOT_OPEN`.
     fn is_conditional(&mut self, deadline: Instant) -> Attempt<bool> {
         if let Some(known) = self.conditional {
             return Ok(known);
@@ -207,8 +207,8 @@ impl Session {
         Ok(heeded)
     }
 
-    /// Tests the leader's support for `when`, by sending a statement that always fails and changes nothing. Returns the error
-    /// code.
+    /// Tests whether the leader supports the request condition `when`. Sends a statement that always fails and changes nothing,
+    /// and returns the error code.
     pub(super) fn probe(&mut self, when: When, deadline: Instant) -> Attempt<Option<u64>> {
         let answer = self
             .conn()?
@@ -228,7 +228,7 @@ fn exec_sql(sql: &str) -> Request<'_> {
     }
 }
 
-/// Reads the result of the query `DEFERS`.
+/// Reads the response to the `DEFERS` query. Returns true if the schema may have deferred foreign keys.
 fn defers_checks(conn: &mut Conn, begin: &Statement<'_>, deadline: Instant) -> Attempt<bool> {
     let mut found = true;
     let mut take = |rows: &mut Rows<'_>| {

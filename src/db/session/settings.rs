@@ -13,11 +13,13 @@ use crate::wire::{Params, Request, Response};
 /// How long a statement waits for the transactions of other sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Busy {
-    /// The session retries for this duration. In each attempt, the leader also waits up to its own busy timeout.
+    /// The session retries a locked statement for this duration. Each attempt may also wait on the leader for the leader's own
+    /// busy timeout.
     Retries(Duration),
-    /// The busy timeout configured on the in-process node. The leader is assumed to wait equally long.
+    /// The session waits for this duration, which is the in-process node's busy timeout. The leader is assumed to use the same
+    /// timeout.
     OfNode(Duration),
-    /// The total wait that PRAGMA busy_timeout has set. It is sent to the leader.
+    /// The session waits for this duration in total, as set by PRAGMA busy_timeout. The value is also sent to the leader.
     Limit(Duration),
 }
 

@@ -19,9 +19,9 @@ pub(in crate::db) struct ConnectionState {
     /// safe to replay.
     pub(super) has_objects: bool,
     rowid: Rowid,
-    /// The rowid that the leader has reported for the statement that is running.
+    /// The last insert rowid that the leader has returned for the current statement, until `note` processes it.
     reported_rowid: Option<i64>,
-    /// Rows were changed on the present connection.
+    /// Whether a statement has changed rows since the last reconnect.
     has_changed: bool,
     /// Whether a reconnect has reset the value of changes().
     lost_changes: bool,
@@ -76,13 +76,13 @@ impl ConnectionState {
         }
     }
 
-    /// Like `note`, for a statement of a group commit.
+    /// Updates the tracked state after a statement has succeeded as part of a group commit.
     pub(in crate::db) fn note_grouped(&mut self, statement: &Statement<'_>, changes: Changes) {
         self.reported_rowid = Some(changes.last_insert_id).filter(|rowid| *rowid != 0);
         self.note(statement, true);
     }
 
-    /// Records a reconnect, and marks the counters that it has reset as lost.
+    /// Records a reconnect, and marks the SQLite counters that it has reset, such as changes(), as lost.
     pub(super) fn move_on(&mut self) {
         self.is_new = true;
         if self.rowid == Rowid::Unreported {
@@ -93,8 +93,8 @@ impl ConnectionState {
         }
     }
 
-    /// Refuses a statement that calls last_insert_rowid(), changes() or total_changes() after a reconnect has reset that value to
-    /// 0. Each lost value causes only one error.
+    /// Fails if the statement calls last_insert_rowid(), changes() or total_changes() and a reconnect has reset that value to 0.
+    /// This fails only once per function and reconnect.
     fn check_counters(&mut self, statement: &Statement<'_>) -> Result<()> {
         let lost_rowid = self.rowid == Rowid::Lost;
         if !(lost_rowid || self.lost_changes || self.lost_total) {

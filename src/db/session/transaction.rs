@@ -50,7 +50,7 @@ impl Transaction {
         }
     }
 
-    /// Returns true if a statement of this kind commits: it runs outside a transaction, or ends one.
+    /// Returns true if a statement of this kind causes a commit, because it runs in autocommit mode or ends the open transaction.
     pub(crate) fn is_kept_by(&self, kind: &Kind<'_>) -> bool {
         let mut after = self.clone();
         match kind {

@@ -41,7 +41,7 @@ impl Statement<'_> {
         (self.kind == Kind::Pragma).then(|| pragma::setting(Tokens::new(self.text).skip(1)))?
     }
 
-    /// Returns the lifetime of the connection state that this statement creates.
+    /// Returns how long this statement's effect on the connection, such as a PRAGMA setting, lasts.
     pub(super) fn lifetime(&self, in_transaction: bool) -> Lifetime {
         match self.kind {
             Kind::Pragma => pragma::lifetime(Tokens::new(self.text).skip(1), in_transaction),
@@ -80,7 +80,7 @@ impl Statement<'_> {
         words.next().is_some_and(|word| word.is("DROP")) && words.next().is_some_and(|word| word.is("TABLE"))
     }
 
-    /// Returns a copy that is classified as a read.
+    /// Returns a copy of the statement that is classified as a read.
     pub(super) fn as_read(&self) -> Self {
         Self {
             kind: Kind::Read,
@@ -88,8 +88,8 @@ impl Statement<'_> {
         }
     }
 
-    /// Returns the classification without the text, for `OwnedStatement` to store. Returns None for savepoint
-    /// statements, whose kind borrows a name from the text.
+    /// Returns a copy of the statement with empty text, which borrows nothing. Returns None for savepoint statements, because
+    /// their kind borrows the savepoint's name from the text.
     fn detached(&self) -> Option<Statement<'static>> {
         let kind = match self.kind {
             Kind::Read => Kind::Read,
@@ -116,7 +116,7 @@ impl Statement<'_> {
 /// A statement that owns its text.
 pub(crate) struct OwnedStatement {
     text: String,
-    /// The stored classification, or None if the text is classified again on each use.
+    /// The statement's cached classification, without its text. None if the text must be classified again on each use.
     detached: Option<Statement<'static>>,
 }
 
@@ -237,7 +237,7 @@ impl PartialEq for Name<'_> {
 
 impl Eq for Name<'_> {}
 
-/// The statements of `sql`, without the empty ones.
+/// Splits `sql` into statements, skipping empty ones.
 pub(crate) fn statements(sql: &str) -> impl Iterator<Item = Statement<'_>> {
     Statements {
         sql,
@@ -372,9 +372,8 @@ fn verb_of(token: &Token<'_>) -> Verb {
         .map_or(Verb::Unknown, |(_, verb)| *verb)
 }
 
-/// Returns the statement's verb: its first word, or the word after the common table expressions of WITH. A table expression may
-/// be named like a verb (`WITH replace AS ...`). The verb is therefore the first word other than AS that follows an outermost
-/// closing parenthesis.
+/// Returns the statement's main keyword, such as SELECT or INSERT, skipping a leading WITH clause. After WITH, it is the first
+/// word other than AS that follows an outermost closing parenthesis. Searching for keywords would fail on `WITH replace AS ...`.
 fn main_verb(first: Token<'_>, rest: Tokens<'_>) -> Verb {
     let verb = verb_of(&first);
     if verb != Verb::With {
@@ -465,8 +464,8 @@ struct Seen {
     temp_before: bool,
 }
 
-/// Names whose meaning depends on the connection. A column of the same name is a harmless false match: the statement merely has
-/// to run on the session's main connection.
+/// SQL names whose meaning depends on the connection, so that a statement using one must run on the main connection. A false
+/// match, such as a column of the same name, is harmless.
 const OWN_TO_CONNECTION: [&str; 7] = [
     "last_insert_rowid",
     "changes",

@@ -6,7 +6,7 @@ use crate::memory;
 use crate::render;
 use crate::wire::Value;
 
-/// SQLITE_TOOBIG.
+/// SQLite's error code SQLITE_TOOBIG.
 pub(crate) const TOO_BIG: i32 = 18;
 
 /// A parameter value that owns its bytes.

@@ -29,7 +29,7 @@ impl Dice {
 /// The fake leader's state for one connection.
 #[derive(Default)]
 struct Side {
-    /// Whether the leader checks the transaction-state conditions (`When`) of requests, as this library's engine does.
+    /// Whether the fake leader supports requests that are conditional on the transaction state (`When`), as this library does.
     heeds: bool,
     /// Whether leadership was lost, and with it the connection's state.
     dead: bool,
@@ -74,8 +74,8 @@ impl Side {
     }
 }
 
-/// Simulates the successful path of `sql`, which writes the rows `ids`, and returns the response. `kept` counts how often each
-/// row was committed.
+/// Simulates a successful run of `sql`, which writes the rows `ids`, and returns the encoded response. `kept` counts how often
+/// each row was committed.
 fn apply(side: &mut Side, kept: &mut HashMap<u64, u32>, sql: &str, ids: &[u64]) -> Vec<u8> {
     let keep = |kept: &mut HashMap<u64, u32>, ids: &[u64]| ids.iter().for_each(|id| *kept.entry(*id).or_default() += 1);
     match sql {

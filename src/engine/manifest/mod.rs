@@ -1,12 +1,12 @@
-//! Defines the file `manifest`, which records the content of raft's files so that a starting node detects missing or swapped
+//! Defines the file `manifest`, which records the content of Raft's files so that a starting node detects missing or swapped
 //! files.
 //!
-//! The file is a list of facts. Each is written after it has become true on the disk, and is withdrawn before it becomes false.
-//! So any mixture of older and newer lines is true, and the file needs neither atomic nor synchronous writes.
+//! Each line states one fact about those files. A line is written after its fact has become true on disk, and is removed before
+//! it becomes false. So any mixture of old and new lines is true, and the file needs neither atomic nor synchronous writes.
 //!
-//! go-dqlite and version 0.2 of this library change the directory without updating the manifest. But they delete the file
-//! `.probe` at startup. That file holds a random token that seeds each line's checksum, so deleting it invalidates all lines.
-//! docs/reference/data-directory.md describes the format.
+//! go-dqlite and version 0.2 of this library change the directory without updating the manifest, but they delete the file
+//! `.probe` at startup. That file holds the random seed (the *token*) of each line's checksum, so deleting it invalidates the
+//! manifest. docs/reference/data-directory.md describes the format.
 
 mod glue;
 mod recorder;
@@ -23,8 +23,7 @@ const TOKEN: &str = ".probe";
 /// The size of a manifest line in bytes. It divides the sector size, so a power loss cannot leave a line half written.
 const LINE: usize = 128;
 
-/// The files in which raft stores its term and vote. The engine alternates between them: an odd `Vote::version` goes to the
-/// first.
+/// The two files in which Raft alternately stores its term and vote. A record with an odd `Vote::version` goes to the first.
 pub(crate) const VOTE_FILES: [&str; 2] = ["metadata1", "metadata2"];
 
 /// Returns the random token that seeds the manifest's checksums. Returns None if its file is missing or invalid, as after
@@ -61,7 +60,7 @@ impl Vote {
     }
 }
 
-/// The index range and hash of the leading entries of a log segment, up to the end of a batch.
+/// A fingerprint of a prefix of a log segment: the index range and the hash of its entries. The prefix ends at a batch boundary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Run {
     first: u64,
@@ -82,8 +81,8 @@ impl Run {
         }
     }
 
-    /// Yields the run as extended by each successive batch in `batches`. The caller must have computed or verified the batches'
-    /// checksums.
+    /// Appends the batches of log entries in `batches` to this fingerprint, and yields the fingerprint after each batch. Their
+    /// checksums must be valid.
     fn extended(self, batches: &[u8]) -> impl Iterator<Item = Self> {
         segment_entries::outlines(batches).scan(self, |run, batch| {
             run.last = run.last.saturating_add(batch.count as u64);
@@ -95,10 +94,10 @@ impl Run {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fact {
-    /// The log, or a snapshot, reaches this index.
+    /// The log or a snapshot on disk reaches at least this index.
     End(u64),
     Vote(Vote),
-    /// The segment that begins at the run's first index contains this run of entries.
+    /// A log segment on disk begins with the entries that this fingerprint describes.
     Log(Run),
 }
 
@@ -159,8 +158,8 @@ impl Manifest {
         self.lines.iter().flatten().copied()
     }
 
-    /// Returns true if the manifest has a valid line. In that case this library, and no other engine, wrote all open segments in
-    /// the directory.
+    /// Returns true if the manifest has a valid line. This proves that no other dqlite implementation has written the directory's
+    /// open log segments.
     pub(crate) fn is_current(&self) -> bool {
         self.facts().next().is_some()
     }
@@ -200,9 +199,9 @@ impl Manifest {
         Some((format!("{:016}-{:016}", run.first, run.last), open))
     }
 
-    /// Returns true if the entries in `segment`, whose first index is `first`, differ from those recorded. `segment` must end at
-    /// a batch boundary. A segment with fewer entries than recorded is not compared, because `Self::end` or a gap in the log
-    /// reveals the truncation.
+    /// Returns true if the log segment `segment`, whose first index is `first`, holds different entries than the manifest
+    /// records. `segment` must end at a batch boundary. A truncated segment is not reported here, because `Self::end` or a gap in
+    /// the log reveals it.
     pub(crate) fn contradicts(&self, first: u64, segment: &[u8]) -> bool {
         self.runs().filter(|run| run.first == first).any(|recorded| {
             let mut found = Run::empty(first).extended(segment.get(8..).unwrap_or_default());

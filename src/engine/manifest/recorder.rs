@@ -37,7 +37,7 @@ struct Loading {
 
 struct Shared {
     dir: PathBuf,
-    /// The facts to record. This lock is never held during I/O, because every log write takes it.
+    /// The content that the manifest should have. This lock is never held during I/O, because every log write takes it.
     facts: Mutex<Facts>,
     wake: Condvar,
     /// What the manifest file currently contains. To avoid deadlock, take this lock before `facts`.
@@ -118,8 +118,8 @@ impl Recorder {
         (reach < end).then(|| (reach + 1, end))
     }
 
-    /// Records the state loaded at startup and starts the writer thread. `last` is raft's last log index after loading.
-    /// `has_entries` is false if raft has discarded the loaded segments in favour of a snapshot.
+    /// Initializes the manifest from the files loaded at startup, and starts the writer thread. `last` is Raft's last log index.
+    /// `has_entries` is false if Raft has discarded the loaded segments because a snapshot replaces them.
     pub(super) fn begin(&self, last: u64, has_entries: bool) {
         let loaded = self.loading.lock().take().map(|it| it.runs).unwrap_or_default();
         let read = |name: &&str| Vote::parse(&fs::read(self.shared.dir.join(name)).ok()?);
@@ -171,8 +171,8 @@ impl Recorder {
         self.shared.changed(facts, true);
     }
 
-    /// Records a vote and writes the manifest immediately, since the caller has just waited for the disk anyway. During startup,
-    /// the write is postponed if the directory has no valid manifest yet.
+    /// Records that Raft has stored a new term or vote, and writes the manifest at once. The extra wait is small, because the
+    /// caller has just waited for the disk. During startup, the write is postponed until the directory has a valid manifest.
     pub(super) fn vote_written(&self, vote: Vote) {
         let mut facts = self.shared.facts.lock();
         facts.votes.retain(|other| other.version + 1 == vote.version);

@@ -9,7 +9,7 @@ use regex_automata::util::{start, syntax};
 
 /// The longest pattern, in bytes.
 const LONGEST: usize = 10_000;
-/// The largest compiled pattern, in bytes. `\w{1,255}` needs half of it.
+/// The maximum size of a compiled pattern, in bytes. For scale, `\w{1,255}` compiles to half of this size.
 pub(super) const LARGEST: usize = 10 << 20;
 /// The maximum nesting depth of a pattern. Compilation is recursive, so this bounds its stack use.
 const DEEPEST: u32 = 50;
@@ -50,7 +50,7 @@ impl Pattern {
         Ok(Self { dfa, cache })
     }
 
-    /// Bytes of memory in use.
+    /// Returns the pattern's memory use in bytes.
     pub(super) fn size(&self) -> usize {
         self.dfa.get_nfa().memory_usage() + self.cache.memory_usage()
     }

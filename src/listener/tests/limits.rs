@@ -15,7 +15,7 @@ use crate::wire::{self, Request};
 
 const SHORT: Duration = Duration::from_millis(150);
 
-/// A time that is generous for a busy machine, but shorter than the listener's default timeouts.
+/// A timeout that is long enough for a busy machine, but shorter than the listener's default timeouts.
 const SOON: Duration = Duration::from_secs(8);
 
 fn expect_answer(mut client: &TcpStream) {

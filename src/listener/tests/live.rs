@@ -1,4 +1,4 @@
-//! Tests what clients may do once a real engine serves them.
+//! Tests client connections that the listener has handed to a real engine.
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
@@ -114,7 +114,7 @@ impl Live {
         Self::open(self.client())
     }
 
-    /// Like `opened`, through the Unix socket.
+    /// Connects a client through the Unix socket and opens a database.
     pub(super) fn neighbour(&self) -> TcpStream {
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None).unwrap();
         let name = format!("\0dqlitepy/{}", self.at);

@@ -97,8 +97,8 @@ fn memory_for_arriving_requests_has_a_limit_and_is_given_back() {
     }
 }
 
-/// A request that exceeds the memory limit inside a transaction is refused only once, although the client keeps sending while the
-/// engine rolls back and closes.
+/// A request that exceeds the memory limit inside a transaction gets exactly one error, even if the client keeps sending while
+/// the engine rolls back and closes the connection.
 #[test]
 fn a_flood_inside_a_transaction_is_refused_once() {
     let limits = Limits {

@@ -11,8 +11,8 @@ pub(crate) use crate::engine::doubt_files::{MARK, mark_with_end, read};
 pub(crate) const ADVICE: &str = "Start this node and the members that it waits for; `dqlitepy status` shows its progress. If they are \
     lost for good, use `dqlitepy recover`. Do not delete the file";
 
-/// Returns the members in cluster.yaml, including this node, or None unless the node is in doubt. The engine needs this list
-/// because its log may have lost membership changes. The engine waits until it has a non-empty list.
+/// Returns the members in cluster.yaml, plus this node, if the node may have lost log entries. Otherwise returns None. The engine
+/// uses this list during recovery, because its log may have lost membership changes. It waits until it has a non-empty list.
 pub(crate) fn stored_members(dir: &Path, me: &Entry) -> Option<Vec<Entry>> {
     read(dir)?;
     let mut members: Vec<Entry> = Vec::new();
@@ -32,15 +32,15 @@ pub(crate) fn stored_members(dir: &Path, me: &Entry) -> Option<Vec<Entry>> {
     Some(members)
 }
 
-/// Returns true if this member is in doubt and cluster.yaml lists the given node. The log may have lost the entry that added that
-/// node.
+/// Returns true if this member may have lost log entries and cluster.yaml lists the given node. The node must then be treated as
+/// a member, because the entry that added it may be among the lost ones.
 pub(crate) fn is_stored_member(dir: &Path, id: u64, address: &str) -> bool {
     let is_it = |member: &Entry| member.id == id && member.address == address;
     read(dir).is_some() && files::load_cluster(dir).iter().any(is_it)
 }
 
-/// Returns a message that says why this member is in doubt and which members it waits for. None if it is not in doubt or knows no
-/// other voter or stand-by. `in_log` is the member list from its raft log.
+/// Returns a message that explains why this member has suspended voting and which members it waits for. Returns None if voting is
+/// not suspended, or no other voter or stand-by is known. `in_log` is the member list from the Raft log.
 pub(crate) fn describe(dir: &Path, own_id: u64, in_log: &[Entry]) -> Option<String> {
     let mark = read(dir)?;
     let stored = files::load_cluster(dir);

@@ -24,14 +24,15 @@ pub(super) const CERTIFICATE: &str = "cluster.crt";
 pub(crate) const KEY: &str = "cluster.key";
 /// The file with the certificates that are trusted for clients. Used only if the node's own certificate is in its data directory.
 const CLIENTS: &str = "clients.crt";
-/// The optional sets of trusted certificates, as (rights granted, environment variable, fallback file in the data directory).
+/// The optional sets of trusted certificates for peers that are not members. Each is (rights granted, environment variable that
+/// names the set, file in the data directory that is used without the variable).
 const POOLS: [(Rights, &str, &str); 2] = [
     (Rights::Administrator, "DQLITEPY_TLS_ADMIN_CA", "admins.crt"),
     (Rights::Reader, "DQLITEPY_TLS_READER_CA", "readers.crt"),
 ];
 
-/// The marker file that makes a node require TLS, unless a setting allows plain connections. Earlier releases know only this
-/// marker.
+/// The marker file that makes a node require TLS, unless a setting allows plain connections. It is the only TLS marker file that
+/// earlier releases read.
 const TLS_ONLY: Mark = Mark {
     name: "tls-only",
     text: "The node on this directory takes connections with TLS only.\n",
@@ -51,7 +52,8 @@ impl Mark {
         dir.join(self.name).exists()
     }
 
-    /// Writes this marker file and then removes `other`. A crash leaves at least one of the two.
+    /// Writes this marker file, and then removes the marker file `other`. In this order, a crash cannot leave the directory
+    /// without either.
     fn replace(&self, other: &Self, dir: &Path) -> io::Result<()> {
         if !self.is_in(dir) {
             fs::write(dir.join(self.name), self.text)?;
@@ -116,7 +118,8 @@ fn pools(dir: &Path) -> Vec<PoolSource> {
     POOLS.map(source).into()
 }
 
-/// Fails if an environment variable demands TLS. Called for a node without a certificate, which could not enforce it.
+/// Fails if an environment variable is set that only works with TLS. Called for a node without a certificate, which would
+/// otherwise silently accept every client.
 fn check_not_demanded(refuses_plain: bool, dir: &Path) -> Result<()> {
     let mut names = POOLS.iter().map(|(_, name, _)| *name);
     let pool = names.find(|name| variable(name).is_some());
@@ -164,8 +167,8 @@ pub(super) fn of_directory(dir: &Path) -> Result<Option<Arc<Tls>>> {
     own.for_node(pools).map(Some)
 }
 
-/// Returns true, with a warning, if the node may have run without TLS before, so that clients may still need plain connections.
-/// Marks a new directory as TLS-only.
+/// Returns true, and logs a warning, if the directory has data but no record of whether TLS is required. The node may have run
+/// without TLS before, so it must still accept plain connections. A directory without data is marked as requiring TLS.
 fn is_undecided(dir: &Path) -> Result<bool> {
     if TLS_ONLY.is_in(dir) || TLS_OPTIONAL.is_in(dir) {
         return Ok(false);
@@ -192,8 +195,8 @@ fn remember(mark: &Mark, other: &Mark, dir: &Path) {
     }
 }
 
-/// Records in the directory whether the serving node requires TLS, and warns if anybody may connect. `config` is the
-/// result of `decide`.
+/// Records in the data directory whether the running node requires TLS, and warns if it accepts unauthenticated connections.
+/// `config` is the result of `decide`.
 pub(crate) fn note(config: &Config, me: &Entry) {
     match config.tls.as_ref().map(|tls| tls.accepts_plain()) {
         Some(false) => remember(&TLS_ONLY, &TLS_OPTIONAL, &config.dir),

@@ -87,7 +87,8 @@ impl Node {
     }
 }
 
-/// Connects to the leader, which proves membership: the node's connector accepts only a leader that lists the node.
+/// Connects to the leader, and returns the connection and the leader's address. Success also proves that this node is a member,
+/// because a leader that does not list the node is rejected.
 fn find_leader(node: &Arc<Instance>, slot: &Arc<WakeSlot>, deadline: Instant) -> Result<(Conn, String)> {
     if let Some(reason) = node.background().why_unjoined() {
         let message = format!("the node has not joined a cluster yet: {reason}");
@@ -134,9 +135,9 @@ fn check_caught_up(node: &Instance, leader: &mut Conn, slot: &WakeSlot, deadline
     Ok(())
 }
 
-/// Returns the name of the role that this member should be promoted to, if the cluster has too few members in that role. The
-/// member is not ready until then. It may be a spare that is catching up after a data loss, so stopping another member could cost
-/// the majority.
+/// Returns the name of the role that this member is due to be promoted to, or None if the cluster has enough voters and
+/// stand-bys. The readiness probe fails until the promotion. The member may still be catching up after a data loss, so restarting
+/// another member could cost the majority.
 fn awaited_role(role: Role, members: &[Member], targets: Targets) -> Option<&'static str> {
     let count = |role: Role| members.iter().filter(|member| member.role == role).count();
     match role {

@@ -27,7 +27,7 @@ use crate::node::launch::Launch;
 pub(crate) struct Node {
     pub(super) config: Mutex<Config>,
     phase: Mutex<Phase>,
-    /// Serializes `stop`, `destroy` and the launch of a start. Not held while waiting for a start to finish.
+    /// Serializes `stop`, `destroy` and the beginning of `start`. It is not held while `start` waits for the node to come up.
     changing: Mutex<()>,
     start_timeout: Timeout,
     stop_timeout: Timeout,
@@ -35,7 +35,7 @@ pub(crate) struct Node {
     starts: WakeSlot,
     /// The counters of this handle's calls, kept across restarts.
     metrics: Arc<Metrics>,
-    /// The id and address of the last run, which label the metrics while the node is stopped.
+    /// The node's id and address when it last ran. They are used as metric labels while the node is stopped.
     ran_as: Mutex<Option<(u64, String)>>,
     /// Reads the data directory for the metrics, with a time limit.
     look: DiskProbe,
@@ -64,7 +64,7 @@ pub(super) struct Running {
     connector: Arc<Connector>,
     /// Interrupts all calls through this handle, including those of its sessions.
     wake: Arc<WakeSlot>,
-    /// Interrupts only the calls on the handle itself.
+    /// Interrupts the calls made directly on this handle, but not those of its sessions.
     own: Arc<WakeSlot>,
     databases: Mutex<HashMap<String, Arc<Database>>>,
     like_indexes: Arc<LikeIndexes>,
@@ -72,7 +72,7 @@ pub(super) struct Running {
     call_timeout: Timeout,
     busy_timeout: Duration,
     reads: Arc<Reads>,
-    /// Whether a `start` call has returned success since the node was last launched.
+    /// Whether a `start` call has reported success for this run of the node. Until then, calling `start` again is not an error.
     announced: AtomicBool,
     /// Every call holds a read lock on this, so that `stop` and `destroy` can wait for all calls to return.
     calls: RwLock<()>,
@@ -131,7 +131,7 @@ impl Node {
         change(&mut config)
     }
 
-    /// Unblocks the clients of other processes, so that they can open databases again.
+    /// Lets clients in other processes open databases again after a restore has blocked them.
     pub(crate) fn release_clients(&self) {
         self.config.lock().hold.end();
     }
@@ -197,8 +197,8 @@ impl Node {
         running.instance.warning().map(str::to_owned)
     }
 
-    /// Returns the start in progress, or begins one. Returns None if the node already runs but the caller still has to wait for
-    /// it to join, or has not been told that it started.
+    /// Begins starting the node, or joins a start that is already in progress, and returns that start. Returns None if the node
+    /// is already running but no `start` call has succeeded yet, for example because the node is still joining its cluster.
     fn launch(&self, goal: Goal, deadline: Instant) -> Result<Option<Arc<Launch>>> {
         let _changing = self.change(deadline)?;
         let mut phase = self.phase();
@@ -334,7 +334,8 @@ impl Node {
         }
     }
 
-    /// If the node is starting, sets the phase to `then` and returns the pending start, so that the caller can cancel it.
+    /// Detaches a start that is in progress from this handle and returns it, so that the caller can cancel it. Sets the handle's
+    /// phase to `then`. Does nothing and returns None if the node is not starting.
     fn unstarted(&self, then: Phase) -> Option<Arc<Launch>> {
         let mut phase = self.phase();
         let Phase::Starting(launch, _) = &*phase else {
@@ -389,7 +390,7 @@ impl Node {
         self.call(|running| running.wake.watch(wake))
     }
 
-    /// Returns a connector for reaching the cluster while another process runs this node.
+    /// Returns a connector to the cluster that does not go through this node. Used when another process is running the node.
     pub(crate) fn outside_connector(&self) -> Result<Connector> {
         let config = tls_settings::decide(&self.config.lock())?;
         let others = config.cluster.iter().filter(|other| **other != config.address);
@@ -480,7 +481,8 @@ impl Running {
     }
 }
 
-/// Converts `Stopped` to `Shutdown`, for a call that began while the node was starting or running.
+/// Converts a `Kind::Stopped` error to `Kind::Shutdown`, which tells the caller that the node stopped during the call rather than
+/// before it.
 fn stopped_meanwhile(error: Error) -> Error {
     match error.kind() {
         Kind::Stopped => Error::new(Kind::Shutdown, format!("{} since this call began", error.message())),
@@ -492,8 +494,8 @@ fn destroyed() -> Error {
     Error::new(Kind::Shutdown, "the node was destroyed")
 }
 
-/// Adds a hint to `error` if the node is missing from its own cluster list. The node and a new cluster would then wait for each
-/// other.
+/// Adds a hint to a "no leader" error if the node's own address is missing from its configured address list. In a new cluster,
+/// that mistake makes the nodes wait for each other.
 fn unlisted(config: &Config, error: Error) -> Error {
     let me = config.address.to_string();
     let listed = config.cluster.iter().any(|address| address.to_string() == me);

@@ -27,8 +27,8 @@ pub(crate) struct Background {
     changed: Condvar,
     /// Interrupts the thread's requests when the node stops.
     calls: WakeSlot,
-    /// Whether the node gave up its voter role before its last stop and has not reclaimed it. Locked while the role is being
-    /// reclaimed or handed over.
+    /// Whether the node must reclaim the voter role that it handed over before its last stop. The mutex is also held while the
+    /// role is being reclaimed or handed over.
     returns: Mutex<bool>,
 }
 
@@ -40,7 +40,7 @@ struct State {
     hurry: bool,
     /// When the thread must wake up to handle a reported change of the leader or the members.
     news_at: Option<Instant>,
-    /// Incremented to make threads in `wait_joined` check for an interrupt.
+    /// A counter that is incremented to wake the threads in `wait_joined`, so that they check for an interrupt.
     wakeups: u64,
     /// Why the node has not joined a cluster yet, or None once it has.
     unjoined: Option<Error>,
@@ -147,8 +147,8 @@ impl Background {
         self.state.lock().stopping
     }
 
-    /// Prepares to hand over the voter role: the node will not reclaim it before its next start. Hold the returned guard during
-    /// the handover. Returns None on timeout.
+    /// Prepares to hand over this node's voter role, by keeping the background thread from reclaiming it before the next start.
+    /// Hold the returned guard during the handover. Returns None on timeout.
     pub(crate) fn give_vote_away(&self, node: &Instance, deadline: Instant) -> Option<MutexGuard<'_, bool>> {
         let mut returns = self.returns.try_lock_until(deadline)?;
         *returns = false;
@@ -163,9 +163,9 @@ impl Background {
         Some(returns)
     }
 
-    /// Reclaims the voter role that this node handed over, if the cluster has two members. Both must be voters there so that both
-    /// hold the data (see `Client::enter`), and the leader promotes voters only in larger clusters. The node's own view of its
-    /// role is ignored because it may be outdated.
+    /// Makes this node a voter again if it handed over that role before it stopped and the cluster has two members. The leader
+    /// promotes voters only in larger clusters, but both members must vote for both to hold the data (see `Client::enter`). The
+    /// node's current role is not checked, because its own view may be outdated.
     pub(crate) fn take_vote_back(&self, node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
         // Who gives it away meanwhile may take long; the next look comes soon.
         let Some(mut returns) = self.returns.try_lock().filter(|returns| **returns) else {
@@ -181,12 +181,12 @@ impl Background {
         files::forget_handover(node.dir())
     }
 
-    /// Whether the node still has to become a member.
+    /// Returns true if the node has not joined a cluster yet.
     pub(crate) fn waits(&self) -> bool {
         !self.joined()
     }
 
-    /// Why the node is not a member yet.
+    /// Returns the reason why the node has not joined a cluster yet, or None once it has.
     pub(crate) fn why_unjoined(&self) -> Option<Error> {
         self.state.lock().unjoined.clone()
     }
@@ -246,7 +246,7 @@ fn not_tried() -> Error {
     Error::new(Kind::NoLeader, "no leader was asked yet")
 }
 
-/// Returns true if retrying the join cannot help.
+/// Returns true if the error from a join attempt is permanent, so that a retry cannot help.
 fn final_word(reason: &Error) -> bool {
     matches!(reason.kind(), Kind::Invalid | Kind::Internal | Kind::Stopped)
 }

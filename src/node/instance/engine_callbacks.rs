@@ -44,21 +44,23 @@ pub(crate) struct EngineCallbacks {
     /// The contents of info.yaml at startup, if the file existed.
     known: Option<Entry>,
     plan: Mutex<Plan>,
-    /// Whether the node started with an empty directory and has not begun to join yet. If the cluster already lists the node,
-    /// that entry predates a data loss.
+    /// Whether the node started with an empty directory and has not begun to join yet. If the cluster already lists such a node,
+    /// the node has lost its data.
     is_new: AtomicBool,
-    /// Whether the engine has locked the directory during this startup. If so, any new files in it were created by this node.
+    /// Whether the engine has locked the data directory during this startup. If so, any new files in the directory were created
+    /// by this node.
     prepared: AtomicBool,
     lost: OnceLock<Error>,
     wakes: Mutex<Vec<Weak<WakeSlot>>>,
     /// The last known addresses of the other members.
     others: Mutex<Vec<Address>>,
-    /// The last known members of a split cluster, that is, a second cluster founded from the same list.
+    /// The member addresses of a second cluster that was founded by mistake from the same address list, if one was seen.
     other_clusters: Mutex<Vec<String>>,
-    /// Counts how often the node has left its cluster to join another. Used to discard results that concern the old cluster.
+    /// The number of times that the node has left its cluster to join another. Background work compares it before and after, to
+    /// discard results that concern the old cluster.
     moves: Mutex<u64>,
     identity: ClusterIdentity,
-    /// The member addresses at which a node of a different cluster has answered.
+    /// The addresses in our member list at which a node of a different cluster has answered.
     foreign: Mutex<Vec<String>>,
     /// Whether the leader no longer lists this node as a member.
     removed: AtomicBool,
@@ -141,7 +143,8 @@ impl EngineCallbacks {
         self.is_new.load(Ordering::Acquire)
     }
 
-    /// Records durably that the node has begun to join, so that after a crash it is not treated as a new node again.
+    /// Records on disk that the node has begun to join a cluster. After a crash, its entry in the member list is then not
+    /// mistaken for a sign of lost data.
     pub(crate) fn begin_joining(&self) -> Result<()> {
         files::store_join(&self.dir, Join::Pending)?;
         self.is_new.store(false, Ordering::Release);
@@ -170,7 +173,8 @@ impl EngineCallbacks {
         *self.other_clusters.lock() = members;
     }
 
-    /// Returns true if the node at `address` was seen in a split cluster and has not become a member of ours since.
+    /// Returns true if the node at `address` was seen in a second cluster founded from the same address list, and is not a member
+    /// of ours.
     pub(crate) fn is_other_cluster(&self, address: &str) -> bool {
         self.other_clusters.lock().iter().any(|other| other == address)
             && !self.others.lock().iter().any(|other| other.to_string() == address)
@@ -184,8 +188,8 @@ impl EngineCallbacks {
         *self.plan.lock() == Plan::Bootstrap
     }
 
-    /// Creates the identity of a newly founded or recovered cluster. A failed recovery must keep the old identity, because a new
-    /// one would stop the other members.
+    /// Creates the cluster identity if this start founds or recovers a cluster. Call it only once a recovery has succeeded,
+    /// because the old members stop when they see the new identity.
     pub(crate) fn name_cluster(&self, goal: Goal) -> Result<()> {
         let plan = *self.plan.lock();
         match plan {
@@ -247,8 +251,8 @@ impl EngineCallbacks {
         *self.moves.lock()
     }
 
-    /// Stores the member list in memory and on disk. `moves` is an earlier result of `moves()`. Returns false and stores nothing
-    /// if the node has switched clusters since then.
+    /// Stores the member list in memory and on disk, and returns true. `moves` is the cluster switch count (`moves()`) from
+    /// before the list was fetched. If the node has switched clusters since, this stores nothing and returns false.
     pub(crate) fn keep(&self, members: &[Entry], moves: u64) -> Result<bool> {
         self.unless_moved(moves, || {
             self.learn(members);
@@ -259,7 +263,8 @@ impl EngineCallbacks {
         })
     }
 
-    /// Calls `store` and returns true, unless the node has switched clusters since the caller got `moves` from `moves()`.
+    /// Calls `store` and returns true, unless the node has switched to another cluster meanwhile. `moves` is the cluster switch
+    /// count (`moves()`) that the caller read earlier.
     pub(crate) fn unless_moved(&self, moves: u64, store: impl FnOnce() -> Result<()>) -> Result<bool> {
         let now = self.moves.lock();
         if *now != moves {
@@ -530,7 +535,7 @@ impl engine::Owner for EngineCallbacks {
     }
 }
 
-/// Formats the progress of a member that is catching up as a log message.
+/// Returns a log message that describes the progress of a member that is catching up.
 fn told(progress: &Progress) -> String {
     /// The largest message, in bytes, that upstream dqlite accepts.
     const OTHERS_TAKE: u64 = 500 << 20;

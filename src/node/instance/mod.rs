@@ -55,7 +55,8 @@ pub(crate) struct Instance {
     core: Mutex<Option<Arc<Core>>>,
     /// Held while `core` is being stopped or replaced.
     changing: Mutex<()>,
-    /// Whether `core` is being replaced to join another cluster. The node counts as running meanwhile.
+    /// Whether the engine and listener are being restarted in order to join another cluster. The node counts as running
+    /// meanwhile.
     rejoins: AtomicBool,
     /// A warning for the caller that started the node.
     warning: OnceLock<String>,
@@ -65,15 +66,15 @@ pub(crate) struct Instance {
     users: Mutex<usize>,
 }
 
-/// The engine and its listener. They are replaced when an empty node discards its log to join another cluster.
+/// A node's engine and listener. Both are replaced when a node without data discards its log to join another cluster.
 pub(crate) struct Core {
     engine: Arc<Engine>,
     listener: Listener,
 }
 
 impl Instance {
-    /// Prepares the data directory according to `plan`, then starts the engine and the listener. On error, the `bool` is true if
-    /// this node had locked the directory, so that the caller may delete the files created meanwhile.
+    /// Prepares the data directory according to `plan`, then starts the engine and the listener. An error comes with a flag that
+    /// is true if this node had locked the directory. Only then may the caller delete the newly created files.
     pub(crate) fn open(
         config: &Config,
         me: Entry,
@@ -178,8 +179,8 @@ impl Instance {
         self.warning.get().map(String::as_str)
     }
 
-    /// Opens the listener, which admits only other members as raft peers. A non-member, or a client that claims to be this node,
-    /// could depose the leader or trip an assertion in the engine.
+    /// Opens the listener, and configures it to accept Raft connections only from other members. Anyone else could depose the
+    /// leader or trigger an assertion in the engine.
     fn open_listener(&self, socket: ListenSocket, engine: &Arc<Engine>) -> Result<Listener> {
         let (asked, server) = (Arc::downgrade(engine), Arc::downgrade(engine));
         let (callbacks, config, me) = (Arc::clone(&self.callbacks), self.config.clone(), self.me.clone());
@@ -297,8 +298,8 @@ impl Instance {
         core.is_none() && !self.rejoins.load(Ordering::Acquire)
     }
 
-    /// If the node has failed, adds the cause to a call's `error`. The error becomes `Kind::Internal` unless its kind tells the
-    /// caller something about the statement's outcome.
+    /// Adds the cause of the node's failure to a call's `error`, if the node has failed. The error's kind becomes
+    /// `Kind::Internal`, except for kinds that report a statement's outcome, such as `Unknown` and `Sql`.
     pub(crate) fn explain(&self, error: Error) -> Error {
         let lost = match self.callbacks.check() {
             Err(lost) if !error.message().starts_with(lost.message()) => lost,
@@ -313,7 +314,7 @@ impl Instance {
         }
     }
 
-    /// The members as this node knows them.
+    /// Returns the member list as this node knows it.
     pub(crate) fn members(&self) -> Result<Vec<Member>> {
         let deadline = Instant::now() + ASK_ENGINE;
         members(&mut self.dial()?, deadline)
@@ -514,7 +515,7 @@ fn upgrade(engine: &Weak<Engine>) -> Result<Arc<Engine>> {
         .ok_or_else(|| Error::new(Kind::Stopped, "the engine is stopped"))
 }
 
-/// Returns the limits that the engine enforces on connections that the listener has handed over.
+/// Converts the listener's limits to those that the engine enforces on clients in other processes.
 fn strangers(limits: &listener::Limits) -> engine::visit::Limits {
     engine::visit::Limits {
         arriving: limits.arriving,

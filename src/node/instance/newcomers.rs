@@ -1,8 +1,8 @@
-//! Tracks members that joined while this node was down. This node's log does not list them yet, but one may be the leader. Their
-//! raft connections are accepted once the cluster has confirmed that they are members.
+//! Accepts Raft connections from members that this node's log does not list yet, because they joined while it was down. One of
+//! them may be the leader. Such a connection is accepted once the cluster has confirmed the sender's membership.
 //!
-//! go-dqlite's clients add a node to a cluster without asking it first. The added node finds out only when the new leader opens a
-//! raft connection. If the node is empty and alone in its cluster, it then joins that leader.
+//! This also covers go-dqlite's clients, which add a node to a cluster without telling it. The added node finds out when the
+//! leader opens a Raft connection, and joins that leader if it has no data and no other members.
 
 use parking_lot::Mutex;
 
@@ -11,7 +11,8 @@ pub(crate) struct Newcomers(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The id and address of the last unknown node that tried to connect. Only one is kept, because anybody can try.
+    /// The id and address of the last unknown node that tried to connect, which awaits confirmation as a member. Only one is
+    /// kept, because anybody can try.
     waiting: Option<(u64, String)>,
     confirmed: Vec<(u64, String)>,
 }
@@ -39,7 +40,7 @@ impl Newcomers {
         self.0.lock().confirmed.push((id, address));
     }
 
-    /// Forgets the confirmed nodes, because the log now names all members.
+    /// Clears the list of nodes that were confirmed as members. Call it once this node's log lists all members.
     pub(crate) fn forget(&self) {
         self.0.lock().confirmed.clear();
     }

@@ -26,7 +26,7 @@ impl Instance {
         RUNNING.get().lock().push(Arc::downgrade(self));
     }
 
-    /// The node that runs on this directory in this process, if one does.
+    /// Returns the node of this process that runs on the data directory `dir`, if any.
     pub(crate) fn running_on(dir: &Path) -> Option<Arc<Self>> {
         let dir = fs::canonicalize(dir).ok()?;
         Self::running().into_iter().find(|instance| instance.dir == dir)

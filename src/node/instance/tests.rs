@@ -49,7 +49,7 @@ fn a_node_that_joins_another_cluster_is_not_stopped() {
     });
 }
 
-/// A handover that hangs must not block the background thread, which a stop waits for.
+/// A hanging handover of the voter role must not block the background thread, because stopping the node waits for that thread.
 #[test]
 fn nobody_waits_for_a_vote_that_is_being_given_away() {
     let dir = Dir::new("giving");

@@ -35,9 +35,9 @@ struct State {
     /// The started node, until `take` removes it.
     instance: Option<Arc<Instance>>,
     unwanted: bool,
-    /// The error of the last attempt, which names what the start is waiting for.
+    /// The error of the last failed attempt to start. It tells what the node is still waiting for.
     obstacle: Option<Error>,
-    /// Incremented to make waiting threads check for an interrupt.
+    /// A counter that is incremented to wake the waiting threads, so that they check for an interrupt.
     rung: u64,
 }
 
@@ -156,7 +156,7 @@ impl Launch {
         }
     }
 
-    /// Cancels the start: the node stops as soon as it has started. Waits for that until the deadline.
+    /// Cancels the start, and waits until it has ended or the deadline has passed. A node that still comes up is stopped at once.
     pub(crate) fn give_up(&self, deadline: Instant) -> Result<()> {
         self.state.lock().unwanted = true;
         self.changed.notify_all();

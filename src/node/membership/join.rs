@@ -68,8 +68,8 @@ fn is(member: &Member, node: &Instance) -> bool {
     member.id == node.me().id && member.address == node.me().address
 }
 
-/// Handles a leader's JOIN request by joining that leader's cluster in the background. Fails unless this node has the id `id`, is
-/// empty and has no pinned cluster id. Runs on the listener's thread.
+/// Handles a JOIN request, with which the leader of another cluster asks this node to join it. The join runs in the background.
+/// Fails if the node has data, has a pinned cluster id, or has an id other than `id`. Runs on the listener's thread.
 pub(crate) fn follow(node: &Arc<Instance>, id: u64, leader: &str) -> Result<()> {
     let me = node.me();
     if id != me.id {
@@ -107,8 +107,8 @@ fn leave_for(node: &Instance, leader: &Address) -> Result<()> {
     node.rejoin(&members.iter().map(entry).collect::<Vec<_>>())
 }
 
-/// Checks the last unknown node that tried to open a raft connection, and admits it if the leader lists it as a member. If this
-/// node is empty and alone, it instead joins the unknown node's cluster, provided that cluster lists it.
+/// Handles the last unknown node that tried to open a Raft connection. Admits that node if the leader lists it as a member. If
+/// this node has no data and no other members, it instead joins that node's cluster, provided that the cluster lists this node.
 pub(crate) fn confirm_newcomer(node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
     let newcomers = node.callbacks().newcomers();
     let Some((id, address)) = newcomers.take_waiting() else {

@@ -20,9 +20,11 @@ use crate::node::membership::split_cluster::{self, SplitDetector};
 
 /// The pause between two checks of the members while a change is expected.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The pause while this node is the only member. Another node's connection ends it early.
+/// The interval between the background thread's checks while this node is the only member. A connection from another node wakes
+/// the thread early.
 const PAUSE_ALONE: Duration = Duration::from_secs(5);
-/// The pause in a stable cluster. A change of the leader or the members ends it early.
+/// The interval between the background thread's checks in a stable cluster. A change of the leader or the members wakes the
+/// thread early.
 const PAUSE_AT_REST: Duration = Duration::from_secs(10);
 const JOIN_PAUSE: Duration = Duration::from_millis(100);
 /// How often the leader checks the roles while the members stay the same.
@@ -80,25 +82,26 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
 #[derive(Default)]
 struct Maintenance {
     members: Vec<Member>,
-    /// The cluster switch counter `EngineCallbacks::moves` when the current check began. The check's result is discarded if the
-    /// counter has changed since.
+    /// The node's cluster switch count (`EngineCallbacks::moves`) when the current check began. If the node switches clusters
+    /// during the check, the result is discarded.
     moves: u64,
-    /// The value of `Status::configuration` for which `members` is up to date. The value changes with every membership change.
+    /// The membership version (`Status::configuration`) at which `members` was read.
     configuration: Option<u64>,
     adjusted: Option<Instant>,
-    /// The voter count last warned about for being even, to avoid repeated warnings. 0 if there is none.
+    /// The even number of voters for which a warning was last logged, or 0. It keeps the warning from being repeated.
     told_of_voters: usize,
     /// The connector with which a spare asks the leader for the members.
     leader: Option<Connector>,
     asked: Option<Instant>,
     lost_role: bool,
-    /// When this node became the spare of a two-member cluster, or when it last asked to become a stand-by.
+    /// The start of the wait before this node asks to be promoted from spare to stand-by in a two-member cluster. Reset after
+    /// each request.
     spare_since: Option<Instant>,
-    /// Whether the engine is known to use its log's member list. While the log may have lost entries, the engine is given the
-    /// list in cluster.yaml instead.
+    /// Whether the engine is known to take the member list from its log. While the log may have lost entries, the engine is given
+    /// the list from cluster.yaml instead.
     trusts_log: bool,
-    /// (`Status::configuration`, last log index) when a voter in cluster.yaml was first seen to be removed or demoted.
-    /// cluster.yaml is updated only after that index has been applied.
+    /// A pending removal of a voter from cluster.yaml, as (membership version, last log index when the removal was first seen).
+    /// The file is updated only after that index has been applied.
     dropped_at: Option<(u64, u64)>,
     split_detector: SplitDetector,
     checks: MemberChecks,
@@ -124,9 +127,9 @@ impl Maintenance {
         self.split_detector.look(node, status, &self.members, slot)
     }
 
-    /// Returns true if there is nothing to do until the engine reports a change. Checks continue while there is no leader or the
-    /// leader may change roles. They also continue while an address in the configured cluster list is not a member, because that
-    /// node may belong to another cluster.
+    /// Returns true if the cluster is stable, so that the background thread can sleep until the engine reports a change. It is
+    /// not stable while it has no leader or roles may still change. Nor is it while a configured address is not a member, because
+    /// that node may belong to another cluster.
     fn is_at_rest(&self, node: &Instance, status: &Status) -> bool {
         let is_member = |address: &Address| self.members.iter().any(|it| it.address == address.to_string());
         status.leader != 0
@@ -142,7 +145,8 @@ impl Maintenance {
         client::may_change(node.config().options.targets, roles)
     }
 
-    /// Returns true if this node was made a spare while it was down. A spare receives no log, so it has to ask the leader.
+    /// Returns true if this node was demoted to spare while it was down. It has to ask the leader, because a spare receives no
+    /// log entries and so never sees its own demotion.
     fn has_lost_role(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> bool {
         let due = self.asked.is_none_or(|before| before.elapsed() >= ASK_EVERY);
         if status.leader != 0 {
@@ -159,7 +163,8 @@ impl Maintenance {
         self.lost_role
     }
 
-    /// Returns the current members. A spare receives no log, so it asks the leader, and reports that list to its own clients.
+    /// Returns the current members. On a spare, which receives no log entries, this fetches the list from the leader and also
+    /// makes the node report that list to its clients.
     fn look(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> Result<Vec<Member>> {
         let is_spare = status.role.is_none_or(|role| role == u64::from(Role::Spare));
         if !is_spare && !self.has_lost_role(node, status, slot) {
@@ -224,7 +229,8 @@ fn members_by_leader(connector: &Connector, slot: &Arc<WakeSlot>) -> Result<Vec<
     client::members(&mut conn, deadline)
 }
 
-/// Writes the members to cluster.yaml, for the next start and for go-dqlite, and assigns roles if this node leads.
+/// Runs one round of maintenance: writes the current members to cluster.yaml, and assigns roles if this node is the leader. That
+/// file is read at the next start, also by go-dqlite.
 fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, slot: &Arc<WakeSlot>) -> Result<()> {
     // A leader that is not let in cannot say who the members are.
     let _ = join::confirm_newcomer(node, slot);
@@ -265,8 +271,8 @@ fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, sl
     known.ask_for_copy(node, slot)
 }
 
-/// Returns true if storing `members` would drop a voter from cluster.yaml before that change is known to be committed. If its log
-/// were then damaged, this node would not ask that voter for the lost entries.
+/// Returns true if cluster.yaml must not be updated yet, because `members` drops a voter and that change may be uncommitted.
+/// After losing log entries, the node relies on that file to know which voters to ask for them.
 fn drops_voter_early(node: &Instance, status: &Status, known: &mut Maintenance, members: &[Member]) -> bool {
     let stays = |id: u64| members.iter().any(|it| it.id == id && it.role == Role::Voter);
     let is_dropped = |it: &Entry| it.role == u64::from(Role::Voter) && it.id != 0 && !stays(it.id);

@@ -1,7 +1,8 @@
-//! Asks the other members which cluster they belong to, and acts on their answers (docs/internals/adr/0016).
+//! Periodically asks the other members which cluster they belong to (a *survey*), and acts on their answers
+//! (docs/internals/adr/0016).
 //!
-//! The node stops if a recovery has replaced its cluster. It refuses raft connections from members of another cluster, learns
-//! or creates the cluster's identity, and logs a new leader, a lost member and its own removal.
+//! The node stops if a recovery has replaced its cluster, and refuses Raft connections from nodes of another cluster. It also
+//! learns or creates the cluster's identity, and logs leader changes, unreachable members and its own removal.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -18,23 +19,23 @@ use crate::node::directory::cluster_identity::{self, ClusterIdentity};
 use crate::node::directory::files::{self, Entry};
 use crate::node::instance::Instance;
 
-/// The timeout for a survey, which asks all other members for their state, while this node is running.
+/// The timeout for asking all other members for their state while this node is running.
 const ANSWER: Duration = Duration::from_secs(1);
 /// The timeout for asking the other members for their state during startup.
 const ANSWER_AT_START: Duration = Duration::from_millis(500);
 
 /// The normal minimum interval between two surveys of the other members.
 const USUAL: Duration = Duration::from_secs(5);
-/// The minimum interval between two surveys while there is no leader or a member has just stopped answering.
+/// The minimum interval for polling the other members' state while there is no leader or a member has just stopped answering.
 const URGENT: Duration = Duration::from_millis(900);
-/// The minimum interval between two surveys while a node of another cluster answers at a member's address.
+/// The minimum interval for polling the other members' state while a member's address is answered by a node of another cluster.
 const REFUSING: Duration = Duration::from_millis(100);
 
-/// The number of consecutive missed surveys after which a member counts as lost.
+/// The number of consecutive status requests that a member must leave unanswered to count as lost.
 const LOST_AFTER: u32 = 2;
 
-/// Fails if a recovery has replaced this node's cluster. Otherwise returns the member addresses at which a node of a different
-/// cluster answers. `known` is the content of info.yaml.
+/// Asks the other members at startup which cluster they belong to. Fails if a recovered cluster has replaced this node's cluster.
+/// Otherwise returns the member addresses that are answered by nodes of a different cluster. `known` is the content of info.yaml.
 pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec<String>> {
     let (Some(me), Some(id)) = (known, ClusterIdentity::load(&config.dir).id()) else {
         return Ok(Vec::new());
@@ -64,18 +65,19 @@ pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec
         .collect())
 }
 
-/// Periodically surveys the other members, and holds the state between two surveys.
+/// The state of the periodic check that asks the other members which cluster they belong to.
 #[derive(Default)]
 pub(crate) struct MemberChecks {
     surveyed: Option<Instant>,
     /// The (leader id, term) last logged, so that each new leader is logged once.
     leader: (u64, u64),
-    /// The number of consecutive surveys that each member has missed, by address. Used only on the leader.
+    /// The number of consecutive status requests that each member has left unanswered, by address. Used only on the leader.
     missed: HashMap<String, u32>,
 }
 
 impl MemberChecks {
-    /// Returns true if the next survey is needed soon: a member has just stopped answering or belongs to another cluster.
+    /// Returns true if the members must be polled again soon, because one has just stopped answering or belongs to another
+    /// cluster.
     pub(crate) fn is_urgent(&self, node: &Instance) -> bool {
         node.callbacks().has_foreign_members() || self.missed.values().any(|missed| *missed < LOST_AFTER)
     }
@@ -105,8 +107,8 @@ impl MemberChecks {
         Ok(())
     }
 
-    /// Returns true if the next survey is due. A follower normally leaves surveys to its leader, so that an idle
-    /// cluster stays quiet.
+    /// Returns true if it is time to poll the other members' state. Normally only the leader does so, to keep an idle cluster
+    /// quiet.
     fn is_due(&self, node: &Instance, status: &Status) -> bool {
         let Some(surveyed) = self.surveyed else { return true };
         let callbacks = node.callbacks();
@@ -164,8 +166,8 @@ impl MemberChecks {
     }
 }
 
-/// Extends `survey` by querying leaders that appear in its answers but were not asked. Those leaders joined after this node last
-/// saw the member list.
+/// Queries the leaders that the reports in `survey` name but that were not asked themselves, and adds their reports. Such a
+/// leader joined after this node last saw the member list.
 fn ask_named_leaders(connector: &Connector, me: &Entry, survey: &mut Survey) -> Result<()> {
     let was_asked = |address: &String| {
         *address == me.address
@@ -221,7 +223,8 @@ fn own_leader(id: ClusterId, reports: &[Report]) -> Option<&Report> {
     reports.iter().find(|it| it.leads() && it.node.cluster_id() == Some(id))
 }
 
-/// Returns the reports of nodes that replaced a member of cluster `id` in a recovery, each with the recovered cluster's id.
+/// Returns the reports that show that a recovered cluster has replaced the cluster `id`, each paired with the recovered cluster's
+/// id.
 fn successors(id: ClusterId, reports: &[Report]) -> impl Iterator<Item = (&Report, ClusterId)> {
     reports.iter().filter_map(move |report| {
         let identity = report.node.identity.as_ref()?;

@@ -1,15 +1,15 @@
-//! Detects a split cluster: two clusters founded from one list of addresses.
+//! Detects a split cluster: two clusters founded from the same list of addresses.
 //!
-//! The first node of the list founds a cluster when no other node answers. If that node had lost its data while the others were
-//! only down, two clusters exist once the others return. The newer cluster must then stop and report why.
+//! The first node of the list (the *founder*) starts a new cluster if it has no data and no other node answers. If it had merely
+//! lost its data while the others were down, two clusters exist once they return. The newer one must then stop and report why.
 //!
-//! While the founder is alone, `find` reports a split if another cluster has several members or lists the founder. Any other
-//! single node does not count, because it may have been started by mistake or be about to be added.
+//! While the founder is its cluster's only member, `find` reports a split if another cluster has several members or lists the
+//! founder. An unrelated single node does not count, because it may have been started by mistake or be about to be added.
 //!
-//! With several members, `SplitDetector` requires two conditions. First, a node in the configured list follows a leader outside
-//! this cluster. Second, that leader's member list includes a node that now belongs to this cluster. This cluster is then the
-//! newer one. The older cluster never meets both conditions, because it still counts the founder as a member. The detection also
-//! works with go-dqlite nodes.
+//! With several members, `SplitDetector` concludes that this cluster is the newer one if two conditions hold. First, a node in
+//! the address list follows a leader outside this cluster. Second, that leader lists a node that now belongs to this cluster. The
+//! older cluster never meets both conditions, because it still counts the founder as its member. The detection also works with
+//! go-dqlite nodes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,22 +24,25 @@ use crate::node::instance::Instance;
 /// The timeout for asking a node in the configured cluster list which cluster it belongs to.
 const LOOK: Duration = Duration::from_millis(300);
 
-/// The minimum time for which two leaders must coexist to indicate a split cluster. A paused or partitioned leader can coexist
-/// with its successor for one election timeout.
+/// How long two leaders must coexist before that counts as two separate clusters. Within one cluster, a paused or partitioned
+/// leader can coexist with its successor for one election timeout.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// How long a node delays its stop after detecting a split, so that the other members can detect it too.
+/// How long a node keeps running after it has found that its cluster is a duplicate, so that the other members can find that out
+/// too.
 const FOR_THE_OTHERS: Duration = Duration::from_secs(2);
 
 /// The engine's default election timeout. The option network_latency_ms replaces it.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_IN_LATENCIES: u64 = 15;
 
-/// A second cluster, found while this node is the only member of the cluster that it founded.
+/// A second cluster that was founded from the same address list, as seen by a node that is still the only member of its own
+/// cluster.
 pub(crate) struct OtherCluster {
     /// The error that explains why this node must stop serving.
     pub(crate) verdict: Error,
-    /// Whether this node must stop. False if the other cluster is a single unrelated node, which may itself be the newer cluster.
+    /// Whether this node's cluster is certainly the duplicate, so that the node must stop. False if the other cluster is a single
+    /// unrelated node, which may itself be the duplicate.
     pub(crate) is_certain: bool,
 }
 
@@ -68,10 +71,10 @@ pub(crate) fn find(node: &Instance, status: &Status) -> Option<OtherCluster> {
     None
 }
 
-/// Detects a split by watching for the leader of a second cluster across periodic checks.
+/// Detects a second cluster founded from the same address list, by periodically looking for another leader.
 #[derive(Default)]
 pub(crate) struct SplitDetector {
-    /// The round-robin position among the addresses in the configured cluster list that are not members.
+    /// The round-robin counter that selects which of the configured non-member addresses to ask next.
     turn: usize,
     seen: Option<Seen>,
 }
@@ -80,7 +83,7 @@ pub(crate) struct SplitDetector {
 struct Seen {
     leader: String,
     its_members: Vec<Member>,
-    /// The address of a node that belongs to our cluster although the other leader lists it as a member.
+    /// The address of a node that both clusters list as a member, and that actually belongs to ours.
     lost: String,
     /// The id of the leader of this node's cluster.
     ours: u64,
@@ -88,8 +91,8 @@ struct Seen {
 }
 
 impl SplitDetector {
-    /// Returns the error that stops this node if its cluster was founded while an earlier one still existed. `own` are the
-    /// members of this node's cluster.
+    /// Checks whether this node's cluster was founded by mistake while an older one still existed. If so, returns the error with
+    /// which the node must stop. `own` lists the members of this node's cluster.
     pub(crate) fn look(
         &mut self,
         node: &Arc<Instance>,
@@ -124,8 +127,8 @@ impl SplitDetector {
         None
     }
 
-    /// Warns if members of the pre-recovery cluster are still running. They should stop, but older versions do not detect the
-    /// recovery. The recovered cluster never stops because of them.
+    /// Logs a warning if members of the cluster from before a recovery are still running. Older releases do not stop by
+    /// themselves after a recovery. Such members never make the recovered cluster stop.
     fn warn_of_old_members(&mut self, node: &Arc<Instance>, status: &Status, own: &[Member], slot: &Arc<WakeSlot>) {
         let ours = own.iter().find(|member| member.id == status.leader);
         let (false, Some(ours), Some(asked)) = (self.seen.is_some(), ours, self.next_stranger(node, own)) else {
@@ -144,8 +147,8 @@ impl SplitDetector {
         }
     }
 
-    /// Looks for another cluster's leader by asking the configured non-members in turn, for up to `LOOK`. Asking only one per
-    /// check could miss the other cluster until our own leader has stopped.
+    /// Looks for another cluster's leader by asking the configured addresses that are not members, in turn, for up to `LOOK`.
+    /// Asking only one address per check could take so long that our own leader stops first.
     fn ask_strangers(&mut self, comparison: &Comparison<'_>) -> Option<Seen> {
         let (until, mut asked) = (soon(), Vec::new());
         while Instant::now() < until {
@@ -177,7 +180,8 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// Asks the node at `asked` for its leader. Returns that leader if it is outside our cluster but lists one of our members.
+    /// Asks the node at address `asked` for its leader. Returns an observation if that leader is outside our cluster but lists a
+    /// node that belongs to ours, which indicates two clusters from one address list.
     fn through(&self, asked: &str) -> Result<Option<Seen>> {
         let (_, leader) = who_leads(&mut self.dial(asked)?, soon())?;
         if leader.is_empty() || lists(self.own, &leader) {
@@ -199,7 +203,7 @@ impl Comparison<'_> {
         }))
     }
 
-    /// Returns true if `member` belongs to this cluster rather than to the cluster of `leader`.
+    /// Returns true if `member`, which both clusters list, actually belongs to our cluster and not to the one led by `leader`.
     fn is_here(&self, member: &Member, leader: &str) -> bool {
         let me = self.node.me();
         if (member.id, &member.address) == (me.id, &me.address) {

@@ -13,8 +13,8 @@ use crate::node::directory::files::{self, Created, Entry};
 pub(crate) struct NewFiles {
     dir: PathBuf,
     created: Created,
-    /// The names of the files before the start. None if the directory already belonged to a node; nothing is removed
-    /// then.
+    /// The names of the files in the directory before startup. None if the directory already belonged to a node, in which case a
+    /// failed start removes nothing.
     before: Option<Vec<String>>,
 }
 
@@ -65,8 +65,8 @@ pub(crate) fn listen(config: &Config, known: Option<&Entry>) -> Result<(ListenSo
     Ok((listener, bind.with_port(bound.port()), address.to_string()))
 }
 
-/// Converts a failure to bind a host name into `Kind::NoLeader`, so that a node with a cluster list retries. A new
-/// container's name may not resolve yet, or may still resolve to its predecessor.
+/// Makes a failure to bind a host name retryable (`Kind::NoLeader`) if the node has a configured address list. In a new
+/// container, the name may not resolve yet, or may still resolve to the previous container.
 fn await_name(config: &Config, bind: &Address, error: Error) -> Error {
     let is_name = bind.host().parse::<IpAddr>().is_err();
     let may_wait = config.goal == Goal::Serve && !config.cluster.is_empty();

@@ -224,7 +224,8 @@ fn who_knows_only_a_spare_finds_the_leader_and_hears_of_all_members() {
     assert_eq!(members_in_log(&cluster.nodes[3].1), []);
 }
 
-/// The background thread reads the members only when the engine's configuration number changes.
+/// A membership change is reflected in the engine's configuration number, which the background thread watches to know when to
+/// reread the members.
 #[test]
 fn a_change_of_the_members_is_noticed_by_its_number() {
     let mut cluster = Cluster::new("configuration");

@@ -68,7 +68,8 @@ impl Ear {
         }
     }
 
-    /// Rejects all log entries, by replying on `back`, until the leader sends a snapshot.
+    /// Acts as a follower that rejects all log entries until the leader sends a snapshot. Replies are sent on the connection
+    /// `back`.
     fn take_snapshot(&mut self, back: &Stream) -> io::Result<()> {
         let until = Instant::now() + SOON;
         while Instant::now() < until {

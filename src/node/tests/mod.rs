@@ -95,7 +95,7 @@ pub(super) fn query_sql(sql: &str) -> Request<'_> {
     }
 }
 
-/// Returns a connection with a running query that has sent its first rows and never produces the next row.
+/// Starts a query that sends its first rows and then runs forever, and returns its connection.
 fn occupy(node: &Node) -> Conn {
     let mut conn = connect(node);
     let sql = format!("SELECT hex(zeroblob(65536)) UNION ALL SELECT * FROM ({ENDLESS})");

@@ -71,8 +71,8 @@ fn two_voters(name: &str, prepare: impl Fn(&mut Config)) -> ([Dir; 2], [Node; 2]
     (dirs, nodes, addresses)
 }
 
-/// A deposed leader appends nothing in the new term. The risk is a queued write that runs when the previous write fails: raft has
-/// already adopted the new term then, but is still in the leader state.
+/// A deposed leader must not append entries under the new term. This could happen if a failing write starts the next queued write
+/// at the moment when Raft has adopted the new term but is still in the leader state.
 #[test]
 fn a_leader_that_steps_down_appends_nothing_under_the_next_term() {
     let (_dirs, [leader, follower], addresses) =
@@ -168,8 +168,9 @@ fn ends_with_the_lead(name: &str, many: &str) {
     assert_eq!(ended.kind(), std::io::ErrorKind::BrokenPipe, "{ended}");
 }
 
-/// A snapshot's checkpoint must not use a stale mapping of the WAL index. A follower's cached connection maps part of a large
-/// index privately during a checkpoint. Once the node is the leader, other connections write to that index.
+/// The checkpoint before a snapshot must not use a stale mapping of the WAL index. The mapping can become stale when a follower,
+/// whose cached connection has mapped part of a large index privately, becomes the leader and other connections write to the
+/// index.
 #[test]
 fn a_checkpoint_does_not_use_an_index_of_before() {
     const SIZE: usize = 20_000_000;
@@ -225,8 +226,8 @@ fn a_snapshot_of_any_size_is_taken() {
     instance(&waiting).callbacks().check().unwrap();
 }
 
-/// Acts as a lagging member that reads from `link`. Returns the payload size of the first message with several entries.
-/// Heartbeats are acknowledged on `back`.
+/// Acts as a lagging follower, and returns the payload size of the first message that carries several log entries. Reads the
+/// leader's messages from `link`, and acknowledges heartbeats on `back`.
 fn first_load(mut link: TcpStream, back: &Stream) -> u64 {
     let mut read = |bytes: u64| {
         let mut buffer = vec![0; usize::try_from(bytes).unwrap()];
@@ -257,8 +258,8 @@ fn first_load(mut link: TcpStream, back: &Stream) -> u64 {
     }
 }
 
-/// Missing entries are sent in several messages. A single message could exceed the member's limit and would be resent with each
-/// heartbeat.
+/// The leader sends a lagging member's missing entries in several messages. One message could exceed the member's size limit, and
+/// would then be resent with each heartbeat.
 #[test]
 fn what_a_member_lacks_is_sent_in_parts() {
     // The leader stays although the disk may take its time.
@@ -301,8 +302,8 @@ fn a_busy_database_is_called_busy() {
     }
 }
 
-/// A leader that steps down because a failed candidate has raised the term is re-elected without waiting for an election timeout.
-/// It still has the support of a majority.
+/// If a failed candidate forces the leader to step down by raising the term, that leader is re-elected at once instead of after
+/// an election timeout.
 #[test]
 fn a_leader_that_hears_of_a_later_term_leads_in_one_after_that() {
     let cluster = Cluster::with("later", |config| config.options.network_latency_ms = Some(1000));
@@ -329,9 +330,9 @@ fn a_leader_that_hears_of_a_later_term_leads_in_one_after_that() {
     session.exec("CREATE TABLE t(a)").unwrap();
 }
 
-/// Makes a node fail by having it truncate a log in which two segments have the same number. Returns the node, both nodes'
-/// directories, the path to which its directory was moved, and its last log index. Returns None if the node failed for another
-/// reason or not at all.
+/// Triggers an engine assertion on a disk thread, by making a node truncate a log in which two segments have the same number.
+/// Returns (failed node, both nodes' directories, path to which the failed node's directory was moved, its last log index).
+/// Returns None if the node did not fail in this way.
 fn lost_by_its_disk(name: &str) -> Option<(Node, [Dir; 2], String, u64)> {
     let (dirs, [first, second], addresses) = two_voters(name, |_| ());
     let mut conn = connect(&first);
@@ -408,8 +409,8 @@ fn an_assertion_on_a_thread_of_the_disk_loses_one_node_and_nothing_else() {
     assert!(status_of(&first).last_index >= last);
 }
 
-/// Adding a node's failure to an error must preserve the kinds that tell the outcome. For example, an SQL error in a
-/// multi-statement text means that the earlier statements were applied.
+/// When a node's failure is added to a statement's error, error kinds that report the statement's outcome are preserved. For
+/// example, an SQL error in a multi-statement text tells the caller that the earlier statements were applied.
 #[test]
 fn the_loss_of_a_node_leaves_answers_as_they_were() {
     let dir = Dir::new("answers");

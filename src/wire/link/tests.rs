@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Raft's message types as encoded in the preamble, followed by the types of log entries.
+/// The type code of Raft's AppendEntries message. The constants below hold the other message types and the log entry types.
 pub(crate) const APPEND_ENTRIES: u64 = 1;
 pub(crate) const APPEND_ENTRIES_RESULT: u64 = 2;
 pub(crate) const REQUEST_VOTE: u64 = 3;
@@ -51,8 +51,8 @@ pub(crate) fn configuration(members: &[(u64, &str, u8)]) -> Vec<u8> {
     bytes
 }
 
-/// Encodes a FRAMES command with one zeroed page for each of `numbers`. `count` and `size` are the declared page count and page
-/// size. `commits` is the commit flag.
+/// Encodes a FRAMES command, the log entry that holds a transaction's pages. It contains one zeroed page for each page number in
+/// `numbers`. `count` and `size` are the page count and page size that it declares, and `commits` is its commit flag.
 pub(crate) fn frames(name: &str, count: u32, size: u16, numbers: &[u64], commits: u8) -> Vec<u8> {
     let mut bytes = vec![1, 2, 0, 0, 0, 0, 0, 0];
     bytes.extend(name.as_bytes());

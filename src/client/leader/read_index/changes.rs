@@ -1,9 +1,9 @@
-//! Detects database changes by polling the leader. Used where no raft log arrives: on a spare, on a removed member, and in a
-//! process without a node.
+//! Detects database changes by polling the leader. Used by processes that do not receive the Raft log: spare members, removed
+//! members, and clients without a node.
 //!
-//! A connection to the leader reads `PRAGMA data_version`, which changes whenever another connection commits. After a change, the
-//! leader's last applied log index is taken as the database's version. That index is at least the index of the change, so no
-//! change is missed.
+//! Each poll reads `PRAGMA data_version` on the leader, which changes whenever another connection commits. After a change, the
+//! leader's last applied log index becomes the database's version. That index is at least the index of the change, so no change
+//! is missed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,14 +26,14 @@ const QUESTION: Duration = Duration::from_secs(3);
 /// The placeholder member id in a process without a node. It is never a real node's id.
 const NO_NODE: u64 = 0;
 
-/// How this process learns of changes.
+/// The source from which this process learns that a database has changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Feed {
     /// The node receives the raft log.
     #[default]
     Log,
-    /// The node receives the raft log, but cannot confirm that it is up to date, because the leader does not support INDEX
-    /// requests.
+    /// The node receives the Raft log, but cannot check whether it lags behind, because the leader is unable to report its commit
+    /// index (INDEX request).
     UnconfirmedLog,
     /// The process polls the leader.
     Polling,
@@ -44,8 +44,8 @@ pub(super) struct Polls {
     feed: Mutex<Feed>,
     /// Whether the background thread is running.
     running: Mutex<bool>,
-    /// The connection for each database. It is kept between waits, because a new connection cannot tell whether the
-    /// database has changed.
+    /// The polling connection of each database, by name. Connections are kept open, because `PRAGMA data_version` values are
+    /// comparable only within one connection.
     databases: Mutex<HashMap<String, Poll>>,
 }
 
@@ -76,8 +76,8 @@ impl ReadIndex {
         *self.polls.feed.lock()
     }
 
-    /// Determines from the leader's member list whether this node receives the raft log. Used if the leader does not support
-    /// INDEX.
+    /// Chooses how to detect database changes: from the Raft log if the leader's member list shows that this node receives it, or
+    /// else by polling. Used only if the leader does not support INDEX requests.
     pub(super) fn find_feed(&self, leader: &mut Conn, deadline: Instant) {
         if let Ok(members) = members(leader, deadline) {
             let receives = members.iter().any(|it| it.id == self.member && it.role != Role::Spare);

@@ -87,7 +87,8 @@ fn some_leaders_and_members_have_no_answer() {
     assert!(error.contains("a spare"), "{error}");
 }
 
-/// The background thread keeps the replica fresh, so reads with a staleness limit need no INDEX request of their own.
+/// The background thread polls the leader's commit index often enough that reads with a staleness limit do not have to ask the
+/// leader.
 #[test]
 fn the_background_asks_in_time() {
     let fake = Fake::new("VV");

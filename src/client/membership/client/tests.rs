@@ -14,7 +14,7 @@ fn address(text: &str) -> Address {
     Address::parse_peer(text, "address").unwrap()
 }
 
-/// A node that runs and belongs to no cluster yet.
+/// Returns a fake node that is running but has not joined a cluster.
 fn newcomer() -> Fake {
     let fake = Fake::new("V");
     fake.fault(1, Fault::Blank);

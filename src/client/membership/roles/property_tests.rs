@@ -49,8 +49,8 @@ fn assign(peers: &mut [Peer], id: u64, role: Role) {
     peer.role = role;
 }
 
-/// Applies and checks role changes until none is needed. `pick` maps the number of candidates for a promotion to the index of the
-/// one that is promoted.
+/// Applies role changes until none is needed, and checks each one. `pick` chooses among the candidates for a promotion: it gets
+/// their number and returns an index.
 fn settle(targets: Targets, peers: &mut [Peer], leader: u64, pick: impl Fn(usize) -> usize) {
     let roles = |peers: &[Peer]| peers.iter().map(|peer| u64::from(peer.role)).collect::<Vec<_>>();
     let mut seen = HashSet::from([roles(peers)]);

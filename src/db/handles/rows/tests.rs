@@ -212,7 +212,7 @@ fn a_result_beyond_the_callers_limit_is_refused_and_the_session_goes_on() {
     assert_eq!(read_all("SELECT zeroblob(300000)").unwrap(), 1);
 }
 
-/// The size limit that failed one query does not affect later statements.
+/// A query that exceeds the result size limit does not affect later statements.
 #[test]
 fn a_limit_ends_with_its_statement() {
     let fixture = Fixture::new("limit");

@@ -325,8 +325,8 @@ fn nothing_of_a_batch_is_kept_when_one_of_it_ends_the_transaction() {
     }
 }
 
-/// A batch is pipelined, so parameter sets still run after one has failed. If a later set ends the transaction, the session must
-/// report the transaction as lost.
+/// The session reports a lost transaction if a batch first fails and then rolls back the transaction. This can happen because a
+/// pipelined batch keeps running after a failed parameter set.
 #[test]
 fn a_batch_whose_later_set_ends_the_transaction_loses_it() {
     let fixture = Fixture::new("outlived");

@@ -42,8 +42,8 @@ fn check_rows(session: &Arc<SharedSession>, count: i64) {
     );
 }
 
-/// Asserts that `fill` uses bulk requests. Individual responses would take 24 bytes per row, so the session must receive far
-/// less.
+/// Asserts that the inserts made by `fill` are sent many per request. It checks that the session receives far less than 24 bytes,
+/// the size of one response, per row.
 fn check_few_answers(name: &str, fill: impl Fn(&Arc<SharedSession>)) {
     let fixture = Fixture::new(name);
     for session in [fixture.session(), fixture.remote()] {

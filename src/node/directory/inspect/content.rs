@@ -56,8 +56,8 @@ fn databases(from: &mut impl Read) -> io::Result<()> {
     io::copy(from, &mut io::sink()).map(drop)
 }
 
-/// Verifies a WAL of `size` bytes in a snapshot. It must hold every page added beyond the database's `pages` pages. Only dqlite
-/// before 1.17 stores a WAL.
+/// Verifies the WAL of a database in a snapshot. The WAL has `size` bytes, and the database file has `pages` pages. If the WAL
+/// grows the database, it must contain every new page. Only dqlite before 1.17 stores a WAL in snapshots.
 fn wal(from: &mut impl Read, size: u64, pages: u64) -> io::Result<()> {
     const HEADER: u64 = 32;
     const FRAME_HEADER: u64 = 24;

@@ -38,7 +38,7 @@ pub(super) fn data(snapshots: &[Snapshot], segments: &[&Segment], manifest: &Man
     problems
 }
 
-/// Returns the problem for a log that ends at index `reach` although the manifest records later entries.
+/// Describes a truncated log as a `Problem`: the log ends at index `reach`, but the manifest records later entries.
 fn of_end(reach: u64, segments: &[&Segment], manifest: &Manifest) -> Problem {
     let lost = format!("entries {} to {} are missing", reach + 1, manifest.end());
     let exists = |name: &str| segments.iter().any(|segment| segment.name == name);
@@ -79,8 +79,9 @@ fn of_snapshots(snapshots: &[Snapshot], listed: &[&Snapshot], segments: &[&Segme
     snapshots.iter().filter_map(problem).collect()
 }
 
-/// If the closed segment `segments[at]` overlaps the previous segment, returns the index at which it should begin. `snapshot` is
-/// the newest snapshot's index. An overlap is ignored if that snapshot makes the engine skip the previous segment.
+/// Checks whether the closed log segment `segments[at]` overlaps its predecessor, and if so returns the index at which it should
+/// have begun. Ignores an overlap that the engine never sees, because the snapshot at index `snapshot` makes it skip the
+/// predecessor.
 pub(super) fn overlapped(snapshot: Option<u64>, segments: &[&Segment], at: usize) -> Option<u64> {
     let (before, segment) = (segments.get(at.checked_sub(1)?)?, segments.get(at)?);
     let first = segment.first_index;

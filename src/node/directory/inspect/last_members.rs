@@ -14,12 +14,14 @@ pub(super) struct LastMembers {
     members: Option<Vec<Entry>>,
     /// The last log index scanned so far. None before the first segment and after an unknown number of unreadable entries.
     end: Option<u64>,
-    /// The highest log index known to have existed, judging by entries found after a damaged part. 0 if there are none.
+    /// The highest log index among the entries found after a damaged part of the log, or 0 if there are none. The log once
+    /// reached at least this far.
     pub(super) proven_end: u64,
 }
 
 impl LastMembers {
-    /// Records the readable prefix of a segment: `count` entries from index `first`. `members` is the prefix's last member list.
+    /// Records the intact start of a segment: `count` entries from index `first`. `members` is the last member list in these
+    /// entries, if any.
     pub(super) fn take_entries(&mut self, first: u64, count: u64, members: Option<&Vec<Entry>>) {
         if self.end.is_some_and(|end| first.saturating_sub(1) > end) {
             self.members = None;

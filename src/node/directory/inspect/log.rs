@@ -23,7 +23,8 @@ pub(crate) struct Log {
     pub(crate) members: Option<Vec<Entry>>,
     /// Like `members`, but also considers entries after a damaged part. None if a later membership change may be lost.
     pub(super) last_members: Option<Vec<Entry>>,
-    /// The highest log index known to have existed, judging by entries found after a damaged part. 0 if there are none.
+    /// The highest log index among the entries found after a damaged part of the log, or 0 if there are none. The log once
+    /// reached at least this far.
     pub(super) end_behind_damage: u64,
 }
 
@@ -41,16 +42,16 @@ pub(crate) struct Segment {
     /// The length in bytes of the readable prefix, which ends with the last readable entry.
     pub(crate) readable: usize,
     pub(crate) damage: Option<String>,
-    /// The expected first index, based on the previous files. Set only if this segment is open and stores a different first
-    /// index.
+    /// The index at which this open segment should begin according to the preceding files. None if it does begin there, or is
+    /// closed.
     pub(super) expected_index: Option<u64>,
     /// Whether this segment is a duplicate: a closed segment with the same first index holds all its entries.
     pub(super) is_copy: bool,
     /// Whether the segment's last write is unreadable and may have been acknowledged.
     pub(super) has_unclear_tail: bool,
     pub(super) begins_with_members: bool,
-    /// Whether the engine deletes the segment unread at startup. This applies to preallocated segments and to leftovers of an
-    /// interrupted truncation.
+    /// Whether the engine deletes the segment at startup without reading it. It does so for empty preallocated segments and for
+    /// leftovers of an interrupted truncation.
     pub(super) is_unused: bool,
 }
 
@@ -82,8 +83,8 @@ fn place(name: &str) -> Option<Place> {
     )
 }
 
-/// Reads the log segments among the files `names`. `reach` is the newest snapshot's index, or 0. Returns None if a segment
-/// vanished during the read.
+/// Reads the log segments among the files `names`. `reach` is the index of the newest snapshot, or 0. Returns None if a segment
+/// was deleted during the read.
 pub(crate) fn read(
     dir: &Path,
     names: &[String],

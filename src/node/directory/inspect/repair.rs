@@ -15,7 +15,7 @@ pub(super) struct Repair<'a> {
     /// The node that the directory belongs to, if known.
     me: Option<&'a Entry>,
     members: &'a [Entry],
-    /// The prefix for renaming damaged files, in the same format as an automatic repair uses.
+    /// The prefix that is added to the names of damaged files. It has the same format as in an automatic repair.
     prefix: String,
     steps: Vec<String>,
 }
@@ -68,7 +68,8 @@ impl<'a> Repair<'a> {
         )
     }
 
-    /// Adds commands that restore the files `names` from their `.copy` files, without the final checksum line.
+    /// Adds commands that restore the files `names` from their `.copy` files, stripping the checksum line. Returns the advice for
+    /// the operator.
     pub(crate) fn own_files(&mut self, names: &[&str]) -> String {
         self.set_aside(names);
         let restore = |name| format!("sed '$d' {name}.copy > {name} && sync {name}");

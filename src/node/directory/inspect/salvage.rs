@@ -13,7 +13,7 @@ pub(crate) struct Salvage {
     pub(crate) prefixes: Vec<Prefix>,
     /// The index of the last entry that is kept.
     pub(crate) reach: u64,
-    /// The highest log index that the node is known to have stored before the damage. 0 if the files are undamaged.
+    /// The highest log index that the node is known to have stored before the damage, or 0 if the files are undamaged.
     pub(crate) known_end: u64,
     /// Whether the repair drops entries that the node had stored.
     pub(crate) is_lossy: bool,
@@ -72,8 +72,9 @@ pub(super) fn plan(snapshots: &[Snapshot], segments: &[Segment], manifest: &Mani
 }
 
 impl Salvage {
-    /// Keeps the segments that continue the log from `reach` without a gap, advances `reach`, and sets the unusable ones aside.
-    /// `is_numbered` is true if the indexes computed for open segments can be trusted.
+    /// Plans which log segments to keep: those that continue the log from index `self.reach` without a gap. Advances `self.reach`
+    /// past them, and marks the unusable segments for renaming. `is_numbered` is true if the indexes computed for open segments
+    /// can be trusted.
     fn keep_log(&mut self, segments: &[&Segment], mut is_numbered: bool) {
         let covered = self.reach;
         for segment in segments {
@@ -107,7 +108,8 @@ impl Salvage {
     }
 }
 
-/// Returns true if a segment overlaps the index range of earlier files. `covered` is the snapshot's last index.
+/// Returns true if a log segment begins at an index that earlier files already cover, so that the files hold conflicting
+/// histories. `covered` is the snapshot's last index.
 fn has_two_histories(covered: u64, segments: &[&Segment]) -> bool {
     segments.iter().enumerate().any(|(at, segment)| {
         let expected = segment

@@ -22,7 +22,8 @@ pub(crate) struct Snapshot {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// No damage was found. The data of snapshots older than the newest intact one is not verified, because it is never loaded.
+    /// No damage was found in the snapshot. The data of snapshots older than the newest intact one is not checked, because it is
+    /// never loaded.
     Whole,
     /// The file with the databases is missing or empty.
     NoContent,
