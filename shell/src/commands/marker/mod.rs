@@ -3,8 +3,8 @@
 mod convert;
 mod create;
 mod options;
-mod paths;
-mod users;
+pub(crate) mod paths;
+pub(crate) mod users;
 
 pub(crate) use convert::convert;
 pub(crate) use create::create;

@@ -12,7 +12,7 @@ use crate::failure::{Failure, Result, file_failed};
 
 /// Fails if another process has the file open or locked. It sees the descriptors of processes that this user may
 /// inspect, and all locks. SQLite holds a lock during a transaction, and in WAL mode as long as it is connected.
-pub(super) fn refuse_others(path: &Path) -> Result<()> {
+pub(crate) fn refuse_others(path: &Path) -> Result<()> {
     let user = match holder(path)? {
         Some(pid) => format!("process {pid}"),
         None if is_locked(path) => "another process".to_owned(),

@@ -19,13 +19,7 @@ pub(super) fn listen(service: Arc<Service>) -> Result<Receiver<()>> {
     let (sender, events) = mpsc::channel();
     // The main thread may have stopped listening.
     let wake = move || sender.send(()).unwrap_or_default();
-    let wake_after_error = wake.clone();
-    set_log_callback(move |level, message| {
-        say(name(level), message);
-        if level == LogLevel::Error {
-            wake_after_error();
-        }
-    })?;
+    forward_log(wake.clone())?;
     let listener = move || {
         for (n, signal) in signals.forever().enumerate() {
             if n > 0 {
@@ -40,6 +34,16 @@ pub(super) fn listen(service: Arc<Service>) -> Result<Receiver<()>> {
         .spawn(listener)
         .map_err(failed)?;
     Ok(events)
+}
+
+/// Writes the library's log to stderr, and calls `wake` after each error, because the node may have failed.
+pub(crate) fn forward_log(wake: impl Fn() + Send + Sync + 'static) -> Result<()> {
+    Ok(set_log_callback(move |level, message| {
+        say(name(level), message);
+        if level == LogLevel::Error {
+            wake();
+        }
+    })?)
 }
 
 fn name(level: LogLevel) -> &'static str {

@@ -1,4 +1,4 @@
-//! The options of `dqlitepy serve`.
+//! The options of `dqlitepy serve`, most of which `dqlitepy run` shares.
 
 use clap::{Args, ValueEnum};
 use dqlitepy::Bootstrap;
@@ -8,6 +8,12 @@ pub(crate) struct Serve {
     /// The node's data directory, created if it is missing
     #[arg(value_name = "DIR", env = "DQLITEPY_DIR")]
     pub(crate) directory: String,
+    #[command(flatten)]
+    pub(crate) node: ServerOptions,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ServerOptions {
     /// Address at which other nodes and clients reach this node ("10.0.0.1:9001") [default: the one that the directory knows]
     #[arg(long, env = "DQLITEPY_ADDRESS")]
     pub(crate) address: Option<String>,

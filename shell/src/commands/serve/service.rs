@@ -47,7 +47,7 @@ impl Service {
         lock(&self.metrics).push(Box::new(source));
     }
 
-    pub(super) fn begin_stopping(&self) {
+    pub(crate) fn begin_stopping(&self) {
         self.stopping.store(true, Ordering::Release);
     }
 
@@ -57,7 +57,7 @@ impl Service {
     }
 
     /// Why the node has failed, if it has.
-    pub(super) fn failure(&self) -> Option<Failure> {
+    pub(crate) fn failure(&self) -> Option<Failure> {
         failure_of(&*self.node.upgrade()?)
     }
 
@@ -118,6 +118,6 @@ fn stopping() -> Failure {
 }
 
 /// Locks a mutex even if it is poisoned: the lists stay valid after a panic.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

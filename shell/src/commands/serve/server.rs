@@ -1,0 +1,204 @@
+//! Starts and stops a node together with its backup and its HTTP pages, for `serve` and `run`.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use dqlitepy::{Node, NodeState, Probe, generate_node_id};
+use sd_notify::NotifyState;
+
+use super::http;
+use super::options::ServerOptions;
+use super::service::{Hold, Service, failure_of, is_in};
+use crate::commands::backup::NodeBackup;
+use crate::failure::{Failure, Result};
+use crate::terminal::say;
+
+/// The time after which a start logs what it waits for.
+const START: Duration = Duration::from_secs(2);
+/// The interval at which that message is repeated.
+const REPEAT: Duration = Duration::from_secs(30);
+/// How much more time systemd is asked for while a log is loaded.
+const EXTEND_US: u32 = 60_000_000;
+/// How often a thread that waits for a call checks whether to interrupt it.
+const POLL: Duration = Duration::from_millis(100);
+
+pub(crate) struct Server<'a> {
+    pub(crate) node: Arc<Node>,
+    pub(crate) service: Arc<Service>,
+    pub(crate) address: String,
+    directory: &'a str,
+    options: &'a ServerOptions,
+    backup: NodeBackup,
+    starting: Option<Hold>,
+}
+
+impl<'a> Server<'a> {
+    /// Checks the options and creates the node, without starting it.
+    pub(crate) fn new(directory: &'a str, options: &'a ServerOptions) -> Result<Self> {
+        let address = address(directory, options)?;
+        let backup = NodeBackup::prepare(&options.backup, directory, &address)?;
+        let node = Arc::new(create(directory, options, &address)?);
+        backup.hold_clients(&node)?;
+        let service = Service::new(&node);
+        service.add_metrics(backup.metrics());
+        Ok(Self {
+            starting: Some(service.hold("the node is starting")),
+            node,
+            service,
+            address,
+            directory,
+            options,
+            backup,
+        })
+    }
+
+    /// Starts the HTTP pages, the node and the backup. Returns false if a signal or a failure of the node came first.
+    pub(crate) fn start(&mut self) -> Result<bool> {
+        // Before the start, which may wait for other members for a long time: the probes say so meanwhile.
+        if let Some(place) = &self.options.http {
+            let at = http::open(place, Arc::clone(&self.service))?;
+            let pages = format!("HTTP: http://{at}/metrics, /livez, /healthz and /readyz");
+            say("info", &pages);
+        }
+        Ok(start(&self.node, &self.service)? && self.backup.start(&self.node, &|| self.service.is_stopping())?)
+    }
+
+    /// Tells the readiness probe, systemd and the log that the start is complete.
+    pub(crate) fn announce(&mut self) -> Result<()> {
+        self.starting = None;
+        notify(&[NotifyState::Ready, NotifyState::Status("the node serves")]);
+        let cluster = if self.node.status()?.founded {
+            ", in a new cluster"
+        } else {
+            ""
+        };
+        let serves = format!("the node at {} serves {}{cluster}", self.address, self.directory);
+        say("info", &serves);
+        Ok(())
+    }
+
+    /// Ends the backup, hands the leadership over and stops the node. Returns an error if the node has failed.
+    pub(crate) fn stop(self) -> Result<i32> {
+        self.backup.stop();
+        stop(&self.node)
+    }
+}
+
+/// The address that was given, or the one that the directory knows.
+fn address(directory: &str, options: &ServerOptions) -> Result<String> {
+    if let Some(address) = &options.address {
+        return Ok(address.clone());
+    }
+    let known = dqlitepy::directory_addresses(format!("{directory}/info.yaml")).ok();
+    known.map(|addresses| addresses.join(",")).ok_or_else(|| {
+        Failure::new(format!(
+            "{directory} belongs to no node yet. What to do: say --address HOST:PORT, where other members and clients reach this node"
+        ))
+    })
+}
+
+fn create(directory: &str, options: &ServerOptions, address: &str) -> Result<Node> {
+    let id = options.id.map_or_else(|| generate_node_id(address), Ok)?;
+    // Only a node with a list waits for its name to resolve. A list of the node alone changes nothing else.
+    let lists_itself =
+        options.cluster.is_empty() && !address.ends_with(":0") && address.starts_with(char::is_alphabetic);
+    let cluster = if lists_itself { address } else { &options.cluster };
+    let node = Node::new(id, address, directory, &[cluster])?;
+    node.set_start_timeout(START)?;
+    node.set_bootstrap(options.bootstrap.into())?;
+    if let Some(id) = &options.cluster_id {
+        node.set_cluster_id(id)?;
+    }
+    if let Some(bind) = &options.bind {
+        node.set_bind_address(bind)?;
+    }
+    if let Some(voters) = options.voters {
+        node.set_voters(voters)?;
+    }
+    if let Some(standbys) = options.standbys {
+        node.set_standbys(standbys)?;
+    }
+    if let Some(domain) = options.failure_domain {
+        node.set_failure_domain(domain)?;
+    }
+    if let Some(megabytes) = options.memory_limit_mb {
+        node.set_memory_limit(megabytes.saturating_mul(1 << 20))?;
+    }
+    Ok(node)
+}
+
+/// Waits until the node serves, however long the other members take; false if a signal or a failure came first.
+fn start(node: &Node, service: &Service) -> Result<bool> {
+    let mut logged: Option<Instant> = None;
+    loop {
+        // The start goes on in the background; starting again waits for it.
+        let waiting = match call_unless(node, Node::launch, || service.is_stopping()) {
+            _ if service.is_stopping() => return Ok(false),
+            Err(failure) if failure.is_temporary() => failure,
+            done => return done.map(|()| true),
+        };
+        if logged.is_none_or(|logged| logged.elapsed() >= REPEAT) {
+            logged = Some(Instant::now());
+            say("warning", &waiting.message);
+        }
+        notify(&match waiting.lacks_other_nodes() {
+            // Otherwise `systemctl start`, and the boot of this host, would wait for the other hosts.
+            true => [NotifyState::Ready, NotifyState::Status("waiting for the other members")],
+            false => [
+                NotifyState::ExtendTimeoutUsec(EXTEND_US),
+                NotifyState::Status("loading the data"),
+            ],
+        });
+    }
+}
+
+/// Stops the node. The result is an error if the node has failed, so that the supervisor starts it again.
+fn stop(node: &Node) -> Result<i32> {
+    notify(&[NotifyState::Stopping, NotifyState::Status("handing over")]);
+    if is_in(node, NodeState::Running) {
+        say("info", "stopping: another member takes over first, if there is one");
+        // A handover would wait for a leader until its deadline, and the others may be stopping too.
+        match call_unless(node, Node::handover, || node.probe(Probe::Member).is_err()) {
+            Err(failure) if failure.is_interrupt() => say("warning", "no handover, because there is no leader"),
+            Err(failure) => say("warning", &failure.message),
+            Ok(()) => {}
+        }
+    }
+    let failure = failure_of(node);
+    let stopped = if is_in(node, NodeState::Stopped) {
+        Ok(())
+    } else {
+        node.shut_down()
+    };
+    failure.map_or_else(|| Ok(stopped?), Err)?;
+    say("info", "stopped");
+    Ok(0)
+}
+
+/// Makes a call on another thread, and interrupts it once `give_up` returns true.
+fn call_unless(node: &Node, call: fn(&Node) -> dqlitepy::Result<()>, give_up: impl Fn() -> bool) -> Result<()> {
+    thread::scope(|scope| {
+        let (done, outcome) = mpsc::channel();
+        let thread = thread::Builder::new().spawn_scoped(scope, move || drop(done.send(call(node))));
+        thread.map_err(|error| Failure::new(format!("starting a thread: {error}")))?;
+        let mut given_up = false;
+        loop {
+            match outcome.recv_timeout(POLL) {
+                Ok(outcome) => return Ok(outcome?),
+                Err(RecvTimeoutError::Disconnected) => return Err(Failure::new("the call ended without a result")),
+                Err(RecvTimeoutError::Timeout) => given_up = given_up || give_up(),
+            }
+            // Repeatedly, because an interrupt ends only a call that has begun.
+            if given_up {
+                node.get_interrupt_handle().interrupt();
+            }
+        }
+    })
+}
+
+/// Tells systemd, if it has started this process.
+pub(crate) fn notify(state: &[NotifyState<'_>]) {
+    let _ = sd_notify::notify(false, state);
+}
