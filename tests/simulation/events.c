@@ -159,6 +159,10 @@ void run_next_event(void)
 	if (process != NULL) {
 		bool is_busy = event.needs_loop && process->busy_until > process->paused_until;
 		event.at = is_busy ? process->busy_until : process->paused_until;
+		/* A pause can delay the boot beyond other events, which need what the boot sets up. */
+		if (event.at <= now && process->glue.rules == NULL && event.act != boot) {
+			event.at = now + MS;
+		}
 		if (event.at > now) {
 			push(event);
 			return;

@@ -90,7 +90,7 @@ static void left_out(void *data, uint64_t peer, const char *what)
 	}
 }
 
-static void boot(void *data, uint64_t number)
+void boot(void *data, uint64_t number)
 {
 	static struct raft_fsm fsm = { .version = 1, .apply = apply, .snapshot = take_snapshot, .restore = restore };
 	struct glue_node *glue = &here->process->glue;

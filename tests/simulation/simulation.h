@@ -128,6 +128,8 @@ void run_next_event(void);
 /* ---- node.c ---- */
 
 void start_node(struct node *node);
+/* The first event of a process. */
+void boot(void *data, uint64_t number);
 void crash_node(struct node *node, bool with_host);
 /* An earlier release forgets whatever the rules have promised. */
 void forget_promises(struct node *node);
