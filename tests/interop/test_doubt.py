@@ -46,10 +46,29 @@ def test_two_members_in_doubt_hear_a_voter_of_theirs(place):
     for node in reversed(ours):
         node.kill()
         (place.path / node.address / "in-doubt").write_text("may have lost: entries\na torn write\n")
+    # A worker is killed when the thread that has started it ends.
     with ThreadPoolExecutor() as threads:
         ours = list(threads.map(lambda node: place.start("ours", node.address, join=[theirs.address]), ours))
-    wait_until(lambda: all(is_sure(place, node) for node in ours), 60, "the end of the doubts")
-    assert ours[0].get("key") == "value"
+        wait_until(lambda: all(is_sure(place, node) for node in ours), 60, "the end of the doubts")
+        assert ours[0].get("key") == "value"
+
+
+def test_a_mixed_cluster_starts_by_itself_after_a_power_loss(place):
+    """All members end at once, and a write is torn on both of ours. The start of each kind returns only with a leader."""
+    theirs, *ours = nodes = start(place, "theirs ours ours")
+    assert theirs.put("key", "value")
+    for node in (*ours, theirs):
+        node.kill()
+    for node in ours:
+        (place.path / node.address / "in-doubt").write_text("may have lost: entries\na torn write\n")
+
+    def restart(node):
+        return place.start(node.kind, node.address, join=None if node is theirs else [theirs.address])
+
+    with ThreadPoolExecutor() as threads:
+        _, *ours = nodes = list(threads.map(restart, nodes))
+        wait_until(lambda: all(is_sure(place, node) for node in ours), 60, "the end of the doubts")
+        assert [node.get("key") for node in nodes] == ["value"] * 3
 
 
 def test_theirs_ignores_the_files(place):
