@@ -267,6 +267,8 @@ class Round:
         for mode in modes if not pair.is_exclusive else []:
             (outcome,) = self.run_on([REPLICATED], pair, "sql", self.text(pair, f"PRAGMA {schema}journal_mode = {mode}"))
             assert outcome == ("ok", (repr([(mode,)]), -1), False), self.call(pair, "cause")
+            # That PRAGMA reads the schema unless it is cached, and later errors depend on how old a connection's schema is.
+            self.run_on([PLAIN], pair, "succeeds", self.text(pair, f"PRAGMA {schema}journal_mode"))
 
     def locking_mode(self, pair):
         self.rest(pair)
