@@ -103,6 +103,13 @@ def test_sql(document, tmp_path):
         connection.close()
 
 
+def test_getting_started_can_be_repeated(run, tmp_path):
+    document = ROOT / "docs/using/getting-started.md"
+    for _ in range(2):
+        test_python(document, run, tmp_path)
+        test_c(document, run, tmp_path)
+
+
 def test_every_backup_has_a_restore():
     pairs = [("dump(", ("load_file(", "restore(")), ("dqlitepy_session_dump", ("dqlitepy_session_load_file", "_session_restore"))]
     for document in DOCUMENTS:
