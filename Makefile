@@ -6,7 +6,7 @@ CARGO := scripts/cargo
 .PHONY: all lib static header demo check test test-long asan cluster-test simulate storm power-loss peer-test setup fmt clean distclean help
 .PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-failover bench-counts hot-functions
 .PHONY: cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
-.PHONY: shell wheel dist python-test install uninstall deb arm64 check-install upgrade lint
+.PHONY: shell wheel manylinux crate dist python-test install uninstall deb arm64 check-install upgrade lint
 
 all: lib ## the shared library (default)
 
@@ -22,6 +22,12 @@ shell: lib ## target/release/dqlitepy, the command-line program
 wheel: setup ## build/dist/libdqlitepy-*.whl, for pip
 	packaging/wheel
 
+manylinux: setup ## the same wheel for every Linux with glibc 2.28 or newer (needs micromamba)
+	packaging/manylinux
+
+crate: setup ## build/dist/dqlitepy-*.crate: the Rust crate with the library's sources
+	packaging/crate
+
 dist: ## build/dist: a source archive and an sdist that contain the pinned C sources
 	packaging/dist
 
@@ -34,7 +40,7 @@ uninstall: ## remove what install put there, with the same PREFIX, DESTDIR and L
 deb: setup ## Debian packages in build/dist
 	packaging/deb/build
 
-arm64: setup ## cross-build the library and the wheel for ARM64 (root only, in a Debian system of its own)
+arm64: setup ## cross-build the library and the wheel for ARM64 (needs micromamba)
 	packaging/arm64
 
 check-install: setup ## try every way of installing the library, in minimal systems (root only, two hours)
@@ -55,7 +61,7 @@ check: setup ## format, lints, unit tests and a short test of each area
 test: setup ## a test of every feature: Rust, C, Python
 	scripts/test
 
-test-long: setup ## what `make test` leaves out: the other cluster tests, public suites, storms, mixed versions, sanitizers (root only)
+test-long: setup ## what `make test` leaves out: the other cluster tests, public suites, storms, mixed versions, old Rust and glibc, sanitizers (root only)
 	scripts/test long
 
 python-test: lib ## the Python package, with SQLAlchemy's own test suite

@@ -76,6 +76,8 @@ def machine_of(header: str) -> tuple[str, str]:
 
 def link_stub(library: Path, machine: str, stub: Path) -> None:
     compiler = os.environ.get("CC", "cc") if machine == platform.machine() else f"{machine}-linux-gnu-gcc"
+    if prefix := os.environ.get("CROSS"):
+        compiler = f"{prefix}gcc"
     options = "-shared -nostdlib -s -Wl,-soname,libdqlitepy-stub.so,--no-as-needed,--build-id=none"
     # The dynamic linker replaces $ORIGIN with the stub's folder.
     search_path = "-Wl,--enable-new-dtags,-rpath,$ORIGIN/../../../libdqlitepy"

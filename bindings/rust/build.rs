@@ -19,8 +19,16 @@ const STATIC_LIBRARY: &str = "DQLITEPY_STATIC_LIBRARY";
 /// Leaves fixes out of the library, for the tests of those fixes.
 const WITHOUT: &str = "DQLITEPY_WITHOUT";
 
+/// The library's sources in the published crate, which has no repository around it (packaging/crate).
+const SOURCE_ARCHIVE: &str = "library.tar.gz";
+
 fn main() -> Result<()> {
     println!("cargo::rerun-if-changed=build.rs");
+    // docs.rs links nothing, and has no network for the library's crates.
+    println!("cargo::rerun-if-env-changed=DOCS_RS");
+    if env::var_os("DOCS_RS").is_some() {
+        return Ok(());
+    }
     println!("cargo::rerun-if-env-changed={WITHOUT}");
     if env::var_os(WITHOUT).is_some_and(|fixes| !fixes.is_empty()) {
         return Err(format!("a program must have all fixes of the engine. What to do: unset {WITHOUT}").into());
@@ -36,14 +44,11 @@ fn main() -> Result<()> {
     {
         return Ok(());
     }
-    let top = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?)
-        .join("../..")
-        .canonicalize()?;
-    for source in ["Cargo.lock", "build.rs", "build-steps", "src", "vendor"] {
-        println!("cargo::rerun-if-changed={}", top.join(source).display());
-    }
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    build(&top, &out)?;
+    let copy = out.join("source");
+    copy_sources(Path::new(&env::var("CARGO_MANIFEST_DIR")?), &copy)?;
+    build(&copy, &out)?;
+    fs::remove_dir_all(&copy)?;
     link(&out, "static");
     Ok(())
 }
@@ -72,19 +77,47 @@ fn link(folder: &Path, kind: &str) {
     }
 }
 
-/// Builds libdqlitepy.a in a copy, because cargo's checkouts of git repositories are not to be changed.
-fn build(top: &Path, out: &Path) -> Result<()> {
-    let copy = out.join("source");
+/// Fills `copy` with the library's sources. The build writes beside them, and must not change cargo's downloads.
+fn copy_sources(crate_folder: &Path, copy: &Path) -> Result<()> {
     if copy.exists() {
-        fs::remove_dir_all(&copy)?;
+        fs::remove_dir_all(copy)?;
     }
-    copy_folder(top, &copy)?;
+    fs::create_dir_all(copy)?;
+    let archive = crate_folder.join(SOURCE_ARCHIVE);
+    if archive.is_file() {
+        println!("cargo::rerun-if-changed={SOURCE_ARCHIVE}");
+        let status = Command::new("tar")
+            .args(["--no-same-owner", "--strip-components=1", "-xzf"])
+            .arg(&archive)
+            .current_dir(copy)
+            .status()
+            .map_err(|error| format!("tar does not run: {error}. What to do: install tar and gzip"))?;
+        if !status.success() {
+            return Err(format!("tar could not unpack {}; the reason is above", archive.display()).into());
+        }
+        return Ok(());
+    }
+    let top = crate_folder.join("../..").canonicalize()?;
+    if !top.join("packaging/static-library").is_file() {
+        return Err(
+            "this package lacks the sources of libdqlitepy, and pkg-config does not find the library. \
+                    What to do: install the library, or package the crate with packaging/crate"
+                .into(),
+        );
+    }
+    for source in ["Cargo.lock", "build.rs", "build-steps", "src", "vendor"] {
+        println!("cargo::rerun-if-changed={}", top.join(source).display());
+    }
+    copy_folder(&top, copy)
+}
 
+/// Builds `out`/libdqlitepy.a from the sources in `copy`.
+fn build(copy: &Path, out: &Path) -> Result<()> {
     let mut command = Command::new("packaging/static-library");
     command
         .arg(env::var("TARGET")?)
         .arg(out.join("libdqlitepy.a"))
-        .current_dir(&copy);
+        .current_dir(copy);
     // Cargo's variables for this script do not apply to the build of the library.
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
@@ -111,7 +144,6 @@ fn build(top: &Path, out: &Path) -> Result<()> {
                 .into(),
         );
     }
-    fs::remove_dir_all(&copy)?;
     Ok(())
 }
 
