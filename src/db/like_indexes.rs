@@ -18,11 +18,12 @@ use crate::client::{Connector, WakeSlot, has_release_0_2_0};
 use crate::db::handles::session::quoted;
 use crate::db::session::Session;
 use crate::db::sql::statements;
+use crate::engine::checksum::checksum;
 use crate::error::{Kind, Result};
 use crate::log;
 use crate::net::sys;
 
-/// The file in the data directory that lists the checked databases, one per line.
+/// The file in the data directory that lists the checked databases, one per line. The last line is their checksum.
 const NOTE: &str = "like-indexes";
 
 /// The polling interval while the rebuild waits for all members to be upgraded.
@@ -143,15 +144,27 @@ impl LikeIndexes {
     }
 
     fn is_noted(&self, database: &str) -> bool {
-        fs::read_to_string(&self.note).is_ok_and(|noted| noted.lines().any(|line| line == database))
+        self.noted().lines().any(|line| line == database)
+    }
+
+    /// Returns the lines of the `NOTE` file that name databases. A file without a valid checksum counts as empty, because a
+    /// changed name could spare another database its check.
+    fn noted(&self) -> String {
+        let text = fs::read_to_string(&self.note).unwrap_or_default();
+        let names = &text[..text.trim_end().rfind('\n').map_or(0, |at| at + 1)];
+        if with_checksum(names) == text { names } else { "" }.to_owned()
     }
 
     /// Records in the `NOTE` file that the database was checked. Write errors are ignored, because they only cause another check
     /// after a restart.
     fn note(&self, database: &str) {
-        let noted = fs::read_to_string(&self.note).unwrap_or_default();
-        let _ = fs::write(&self.note, format!("{noted}{database}\n"));
+        let _ = fs::write(&self.note, with_checksum(&format!("{}{database}\n", self.noted())));
     }
+}
+
+/// Appends the checksum line. 0.2 reads it as one more name, which no database can have because of the slash.
+fn with_checksum(names: &str) -> String {
+    format!("{names}crc/{:08x}\n", checksum(names.as_bytes(), 0))
 }
 
 fn exec(session: &mut Session, sql: &str, deadline: Instant) -> Result<()> {

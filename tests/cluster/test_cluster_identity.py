@@ -53,12 +53,18 @@ def test_lost_hosts_stop_when_they_find_the_recovered_cluster(site):
     assert lost[0].wait_for_exit() == 1
     assert "was replaced by a recovery" in lost[0].log() and " serves " not in lost[0].log()
 
-    # They remember it while the recovered cluster is down.
+    # They remember it while the recovered cluster is down, also with a flipped bit in that record.
     survivor.kill()
+    record = (lost[1].dir / "replaced").read_bytes()
+    (lost[1].dir / "replaced").write_bytes(bytes([record[0] ^ 1]) + record[1:])
     for host in lost:
         host.serve(hosts)
         assert host.wait_for_exit() == 1 and "was replaced by a recovery" in host.log()
     assert lost[1].run("doctor", lost[1].dir).returncode == 1
+    assert (lost[1].dir / "replaced").read_bytes() == record
+    # Deleting the record undoes it, as the message says.
+    (lost[0].dir / "replaced").unlink()
+    assert lost[0].run("doctor", lost[0].dir).returncode == 0
     survivor.serve(hosts)
 
     assert mixed.returncode == 1 and "belong to different clusters" in mixed.stderr

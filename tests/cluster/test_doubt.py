@@ -150,6 +150,20 @@ def test_a_member_without_its_term_passes_a_leap_that_its_files_do_not_know(thre
     assert three.status(a)["term"] < far + 2**16
 
 
+def test_a_member_whose_term_and_vote_were_deleted_waits_for_the_others(three):
+    a, b, c = three.nodes
+    kill(a, b, c)
+    for path in b.dir.glob("metadata?"):
+        path.unlink()
+    b.serve()
+    c.serve()
+    wait_until(lambda: state(three, b), WAIT, b.log)
+    assert (b.dir / "in-doubt").read_text().startswith("may have lost: entries, term and vote")
+    assert "metadata1" in wait_until_it_waits_for(three, b, a)["reason"]
+    a.serve()
+    assert_healed(three, 10)
+
+
 def test_an_interrupted_reset_is_no_damage(three):
     """A node that gives up its own cluster removes raft's files one by one."""
     b = three.nodes[1]

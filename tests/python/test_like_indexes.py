@@ -15,6 +15,7 @@ data/like-0.2.0.tar.xz is the directory of a node of that release, with one data
 """
 
 import tarfile
+from contextlib import closing
 from pathlib import Path
 
 import libdqlitepy as db
@@ -47,7 +48,19 @@ def test_they_are_rebuilt_before_a_session_uses_them(stored):
             connection = db.connect(node=node, database="app.db", autocommit=True)
             check(lambda sql, connection=connection: connection.execute(sql).fetchall())
             connection.close()
-    assert (stored / "like-indexes").read_text() == "app.db\n"
+    assert (stored / "like-indexes").read_text().splitlines()[:-1] == ["app.db"]
+
+
+def test_a_flipped_bit_in_the_list_spares_no_database_its_check(stored):
+    address, noted = support.free_address(), stored / "like-indexes"
+    with db.Node(address, stored, node_id=1) as node, closing(db.connect(node=node, database="cpp.db")) as connection:
+        connection.executescript("CREATE TABLE t(a); CREATE INDEX part ON t(a) WHERE a LIKE 'a%'")
+    with db.Node(address, stored, node_id=1) as node:
+        db.connect(node=node, database="cpp.db").close()
+    assert noted.read_text().startswith("cpp.db\n")
+    noted.write_text(noted.read_text().replace("cpp.db", "app.db"))
+    with db.Node(address, stored, node_id=1) as node, closing(db.connect(node=node, database="app.db")) as connection:
+        check(lambda sql: connection.execute(sql).fetchall())
 
 
 def test_they_are_rebuilt_before_dqlitepy_uses_them(stored):

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::client::{ClusterId, Identity};
 use crate::error::Result;
-use crate::node::directory::files::{self, CLUSTER_ID};
+use crate::node::directory::files::{self, CLUSTER_ID, REPLACED};
 
 /// The last line of `cluster-id` while the founding node is the only member. An older version, which ignores this file, may let
 /// that node join another cluster. The identity is therefore discarded if this line is present and `cluster.yaml` lists several
@@ -77,15 +77,12 @@ impl ClusterIdentity {
     }
 }
 
-/// The name of the marker file that a node writes on learning that a recovered cluster has replaced its own. The file holds the
-/// old cluster's id and the reason. Without it, old members that restart while the recovered cluster is down would accept writes
-/// that are later lost.
-pub(super) const REPLACED: &str = "replaced";
-
 pub(crate) const REPLACED_ADVICE: &str = "to join the recovered cluster, start the node with an empty data directory, and keep this \
     one for writes that the recovered cluster lacks. If the recovery was a mistake, stop the recovered cluster and delete the file \
     \"replaced\" in the data directory";
 
+/// Records in the file `REPLACED` that a recovered cluster has replaced the cluster `id`, and why. Without that file, old members
+/// that restart while the recovered cluster is down would accept writes that are later lost.
 pub(crate) fn note_replacement(dir: &Path, id: ClusterId, reason: &str) -> Result<()> {
     files::replace(dir, REPLACED, &format!("{id}\n{reason}\n"))
 }
@@ -93,7 +90,7 @@ pub(crate) fn note_replacement(dir: &Path, id: ClusterId, reason: &str) -> Resul
 /// Returns the reason in the `REPLACED` marker file, if the marker names this directory's cluster. Recovering this directory
 /// changes its cluster id, which invalidates the marker.
 pub(crate) fn replacement(dir: &Path) -> Option<String> {
-    let text = files::read(&dir.join(REPLACED)).ok()??;
+    let text = files::read_checked(dir, REPLACED).ok()??;
     let (id, reason) = text.split_once('\n')?;
     (ClusterId::parse(id).ok()? == ClusterIdentity::load(dir).id()?).then(|| reason.trim_end().to_owned())
 }

@@ -20,10 +20,11 @@ const CLUSTER: &str = "cluster.yaml";
 const JOIN: &str = "join";
 const HANDED_OVER: &str = "handed-over";
 pub(super) const CLUSTER_ID: &str = "cluster-id";
+pub(super) const REPLACED: &str = "replaced";
 const LOCK: &str = "dqlite-lock";
 
 /// The files that have a checksummed copy, in restore order. cluster.yaml is first because it is used to validate info.yaml.
-const COPIED: [&str; 4] = [CLUSTER, INFO, CLUSTER_ID, JOIN];
+const COPIED: [&str; 5] = [CLUSTER, INFO, CLUSTER_ID, JOIN, REPLACED];
 
 /// The contents of the file `join` for `Join::Reset` and `Join::New`. go-dqlite always leaves that file empty.
 const RESET: &str = "reset\n";
@@ -380,7 +381,8 @@ pub(super) fn read_checked(dir: &Path, name: &str) -> Result<Option<String>> {
 fn replacement(dir: &Path, name: &str) -> Option<String> {
     let copy = copies::read(dir, name)?;
     let found = match fs::read(dir.join(name)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Some(copy),
+        // The operator deletes `REPLACED` to undo a mistaken recovery.
+        Err(error) if error.kind() == ErrorKind::NotFound => return (name != REPLACED).then_some(copy),
         other => other.ok().filter(|found| found != copy.as_bytes())?,
     };
     // go-dqlite's guide for restoring a cluster copies one directory to all members, which keep their own info.yaml.
@@ -432,7 +434,7 @@ fn is_draft(name: &str) -> bool {
     let number = name.strip_suffix(".new").and_then(|name| name.rsplit_once('.'));
     number.is_some_and(|(_, number)| {
         let number = number.parse().unwrap_or_default();
-        [INFO, CLUSTER, JOIN, HANDED_OVER, CLUSTER_ID]
+        [INFO, CLUSTER, JOIN, HANDED_OVER, CLUSTER_ID, REPLACED]
             .iter()
             .any(|file| draft(file, number) == name)
     })

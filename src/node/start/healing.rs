@@ -36,14 +36,43 @@ pub(crate) fn restore_own_files(dir: &Path) -> Result<Option<String>> {
     Ok(Some(aside.warn(&names.join("; "), outcome)))
 }
 
-/// Repairs the damage that the engine would not notice: a wrong term or vote, and a log that is missing altogether.
-pub(crate) fn before_start(config: &Config) -> Result<Option<String>> {
+/// Repairs the damage that the engine would not notice: a wrong term or vote, and a log that is missing altogether. Returns
+/// warnings.
+pub(crate) fn before_start(config: &Config) -> Result<Vec<String>> {
     // An interrupted reset leaves some of raft's files, and this start removes the rest.
     let resets = matches!(files::load_join(&config.dir), Ok(Some(Join::Reset)));
-    match config.dir.is_dir() && !resets && inspect::is_suspicious(&config.dir)? {
-        true => heal(config),
-        false => Ok(None),
+    if !config.dir.is_dir() || resets {
+        return Ok(Vec::new());
     }
+    // A repair may set the manifest aside, which is the evidence.
+    let lacks_votes = inspect::lacks_votes(&config.dir);
+    let mut warnings = Vec::new();
+    if inspect::is_suspicious(&config.dir)? {
+        warnings.extend(heal(config)?);
+    }
+    if lacks_votes {
+        warnings.extend(suspend_voting(&config.dir)?);
+    }
+    Ok(warnings)
+}
+
+/// Marks a member whose term and vote were deleted as in doubt, if there are other voters, and returns a warning. The engine
+/// alone would only choose a higher term, which may be below one that this member has voted in.
+///
+/// This drops nothing, and the commands of `doctor` lead here, so it does not need auto-recovery.
+fn suspend_voting(dir: &Path) -> Result<Option<String>> {
+    let (Some(me), Some(_lock)) = (files::load_info(dir)?, DirectoryLock::take(dir)) else {
+        return Ok(None);
+    };
+    let members = files::load_cluster(dir);
+    if !members.iter().any(|member| inspect::is_other_voter(member, &me)) || !files::has_raft_log(dir)? {
+        return Ok(None);
+    }
+    let what = "metadata1 and metadata2 are missing; they held the node's term and vote";
+    doubt::mark_with_end(dir, what, true, 0)?;
+    Ok(Some(
+        Aside::new(dir).warn(what, "The node does not vote until that is safe"),
+    ))
 }
 
 /// Repairs raft's files. Returns a warning after a repair, or None if no damage was found.

@@ -14,7 +14,7 @@ mod votes;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use crate::engine::manifest::Manifest;
+use crate::engine::manifest::{Manifest, VOTE_FILES};
 use crate::engine::segment_entries::word;
 use crate::error::{Error, Result};
 use crate::node::directory::cluster_identity;
@@ -22,6 +22,7 @@ use crate::node::directory::doubt;
 use crate::node::directory::files::{self, Entry};
 use log::Log;
 use problems::Findings;
+pub(crate) use problems::is_other_voter;
 pub(crate) use salvage::Prefix;
 use salvage::Salvage;
 use snapshots::{Snapshot, State};
@@ -148,6 +149,11 @@ pub(crate) fn is_suspicious(dir: &Path) -> Result<bool> {
     Ok(votes.problems.iter().any(|problem| problem.severe) || (manifest.end() > 1 && !has_log))
 }
 
+/// Returns true if both files with the term and vote are missing, although the manifest records that the node has written them.
+pub(crate) fn lacks_votes(dir: &Path) -> bool {
+    VOTE_FILES.iter().all(|name| !dir.join(name).exists()) && Manifest::read(dir).votes().next().is_some()
+}
+
 /// Returns the members' addresses from a data directory, or from a file in the format of cluster.yaml.
 pub(crate) fn addresses(path: &Path) -> Result<Vec<String>> {
     let entries = if path.is_dir() {
@@ -233,7 +239,7 @@ fn read(dir: &Path, running: bool) -> Result<Option<Directory>> {
         .problems
         .extend(cluster_identity::replacement(dir).map(|reason| Problem {
             advice: cluster_identity::REPLACED_ADVICE.to_owned(),
-            ..Problem::damage(cluster_identity::REPLACED, &reason)
+            ..Problem::damage(files::REPLACED, &reason)
         }));
     let own_id = directory.node.as_ref().map_or(0, |me| me.id);
     let in_doubt = doubt::describe(dir, own_id, &directory.members).map(|what| Problem {

@@ -127,7 +127,7 @@ fn was_only_voter(dir: &Path, me: &Entry, noted: &[Entry], last_in_log: Option<&
     members.iter().any(is_own_vote) && !members.iter().any(|member| is_other_voter(member, me))
 }
 
-fn is_other_voter(member: &Entry, me: &Entry) -> bool {
+pub(crate) fn is_other_voter(member: &Entry, me: &Entry) -> bool {
     // go-dqlite's first cluster.yaml has no ids.
     member.id != me.id && member.address != me.address && member.role == u64::from(Role::Voter)
 }

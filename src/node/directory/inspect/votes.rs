@@ -43,9 +43,13 @@ pub(super) fn read(dir: &Path, has_log: bool, manifest: &Manifest) -> Votes {
             1 => was_written,
             _ => true,
         };
-        if is_damage || was_written {
-            let what = "is missing or cut off; it may have held the node's last vote";
-            problems.push(Problem::damage(name, what).needed_if(is_damage));
+        let what = "is missing or cut off; it may have held the node's last vote";
+        if is_damage {
+            problems.push(Problem::damage(name, what));
+        } else if was_written {
+            let advice =
+                "Start the node. It continues in a new term, and does not vote beside other voters until that is safe";
+            problems.push(Problem::note(name, what, advice));
         }
     }
     Votes { newest, problems }
