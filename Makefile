@@ -137,8 +137,9 @@ bench-tls: shell ## what TLS costs against plain TCP, also when the leader is lo
 bench-failover: lib ## time until the next write after each kind of fault, against its target (root only); FAILOVER="--rounds 50"
 	build/venv/bin/python benches/failover.py $(FAILOVER)
 
-bench-counts: lib ## system calls and wake-ups of statements, writes and idle nodes, on a quiet machine
+bench-counts: lib ## system calls, wake-ups and short delays of statements, writes and idle nodes, on a quiet machine
 	CHECK_BENCHMARKS=1 JOBS=1 tests-c/run replication turn writers
+	CHECK_BENCHMARKS=1 RUST_MIN_STACK=8388608 $(CARGO) test --release --locked --lib -- --test-threads=1 ::timed_
 	build/venv/bin/python benches/idle.py
 
 bench-instructions: lib ## instructions per call against benches/instructions.json; WRITE=--write renews it

@@ -81,15 +81,13 @@ impl Drop for Dir {
     }
 }
 
-/// Asserts that `body`, which returns its own duration, takes less than `most` in at least one of six attempts. A busy machine
-/// may delay some attempts, but a bug delays all.
+/// Runs `body`, which returns a duration that it has measured. Durations depend on the machine's load, so only `make bench-counts`
+/// checks that it is below `most` (CHECK_BENCHMARKS=1). The names of such tests begin with `timed_`.
 #[cfg(test)]
-pub(crate) fn quickly(most: Duration, mut body: impl FnMut() -> Duration) {
-    let mut taken = Vec::new();
-    while taken.last().is_none_or(|last| *last >= most) {
-        assert!(taken.len() < 6, "{taken:?} instead of {most:?}");
-        taken.push(body());
-    }
+pub(crate) fn benchmark(most: Duration, body: impl FnOnce() -> Duration) {
+    let taken = body();
+    let is_checked = std::env::var_os("CHECK_BENCHMARKS").is_some();
+    assert!(taken < most || !is_checked, "{taken:?} instead of {most:?}");
 }
 
 /// Runs `body` in a child process, for tests of process-wide state. `test` is the calling test's full name, with its modules.

@@ -324,7 +324,7 @@ static void cancelled(void)
 	CHECK_OK(dqlitepy_queue_cancel(queue, 1));
 	expect(queue, 1, DQLITEPY_INTERRUPTED);
 	expect(queue, 3, DQLITEPY_OK);
-	CHECK_WITHIN(start, 5);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	CHECK_RC(dqlitepy_queue_cancel(queue, 3), DQLITEPY_NOTFOUND);
 	CHECK_INT(number(queue, session, "SELECT count(*) FROM sqlite_master WHERE name = 'never'"), 0);
 	/* In a transaction. */
@@ -347,7 +347,7 @@ static void cancelled(void)
 	CHECK_INT(readable(queue, 50), 0);
 	CHECK_OK(dqlitepy_queue_cancel(queue, 7));
 	CHECK(expect(queue, 7, DQLITEPY_INTERRUPTED) == 0);
-	CHECK_WITHIN(start, 10);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	close(nobody);
 	close_all(queue, session, node);
 }
@@ -425,7 +425,7 @@ static void closed_in_flight(void)
 		CHECK_INT(readable(queue, 20000), 1);
 		double start = now();
 		CHECK_OK(dqlitepy_queue_close(queue));
-		CHECK_WITHIN(start, 5);
+		CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 		CHECK_RC(dqlitepy_queue_close(queue), DQLITEPY_NOTFOUND);
 		CHECK_RC(dqlitepy_queue_cancel(queue, 1), DQLITEPY_NOTFOUND);
 	}
@@ -468,7 +468,7 @@ static void the_node_ends(void)
 		CHECK_INT(done.code, DQLITEPY_SHUTDOWN);
 		dqlitepy_free(done.message);
 	}
-	CHECK_WITHIN(start, 10);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	/* A session that is closed ends what was submitted on it. */
 	for (int i = 0; i < SESSIONS; i++)
 		CHECK_OK(dqlitepy_session_close(sessions[i]));

@@ -16,13 +16,13 @@
 
 #define BAD_UTF8 "a\xff\xfe" "b"
 
-/* The call gives the code, within two seconds, and the message contains the part. */
+/* The call gives the code, without waiting for a deadline, and the message contains the part. */
 #define REFUSED(call, code, part) \
 	do { \
 		double start_ = now(); \
 		CHECK_RC(call, code); \
 		CHECK_ERROR_HAS(part); \
-		CHECK_WITHIN(start_, 2.0); \
+		CHECK_BEFORE_TIMER(start_, CLIENT_TIMEOUT); \
 	} while (0)
 
 static dqlitepy_handle new_node(void)
@@ -138,7 +138,7 @@ static void check_handle(dqlitepy_handle h, int as_node, int as_client)
 		handle_refused(dqlitepy_client_set_timeout(h, 1), as_client, h);
 		handle_refused(dqlitepy_client_close(h), as_client, h);
 	}
-	CHECK_WITHIN(start, 2.0);
+	CHECK_BEFORE_TIMER(start, CLIENT_TIMEOUT);
 }
 
 static void handles(void)
@@ -208,7 +208,7 @@ static void node_is_refused(const char *address, const char *dir, int code, cons
 		check_fail(__FILE__, __LINE__, "address '%s', directory '%s': code %d, not %d; last error: %s", address, dir, rc,
 			   code, last_error_text());
 	CHECK_ERROR_HAS(part);
-	CHECK_WITHIN(start, 2.0);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	dqlitepy_node_destroy(node);
 	CHECK_INT(count_files(dir), files);
 }
@@ -253,7 +253,7 @@ static void host_names(void)
 	int rc = dqlitepy_node_create(1, address, path_in_test_dir("b"), &node);
 	if (rc == 0)
 		rc = dqlitepy_node_start(node);
-	CHECK_WITHIN(start, 2.0);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	if (rc == 0) {
 		CHECK_OK(dqlitepy_node_open_db(node, "test.db"));
 		CHECK_EXEC(node, "CREATE TABLE t(a)");
@@ -355,7 +355,7 @@ static void in_use(dqlitepy_handle node, int code, const char *part, const char 
 	CHECK_RC(dqlitepy_node_start(node), code);
 	CHECK_ERROR_HAS(part);
 	CHECK_ERROR_HAS(other_part);
-	CHECK_WITHIN(start, 2.0);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	dqlitepy_node_destroy(node);
 }
 

@@ -52,15 +52,16 @@ static void lifecycle(void)
 	dqlitepy_node_destroy(node);
 }
 
+/* Raft's timers take longer than any deadline here, so neither the start nor the stop can have waited for one. */
 static void start_is_quick(void)
 {
-	double start = now();
-	dqlitepy_handle node = running_node(path_in_test_dir("node"), free_address());
+	dqlitepy_handle node = 0;
+	CHECK_OK(dqlitepy_node_create(1, free_address(), path_in_test_dir("node"), &node));
+	CHECK_OK(dqlitepy_node_set_network_latency_ms(node, 60 * 1000));
+	CHECK_OK(dqlitepy_node_start(node));
+	CHECK_OK(dqlitepy_node_open_db(node, "test.db"));
 	CHECK_EXEC(node, "CREATE TABLE t(a)");
-	CHECK_WITHIN(start, 2.0);
-	start = now();
 	CHECK_OK(dqlitepy_node_stop(node));
-	CHECK_WITHIN(start, 2.0);
 	dqlitepy_node_destroy(node);
 }
 
@@ -413,7 +414,7 @@ static void client_of_one_node(void)
 	CHECK_RC(dqlitepy_client_add(client, 9, "nonsense"), DQLITEPY_INVALID);
 	CHECK(dqlitepy_client_add(client, 9, address) != 0); /* this address has another id */
 	CHECK_ERROR_HAS(address);
-	CHECK_WITHIN(start, 2.0);
+	CHECK_BEFORE_TIMER(start, CLIENT_TIMEOUT);
 	CHECK_OK(dqlitepy_node_open_db(node, "test.db"));
 	CHECK_EXEC(node, "CREATE TABLE t(a)");
 	CHECK_OK(dqlitepy_client_close(client));
@@ -432,7 +433,7 @@ static void client_without_a_node(void)
 	CHECK_OK(dqlitepy_client_set_timeout(client, 2000)); /* the usual ones are longer than a test under valgrind */
 	double start = now();
 	CHECK_RC(dqlitepy_client_leader(client, &text), DQLITEPY_NOLEADER);
-	CHECK_WITHIN(start, 4.0);
+	CHECK_BEFORE_TIMER(start, CLIENT_TIMEOUT);
 	CHECK(text == NULL);
 	CHECK_ERROR_HAS(one); /* each node with its own reason */
 	CHECK_ERROR_HAS(two);

@@ -53,9 +53,8 @@ static const char *own_path(void)
 /* CHECK_UNDER is a command that tests run under, its words separated by blanks. Everything takes so many times as long. */
 enum {
 	SLOWER = 20,
-	/* Without it a machine with other jobs may take so many times as long, and let a process stand still for so many seconds. */
-	BUSY = 4,
-	STALL = 4
+	/* Without it a machine with other jobs may take so many times as long. */
+	BUSY = 4
 };
 
 static unsigned time_limit(const struct test *test)
@@ -269,12 +268,12 @@ void check_has(const char *file, int line, const char *text, const char *part)
 	check_fail(file, line, "'%s' is not in '%.1000s'", part, text ? text : "(NULL)");
 }
 
-void check_within(const char *file, int line, double start, double seconds)
+void check_before_timer(const char *file, int line, double start, double seconds)
 {
 	double passed = now() - start;
-	seconds = getenv("CHECK_UNDER") ? seconds * SLOWER : seconds + STALL;
-	if (passed > seconds)
-		check_fail(file, line, "took %.2f s, not less than %.2f s", passed, seconds);
+	seconds *= getenv("CHECK_UNDER") ? SLOWER : 1;
+	if (passed >= seconds)
+		check_fail(file, line, "took %.2f s, so the timer of %.0f s may have ended it", passed, seconds);
 }
 
 #ifndef CHECK_WITHOUT_LIBRARY

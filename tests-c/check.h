@@ -24,7 +24,7 @@ int check_main(int argc, char **argv, const struct test *tests);
 void check_fail(const char *file, int line, const char *format, ...) __attribute__((noreturn, format(printf, 3, 4)));
 void check_skip(const char *format, ...) __attribute__((noreturn, format(printf, 1, 2)));
 
-/* Counts of system calls and wake-ups depend on the machine's load, so only `make bench-counts` checks them (CHECK_BENCHMARKS=1). */
+/* Durations, and counts of system calls and wake-ups, depend on the machine's load, so only `make bench-counts` checks them (CHECK_BENCHMARKS=1). */
 int check_runs_benchmarks(void);
 /* Skip this test unless it does. */
 void check_is_benchmark(void);
@@ -47,8 +47,10 @@ void check_is_benchmark(void);
 /* The statement fails with this code and a message that contains the part; the outputs are zero. */
 #define CHECK_EXEC_FAILS(node, sql, code, part) check_exec_fails(__FILE__, __LINE__, (node), (sql), (code), (part))
 #define CHECK_QUERY_FAILS(node, sql, code, part) check_query_fails(__FILE__, __LINE__, (node), (sql), (code), (part))
-/* Less than so many seconds have passed since `start` (see now), and four more for which a busy machine may stand still. */
-#define CHECK_WITHIN(start, seconds) check_within(__FILE__, __LINE__, (start), (seconds))
+/* The library's default limits in seconds: of a node's calls, start and stop, and of a client's calls. */
+enum { NODE_TIMEOUT = 30, CLIENT_TIMEOUT = 10 };
+/* What began at `start` (see now) was not ended by that timer of the library. For cases in which no code or message tells. */
+#define CHECK_BEFORE_TIMER(start, seconds) check_before_timer(__FILE__, __LINE__, (start), (seconds))
 
 void check_int(const char *file, int line, const char *what, long long got, long long want);
 void check_text(const char *file, int line, const char *what, const char *got, const char *want);
@@ -58,7 +60,7 @@ void check_json(const char *file, int line, dqlitepy_handle node, const char *sq
 void check_exec(const char *file, int line, dqlitepy_handle node, const char *sql, const long long numbers[2]);
 void check_exec_fails(const char *file, int line, dqlitepy_handle node, const char *sql, int code, const char *part);
 void check_query_fails(const char *file, int line, dqlitepy_handle node, const char *sql, int code, const char *part);
-void check_within(const char *file, int line, double start, double seconds);
+void check_before_timer(const char *file, int line, double start, double seconds);
 
 /* The last error of this thread, "" if there is none; valid until this thread calls it again. */
 const char *last_error_text(void);

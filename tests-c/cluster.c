@@ -208,7 +208,7 @@ static void client_timeout(void)
 	CHECK_OK(dqlitepy_client_set_timeout(client, 300));
 	double begun = now();
 	CHECK_RC(dqlitepy_client_leader(client, &text), DQLITEPY_NOLEADER);
-	CHECK_WITHIN(begun, 1.5);
+	CHECK_BEFORE_TIMER(begun, CLIENT_TIMEOUT);
 	CHECK_OK(dqlitepy_client_close(client));
 }
 

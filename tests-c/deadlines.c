@@ -57,10 +57,10 @@ static void begin(struct call *call, int (*run)(struct call *), dqlitepy_handle 
 	WAIT_UNTIL(5, begun, call);
 }
 
-static void end(struct call *call, int code, double seconds)
+static void end(struct call *call, int code, double timer)
 {
 	CHECK(pthread_join(call->thread, NULL) == 0);
-	CHECK_WITHIN(now() - call->took, seconds);
+	CHECK_BEFORE_TIMER(now() - call->took, timer);
 	if (call->code != code)
 		check_fail(__FILE__, __LINE__, "code %d instead of %d after %.1f s: %s", call->code, code, call->took, call->error);
 }
@@ -114,13 +114,11 @@ static int run_add(struct call *call)
 /* Interrupts again and again until the call has returned: it may not have been under way yet. */
 static void interrupt(struct call *call, int (*how)(dqlitepy_handle), int code)
 {
-	double start = now();
 	while (atomic_load(&call->state) < 2) {
 		CHECK_OK(how(call->handle));
 		usleep(1000);
-		CHECK_WITHIN(start, 5);
 	}
-	end(call, code, 10);
+	end(call, code, how == dqlitepy_client_interrupt ? CLIENT_TIMEOUT : NODE_TIMEOUT);
 }
 
 /* Whether somebody else's write has to wait. */
@@ -158,13 +156,11 @@ static dqlitepy_handle impatient_session(dqlitepy_handle node)
 /* The busy timeout is 0, so the write fails if somebody tries the lock just as it begins. */
 static void begin_endless_write(struct call *write, dqlitepy_handle node, dqlitepy_handle other)
 {
-	for (double start = now();; CHECK_WITHIN(start, 10)) {
+	for (;;) {
 		begin(write, run_exec, node, ENDLESS_WRITE);
 		int taken = 0;
-		while (!taken && atomic_load(&write->state) < 2) {
-			CHECK_WITHIN(start, 10);
+		while (!taken && atomic_load(&write->state) < 2)
 			taken = lock_is_taken(&other);
-		}
 		if (taken && atomic_load(&write->state) < 2)
 			return;
 		end(write, DQLITEPY_SQL + 5, 10);
@@ -187,7 +183,7 @@ static void interrupt_a_node(void)
 	WAIT_UNTIL(1, lock_is_free, &other);
 	interrupt(&read, dqlitepy_node_interrupt, DQLITEPY_INTERRUPTED);
 	for (int i = 0; i < 3; i++)
-		end(&waiting[i], DQLITEPY_INTERRUPTED, 10);
+		end(&waiting[i], DQLITEPY_INTERRUPTED, NODE_TIMEOUT);
 	CHECK_JSON(node, "SELECT count(*) AS n FROM t WHERE a = 'never'", "[{\"n\":0}]");
 	CHECK_EXEC(node, "INSERT INTO t(a) VALUES (3)");
 	dqlitepy_node_destroy(node);
@@ -237,14 +233,14 @@ static void expiry_frees_the_lock(void)
 	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_CALLS, 700));
 	double start = now();
 	CHECK_EXEC_FAILS(node, ENDLESS_WRITE, DQLITEPY_UNKNOWN, "deadline");
-	CHECK_WITHIN(start, 2);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_CALLS, 0));
 	WAIT_UNTIL(1, lock_is_free, &other);
 	/* The same for a session. */
 	CHECK_OK(dqlitepy_session_set_timeout(other, 300));
 	start = now();
 	CHECK_RC(dqlitepy_session_exec(other, ENDLESS_WRITE, -1, NULL, NULL), DQLITEPY_UNKNOWN);
-	CHECK_WITHIN(start, 2);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	other = impatient_session(node);
 	WAIT_UNTIL(1, lock_is_free, &other);
 	dqlitepy_node_destroy(node);
@@ -271,7 +267,7 @@ static void interrupt_a_client(void)
 	}
 	CHECK(pthread_join(call.thread, NULL) == 0);
 	CHECK(call.code == DQLITEPY_INTERRUPTED || call.code == DQLITEPY_RETRY);
-	CHECK(call.took < 5);
+	CHECK(call.took < CLIENT_TIMEOUT);
 	/* A change that the leader was asked for may have been made, or not. */
 	const char *address = free_address();
 	dqlitepy_handle node = running_node(path_in_test_dir("node"), address), other = 0;
@@ -282,10 +278,10 @@ static void interrupt_a_client(void)
 		usleep(1000);
 	}
 	CHECK(pthread_join(call.thread, NULL) == 0);
-	CHECK(call.took < 5);
+	CHECK(call.took < CLIENT_TIMEOUT);
 	CHECK(call.code == DQLITEPY_INTERRUPTED || call.code == DQLITEPY_UNKNOWN || call.code == DQLITEPY_OK);
 	begin(&call, run_leader, other, NULL);
-	end(&call, DQLITEPY_OK, 10);
+	end(&call, DQLITEPY_OK, CLIENT_TIMEOUT);
 	CHECK_RC(dqlitepy_client_interrupt(node), DQLITEPY_INVALID);
 	CHECK_RC(dqlitepy_node_interrupt(client), DQLITEPY_INVALID);
 	CHECK_RC(dqlitepy_node_interrupt(12345), DQLITEPY_NOTFOUND);
@@ -304,7 +300,7 @@ static void defaults_of_the_process(void)
 	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_CLIENTS, 300));
 	struct call call;
 	begin(&call, run_leader, client, NULL);
-	end(&call, DQLITEPY_NOLEADER, 3);
+	end(&call, DQLITEPY_NOLEADER, CLIENT_TIMEOUT);
 	/* A handle's own wins, and 0 gives it up. */
 	CHECK_OK(dqlitepy_client_set_timeout(client, 5000));
 	begin(&call, run_leader, client, NULL);
@@ -313,19 +309,19 @@ static void defaults_of_the_process(void)
 	interrupt(&call, dqlitepy_client_interrupt, DQLITEPY_INTERRUPTED);
 	CHECK_OK(dqlitepy_client_set_timeout(client, 0));
 	begin(&call, run_leader, client, NULL);
-	end(&call, DQLITEPY_NOLEADER, 3);
+	end(&call, DQLITEPY_NOLEADER, CLIENT_TIMEOUT);
 	/* Nodes and sessions that exist, and a session without a node. */
 	dqlitepy_handle nobody = 0;
 	CHECK_OK(dqlitepy_session_open(node, "test.db", &session));
 	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_CALLS, 400));
 	begin(&call, run_query, node, ENDLESS_READ);
-	end(&call, DQLITEPY_TIMEOUT, 3);
+	end(&call, DQLITEPY_TIMEOUT, NODE_TIMEOUT);
 	double start = now();
 	CHECK_RC(dqlitepy_session_open_addresses(silent, "test.db", &nobody), DQLITEPY_NOLEADER);
-	CHECK_WITHIN(start, 3);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	start = now();
 	CHECK_RC(dqlitepy_session_exec(session, ENDLESS_READ, -1, NULL, NULL), DQLITEPY_TIMEOUT);
-	CHECK_WITHIN(start, 3);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	/* As it came. */
 	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_CALLS, 0));
 	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_CLIENTS, 0));
@@ -401,10 +397,8 @@ static dqlitepy_handle node_that_blocks(const char **pipe, const char **kept)
 static int await_reader(const char *pipe)
 {
 	int to = -1;
-	double start = now();
 	while ((to = open(pipe, O_WRONLY | O_NONBLOCK)) < 0) {
 		usleep(1000);
-		CHECK_WITHIN(start, 10);
 	}
 	return to;
 }
@@ -427,7 +421,7 @@ static void check_start_is_late(dqlitepy_handle node)
 	CHECK_RC(dqlitepy_node_start(node), DQLITEPY_TIMEOUT);
 	CHECK_ERROR_HAS("background");
 	CHECK_ERROR_HAS(node_dir);
-	CHECK_WITHIN(start, 3);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	CHECK_OK(dqlitepy_node_set_start_timeout(node, 0));
 }
 
@@ -445,14 +439,14 @@ static void a_start_that_blocks_goes_on(void)
 	/* The process's limit, and an interrupt. */
 	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_START, 300));
 	begin(&call, run_start, node, NULL);
-	end(&call, DQLITEPY_TIMEOUT, 3);
+	end(&call, DQLITEPY_TIMEOUT, NODE_TIMEOUT);
 	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_START, 0));
 	begin(&call, run_start, node, NULL);
 	interrupt(&call, dqlitepy_node_interrupt, DQLITEPY_INTERRUPTED);
 	/* The next start waits for the same one. */
 	begin(&call, run_start, node, NULL);
 	answer(pipe, kept);
-	end(&call, DQLITEPY_OK, 20);
+	end(&call, DQLITEPY_OK, NODE_TIMEOUT);
 	CHECK(rename(kept, pipe) == 0);
 	CHECK_OK(dqlitepy_node_open_db(node, "test.db"));
 	CHECK_JSON(node, "SELECT count(*) > 0 AS ok FROM t", "[{\"ok\":1}]");
@@ -470,13 +464,13 @@ static void a_start_that_blocks_can_be_stopped(void)
 	double start = now();
 	CHECK_RC(dqlitepy_node_stop(node), DQLITEPY_TIMEOUT);
 	CHECK_ERROR_HAS("still starting");
-	CHECK_WITHIN(start, 3);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	CHECK_RC(dqlitepy_node_stop(node), DQLITEPY_STOPPED);
 	/* Another start waits for its turn; then the disk answers, the first one stops, and the second one starts. */
 	begin(&call, run_start, node, NULL);
 	answer(pipe, kept);
 	CHECK(rename(kept, pipe) == 0);
-	end(&call, DQLITEPY_OK, 30);
+	end(&call, DQLITEPY_OK, NODE_TIMEOUT);
 	CHECK_OK(dqlitepy_node_open_db(node, "test.db"));
 	dqlitepy_node_destroy(node);
 }
@@ -502,7 +496,7 @@ static void a_start_that_blocks_can_be_destroyed(void)
 	int blocking = await_reader(pipe);
 	double start = now();
 	dqlitepy_node_destroy(node);
-	CHECK_WITHIN(start, 3);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	CHECK_RC(dqlitepy_node_start(node), DQLITEPY_NOTFOUND);
 	/* It fails: half a description is none. */
 	close(blocking);
@@ -612,19 +606,19 @@ static void a_stop_that_blocks(void)
 	/* Calls on it end by their deadline, and so does stop. */
 	double start = now();
 	CHECK(dqlitepy_node_exec(pair.nodes[0], "CREATE TABLE t(a)", NULL, NULL) != DQLITEPY_OK);
-	CHECK_WITHIN(start, 3);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_STOP, 500));
 	start = now();
 	CHECK_RC(dqlitepy_node_stop(pair.nodes[0]), DQLITEPY_TIMEOUT);
 	CHECK_ERROR_HAS("background");
-	CHECK_WITHIN(start, 3);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_STOP, 0));
 	/* The next start waits for its end, and by its own deadline only. */
 	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_START, 500));
 	start = now();
 	CHECK_RC(dqlitepy_node_start(pair.nodes[0]), DQLITEPY_TIMEOUT);
 	CHECK_ERROR_HAS("still stopping");
-	CHECK_WITHIN(start, 3);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_START, 0));
 	unblock_the_first();
 }
@@ -679,13 +673,13 @@ static void every_call_on_a_loop_that_blocks(void)
 			break;
 		case OPEN: rc = dqlitepy_session_open(pair.nodes[0], "test.db", &out); break;
 		}
-		CHECK_WITHIN(start, 2);
+		CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 		CHECK_RC(rc, codes[call]);
 	}
 	for (int call = 0; call < CALLS; call++) {
 		double start = now();
 		CHECK_OK(dqlitepy_session_close(sessions[call]));
-		CHECK_WITHIN(start, 2);
+		CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	}
 	CHECK_OK(dqlitepy_node_set_stop_timeout(pair.nodes[0], 300));
 	CHECK_RC(dqlitepy_node_stop(pair.nodes[0]), DQLITEPY_TIMEOUT);
@@ -726,7 +720,7 @@ static void silent_heir(int by_client)
 	else
 		begin(&call, run_handover, node, NULL);
 	CHECK(pthread_join(call.thread, NULL) == 0);
-	CHECK_WITHIN(now() - call.took, 2);
+	CHECK_BEFORE_TIMER(now() - call.took, CLIENT_TIMEOUT);
 	if (call.code != (by_client ? DQLITEPY_UNKNOWN : DQLITEPY_RETRY))
 		check_fail(__FILE__, __LINE__, "code %d after %.1f s: %s", call.code, call.took, call.error);
 	CHECK(kill(helper.pid, SIGCONT) == 0);

@@ -172,7 +172,7 @@ static void closes_all(int files)
 		double start = now();
 		CHECK(dqlitepy_node_exec(node, "INSERT INTO t VALUES(2)", NULL, NULL) != DQLITEPY_OK);
 		CHECK(dqlitepy_session_exec(session, "INSERT INTO t VALUES(2)", -1, NULL, NULL) != DQLITEPY_OK);
-		CHECK_WITHIN(start, 10.0);
+		CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	}
 	CHECK_ERROR_HAS("closed");
 	/* Another one does not notice. */
@@ -211,7 +211,7 @@ static void closes_everything_between_writes(void)
 	check_files(fds, FILES);
 	double start = now();
 	end_cluster();
-	CHECK_WITHIN(start, 20.0);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 }
 
 /* ---- children ---- */

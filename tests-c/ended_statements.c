@@ -63,7 +63,7 @@ static int end_in_the_middle(int (*call)(const char *), const char *sql, void *(
 {
 	int rc = DQLITEPY_OK;
 	end_call = end;
-	for (double start = now(); end_call != NULL; CHECK_WITHIN(start, 30)) {
+	while (end_call != NULL) {
 		CHECK_OK(rc);
 		rc = call(sql);
 	}

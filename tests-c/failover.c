@@ -412,10 +412,8 @@ static int outlast_the_lead(dqlitepy_handle session, const char *sql)
 /* Its node could not apply what came in between while it ran, and does so now, with nothing new to be committed. */
 static void check_leader(dqlitepy_handle session)
 {
-	double start = now();
 	CHECK_INT(number(session, "SELECT count(*) FROM t WHERE a = 'between'"), 1);
 	exec(session, "INSERT INTO t(a) VALUES('after')");
-	CHECK_WITHIN(start, 5.0);
 }
 
 static dqlitepy_handle start_with_table(void)

@@ -134,7 +134,7 @@ static void stops_soon(dqlitepy_handle node)
 	double start = now();
 	CHECK_OK(dqlitepy_node_stop(node));
 	dqlitepy_node_destroy(node);
-	CHECK_WITHIN(start, 5.0);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 }
 
 static void end(void)
@@ -188,7 +188,7 @@ static void in_a_start(void)
 		double start = now();
 		CHECK_RC(dqlitepy_node_start(node), DQLITEPY_INTERNAL);
 		CHECK_ERROR_HAS("assertion");
-		CHECK_WITHIN(start, 5.0);
+		CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 		others_live(i);
 		CHECK_OK(dqlitepy_node_start(node));
 	}
@@ -212,7 +212,7 @@ static void in_a_stop(void)
 			CHECK_OK(dqlitepy_node_stop(node));
 		dqlitepy_node_destroy(node);
 		atomic_store(&place, NOWHERE);
-		CHECK_WITHIN(start, 5.0);
+		CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 		others_live(i);
 	}
 	dqlitepy_handle node = running_node(dir, address);

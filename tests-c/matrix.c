@@ -694,7 +694,7 @@ static void refused_in_a_child(const struct callee *callee)
 	describe(callee, choice);
 	double start = now();
 	uint64_t got = make_call(callee, arguments);
-	CHECK_WITHIN(start, 1.0);
+	CHECK_BEFORE_TIMER(start, CLIENT_TIMEOUT);
 	if (callee->signature[0] == 'i' && (int)got != DQLITEPY_MISUSE)
 		check_fail(__FILE__, __LINE__, "%s gave %d in a forked child", current, (int)got);
 	if (callee->signature[0] == 'i')

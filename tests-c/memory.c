@@ -561,11 +561,9 @@ static void closed_without_a_thread(void)
 	CHECK_OK(dqlitepy_queue_rows_close(queue, 1, rows));
 	CHECK_OK(dqlitepy_queue_session_close(queue, 2, session));
 	limit_to(RLIM_INFINITY);
-	double start = now();
 	for (uint64_t n = 0, all = 0; all < 2; all += n) {
 		CHECK_OK(dqlitepy_queue_poll(queue, &done, 1, &n));
 		CHECK(n == 0 || (done.token == all + 1 && done.code == DQLITEPY_OK));
-		CHECK_WITHIN(start, 10);
 	}
 	CHECK_OK(dqlitepy_queue_close(queue));
 	CHECK_RC(dqlitepy_session_close(session), DQLITEPY_NOTFOUND);

@@ -63,7 +63,7 @@ static void use_handles_of_the_parent(void)
 	CHECK_OK(dqlitepy_node_create(1, other_address, other_dir, &out));
 	CHECK(out != parent_node);
 	dqlitepy_node_destroy(parent_node); /* without effect on the parent's node */
-	CHECK_WITHIN(start, 1.0);
+	CHECK_BEFORE_TIMER(start, CLIENT_TIMEOUT);
 }
 
 static void fork_while_running(void)
@@ -338,7 +338,7 @@ static void end_is_clean(const char *end)
 		int code = wait_for_exit(helper.pid, 10);
 		if (code != 0)
 			check_fail(__FILE__, __LINE__, "%s with a node, %s: code %d", end, ways[i], code);
-		CHECK_WITHIN(start, 2.0);
+		CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 		close(helper.in);
 		close(helper.out);
 	}
@@ -750,7 +750,7 @@ static void connects_without_descriptors(void)
 	CHECK(setrlimit(RLIMIT_NOFILE, &(struct rlimit){ 3, many.rlim_max }) == 0);
 	double start = now();
 	CHECK_RC(dqlitepy_session_open(node, "test.db", &session), DQLITEPY_NOLEADER);
-	CHECK_WITHIN(start, 4.0);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	CHECK_ERROR_HAS("Too many open files");
 	CHECK(setrlimit(RLIMIT_NOFILE, &many) == 0);
 	CHECK_OK(dqlitepy_session_open(node, "test.db", &session));
@@ -788,7 +788,7 @@ static void runs_without_descriptors(void)
 		snprintf(sql, sizeof sql, "INSERT INTO t VALUES(%d, randomblob(700000))", i);
 		double start = now();
 		int rc = dqlitepy_session_exec(session, sql, -1, NULL, NULL);
-		CHECK_WITHIN(start, 10.0);
+		CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 		if (rc != DQLITEPY_OK && rc != DQLITEPY_UNKNOWN)
 			check_fail(__FILE__, __LINE__, "%s: %d, %s", sql, rc, last_error_text());
 		done[i] = rc == DQLITEPY_OK;
@@ -989,7 +989,7 @@ static void a_lost_node_is_alone(void)
 	double start = now();
 	CHECK_OK(dqlitepy_node_stop(node));
 	dqlitepy_node_destroy(node);
-	CHECK_WITHIN(start, 5.0);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	node = running_node(dir, address);
 	CHECK_JSON(node, "SELECT count(*) AS n FROM t WHERE a = 1", "[{\"n\":1}]");
 	dqlitepy_node_destroy(node);

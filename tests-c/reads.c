@@ -473,12 +473,12 @@ static void a_read_that_never_ends_is_ended(void)
 		CHECK_OK(dqlitepy_session_set_timeout(session, 500));
 		double began = now();
 		CHECK_RC(dqlitepy_session_query(session, ENDLESS, -1, &rows), DQLITEPY_TIMEOUT);
-		CHECK_WITHIN(began, 3);
+		CHECK_BEFORE_TIMER(began, NODE_TIMEOUT);
 		CHECK_OK(dqlitepy_session_set_timeout(session, 0));
 		began = now();
 		pthread_create(&thread, NULL, interrupt_later, &session);
 		CHECK_RC(dqlitepy_session_query(session, ENDLESS, -1, &rows), DQLITEPY_INTERRUPTED);
-		CHECK_WITHIN(began, 3);
+		CHECK_BEFORE_TIMER(began, NODE_TIMEOUT);
 		pthread_join(thread, NULL);
 		CHECK_INT(number(session, "SELECT count(*) FROM t"), 0);
 	}
@@ -487,7 +487,7 @@ static void a_read_that_never_ends_is_ended(void)
 	CHECK_RC(dqlitepy_session_query(session, ENDLESS, -1, &rows), DQLITEPY_TIMEOUT);
 	double began = now();
 	CHECK_OK(dqlitepy_node_stop(nodes[follower]));
-	CHECK_WITHIN(began, 5);
+	CHECK_BEFORE_TIMER(began, NODE_TIMEOUT);
 	end_cluster();
 }
 

@@ -603,7 +603,7 @@ static void interrupt_and_close(void)
 	double start = now();
 	CHECK_OK(dqlitepy_session_interrupt(session));
 	pthread_join(call.thread, NULL);
-	CHECK_WITHIN(start, 2);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	CHECK_INT(call.rc, DQLITEPY_INTERRUPTED);
 	CHECK_INT(number(session, "SELECT 1"), 1);
 	/* The deadline. */
@@ -612,14 +612,14 @@ static void interrupt_and_close(void)
 	dqlitepy_handle rows = 7;
 	CHECK_RC(dqlitepy_session_query(session, ENDLESS, -1, &rows), DQLITEPY_TIMEOUT);
 	CHECK(rows == 0);
-	CHECK_WITHIN(start, 3);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	CHECK_OK(dqlitepy_session_set_timeout(session, 0));
 	CHECK_INT(number(session, "SELECT 1"), 1);
 	begin(&call);
 	start = now();
 	CHECK_OK(dqlitepy_session_close(session));
 	pthread_join(call.thread, NULL);
-	CHECK_WITHIN(start, 2);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	CHECK_INT(call.rc, DQLITEPY_SHUTDOWN);
 	CHECK_HAS(call.message, "closed");
 	dqlitepy_node_destroy(node);

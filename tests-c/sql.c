@@ -247,12 +247,12 @@ static void deadline(void)
 		CHECK_INT(rc, i == 0 ? DQLITEPY_UNKNOWN : DQLITEPY_TIMEOUT); /* a read changes nothing */
 		CHECK(last_error_text()[0] != 0);
 		CHECK(now() - start > 0.45);
-		CHECK_WITHIN(start, 1.5);
+		CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 		/* What is to succeed may take long. */
 		CHECK_OK(dqlitepy_set_default_timeout(DQLITEPY_FOR_CALLS, 0));
 		start = now();
 		while (dqlitepy_node_exec(node, "INSERT INTO t VALUES(1)", &id, &rows) != 0)
-			CHECK_WITHIN(start, 1.5);
+			CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	}
 	CHECK_JSON(node, "SELECT count(*) AS n FROM t", "[{\"n\":2}]"); /* the slow one was not applied after all */
 	dqlitepy_node_destroy(node);

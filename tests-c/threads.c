@@ -141,7 +141,7 @@ static void end_under_load(void (*end)(dqlitepy_handle), int afterwards)
 	double start = now();
 	end(node);
 	join_workers(workers, BUSY_THREADS);
-	CHECK_WITHIN(start, 5.0);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	for (int i = 0; i < BUSY_THREADS; i++) {
 		check_ended_by_stop(&workers[i], afterwards, 1);
 		written += workers[i].calls;
@@ -185,7 +185,7 @@ static void stop_during_a_long_statement(void)
 	double start = now();
 	CHECK_OK(dqlitepy_node_stop(node));
 	join_workers(workers, 3);
-	CHECK_WITHIN(start, 5.0);
+	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
 	for (int i = 0; i < 3; i++)
 		check_ended_by_stop(&workers[i], DQLITEPY_STOPPED, 0);
 	CHECK_OK(dqlitepy_node_start(node));
@@ -285,7 +285,7 @@ static void close_a_busy_client(void)
 	double start = now();
 	CHECK_OK(dqlitepy_client_close(client));
 	join_workers(workers, 4);
-	CHECK_WITHIN(start, 3.0);
+	CHECK_BEFORE_TIMER(start, CLIENT_TIMEOUT);
 	for (int i = 0; i < 4; i++) /* the call in flight, or the next one */
 		if (workers[i].code != DQLITEPY_SHUTDOWN && workers[i].code != DQLITEPY_NOTFOUND)
 			check_fail(__FILE__, __LINE__, "worker %d: code %d: %s", i, workers[i].code, workers[i].error);
@@ -300,10 +300,8 @@ static void readers_do_not_wait(void)
 	dqlitepy_handle node = node_with_table(path_in_test_dir("node"), free_address());
 	start_workers(reader, 1, node, run_long_select);
 	WAIT_UNTIL(5, have_started, &one);
-	double start = now();
 	for (int i = 0; i < 20; i++)
 		CHECK_JSON(node, "SELECT count(*) AS n FROM t", "[{\"n\":0}]");
-	CHECK_WITHIN(start, 3.0);
 	CHECK_OK(dqlitepy_node_stop(node));
 	join_workers(reader, 1);
 	check_ended_by_stop(reader, DQLITEPY_STOPPED, 0);

@@ -10,7 +10,7 @@ use crate::db::{BoundStatement, Next, ResultRows, SharedSession, Value};
 use crate::net::sys::{Epoll, Events, Interest};
 use crate::node::Node;
 use crate::testing::Dir;
-use crate::testing::{free_address, quickly};
+use crate::testing::{benchmark, free_address};
 
 const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -178,7 +178,7 @@ fn until(ready: impl Fn() -> bool) {
 }
 
 #[test]
-fn what_is_cancelled_ends_or_never_runs() {
+fn timed_what_is_cancelled_ends_or_never_runs() {
     let fixture = Fixture::new("cancel");
     let queue = Queue::new(0).unwrap();
     let session = fixture.session(&queue);
@@ -208,7 +208,7 @@ fn what_is_cancelled_ends_or_never_runs() {
     let nowhere = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = nowhere.local_addr().unwrap().to_string();
     for wait in [50, 1000] {
-        quickly(Duration::from_millis(500), || {
+        benchmark(Duration::from_millis(500), || {
             let connector = crate::client::Connector::new(None, crate::net::parse_csv(&address).unwrap());
             submit(&queue, 6, Work::OpenAt(Arc::new(connector), "test.db".to_owned()));
             thread::sleep(Duration::from_millis(wait));

@@ -41,10 +41,19 @@ def inside(node, statements):
     node.exec("COMMIT")
 
 
+def repeated_by_pool(execute, run):
+    """Counts only the repetitions of run(n) inside a transaction. The pool runs the first statement of a kind, and by design it
+    runs the COMMIT if the transaction has taken long."""
+    execute("BEGIN")
+    run(0)
+    turns_taken = by_pool(lambda: [run(n) for n in range(1, EACH + 1)])
+    execute("COMMIT")
+    return turns_taken
+
+
 def most_run_here(node, statement):
-    """statement(n) inside a transaction wakes nobody. The machine may be busy just then, so it may have some attempts."""
-    numbers = iter(range(1, 1_000_000))
-    return support.wait_until(lambda: by_pool(lambda: inside(node, [statement(next(numbers)) for _ in range(EACH)])) < EACH / 3)
+    """Each statement on the pool would cost one of its threads a turn."""
+    return repeated_by_pool(node.exec, lambda n: node.exec(statement(n + 1))) < EACH / 3
 
 
 SHORT = {
@@ -147,14 +156,8 @@ def test_large_values_go_by_the_pool(node, address):
             # One parameter, a text, in the tuple's first word; then the value.
             wire.call(EXEC, id_word + bytes([1, 3]) + bytes(6) + text(value), RESULT)
 
-        def transaction(size):
-            wire.execute("BEGIN")
-            for _ in range(EACH):
-                insert("x" * size)
-            wire.execute("COMMIT")
-
-        support.wait_until(lambda: by_pool(lambda: transaction(10)) < EACH / 3)
-        assert by_pool(lambda: transaction(100_000)) > EACH / 2
+        assert repeated_by_pool(wire.execute, lambda _: insert("x" * 10)) < EACH / 3
+        assert repeated_by_pool(wire.execute, lambda _: insert("x" * 100_000)) > EACH / 2
 
 
 SCHEMA = """

@@ -33,6 +33,16 @@ pub(crate) struct Connector {
     remembered: Arc<Mutex<Option<String>>>,
     /// The last leader's address, kept even after a failed search, to count changes of the leader.
     led_last: Arc<Mutex<String>>,
+    patience: Patience,
+}
+
+/// How long a node may take to say who leads.
+#[derive(Clone, Copy)]
+struct Patience {
+    /// While it is the only one that is asked.
+    alone: Duration,
+    /// While the others are asked too.
+    in_search: Duration,
 }
 
 /// The maximum number of nodes that are asked one by one before the parallel search begins: the local node, the last leader, and
@@ -69,6 +79,10 @@ impl Connector {
             addresses: addresses.into(),
             remembered: Arc::default(),
             led_last: Arc::default(),
+            patience: Patience {
+                alone: limits::QUICK,
+                in_search: limits::PROBE,
+            },
         }
     }
 
@@ -89,6 +103,7 @@ impl Connector {
             addresses: Arc::clone(&self.addresses),
             remembered: Arc::clone(&self.remembered),
             led_last: Arc::clone(&self.led_last),
+            patience: self.patience,
         }
     }
 
@@ -180,6 +195,7 @@ impl Connector {
         Inquirer {
             dialer: self.dialer(),
             choice: Arc::clone(&self.choice),
+            patience: self.patience.in_search,
         }
     }
 
@@ -213,7 +229,10 @@ impl Connector {
                 continue;
             }
             waiting.check()?;
-            match self.inquirer().ask_for(waiting, &address, limits::QUICK, deadline) {
+            match self
+                .inquirer()
+                .ask_for(waiting, &address, self.patience.alone, deadline)
+            {
                 Ok(Answer::Leads(conn)) => {
                     let hearsay = false;
                     return Ok(Some(Found { conn, address, hearsay }));

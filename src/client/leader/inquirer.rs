@@ -23,6 +23,8 @@ pub(crate) enum Answer {
 pub(crate) struct Inquirer {
     pub(crate) dialer: Dialer,
     pub(super) choice: Arc<ClusterChoice>,
+    /// How long a search waits for one node's answer.
+    pub(super) patience: Duration,
 }
 
 impl Inquirer {

@@ -345,11 +345,11 @@ fn question(
     over: &AtomicBool,
     deadline: Instant,
 ) -> std::result::Result<Conn, Denial> {
-    let limit = deadline.min(Instant::now() + limits::PROBE);
+    let limit = deadline.min(Instant::now() + inquirer.patience);
     let answer = match conn.map(|conn| inquirer.ask_on(conn, address, limit)) {
-        Some(Err(error)) if error.kind() != Kind::Timeout => inquirer.ask(address, limits::PROBE, deadline),
+        Some(Err(error)) if error.kind() != Kind::Timeout => inquirer.ask(address, inquirer.patience, deadline),
         Some(answer) => answer,
-        None => inquirer.ask(address, limits::PROBE, deadline),
+        None => inquirer.ask(address, inquirer.patience, deadline),
     };
     let (mut conn, leads, leader) = match answer {
         Ok(Answer::Leads(conn)) if listed_with.is_none() => return Ok(conn),
@@ -364,7 +364,7 @@ fn question(
             });
         }
     };
-    let limit = deadline.min(Instant::now() + limits::PROBE);
+    let limit = deadline.min(Instant::now() + inquirer.patience);
     let asked = (!over.load(Ordering::Relaxed)).then(|| members(&mut conn, limit).ok());
     let known = asked.flatten();
     let alien = matches!((listed_with, &known), (Some(cluster), Some(list)) if !belongs(address, list, cluster));

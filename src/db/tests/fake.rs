@@ -15,7 +15,7 @@ use crate::db::handles::session::tests::one;
 use crate::db::*;
 use crate::limits::Timeout;
 use crate::net::parse_csv;
-use crate::testing::quickly;
+use crate::testing::benchmark;
 use crate::wire::{Header, Request};
 
 pub(super) const COMPLETE: u64 = u64::MAX;
@@ -592,7 +592,7 @@ fn a_statement_without_an_answer_has_an_unknown_outcome_only_where_it_may_have_b
 
 /// While a call waits, it probes other nodes for a new leader. Unresponsive nodes delay neither its result nor an interrupt.
 #[test]
-fn neither_an_answer_nor_an_interrupt_waits_for_those_who_are_silent() {
+fn timed_neither_an_answer_nor_an_interrupt_waits_for_those_who_are_silent() {
     let silent: Vec<TcpListener> = (0..12).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     let listed = silent.iter().map(|it| it.local_addr().unwrap().to_string());
     let slow = leader(move |_, request| match sql(request) {
@@ -608,12 +608,12 @@ fn neither_an_answer_nor_an_interrupt_waits_for_those_who_are_silent() {
     let list: Vec<String> = std::iter::once(slow).chain(listed).collect();
     let session = session(&list.join(","), 20_000);
     let few = limits::QUICK * 5;
-    quickly(few, || {
+    benchmark(few, || {
         let began = Instant::now();
         assert_eq!(one(&session, "SELECT 1"), 1);
         began.elapsed()
     });
-    quickly(few, || {
+    benchmark(few, || {
         thread::scope(|scope| {
             let endless = scope.spawn(|| session.exec("SELECT 2").unwrap_err().kind());
             while !session.wake().is_under_way() {

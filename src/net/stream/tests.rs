@@ -7,7 +7,7 @@ use std::thread;
 use socket2::{Domain, Socket, Type};
 
 use super::*;
-use crate::testing::quickly;
+use crate::testing::benchmark;
 
 const SHORT: Duration = Duration::from_millis(80);
 
@@ -304,8 +304,8 @@ fn our_threads_block_the_hosts_signals() {
 /// A dropped connection attempt is retried sooner than the kernel's one-second retry. Here the host drops it because its backlog
 /// is full, and then closes the port.
 #[test]
-fn an_attempt_that_is_swallowed_is_made_again_soon() {
-    quickly(Duration::from_millis(800), || {
+fn timed_an_attempt_that_is_swallowed_is_made_again_soon() {
+    benchmark(Duration::from_millis(800), || {
         let listener = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
         listener.bind(&any.into()).unwrap();

@@ -6,10 +6,9 @@ use super::*;
 use crate::client::fake::{Fake, Fault, connector, nobody, parsed, soon};
 use crate::client::{Member, Role};
 use crate::net::Stream;
-use crate::testing::quickly;
 
-/// The extra delay tolerated on a busy machine. It is less than the two seconds that waiting for a hung node would take.
-const SLACK: Duration = Duration::from_millis(1500);
+/// Longer than the deadline `soon()`, so a search that waits out this timer fails.
+const NEVER: Duration = Duration::from_secs(3600);
 
 /// A timeout in ms that is long enough to ask every node, even if the machine stalls.
 const LONG: u64 = 4000;
@@ -19,13 +18,15 @@ fn found(connector: &Connector, deadline: Instant) -> String {
 }
 
 fn failed(connector: &Connector, millis: u64) -> Error {
-    let (most, mut failed) = (Duration::from_millis(millis), None);
-    quickly(most + SLACK, || {
-        let began = Instant::now();
-        failed = connector.leader(began + most).err();
-        began.elapsed()
-    });
-    failed.unwrap()
+    let deadline = Instant::now() + Duration::from_millis(millis);
+    connector.leader(deadline).err().unwrap()
+}
+
+/// Returns a connector whose search never gives up on a node that hangs.
+fn patient(addresses: &[String]) -> Connector {
+    let mut connector = connector(addresses);
+    connector.patience.in_search = NEVER;
+    connector
 }
 
 #[test]
@@ -128,29 +129,20 @@ fn a_node_that_hangs_delays_nobody() {
     let fake = Fake::new("VVV");
     fake.fault(3, Fault::Hangs);
     let hanging_first = [fake.address(3).to_owned(), fake.address(1).to_owned()];
-    quickly(SLACK, || {
-        let began = Instant::now();
-        assert_eq!(found(&connector(&hanging_first), soon()), fake.address(1));
-        began.elapsed()
-    });
+    assert_eq!(found(&patient(&hanging_first), soon()), fake.address(1));
 }
 
 #[test]
-fn an_election_is_noticed_soon_after_it_was_decided() {
-    quickly(SLACK, || {
-        let fake = Fake::new("VVV");
-        fake.world().leader = 0;
-        fake.fault(3, Fault::Hangs);
-        let connector = connector(&fake.addresses);
-        thread::scope(|scope| {
-            let search = scope.spawn(|| (found(&connector, soon()), Instant::now()));
-            fake.until(|world| world.asked(1) > 1 && world.asked(2) > 1);
-            let elected = Instant::now();
-            fake.world().leader = 2;
-            let (address, when) = search.join().unwrap();
-            assert_eq!(address, fake.address(2));
-            when - elected
-        })
+fn an_election_is_noticed_while_a_node_hangs() {
+    let fake = Fake::new("VVV");
+    fake.world().leader = 0;
+    fake.fault(3, Fault::Hangs);
+    let connector = patient(&fake.addresses);
+    thread::scope(|scope| {
+        let search = scope.spawn(|| found(&connector, soon()));
+        fake.until(|world| world.asked(1) > 1 && world.asked(2) > 1);
+        fake.world().leader = 2;
+        assert_eq!(search.join().unwrap(), fake.address(2));
     });
 }
 
@@ -160,19 +152,14 @@ fn a_leader_that_vanished_delays_nobody() {
     let fake = Fake::new("VVV");
     fake.fault(1, Fault::Hangs);
     for first in [1, 2, 3] {
-        quickly(SLACK, || {
-            fake.world().leader = 1;
-            fake.world().asked.clear();
-            let connector = connector(&fake.addresses[first - 1..]);
-            thread::scope(|scope| {
-                let search = scope.spawn(|| (found(&connector, soon()), Instant::now()));
-                fake.until(|world| world.asked(1) > 0 && world.asked(2) > 2);
-                let elected = Instant::now();
-                fake.world().leader = 2;
-                let (address, when) = search.join().unwrap();
-                assert_eq!(address, fake.address(2));
-                when - elected
-            })
+        fake.world().leader = 1;
+        fake.world().asked.clear();
+        let connector = patient(&fake.addresses[first - 1..]);
+        thread::scope(|scope| {
+            let search = scope.spawn(|| found(&connector, soon()));
+            fake.until(|world| world.asked(1) > 0 && world.asked(2) > 2);
+            fake.world().leader = 2;
+            assert_eq!(search.join().unwrap(), fake.address(2));
         });
     }
 }
@@ -180,31 +167,24 @@ fn a_leader_that_vanished_delays_nobody() {
 #[test]
 fn the_last_leader_is_asked_first_and_alone() {
     let fake = Fake::new("VVV");
-    let connector = connector(&fake.addresses);
+    let mut connector = patient(&fake.addresses);
     // They hang so that none of them is asked again by a thread that comes late.
     fake.fault(2, Fault::Hangs);
     fake.fault(3, Fault::Hangs);
     found(&connector, soon());
     fake.until(|world| world.asked.len() == 3);
     fake.world().faults.clear();
-    // The others are asked as well if its answer takes longer than QUICK, on a busy machine.
-    let is_alone = |_| {
-        fake.world().asked.clear();
-        assert_eq!(found(&connector, soon()), fake.address(1));
-        fake.world().asked.keys().eq([&1_u64])
-    };
-    assert!((0..6).any(is_alone), "asked were {:?}", fake.world().asked);
+    fake.world().asked.clear();
+    connector.patience.alone = NEVER;
+    assert_eq!(found(&connector, soon()), fake.address(1));
+    assert_eq!(fake.world().asked.keys().collect::<Vec<_>>(), [&1]);
 
-    quickly(limits::QUICK + SLACK, || {
-        fake.world().faults.clear();
-        fake.world().leader = 3;
-        assert_eq!(found(&connector, soon()), fake.address(3), "it names its successor");
-        fake.fault(3, Fault::Hangs);
-        fake.world().leader = 2;
-        let began = Instant::now();
-        assert_eq!(found(&connector, soon()), fake.address(2), "it hangs");
-        began.elapsed()
-    });
+    fake.world().leader = 3;
+    assert_eq!(found(&connector, soon()), fake.address(3), "it names its successor");
+    fake.fault(3, Fault::Hangs);
+    fake.world().leader = 2;
+    connector.patience.alone = limits::QUICK;
+    assert_eq!(found(&connector, soon()), fake.address(2), "it hangs");
 }
 
 #[test]
@@ -372,14 +352,11 @@ fn knowing(fake: &Fake, id: u64, members: &[String], foreign: Option<u64>, close
 #[test]
 fn the_node_of_this_process_is_asked_before_all_others() {
     let fake = Fake::new("VVVV");
-    // All are asked if one of its answers takes longer than QUICK, on a busy machine.
-    let are_spared = |_| {
-        fake.world().asked.clear();
-        assert_eq!(found(&at(&fake, 2, false), soon()), fake.address(1));
-        let world = fake.world();
-        (1..=4).all(|id| (world.asked(id) > 0) == (id <= 2))
-    };
-    assert!((0..6).any(are_spared), "asked were {:?}", fake.world().asked);
+    let mut connector = at(&fake, 2, false);
+    connector.patience.alone = NEVER;
+    assert_eq!(found(&connector, soon()), fake.address(1));
+    let were_asked = [1, 2, 3, 4].map(|id| fake.world().asked(id) > 0);
+    assert_eq!(were_asked, [true, true, false, false]);
 }
 
 /// A leader is rejected if it is a wiped member that has founded a new cluster.

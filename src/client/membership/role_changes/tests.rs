@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::client::fake::{Fake, Fault, connector, soon};
-use crate::testing::quickly;
+use crate::testing::benchmark;
 
 const DEFAULT: Targets = Targets { voters: 3, standbys: 3 };
 
@@ -74,8 +74,8 @@ fn only_the_leader_deals() {
 }
 
 #[test]
-fn a_node_that_hangs_costs_two_seconds_and_no_role() {
-    quickly(Duration::from_millis(2500), || {
+fn timed_a_node_that_hangs_costs_two_seconds_and_no_role() {
+    benchmark(Duration::from_millis(2500), || {
         let fake = Fake::new("VPPP");
         fake.fault(2, Fault::Hangs);
         let began = Instant::now();
