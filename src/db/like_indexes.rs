@@ -26,7 +26,7 @@ use crate::net::sys;
 /// The file in the data directory that lists the checked databases, one per line. The last line is their checksum.
 const NOTE: &str = "like-indexes";
 
-/// The polling interval while the rebuild waits for all members to be upgraded.
+/// How often a postponed index rebuild checks whether all members have been upgraded.
 const AGAIN: Duration = Duration::from_secs(5);
 /// The timeout of a check that runs in the background.
 const LONG: Duration = Duration::from_secs(3600);
@@ -59,8 +59,8 @@ impl LikeIndexes {
         })
     }
 
-    /// Checks a database that was just opened, before its first use. The check continues in the background if it
-    /// exceeds the deadline or must wait for another member's upgrade.
+    /// Checks and repairs the LIKE indexes of a newly opened database. The work continues in the background if it exceeds the
+    /// deadline or must wait until other members are upgraded.
     pub(crate) fn check(self: &Arc<Self>, database: &str, deadline: Instant) {
         if !self.opened.lock().insert(database.to_owned()) {
             return;
@@ -101,7 +101,7 @@ impl LikeIndexes {
         ))
     }
 
-    /// Returns the table and the name of each index that may be affected.
+    /// Returns (table name, index name) of each index that may depend on LIKE or GLOB.
     fn find(&self, database: &str, deadline: Instant) -> Result<Vec<(String, String)>> {
         let found = self.session(database)?.texts(INDEXES, deadline)?;
         let pairs = found.iter().filter_map(|pair| pair.split_once('\n'));

@@ -25,8 +25,8 @@ impl State {
         self.epoch == other.epoch
     }
 
-    /// Returns the state that `update` describes, with the epoch of `self`. Call it on the result of `Cache::learn`, which may be
-    /// newer than `update`.
+    /// Returns the database version that `update` describes, in the cache epoch of `self`. Use it when `Cache::learn` has
+    /// returned a newer version than the one in `update`.
     pub(super) fn back_at(self, update: &Update<'_>) -> Self {
         Self {
             position: update.position,
@@ -52,8 +52,8 @@ struct Entry {
 #[derive(Default)]
 pub(super) struct Cache {
     state: State,
-    /// The change-history id (`Position::lineage`) last reported by each `Source`: the leader and the local replica. A new id may
-    /// mean a different Raft log, so it starts a new epoch.
+    /// The id of the change history (`Position::lineage`) that the leader and the local replica each last reported, indexed by
+    /// `Source`. A new id may mean a different Raft log, so the cache is then reset.
     lineages: [u64; 2],
     /// The cached pages, indexed by page number. Pages beyond the database's end are never kept: if the database grew again,
     /// nodes would not report these pages as changed.
@@ -68,8 +68,8 @@ impl Cache {
         self.state
     }
 
-    /// Applies `update`, a node's list of the pages changed since the state `asked`. Returns the newest known state, which is
-    /// newer than `update` if another thread has applied a later update meanwhile.
+    /// Updates the cache with `update`, which lists the pages changed since the version `asked`. Returns the newest version that
+    /// the cache knows. That may be newer than `update` if another thread has updated the cache meanwhile.
     pub(super) fn learn(&mut self, asked: &State, source: Source, update: &Update<'_>) -> State {
         let (now, known) = (update.position, self.state);
         let lineage = std::mem::replace(&mut self.lineages[source as usize], now.lineage);

@@ -19,8 +19,8 @@ pub(crate) trait Host {
     fn warn(&self, message: &str);
 }
 
-/// How the file is opened in its connection. This matters because SQLite passes a PRAGMA without a schema name only to the main
-/// database's topmost VFS.
+/// Whether the file is a connection's main database or an attached one, and whether another VFS wraps ours. This matters because
+/// SQLite passes a PRAGMA without a schema name only to the main database's topmost VFS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     Main,

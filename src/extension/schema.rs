@@ -33,8 +33,9 @@ impl Cookie {
         shown.wrapping_sub(self.offset)
     }
 
-    /// Advances to the database version `state`, written by another connection, which has the cookie `stored` and `size` pages.
-    /// Raises the cookie that SQLite sees if the database may have been replaced and its schema or cookie differs.
+    /// Moves to the database version `state`, written by another connection. That version has the schema cookie `stored` and
+    /// `size` pages. If the database may have been replaced by one with another schema or cookie, this raises the cookie that
+    /// SQLite sees, to force a schema reload.
     pub(super) fn follow(&mut self, state: State, stored: u32, size: u32, read: ReadPage<'_>) -> Result<()> {
         let may_repeat = self.state.is_some_and(|seen| !seen.has_history_of(&state));
         if may_repeat || stored != self.stored || self.checksum.is_none() {

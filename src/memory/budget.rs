@@ -138,7 +138,7 @@ impl Budget {
         })
     }
 
-    /// Returns the bytes that SQLite may allocate for statements; None: there is no limit.
+    /// Returns the bytes that SQLite may allocate for statements, or None if there is no limit.
     pub(crate) fn statement_allowance(&self) -> Option<u64> {
         self.usage().statement_allowance()
     }
@@ -179,14 +179,15 @@ impl Budget {
         }
     }
 
-    /// Checks a snapshot from the leader. The old databases stay in memory until all of it has arrived.
+    /// Checks whether a snapshot of `size` bytes from the leader fits into memory. The old databases stay in memory until all of
+    /// it has arrived.
     pub(crate) fn admit_snapshot(&self, size: u64) -> Result<(), Refusal> {
         let usage = self.usage();
         usage.admit_received(size, usage.data.saturating_add(size))
     }
 
-    /// Returns the maximum bytes for each of two uses: old page versions that snapshots in progress keep, and log entries kept
-    /// for lagging members. None means unlimited.
+    /// Returns the memory budget, in bytes, for data that is kept only temporarily, or None if it is unlimited. It applies
+    /// separately to old page versions that snapshots in progress hold, and to log entries kept for lagging members.
     pub(crate) fn spare(&self) -> Option<u64> {
         self.usage().spare()
     }

@@ -52,7 +52,7 @@ pub(crate) struct Refusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Excess {
     Growth,
-    /// A transaction does not fit into the memory that the databases leave. The value is their size in bytes.
+    /// A transaction does not fit into the memory that is left beside the databases. Holds the databases' size in bytes.
     Transaction(u64),
     /// Data from the leader does not fit. The value is the number of bytes that the node would have to hold.
     Received(u64),
@@ -102,8 +102,9 @@ impl Usage {
         self.within_cgroup(after, Excess::Stored)
     }
 
-    /// Returns the maximum bytes for each of two uses: old page versions that snapshots in progress keep, and log entries kept
-    /// for lagging members. Returns None (unlimited) without a cgroup limit, because nothing would then kill the process.
+    /// Returns the memory budget, in bytes, for data that is kept only temporarily. It applies separately to old page versions
+    /// that snapshots in progress hold, and to log entries kept for lagging members. None means unlimited, which is the case
+    /// without a cgroup limit.
     pub(super) fn spare(&self) -> Option<u64> {
         let limit = self.cgroup.and(self.limit())?;
         Some((self.capacity()? + limit / 16).saturating_sub(self.data) / 2)
@@ -150,8 +151,8 @@ impl Usage {
         }
     }
 
-    /// Fails if `needed` bytes plus the other nodes' databases would exceed the `ceiling` of the cgroup's limit, at which the
-    /// kernel kills the process. A higher user-set limit replaces the cgroup's. Always succeeds without a cgroup limit.
+    /// Fails if `needed` bytes, plus the databases of the process's other nodes, come too near the cgroup's memory limit (see
+    /// `ceiling`). A higher user-set limit replaces the cgroup's. Always succeeds without a cgroup limit.
     fn within_cgroup(&self, needed: u64, what: Excess) -> Result<(), Refusal> {
         let Some(cgroup) = self.cgroup else { return Ok(()) };
         let limit = cgroup.max(self.set.unwrap_or(0));

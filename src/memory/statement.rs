@@ -8,7 +8,7 @@ const MIB: u64 = 1 << 20;
 /// The bytes that a statement may allocate even when the shared allowance is used up. That is enough for a few page caches and a
 /// sort.
 const ALWAYS: u64 = 8 * MIB;
-/// The lower per-statement limit that replaces `ALWAYS` when the shared allowance is exceeded by more than `EXCESS` bytes. It is
+/// The bytes that a statement may still allocate when the shared allowance is exceeded by more than `EXCESS` bytes. That is
 /// enough for one page cache.
 const AT_LEAST: u64 = 3 * MIB;
 const EXCESS: u64 = 16 * MIB;
@@ -23,8 +23,8 @@ pub(crate) struct StatementMemory {
     allowance: u64,
     /// The bytes that the statement has allocated and not freed.
     taken: u64,
-    /// The size of the connection's page cache when the statement began. It is 0 unless the shared allowance was already used up
-    /// and the statement may grow that cache.
+    /// The bytes of the connection's existing page cache that count against this statement. 0 unless the shared allowance was
+    /// already used up when the statement began and the statement may grow that cache.
     held: u64,
     /// The value of `taken` at which the allowance is checked next.
     next_check: u64,

@@ -63,8 +63,9 @@ pub(crate) fn describe(record: &Record, since: u64, now: Position, current: Curr
     out.size
 }
 
-/// Returns how many of the changed pages `numbers` are sent with their content. Pages beyond the database's end at log index
-/// `index` are excluded. A version 0.2 client would cache them, and would not be told to drop them when the database grows again.
+/// Returns how many of the changed pages `numbers` a VERSION response should include the content of. Pages beyond the database's
+/// end at log index `index` are left out, because a version 0.2 client would cache them and keep them even after the database
+/// grows again.
 fn count_to_send(record: &Record, numbers: &[u32], index: u64, current: Current) -> usize {
     if numbers.len() > tunable(MOST_SENT) {
         return 0;

@@ -67,7 +67,8 @@ impl Commit {
         }
     }
 
-    /// Returns the next page number after both the old end of the database and the last page received, skipping `LOCK_PAGE`.
+    /// Returns the number of the next page that would extend the database: the first after both its old end and the last page
+    /// received, skipping `LOCK_PAGE`.
     fn next_new_page(&self) -> u64 {
         let next = u64::from(self.last.max(self.old_size)) + 1;
         next + u64::from(next == u64::from(LOCK_PAGE))

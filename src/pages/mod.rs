@@ -30,16 +30,16 @@ pub(crate) struct Position {
     /// The short id of the cluster that owns the log, or 0 if the node did not know it. It is not part of a position on the wire:
     /// a client requests it once per connection.
     pub(crate) cluster: u64,
-    /// The random id of the page change history (`undo::Record`) that the position came from. Each node has its own per database,
-    /// so other members match the position by index and term instead.
+    /// The random id of the page change history (`undo::Record`) that issued this position. It is valid only on the issuing node;
+    /// other members identify the position by its index and term.
     pub(crate) lineage: u64,
     pub(crate) index: u64,
     pub(crate) term: u64,
 }
 
 impl Position {
-    /// Returns `[lineage, index, term]` to send to a node of `cluster`. If the position is from another cluster, the term is sent
-    /// as 0, which matches no entry. Otherwise an unrelated entry with the same index and term could match.
+    /// Encodes the position as `[lineage, index, term]` for a node of the cluster `cluster`. A position from another cluster gets
+    /// term 0, so that it cannot match an unrelated log entry with the same index and term.
     pub(crate) fn words_for(&self, cluster: u64) -> [u64; 3] {
         let term = if cluster == self.cluster { self.term } else { 0 };
         [self.lineage, self.index, term]

@@ -31,7 +31,8 @@ pub(crate) struct Connector {
     addresses: Arc<[Address]>,
     /// The address of the last leader that was found.
     remembered: Arc<Mutex<Option<String>>>,
-    /// The last leader's address, kept even after a failed search, to count changes of the leader.
+    /// The address of the last leader found, for the metric that counts leader changes. Unlike `remembered`, it is kept after a
+    /// failed search.
     led_last: Arc<Mutex<String>>,
     patience: Patience,
 }
@@ -121,7 +122,7 @@ impl Connector {
         self.leader_for(&self.dialer.call, deadline)
     }
 
-    /// Like `leader`, but the search is interrupted through `waiting` instead of the connector's own `WakeSlot`.
+    /// Like `leader`, but uses `waiting` to interrupt the search, instead of the connector's own interrupt handle.
     pub(crate) fn leader_for(&self, waiting: &WakeSlot, deadline: Instant) -> Result<(Conn, String)> {
         let found = match self.quickly(waiting, deadline)? {
             Some(found) => Ok(found),
@@ -210,7 +211,8 @@ impl Connector {
         survey(&self.dialer, addresses, deadline, enough)
     }
 
-    /// Fast path: asks the local node and the last leader on the caller's thread, because they usually know the leader.
+    /// Tries to find the leader without a full search, by asking the in-process node and the last known leader on the caller's
+    /// thread. Returns None if that finds no leader.
     fn quickly(&self, waiting: &WakeSlot, deadline: Instant) -> Result<Option<Found>> {
         // This process's node first: it notices sooner than anybody who asks that the last leader is gone.
         let mut next: VecDeque<String> = self
@@ -292,7 +294,7 @@ impl FindSuccessor for Connector {
     }
 }
 
-/// Wakes a caller that waits for `Connector::dial`.
+/// A waker that unblocks a caller of `Connector::dial` when its call is interrupted.
 struct GivenUp {
     waits: Weak<()>,
     reply: Sender<Option<Result<Conn>>>,

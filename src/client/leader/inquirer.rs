@@ -11,7 +11,7 @@ use crate::client::leader::dialer::Dialer;
 use crate::client::leader::survey::{Introduction, introduce};
 use crate::error::{Error, Result};
 
-/// A node's answer to the question of who leads (a LEADER request), with the connection on which it answered.
+/// A node's response to a LEADER request, together with the connection to that node.
 pub(crate) enum Answer {
     Leads(Conn),
     Follows(Conn, String),
@@ -61,10 +61,11 @@ impl Inquirer {
         }
     }
 
-    /// Rejects a leader that is outside the local node's cluster, so that no write goes to the wrong cluster.
+    /// Fails if the leader at `address` belongs to a different cluster than the in-process node, so that no write goes to the
+    /// wrong cluster.
     ///
-    /// The leader must list the local node and another member that the local node knows. The local node alone is not enough: it
-    /// may have lost its data and founded a new cluster at its old address, while its former cluster still lists it.
+    /// The leader's member list must contain the in-process node and one of that node's known peers. The node alone is not
+    /// enough: it may have lost its data and founded a new cluster, while its old cluster still lists it.
     fn check_ours(&self, mut leader: Conn, address: &str, node: &Introduction, deadline: Instant) -> Result<Conn> {
         if let Some(local) = self.dialer.local.as_ref().filter(|local| local.address() != address) {
             let its_members = members(&mut leader, deadline)?;

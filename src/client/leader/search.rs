@@ -19,7 +19,7 @@ use crate::net::fork;
 use crate::net::sys;
 use crate::wire::Role;
 
-/// The bounds of the pause between two requests to one node. The pause grows with the time spent searching, so that a quick
+/// The minimum pause between two requests to one node. The pause grows to `LONGEST_PAUSE` as the search goes on, so that a quick
 /// election is noticed quickly and a long one causes little traffic.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
@@ -34,8 +34,8 @@ pub(super) struct Search<'a> {
     candidates: Vec<Candidate>,
     /// The addresses of the cluster's voters, from the most recent member list received.
     voters: Vec<String>,
-    /// The known members of the target cluster. They come from the member lists of the nodes at the caller's addresses, and of
-    /// other nodes verified to belong to the same cluster.
+    /// The known members of the cluster whose leader is wanted. They are collected from the member lists of the caller's
+    /// addresses, and of nodes verified to be in the same cluster.
     cluster: Vec<Member>,
     asked: usize,
     replies: Receiver<News>,
@@ -48,8 +48,8 @@ pub(super) struct Search<'a> {
 pub(super) struct Found {
     pub(crate) conn: Conn,
     pub(crate) address: String,
-    /// Whether the leader was found only through other nodes' member lists. Its cluster was then verified for this connection
-    /// only, so its address must not be cached.
+    /// True if the leader's address came only from other nodes' member lists. The caller must not cache that address, because
+    /// only this connection was verified to reach the right cluster.
     pub(super) hearsay: bool,
 }
 
@@ -62,7 +62,7 @@ struct Candidate {
     answered: bool,
     is_final: bool,
     why: Option<Error>,
-    /// The connection of the node's last answer, kept to save a handshake.
+    /// The open connection to this node from the previous request, reused to save a handshake.
     conn: Option<Conn>,
 }
 
@@ -78,7 +78,8 @@ struct Reply {
     said: std::result::Result<Conn, Denial>,
 }
 
-/// Why a node was not accepted as the leader, and what it reported about the leader and the members.
+/// The result of asking a node that turned out not to be a usable leader: the reason, and the leader and members that the node
+/// reported.
 struct Denial {
     why: Error,
     /// Whether the failure is permanent, such as a TLS mismatch.
@@ -245,8 +246,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Schedules an immediate request to `address`, which another node has named as the leader. `hearsay` is true if the naming
-    /// node is itself known only from member lists.
+    /// Schedules an immediate request to `address`, because another node has reported it as the leader. `hearsay` is true if that
+    /// other node was itself found only through member lists.
     fn ask_soon(&mut self, address: String, hearsay: bool) {
         match self
             .candidates
@@ -335,8 +336,8 @@ impl Denial {
     }
 }
 
-/// Asks one node for the leader, and returns the connection if the node itself leads. Any other node is also asked for its member
-/// list. If `listed_with` is given, the node must be in the same cluster as those members.
+/// Asks the node at `address` who the leader is, and returns the connection if that node is the leader. Otherwise the error holds
+/// its answer and its member list. If `listed_with` is given, the node must be in the same cluster as those members.
 fn question(
     inquirer: &Inquirer,
     address: &str,
@@ -393,8 +394,9 @@ fn question(
     })
 }
 
-/// Returns true if the node at `address` may belong to `cluster`: its member list `list` is empty or shares a member with
-/// `cluster`. The node itself does not count as shared, because it may have been wiped and have founded another cluster.
+/// Returns true if the node at `address` may belong to the cluster with the members `cluster`. That is so if the node's member
+/// list `list` is empty, or has a member in common with `cluster` other than the node itself. The node does not count because it
+/// may have lost its data and founded another cluster.
 fn belongs(address: &str, list: &[Member], cluster: &[Member]) -> bool {
     let others = |member: &&Member| member.address != address;
     list.is_empty()

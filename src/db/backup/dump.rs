@@ -28,8 +28,8 @@ pub(super) fn dump(task: &mut Task<'_>, target: &Path) -> Result<()> {
     scratch.rename(target)
 }
 
-/// Dumps the database to `target`, which must not exist. The dump is not checked for corruption, because a restore must be able
-/// to replace a damaged database.
+/// Writes a backup of the database to `target`, which must not exist, before a restore replaces it. The backup is not checked for
+/// corruption, because a restore must be able to replace a damaged database.
 pub(super) fn safety_copy(task: &mut Task<'_>, target: &Path) -> Result<()> {
     let (scratch, file) = begin(target)?;
     receive(task, scratch.path(), file)?;

@@ -39,9 +39,9 @@ pub(super) fn load(task: &mut Task<'_>, source: &Path) -> Result<()> {
     load.run().map_err(|error| load.explain(error).at(source.display()))
 }
 
-/// Drops everything in the database, then loads the file. This is the fallback for leaders that do not support page-level
-/// restores. `prepare` runs first, under the write lock. If it returns false, the drops and the load form one transaction;
-/// otherwise the load may use several commits.
+/// Replaces the database's content with that of `file`, by dropping all tables and loading the file with SQL. This is the
+/// fallback for leaders that do not support page-level restores. `prepare` runs first, under the write lock, and returns true if
+/// the load may use several commits instead of one.
 pub(super) fn replace(
     task: &mut Task<'_>,
     file: &SqliteFile,

@@ -90,7 +90,7 @@ impl SharedSession {
         })
     }
 
-    /// Runs an operation on a connection of its own, while the session is locked.
+    /// Runs a dump, restore or load on a separate connection. The caller's session stays locked meanwhile.
     fn aside<T>(&self, report: Report<'_>, body: impl FnOnce(&mut Task<'_>) -> Result<T>) -> Result<T> {
         self.call(|core, _| {
             body(&mut Task {
@@ -210,7 +210,7 @@ impl Task<'_> {
     }
 }
 
-/// Whether SQLite has found the database or its schema damaged.
+/// Returns true if the error means that the database or its schema is corrupt.
 fn is_damage(error: &Error) -> bool {
     const CORRUPT: i32 = 11;
     error.sqlite_code() & 0xff == CORRUPT

@@ -13,7 +13,7 @@ pub(super) struct Plan {
     pub(super) tables: Vec<Table>,
     /// The objects created after the rows: indexes, then views, then triggers. Triggers must not fire while rows are loaded.
     pub(super) rest: Vec<Object>,
-    /// The file has tables with AUTOINCREMENT.
+    /// Whether the file has tables with AUTOINCREMENT.
     pub(super) sequences: bool,
     /// The file's user_version and application_id, as pairs of PRAGMA name and value.
     pub(super) numbers: Vec<(&'static str, i64)>,

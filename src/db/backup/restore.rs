@@ -1,8 +1,8 @@
 //! Replaces the database with the pages of a SQLite file.
 //!
 //! A database with tables is replaced in one commit, unless the file is too large and the caller allows emptying the database
-//! first. An empty database receives the pages in several commits (parts). The pages stay on the freelist until the last commit
-//! activates them (`EmptyDatabase`). Other sessions therefore never see a partly restored database.
+//! first. An empty database receives the pages in several commits (*parts*). Until the last commit these pages are on SQLite's
+//! freelist (see `EmptyDatabase`), so other sessions never see a partly restored database.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -27,8 +27,8 @@ const PART: u32 = 8192;
 const REQUEST: u32 = 240;
 /// The maximum number of attempts per commit. A commit is retried if a leader change interrupts it.
 const ATTEMPTS: u32 = 5;
-/// The amount by which each commit of a restore raises the schema version. SQL statements raise it by only 1. If a commit's
-/// answer is lost, the version therefore shows whether the commit succeeded.
+/// The amount by which each commit of a restore raises SQLite's schema version. Ordinary statements raise it by only 1. So if a
+/// commit's response is lost, the schema version shows whether that commit succeeded.
 const VERSION_STEP: u32 = 1000;
 /// The timeout for freeing the pages that a failed restore has already committed.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,7 +52,7 @@ struct Target {
     application_id: u32,
 }
 
-/// One commit of a restore. Afterwards the database holds the file's first `filled` pages and has this schema version.
+/// The state after one commit of a restore: the database holds the file's first `filled` pages, and has the given schema version.
 #[derive(Clone, Copy)]
 struct Part {
     filled: u32,
@@ -299,8 +299,8 @@ fn bytes(pages: u32) -> u64 {
     u64::from(pages) * PAGE_SIZE as u64
 }
 
-/// Sends the file's pages `next..=part.filled` and page 1 to the leader without committing. Until the last part, page 1 describes
-/// an empty database.
+/// Sends the pages for one commit of a restore to the leader, without committing: page 1 and the file's pages
+/// `next..=part.filled`. Except in the last commit, page 1 is replaced with that of an empty database.
 fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, part: Part) -> Result<Staging> {
     let empty = (part.filled < source.pages).then(|| EmptyDatabase::new(part.filled));
     let mut first_page = [0; PAGE_SIZE];
@@ -335,9 +335,9 @@ fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, pa
     Ok(staging)
 }
 
-/// Returns whether the leader supports page requests. Fails if it does, but only the file's page structure could be checked and
-/// another member runs an older release. That member would reject every Raft snapshot containing this database, and could never
-/// start again.
+/// Returns true if the leader supports page-level restores. Fails if such a restore is unsafe: the file could not be fully
+/// checked, and another member runs an older release. That member would reject every Raft snapshot containing this database, and
+/// could never start again.
 fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     task.catch_up()?;
     let (true, Checked::PagesOnly(reason)) = (task.own.has_current_leader(), checked) else {
@@ -359,7 +359,8 @@ pub(in crate::db) fn older_member(connector: &Connector, deadline: Instant) -> R
     Ok(addresses.find(|address| is_older(connector, address)))
 }
 
-/// Whether the member is reachable but does not support the PAGES request. Old versions of dqlite do not answer it at all.
+/// Returns true if the member at `address` is reachable but does not support the PAGES request. Old versions of dqlite do not
+/// answer that request at all.
 fn is_older(connector: &Connector, address: &str) -> bool {
     let deadline = || Instant::now() + limits::PROBE;
     let Ok(mut conn) = connector.dial(address, deadline()) else {

@@ -12,8 +12,8 @@ pub(crate) struct Snapshot {
     pub(crate) version: Version,
     /// The size of the database in pages.
     pub(crate) size: u32,
-    /// Whether the leader sends all pages rather than only the changed ones. It does so if it does not know the version `since`
-    /// passed to `Reader::open`.
+    /// Whether the leader sends all pages rather than only the changed ones. It does so if it does not know the base version that
+    /// the client has asked for.
     pub(crate) is_complete: bool,
 }
 

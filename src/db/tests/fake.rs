@@ -1,4 +1,4 @@
-//! Tests sessions against scripted leaders whose answers are late, cut off, doubled or missing.
+//! Tests sessions against scripted leaders whose responses are late, truncated, duplicated or missing.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -28,7 +28,8 @@ pub(super) const QUESTION: &str = "RELEASE dqlitepy_nowhere";
 /// closes the connection.
 type Script = dyn Fn(usize, &Request<'_>, u8) -> Option<Vec<u8>> + Send + Sync;
 
-/// Starts a fake leader that ignores the transaction-state conditions (`When`) of requests, and returns its address.
+/// Starts a fake leader and returns its address. Like upstream dqlite, it runs every request, even one that is conditional on the
+/// transaction state (`When`).
 fn leader(script: impl Fn(usize, &Request<'_>) -> Option<Vec<u8>> + Send + Sync + 'static) -> String {
     leader_when(move |connection, request, _| script(connection, request))
 }
@@ -200,8 +201,8 @@ fn rows_of_an_attempt_that_failed_are_not_among_those_of_the_next() {
     }
 }
 
-/// The state of a fake leader that behaves like upstream dqlite: it ignores the transaction-state conditions (`When`) of
-/// requests.
+/// The state of a fake leader that behaves like upstream dqlite: it runs every request, even one that is conditional on the
+/// transaction state (`When`).
 #[derive(Default)]
 struct Foreign {
     inside: bool,
@@ -359,8 +360,8 @@ fn what_nobody_asked_for_is_no_answer() {
     assert_eq!(one(&session, "SELECT 2"), 42);
 }
 
-/// An unsolicited message does not count as a response in a pipeline. Otherwise all responses would shift by one, and the last
-/// statement's response would be mistaken for that of the COMMIT.
+/// A pipelined batch does not treat an unsolicited message as a response. That would shift all responses by one, so that the last
+/// statement's response would count as the COMMIT's.
 #[test]
 fn what_nobody_asked_for_is_no_answer_to_a_batch() {
     let attempts = Arc::new(AtomicU32::new(0));
@@ -590,7 +591,7 @@ fn a_statement_without_an_answer_has_an_unknown_outcome_only_where_it_may_have_b
     }
 }
 
-/// While a call waits, it probes other nodes for a new leader. Unresponsive nodes delay neither its result nor an interrupt.
+/// Unresponsive nodes delay neither a call's result nor its interruption, although the waiting call polls them for a new leader.
 #[test]
 fn timed_neither_an_answer_nor_an_interrupt_waits_for_those_who_are_silent() {
     let silent: Vec<TcpListener> = (0..12).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();

@@ -7,11 +7,11 @@ use std::collections::HashMap;
 
 use crate::pages::PAGE_SIZE;
 
-/// The number of reference counts in a `Range`, which covers that many consecutive pages of address space. Databases mostly fill
-/// whole ranges, so tracking a page costs two bytes.
+/// The number of consecutive pages of address space that one `Range` tracks, with a 16-bit reference count each. Databases mostly
+/// fill whole ranges, so tracking a page costs about two bytes.
 const SLOTS: usize = 512;
 
-/// The top bit of a slot, whose other bits are the reference count. It is set once the database has freed the page.
+/// The flag in a page's reference count that says that the database has freed the page. It is the count's top bit.
 const FREED: u16 = 1 << 15;
 
 struct Range {

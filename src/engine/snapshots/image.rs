@@ -32,7 +32,7 @@ static IMAGES: AtomicUsize = AtomicUsize::new(0);
 /// The number of pages that only images keep in memory, because their databases have replaced or freed them.
 static REPLACED: PerProcess<AtomicUsize> = PerProcess::new();
 
-/// Returns the total size of the pages counted by `REPLACED`, for all nodes of the process.
+/// Returns the total size of the pages that only snapshots in progress keep in memory, for all nodes of the process.
 pub(in crate::engine) fn replaced_bytes() -> u64 {
     match IMAGES.load(Ordering::SeqCst) {
         0 => 0,

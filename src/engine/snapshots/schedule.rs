@@ -12,20 +12,21 @@ const MB: u64 = 1 << 20;
 /// The size of a log segment. A snapshot closes the open segment, which wastes its remaining preallocated space.
 const SEGMENT: u64 = 8 * MB;
 
-/// A segment with fewer free bytes than this counts as full.
+/// The free space in bytes below which a log segment counts as full.
 const LAST_ROOM: u64 = MB / 4;
 
-/// The upper bound of the fixed allowance: the bytes by which snapshot plus log may exceed 120% of the database size. Small
-/// databases get a smaller allowance, so that they start quickly.
+/// The upper bound of the slack before a snapshot is due. The slack is the number of bytes by which the last snapshot plus the
+/// log may exceed 120% of the database size. Small databases get less slack, so that they start quickly.
 const MOST_BASE: u64 = 32 * MB;
-/// The lower bound of the fixed allowance.
+/// The lower bound of the slack, in bytes, before a snapshot is due (see `MOST_BASE`).
 const LEAST_BASE: u64 = 4 * MB;
 
-/// A log with fewer entries than this replays quickly, so it gets the maximum fixed allowance (`MOST_BASE`).
+/// The number of entries below which a log replays quickly. Such a log gets the maximum slack before a snapshot is due
+/// (`MOST_BASE`).
 const FEW_ENTRIES: u64 = 1024;
 
-/// A snapshot is also due when the log reaches this size or the size of the last snapshot, whichever is larger. This covers a log
-/// that only adds data: it wastes no space, but loads more slowly than a snapshot.
+/// The minimum log size at which a snapshot is due even if the log wastes no space, as when it only adds data. The log must also
+/// be as large as the last snapshot. The reason is that a log loads more slowly than a snapshot.
 const LEAST_GROWTH: u64 = 64 * MB;
 
 /// The sizes that decide whether a snapshot is due, in uncompressed bytes (`entries` is a count). `struct glue_sizes` in

@@ -11,9 +11,9 @@ use crate::client::{ClusterId, Identity};
 use crate::error::Result;
 use crate::node::directory::files::{self, CLUSTER_ID, REPLACED};
 
-/// The last line of `cluster-id` while the founding node is the only member. An older version, which ignores this file, may let
-/// that node join another cluster. The identity is therefore discarded if this line is present and `cluster.yaml` lists several
-/// members.
+/// The line that ends the file `cluster-id` while the founding node is the cluster's only member. If the line is present although
+/// `cluster.yaml` lists several members, the stored identity is discarded. An older release, which ignores `cluster-id`, may have
+/// moved the node to another cluster.
 const ALONE: &str = "alone\n";
 
 #[derive(Clone)]
@@ -57,7 +57,8 @@ impl ClusterIdentity {
         self.store(identity, false)
     }
 
-    /// Records that the founder is no longer the only member. Call it before `cluster.yaml` lists another member.
+    /// Records in the file `cluster-id` that this node is no longer the cluster's only member. Call it before adding another
+    /// member to `cluster.yaml`.
     pub(crate) fn note_other_members(&self) -> Result<()> {
         let stored = self.stored.lock().clone();
         stored.filter(|it| it.alone).map_or(Ok(()), |it| self.set(it.identity))
@@ -87,8 +88,8 @@ pub(crate) fn note_replacement(dir: &Path, id: ClusterId, reason: &str) -> Resul
     files::replace(dir, REPLACED, &format!("{id}\n{reason}\n"))
 }
 
-/// Returns the reason in the `REPLACED` marker file, if the marker names this directory's cluster. Recovering this directory
-/// changes its cluster id, which invalidates the marker.
+/// Returns why this directory's cluster was replaced by a recovered one, or None if it was not. Reads the marker file `REPLACED`,
+/// and ignores a marker that names another cluster id, as after recovering this directory itself.
 pub(crate) fn replacement(dir: &Path) -> Option<String> {
     let text = files::read_checked(dir, REPLACED).ok()??;
     let (id, reason) = text.split_once('\n')?;

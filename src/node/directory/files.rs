@@ -26,7 +26,8 @@ const LOCK: &str = "dqlite-lock";
 /// The files that have a checksummed copy, in restore order. cluster.yaml is first because it is used to validate info.yaml.
 const COPIED: [&str; 5] = [CLUSTER, INFO, CLUSTER_ID, JOIN, REPLACED];
 
-/// The contents of the file `join` for `Join::Reset` and `Join::New`. go-dqlite always leaves that file empty.
+/// The text of the file `join` that stands for `Join::Reset`. The next constant stands for `Join::New`. go-dqlite always leaves
+/// that file empty.
 const RESET: &str = "reset\n";
 const NEW: &str = "new\n";
 
@@ -79,12 +80,12 @@ pub(crate) fn load_cluster(dir: &Path) -> Vec<Entry> {
 /// The content of the file `join`, which exists while a node waits to become a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Join {
-    /// Like `Pending`, but the data directory was empty at startup. If the cluster already lists this node, the node has lost its
-    /// data.
+    /// The node waits to be added, and started with an empty data directory. If the cluster already lists this node, the node has
+    /// lost its data.
     New,
     /// The node waits for the leader to add it, and never founds a cluster.
     Pending,
-    /// Like `Pending`, but raft's files have to be removed first.
+    /// The node waits to be added, and must delete its Raft files first.
     Reset,
 }
 
@@ -148,7 +149,8 @@ pub(crate) fn remove_raft_state(dir: &Path) -> Result<()> {
         .map_err(|error| Error::internal(format!("writing to {}: {error}", dir.display())))
 }
 
-/// Returns true if the directory has a raft log, snapshot or metadata file. Founding a cluster there could fork the history.
+/// Returns true if the directory has a Raft log, snapshot or metadata file. The node then must not found a new cluster, whose
+/// history would conflict with the old one.
 pub(crate) fn has_raft_state(dir: &Path) -> Result<bool> {
     Ok(list(dir)?.iter().any(|name| is_raft_file(name)))
 }
@@ -274,7 +276,7 @@ fn describe(dir: &Path, error: &std::io::Error) -> Error {
     ))
 }
 
-/// Returns true if the engine's lock file exists. Old dqlite versions do not create one.
+/// Returns true if the data directory contains dqlite's lock file. Old dqlite versions do not create one.
 pub(crate) fn has_lock_file(dir: &Path) -> bool {
     dir.join(LOCK).exists()
 }
@@ -317,8 +319,8 @@ impl Drop for DirectoryLock {
     }
 }
 
-/// Improves the error of a failed start if the directory is locked or the disk is full. The engine has no error codes for these
-/// cases.
+/// Returns a more specific error for a failed start if the directory is locked or the disk is full. The engine has no error codes
+/// for these cases.
 pub(crate) fn explain_failed_start(dir: &Path, error: Error) -> Error {
     let lock = OpenOptions::new().write(true).open(dir.join(LOCK));
     match lock.map(|lock| lock.try_lock()) {
@@ -407,8 +409,8 @@ pub(crate) fn restorable(dir: &Path) -> Vec<(&'static str, String)> {
         .collect()
 }
 
-/// Rewrites missing or invalid checksummed copies. Call it after the engine has started, because the checksums need
-/// `manifest::token`, which the engine creates.
+/// Rewrites the checksummed copies that are missing or invalid. Call it after the engine has started, because the engine creates
+/// the checksums' seed (`manifest::token`).
 pub(crate) fn renew_copies(dir: &Path) {
     for name in COPIED {
         if read_checked(dir, name).is_ok_and(|text| text != copies::read(dir, name)) {

@@ -334,7 +334,7 @@ fn at(fake: &Fake, id: u64, closed: bool) -> Connector {
     knowing(fake, id, &fake.addresses, None, closed)
 }
 
-/// Like `at`, but the local node's member list is `members`, and it regards the node `foreign` as part of another cluster.
+/// Like `at`, but the local node knows only `members`, and believes that the node with id `foreign` belongs to another cluster.
 fn knowing(fake: &Fake, id: u64, members: &[String], foreign: Option<u64>, closed: bool) -> Connector {
     let here = Here {
         address: fake.address(id).to_owned(),
@@ -380,7 +380,8 @@ fn a_leader_of_another_cluster_is_none() {
     });
 }
 
-/// A wiped local node that founded a new cluster rejects the leader of its former cluster, which still lists the node.
+/// A local node that lost its data and founded a new cluster rejects the leader of its old cluster, even though that leader still
+/// lists the node as a member.
 #[test]
 fn a_leader_of_the_cluster_before_is_none() {
     let fake = Fake::new("VVV");
