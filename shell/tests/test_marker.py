@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import os
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -85,7 +86,9 @@ def test_a_marker_never_has_the_size_of_a_database(path: Path) -> None:
     options = ["--address", "127.0.0.1:9001", "--database", "app.db", "--dir"]
     succeed("marker", "short.db", *options, "d/d")
     missing = 512 - Path("short.db").stat().st_size
-    succeed("marker", path, *options, "d" * 200 + "d/d" + "d" * (missing - 200))
+    Path("short.db").unlink()
+    path = path.with_name("short.db")
+    succeed("marker", path, *options, "d" * 100 + "d/d" + "d" * (missing - 100))
     assert path.stat().st_size == 513
 
 
@@ -117,6 +120,63 @@ def test_marker_overwrites_nothing(path: Path, name: str) -> None:
     Path(name).write_text("mine")
     refuse("exists", "marker", path, "--cluster", "127.0.0.1:1")
     assert [file.read_text() for file in path.parent.iterdir()] == ["mine"]
+
+
+def cause(path: Path) -> str:
+    """Returns why the extension refuses a marker, and its warning."""
+    return str([rows("extension", path, f"PRAGMA dqlitepy_{what}") for what in ("error", "warning")])
+
+
+@pytest.mark.parametrize("cluster", [[], ["--cluster"]], ids=["alone", "listed"])
+def test_a_converted_marker_moves_only_with_its_data(path: Path, cluster: list[str]) -> None:
+    rows("plain", path, *TABLE)
+    address, moved = free_address(), path.parent / "new/app.db"
+    succeed("convert", path, "--address", address, "--dir", "data", *[f"{option}={address}" for option in cluster])
+    moved.parent.mkdir()
+    path.rename(moved)
+    assert f"moved or copied from {path}" in cause(moved)
+    Path("data").rename("elsewhere")
+    assert "has no data" in cause(moved)
+    assert list(moved.parent.iterdir()) == [moved]
+    Path("elsewhere").rename("new/data")
+    assert rows("extension", moved, "SELECT a FROM t") == [(7,)]
+
+
+def test_a_copied_marker_is_refused_until_it_is_an_alias(path: Path) -> None:
+    succeed("marker", path, "--address", free_address(), "--dir", "data")
+    rows("extension", path, *TABLE)
+    copy = Path(shutil.copy(path, path.with_name("copy.db")))
+    assert f"it is a copy of {path}" in cause(copy)
+    copy.write_text(copy.read_text().replace("\nend", "\nalias = yes\nend"))
+    assert rows("extension", copy, "SELECT a FROM t") == [(7,)]
+    renamed = path.rename(path.with_name("renamed.db"))
+    assert rows("extension", renamed, "SELECT a FROM t") == [(7,)]
+    assert cause(renamed) == "[[('',)], [('',)]]"
+
+
+def test_a_marker_can_be_copied_to_other_hosts(path: Path) -> None:
+    addresses = [free_address() for _ in range(3)]
+    succeed("marker", path, "--address", addresses[0], "--dir", "data", "--cluster", ",".join(addresses), "--bootstrap", "auto")
+    with start("extension", path, *TABLE) as first:
+        assert first.stdout
+        assert first.stdout.readline() == "[]\n"
+        copy = path.parent / "second/app.db"
+        copy.parent.mkdir()
+        copy.write_text(path.read_text().replace(f"address = {addresses[0]}", f"address = {addresses[1]}"))
+        assert rows("extension", copy, "SELECT a FROM t") == [(7,)]
+
+
+def test_marker_warns_of_a_second_marker_with_the_same_default_name(path: Path) -> None:
+    address = free_address()
+    for folder, options, warns in [("a", [], False), ("b", [], True), ("c", ["--alias"], False)]:
+        Path(folder).mkdir()
+        done = run("marker", f"{folder}/db.sqlite3", "--cluster", address, *options)
+        assert (done.returncode, "name the same database" in done.stderr) == (0, warns)
+
+
+def test_a_name_that_looks_like_a_comment_is_quoted(path: Path) -> None:
+    succeed("marker", path, "--address", free_address(), "--dir", "data", "--database", "it's ; main")
+    assert rows("extension", path, *TABLE, "PRAGMA dqlitepy_database") == [("it's ; main",)]
 
 
 @pytest.mark.parametrize("mode", ["delete", "wal"])

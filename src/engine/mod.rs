@@ -8,6 +8,7 @@ pub(crate) mod checksum;
 pub(crate) mod cipher;
 mod consensus;
 pub(crate) mod doubt_files;
+mod file_owner;
 mod fork;
 pub(crate) mod lz4;
 pub(crate) mod manifest;

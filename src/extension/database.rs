@@ -8,10 +8,11 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::cache::Cache;
+use super::handover::Handover;
 use super::keeper::Keeper;
 use super::settings::Settings;
 use crate::db::{PagedSession, Reads};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::limits::{self, Timeout};
 use crate::net::fork::PerProcess;
 
@@ -84,6 +85,18 @@ impl Database {
 
     pub(super) fn name(&self) -> &str {
         &self.settings.database
+    }
+
+    pub(super) fn doubt(&self) -> Option<&str> {
+        self.settings.doubt.as_deref()
+    }
+
+    pub(super) fn handover(&self) -> Option<&Arc<Handover>> {
+        self.keeper.handover()
+    }
+
+    pub(super) fn explain(&self, error: Error) -> Error {
+        self.keeper.explain(error).at(format!("database {}", self.name()))
     }
 
     pub(super) fn deadline(&self) -> Instant {

@@ -7,15 +7,17 @@ use std::sync::Arc;
 use super::cache::State;
 use super::database::Database;
 use super::host::{Host, Intent, Place};
-use super::locking::{Locking, patiently};
+use super::locking::Locking;
 use super::schema::Cookie;
 use super::settings::Settings;
 use super::snapshot::{BUSY_SNAPSHOT, Snapshot};
-use crate::error::{Error, Result};
+use crate::error::{Error, Kind, Result};
+use crate::limits;
 use crate::memory;
 use crate::pages::{self, Field, HEADER_SIZE, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, Page};
 
 const FULL: i32 = 13;
+const CANTOPEN: i32 = 14;
 
 /// SQLite's lock levels: NONE, SHARED (`Read`), RESERVED (`Write`) and EXCLUSIVE.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,6 +90,11 @@ impl File {
         self.database.name()
     }
 
+    /// Adds the database's name to `error`, and what is known about a node that does not answer.
+    pub(crate) fn explain(&self, error: Error) -> Error {
+        self.database.explain(error)
+    }
+
     pub(crate) fn size(&self) -> u64 {
         u64::from(self.size) * PAGE_SIZE as u64
     }
@@ -115,15 +122,20 @@ impl File {
         // VACUUM attaches its target, so no other attached file takes its first lock during a VACUUM.
         self.is_vacuum_target
             .get_or_insert(intent == Intent::Vacuum && host.place() == Place::Attached);
-        let mut snapshot = self.locking.begin(&self.database, running, intent, host)?;
-        match self.show(&mut snapshot) {
-            Ok(()) => self.snapshot = Some(snapshot),
-            Err(error) => {
-                snapshot.release(&self.database);
+        let mut repeats = 0..limits::REPEATS;
+        loop {
+            let mut snapshot = self.locking.begin(&self.database, running, intent, host)?;
+            let Err(error) = self.show(&mut snapshot) else {
+                self.snapshot = Some(snapshot);
+                return Ok(());
+            };
+            snapshot.release(&self.database);
+            self.locking.end_turn();
+            // The state may have ended with its node. The host has seen nothing of it, so a newer one will do.
+            if error.kind() != Kind::Stale || repeats.next().is_none() {
                 return Err(error);
             }
         }
-        Ok(())
     }
 
     /// Updates the file size and header fields that SQLite sees to match a new snapshot.
@@ -133,6 +145,9 @@ impl File {
         if !self.cached.is_some_and(|cached| cached.has_content_of(&state)) {
             let mut first = [0; PAGE_SIZE];
             snapshot.read(database, 1, 0, &mut first)?;
+            if let Some(doubt) = database.doubt().filter(|_| pages::is_unused(&first)) {
+                return Err(Error::sql(CANTOPEN, doubt));
+            }
             let read = &mut |number, page: &mut Page| snapshot.read(database, number, 0, page);
             self.cookie
                 .follow(state, Field::SchemaVersion.get(&first), size, read)?;
@@ -163,8 +178,7 @@ impl File {
         if self.feigns_lock {
             return Ok(());
         }
-        patiently(host, |wait| snapshot.lock(&self.database, wait))
-            .inspect_err(|error| self.locking.note_refusal(error))
+        self.locking.upgrade(&self.database, snapshot, host)
     }
 
     /// Lowers the lock to `level` and discards buffered writes. Fails if SQLite wrote a commit's pages but `sync` was never
@@ -183,6 +197,7 @@ impl File {
         } else if let Some(snapshot) = &mut self.snapshot {
             snapshot.unlock(&self.database);
         }
+        self.locking.end_turn();
         match drops_commit {
             true => Err(Error::invalid(
                 "nothing was committed, because a VFS above dqlitepy has withheld xSync and the file controls of the commit",

@@ -1,27 +1,33 @@
 //! Elects one process per machine to run the node. The other processes connect as clients, and one takes over when the elected
 //! process exits.
 
-use std::fs::{DirBuilder, File, TryLockError};
-use std::os::unix::fs::DirBuilderExt;
-use std::sync::Arc;
+use std::fs::{self, File, TryLockError};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
+use super::handover::Handover;
 use super::settings::{Cluster, NodeSettings};
+use super::{directory, holder};
 use crate::client::{Connector, Wake};
 use crate::engine;
 use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::net::fork::{self, PerProcess};
-use crate::net::sys;
+use crate::net::{self, Address, sys};
 use crate::node::Node;
 use crate::tls::{self, Tls};
 
 /// The interval between attempts to start the node, and between checks that it is still running.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// The first such interval while another process holds the directory. One that exits closes its files in any order.
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
 
 static KEEPERS: PerProcess<Mutex<Vec<Arc<Keeper>>>> = PerProcess::new();
 
@@ -35,6 +41,10 @@ pub(super) struct Keeper {
     changes: AtomicU64,
     /// The value of the route change counter `changes` right after this process's node last stopped.
     ended: AtomicU64,
+    /// Set if this process may open the data directory.
+    handover: OnceLock<Arc<Handover>>,
+    /// Why this process cannot run the node that its settings name.
+    obstacle: OnceLock<Error>,
 }
 
 impl Keeper {
@@ -59,6 +69,8 @@ impl Keeper {
             decided: Condvar::new(),
             changes: AtomicU64::new(0),
             ended: AtomicU64::new(0),
+            handover: OnceLock::new(),
+            obstacle: OnceLock::new(),
         });
         keeper.begin()?;
         all.push(Arc::clone(&keeper));
@@ -87,6 +99,24 @@ impl Keeper {
         })
     }
 
+    pub(super) fn handover(&self) -> Option<&Arc<Handover>> {
+        self.handover.get()
+    }
+
+    /// If `error` may be due to this host's node, adds which process runs it, or why this one cannot.
+    pub(super) fn explain(&self, error: Error) -> Error {
+        let is_unanswered = matches!(
+            error.kind(),
+            Kind::NoLeader | Kind::Timeout | Kind::Unknown | Kind::TransactionLost
+        );
+        let node = self.cluster.node.as_ref().filter(|_| is_unanswered);
+        let obstacle = || self.obstacle.get().map(|obstacle| obstacle.message().to_owned());
+        match node.and_then(|node| holder::describe(&node.dir).or_else(obstacle)) {
+            Some(cause) => error.with(cause),
+            None => error,
+        }
+    }
+
     fn set(&self, route: Result<Arc<Connector>>) {
         *self.route.lock() = Some(route);
         self.changes.fetch_add(1, Ordering::AcqRel);
@@ -107,22 +137,52 @@ impl Keeper {
             )));
             return Ok(());
         };
-        let node = make_node(&settings, &self.cluster, tls)?;
+        let node = match make_node(&settings, &self.cluster, tls.clone()) {
+            Err(error) if belongs_to_other_user(&settings) => return self.begin_as_guest(&settings, tls, error),
+            node => node?,
+        };
         let client = Arc::new(node.outside_connector()?);
         if !fork::may_start_node() {
             self.set(Ok(client));
             return Ok(());
         }
         let failed = |error| Error::invalid(format!("dir {}: {error}", settings.dir.display()));
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&settings.dir)
-            .map_err(failed)?;
-        let (keeper, directory) = (Arc::clone(self), File::open(&settings.dir).map_err(failed)?);
+        let (keeper, directory) = (Arc::clone(self), directory::open(&settings.dir).map_err(failed)?);
+        let _ = self
+            .handover
+            .set(Arc::new(Handover::open(&settings.dir).map_err(failed)?));
         sys::spawn("dqlite-keeper", move || keeper.keep(&node, &directory, &client))
             .map(drop)
             .map_err(|error| Error::internal(format!("no thread for the node: {error}")))
+    }
+
+    /// Becomes a client of a node whose directory belongs to another user. `obstacle` says why this process cannot use it.
+    fn begin_as_guest(&self, settings: &NodeSettings, tls: Option<Arc<Tls>>, obstacle: Error) -> Result<()> {
+        let obstacle = obstacle.with("a process of the directory's owner has to run the node, or `dqlitepy run`");
+        let address = Address::parse_peer(&settings.address, "address")?;
+        let others = self.cluster.members.iter().filter(|other| **other != address);
+        let addresses: Vec<Address> = [&address].into_iter().chain(others).cloned().collect();
+        // The parent of a worker may have begun to start the node just before it forked.
+        let deadline = Instant::now() + PAUSE;
+        while addresses.len() == 1 && net::dial(&address, Instant::now() + PAUSE).is_err_and(|failed| failed.refused) {
+            if Instant::now() >= deadline {
+                return Err(obstacle);
+            }
+            thread::sleep(PAUSE / 50);
+        }
+        let [certificate, key] = ["cluster.crt", "cluster.key"].map(|name| settings.dir.join(name));
+        let tls = match tls {
+            Some(tls) => Some(tls),
+            None if File::open(&key).is_ok() => Some(Tls::new(&tls::Settings {
+                certificate: certificate.to_string_lossy().into_owned(),
+                key: key.to_string_lossy().into_owned().into(),
+                ..tls::Settings::default()
+            })?),
+            None => tls::of_process()?,
+        };
+        let _ = self.obstacle.set(obstacle);
+        self.set(Ok(Arc::new(Connector::new(None, addresses).secured(tls))));
+        Ok(())
     }
 
     /// Waits for a file lock on the data directory, then keeps the node running. Never returns. The engine's own directory lock
@@ -133,21 +193,23 @@ impl Keeper {
             self.set(Ok(Arc::clone(client)));
             let _ = directory.lock();
         }
-        let mut is_client = false;
+        let (mut is_client, mut pause) = (false, FIRST_PAUSE);
         loop {
             if !node.is_held_elsewhere() {
-                is_client = false;
+                (is_client, pause) = (false, PAUSE);
                 self.run(node, client);
             } else if !std::mem::replace(&mut is_client, true) {
                 // A program that does not use the extension, such as `dqlitepy serve`, runs the node.
                 self.set(Ok(Arc::clone(client)));
             }
-            thread::sleep(PAUSE);
+            thread::sleep(pause);
+            pause = PAUSE.min(2 * pause);
         }
     }
 
     /// Starts the node and blocks until it stops. Also returns if the start fails.
     fn run(self: &Arc<Self>, node: &Node, client: &Arc<Connector>) {
+        self.handover().inspect(|handover| handover.announce_start());
         match node.start().and_then(|()| node.connector()) {
             Ok(connector) => self.set(Ok(connector)),
             Err(_) if node.is_held_elsewhere() => return,
@@ -180,6 +242,13 @@ impl Wake for Fallback {
 
     fn is_alive(&self) -> bool {
         true
+    }
+}
+
+fn belongs_to_other_user(settings: &NodeSettings) -> bool {
+    match fs::metadata(&settings.dir) {
+        Ok(found) => found.is_dir() && found.uid() != sys::user(),
+        Err(error) => error.kind() == ErrorKind::PermissionDenied,
     }
 }
 

@@ -4,7 +4,11 @@
 //! would be outdated after every wait for the write lock. But a statement that only reads must neither wait for the lock nor hold
 //! it.
 
+use std::cell::RefCell;
+use std::time::Instant;
+
 use super::database::Database;
+use super::handover::Turn;
 use super::host::{Host, Intent, Running};
 use super::snapshot::{BUSY_SNAPSHOT, Snapshot};
 use crate::db::{ReadMode, Wait};
@@ -21,6 +25,7 @@ pub(super) struct Locking {
     /// The SQL checksum (see `opener`) of the last transaction that failed with BUSY_SNAPSHOT. A retry of that statement takes
     /// the write lock up front.
     outrun: Option<u32>,
+    turn: Option<Turn>,
 }
 
 impl Locking {
@@ -30,6 +35,7 @@ impl Locking {
             reads_may_be_stale: matches!(read_mode, ReadMode::Bounded(_)),
             opener: None,
             outrun: None,
+            turn: None,
         }
     }
 
@@ -45,14 +51,19 @@ impl Locking {
         self.opener = running.filter(may_write).map(Running::fingerprint);
         // Both the program and SQLite's busy handler retry with the same statement. Without this, writers on followers would starve.
         let is_retry = self.opener.is_some() && self.outrun.take() == self.opener;
-        let with_lock = |wait| Snapshot::take(database, Some(wait));
+        let mut with_lock = |wait| {
+            let take = |wait| Snapshot::take(database, Some(wait));
+            let (snapshot, turn) = in_turn(database, wait, take, |snapshot| snapshot.release(database))?;
+            self.turn = turn;
+            Ok(snapshot)
+        };
         let hoped = match intent {
             _ if self.is_read_only => return Snapshot::take(database, None),
-            Intent::Write => return patiently(host, with_lock),
-            _ if is_retry => patiently(host, with_lock),
+            Intent::Write => return patiently(host, &mut with_lock),
+            _ if is_retry => patiently(host, &mut with_lock),
             // The lock brings the newest state, which a writer needs.
             Intent::Unknown | Intent::Vacuum if self.reads_may_be_stale => {
-                with_lock(Wait::default()).map(|mut newest| {
+                Snapshot::take(database, Some(Wait::default())).map(|mut newest| {
                     newest.unlock(database);
                     newest
                 })
@@ -65,15 +76,58 @@ impl Locking {
         }
     }
 
-    /// Records that the current transaction failed to get the write lock. After BUSY_SNAPSHOT, its retry takes the lock up front.
-    pub(super) fn note_refusal(&mut self, error: &Error) {
-        self.outrun = self.opener.filter(|_| error.sqlite_code() == BUSY_SNAPSHOT);
+    /// Takes the write lock for a transaction that has begun. After BUSY_SNAPSHOT, its retry takes the lock up front.
+    pub(super) fn upgrade(&mut self, database: &Database, snapshot: &mut Snapshot, host: &dyn Host) -> Result<()> {
+        let locked = patiently(host, |wait| {
+            // It has had the lock, and lost it with the node.
+            if self.turn.is_some() {
+                return snapshot.lock(database, wait);
+            }
+            let snapshot = RefCell::new(&mut *snapshot);
+            let take = |wait| snapshot.borrow_mut().lock(database, wait);
+            ((), self.turn) = in_turn(database, wait, take, |()| snapshot.borrow_mut().unlock(database))?;
+            Ok(())
+        });
+        locked.inspect_err(|error| self.outrun = self.opener.filter(|_| error.sqlite_code() == BUSY_SNAPSHOT))
+    }
+
+    /// Call it when the write lock has been released.
+    pub(super) fn end_turn(&mut self) {
+        self.turn = None;
+    }
+}
+
+/// Takes the write lock with `take`. Gives it back with `release` and waits while it belongs to a writer of an earlier node.
+fn in_turn<T>(
+    database: &Database,
+    mut wait: Wait,
+    take: impl Fn(Wait) -> Result<T>,
+    release: impl Fn(T),
+) -> Result<(T, Option<Turn>)> {
+    let Some(handover) = database.handover() else {
+        return Ok((take(wait)?, None));
+    };
+    let deadline = Instant::now() + wait.more;
+    loop {
+        let turn = handover.announce_writer();
+        let taken = take(wait)?;
+        if let Some(turn) = turn.confirm() {
+            return Ok((taken, Some(turn)));
+        }
+        release(taken);
+        if !handover.wait_for_earlier_writers(deadline) {
+            return Err(Error::sql(
+                BUSY,
+                "a writer that began before the node moved to another process has the lock",
+            ));
+        }
+        wait.more = deadline.saturating_duration_since(Instant::now());
     }
 }
 
 /// Retries `attempt` while the write lock is busy. Each sleep requested by SQLite's busy handler is spent waiting in the leader's
 /// lock queue instead. The application's busy timeout thus applies, and writers get the lock in arrival order.
-pub(super) fn patiently<T>(host: &dyn Host, mut attempt: impl FnMut(Wait) -> Result<T>) -> Result<T> {
+fn patiently<T>(host: &dyn Host, mut attempt: impl FnMut(Wait) -> Result<T>) -> Result<T> {
     let mut wait = Wait::default();
     loop {
         match attempt(wait) {

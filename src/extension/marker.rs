@@ -1,50 +1,192 @@
-//! Parses a marker file into key-value pairs. A marker is a text file that stands in for a SQLite file and names a replicated
-//! database.
+//! Parses a marker: a text file that stands in for a SQLite file and names a replicated database.
 //!
 //! The `dqlitepy` CLI also compiles this file (shell/src/connect), so it uses only the standard library.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The start of a marker's first line. The format version follows.
 pub(super) const PREFIX: &str = "dqlitepy marker ";
 pub(super) const VERSION: &str = "1";
 pub(super) const LONGEST: u64 = 16 << 10;
+/// The starts of the lines that record a marker's first path. They are comments, so that 0.2 opens such a marker too.
+pub(super) const WRITTEN_AT: &str = "# dqlitepy wrote this marker at ";
+pub(super) const CONVERTED_AT: &str = "# dqlitepy converted the database at ";
 
-/// A marker's key-value pairs, or an error message.
-type Parsed = Result<Vec<(String, String)>, String>;
+/// A marker's content, or an error message.
+pub(super) type Parsed = Result<Content, String>;
 
-/// Reads and parses a marker file. Returns None if the file is not a marker.
-pub(super) fn read(path: &Path) -> Option<Parsed> {
-    // Closing any descriptor of a real database would drop the process's locks on it. Its size is a multiple of 512.
-    let found = fs::metadata(path).ok()?;
-    if !found.is_file() || found.len().is_multiple_of(512) || found.len() > LONGEST {
-        return None;
-    }
-    let bytes = fs::read(path).ok()?;
-    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-    Some(parse(text.strip_prefix(PREFIX.as_bytes())?))
+#[derive(Default)]
+pub(super) struct Content {
+    pub(super) settings: Vec<(String, String)>,
+    /// The keys whose values are probably not meant literally, each with an explanation.
+    pub(super) doubts: Vec<(String, String)>,
+    /// The path at which a command has written the marker.
+    pub(super) origin: Option<PathBuf>,
+    /// The database had content when the marker was written.
+    pub(super) is_converted: bool,
 }
 
-/// Parses the content of a marker that follows `PREFIX`.
-fn parse(text: &[u8]) -> Parsed {
-    let text = str::from_utf8(text).map_err(|_| "it is damaged: it is not UTF-8")?;
-    let mut lines = text.lines().map(str::trim);
-    if lines.next() != Some(VERSION) {
-        return Err("it is damaged, or has the format of a later release".to_owned());
+impl Content {
+    pub(super) fn get(&self, wanted: &str) -> Option<&str> {
+        let found = self.settings.iter().find(|(key, _)| key == wanted);
+        found.map(|(_, value)| value.as_str())
     }
-    let mut lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+
+    /// Returns the database's name if the marker is at `path`.
+    pub(super) fn database<'a>(&'a self, path: &'a Path) -> &'a str {
+        let name = self.get("database").or_else(|| path.file_name()?.to_str());
+        name.unwrap_or_default()
+    }
+
+    /// Returns the node's data directory if the marker is at `path`.
+    pub(super) fn dir(&self, path: &Path) -> Option<PathBuf> {
+        Some(path.parent()?.join(self.get("dir")?).components().collect())
+    }
+}
+
+/// Returns true if a file of this size is no SQLite database, and small enough for a marker. Only such a file may be opened
+/// outside SQLite, because closing any descriptor of a database drops the process's locks on it.
+pub(super) fn has_usual_size(size: u64) -> bool {
+    !size.is_multiple_of(512) && size <= LONGEST
+}
+
+/// Reads and parses a marker of the usual size. Returns None for any other file.
+pub(super) fn read(path: &Path) -> Option<Parsed> {
+    let found = fs::metadata(path).ok()?;
+    (found.is_file() && has_usual_size(found.len())).then_some(())?;
+    parse(&fs::read(path).ok()?)
+}
+
+/// Parses a file, or its first `LONGEST + 1` bytes. Returns None if it is not a marker.
+pub(super) fn parse(bytes: &[u8]) -> Option<Parsed> {
+    let text = decode(bytes).filter(|text| !text.starts_with("SQLite format 3\0"))?;
+    let lines = text.split(if text.contains('\n') { '\n' } else { '\r' });
+    let lines: Vec<(usize, &str)> = (1..).zip(lines.map(str::trim)).collect();
+    lines.iter().find_map(|(_, line)| version_in(line))?;
+    if bytes.len() as u64 > LONGEST {
+        return Some(Err("it is longer than 16 KiB".to_owned()));
+    }
+    Some(parse_lines(&lines))
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark. Other encodings do no harm in comments, so invalid bytes become U+FFFD.
+fn decode(bytes: &[u8]) -> Option<String> {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
+    };
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
+    };
+    // An encrypted database has control characters.
+    let is_text = text.chars().take(16).all(|it| !it.is_control() || it.is_whitespace());
+    is_text.then_some(text)
+}
+
+/// Returns what follows `PREFIX` in a marker's first line.
+fn version_in(line: &str) -> Option<Vec<&str>> {
+    let mut words = line.split_whitespace();
+    let mut prefix = PREFIX.split_whitespace();
+    let has_prefix = prefix.all(|wanted| words.next().is_some_and(|word| word.eq_ignore_ascii_case(wanted)));
+    has_prefix.then(|| words.collect())
+}
+
+fn parse_lines(lines: &[(usize, &str)]) -> Parsed {
+    let recorded = |start| lines.iter().find_map(|(_, line)| line.strip_prefix(start));
+    let mut content = Content {
+        origin: recorded(WRITTEN_AT).or(recorded(CONVERTED_AT)).map(PathBuf::from),
+        is_converted: recorded(CONVERTED_AT).is_some(),
+        ..Content::default()
+    };
+    let is_comment = |line: &str| line.is_empty() || ["#", ";", "//"].iter().any(|start| line.starts_with(start));
+    let mut lines = lines.iter().filter(|(_, line)| !is_comment(line));
+    let (number, first) = lines.next().copied().unwrap_or_default();
+    match version_in(first) {
+        Some(version) if version == [VERSION] => {}
+        Some(_) => {
+            return Err(format!(
+                "it is damaged, or has the format of a later release: {first:?}"
+            ));
+        }
+        None => {
+            return Err(format!(
+                "line {number} is {first:?}, but only comments may precede \"{PREFIX}{VERSION}\""
+            ));
+        }
+    }
     // A marker that has lost its list of members would found a cluster of its own.
-    if lines.next_back() != Some("end") {
+    if !lines
+        .next_back()
+        .is_some_and(|(_, last)| last.eq_ignore_ascii_case("end"))
+    {
         return Err("it is damaged or cut off: its last line has to be \"end\"".to_owned());
     }
-    let pairs = lines.map(|line| match line.split_once('=') {
-        Some((key, value)) if value.contains(" #") || value.trim().starts_with(['"', '\'']) => Err(format!(
-            "{} has quotes or a comment, which would become a part of its value",
-            key.trim()
-        )),
-        Some((key, value)) => Ok((key.trim().to_owned(), value.trim().to_owned())),
-        None => Err(format!("it is damaged: the line {line:?} is not KEY = VALUE")),
-    });
-    pairs.collect()
+    for (number, line) in lines {
+        let Some((key, written)) = line.split_once('=') else {
+            return Err(format!("it is damaged: line {number}, {line:?}, is not KEY = VALUE"));
+        };
+        let key = key.trim().to_ascii_lowercase();
+        let (value, doubt) = value_of(written).map_err(|fault| format!("line {number}: {key} {fault}"))?;
+        if let Some(doubt) = doubt {
+            let doubt = format!(
+                "line {number}: {key} is {value:?}, including {doubt}. Correct it, or put the value in single quotes if you mean it"
+            );
+            content.doubts.push((key.clone(), doubt));
+        }
+        content.settings.push((key, value.to_owned()));
+    }
+    Ok(content)
+}
+
+/// Reads the text behind `=`. Also returns the part of the value that is probably not meant literally.
+///
+/// Such a part is never dropped: 0.2 took it literally, so data may be stored under the whole value.
+pub(super) fn value_of(written: &str) -> Result<(&str, Option<&'static str>), &'static str> {
+    const MIXED: &str =
+        "has quotes or a comment, which would become a part of its value: give comments a line of their own";
+    let value = written.trim();
+    if value.contains(char::REPLACEMENT_CHARACTER) {
+        return Err("is not UTF-8");
+    }
+    let Some(quote) = value.chars().next().filter(|first| ['"', '\''].contains(first)) else {
+        return match written.contains(" #") {
+            true => Err(MIXED),
+            false => Ok((value, stray_syntax(value).or(placeholder(value)))),
+        };
+    };
+    let inner = value[1..].strip_suffix(quote);
+    let ends_early = |inner: &&str| {
+        inner
+            .split(quote)
+            .skip(1)
+            .any(|rest| rest.starts_with([' ', '\t', '#', ';']))
+    };
+    let inner = inner.filter(|inner| !ends_early(inner)).ok_or(MIXED)?;
+    Ok((inner, placeholder(inner).filter(|_| quote == '"')))
+}
+
+/// Finds the syntax of other configuration formats.
+fn stray_syntax(value: &str) -> Option<&'static str> {
+    let is_invisible = |it| matches!(it, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\u{ad}');
+    let mut later_words = value.split_whitespace().skip(1);
+    let has_comment = value.starts_with('#')
+        || value.contains(';')
+        || value.contains("# ")
+        || later_words.any(|word| ["#", "//", "--", "/*"].iter().any(|start| word.starts_with(start)));
+    if has_comment {
+        Some("what looks like a comment")
+    } else if value.contains(|it: char| it.is_control() || is_invisible(it)) {
+        Some("an invisible character")
+    } else if value.starts_with(['=', '>', '`', '“', '„', '‘', '«']) || value.ends_with([',', '\\', '"']) {
+        Some("the punctuation at its start or end")
+    } else {
+        None
+    }
+}
+
+fn placeholder(value: &str) -> Option<&'static str> {
+    let has_one = value.starts_with(['~', '$']) || ["${", "/$", "{{", "%(", "<%"].iter().any(|it| value.contains(it));
+    has_one.then_some("a variable or ~, which nothing expands")
 }

@@ -1,12 +1,17 @@
 //! Presents a replicated database as a file of pages to the host, which is the application's own SQLite
 //! (docs/using/extension.md). `ffi::extension` builds the VFS on this module.
 
+mod aliases;
 mod cache;
 mod database;
+mod directory;
 mod file;
+mod handover;
+mod holder;
 mod host;
 mod keeper;
 mod locking;
+mod lookup;
 mod marker;
 mod pragmas;
 mod schema;
@@ -15,5 +20,6 @@ mod snapshot;
 
 pub(crate) use file::{File, Level};
 pub(crate) use host::{Host, Place, Running};
+pub(crate) use lookup::{Opener, look_up, warning_about, was_marker};
 pub(crate) use pragmas::{Answer, Pragmas};
 pub(crate) use settings::Settings;

@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use super::marker;
+use super::marker::Content;
 use crate::db::{self, ReadMode};
 use crate::error::{Error, Result};
 use crate::net::{self, Address};
 use crate::node::Bootstrap;
 use crate::tls;
 
-const KEYS: [&str; 12] = [
+const KEYS: [&str; 13] = [
     "database",
     "address",
     "dir",
@@ -22,6 +22,7 @@ const KEYS: [&str; 12] = [
     "tls_cert",
     "tls_key",
     "tls_ca",
+    "alias",
 ];
 /// URI parameters that SQLite handles itself. They are ignored here, as are drivers' parameters, which begin with an underscore.
 const SQLITE_KEYS: [&str; 7] = ["vfs", "mode", "cache", "psow", "modeof", "nolock", "immutable"];
@@ -52,6 +53,8 @@ pub(crate) struct Settings {
     pub(super) read_mode: ReadMode,
     /// The timeout of calls. 0 selects the process-wide value.
     pub(super) timeout_ms: u32,
+    /// Why the database's name is probably a mistake. Such a database is opened only if it has content already.
+    pub(super) doubt: Option<String>,
 }
 
 impl Settings {
@@ -61,13 +64,20 @@ impl Settings {
         Self::new(path, &ours.collect::<Vec<_>>()).map_err(|error| error.at("the URI"))
     }
 
-    /// Reads the settings from a marker file. Returns None if the file is not a marker.
-    pub(crate) fn of_marker(path: &Path) -> Option<Result<Self>> {
-        let parsed = marker::read(path)?.map_err(Error::invalid).and_then(|pairs| {
-            let pairs = pairs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-            Self::new(path, &pairs.collect::<Vec<_>>())
-        });
-        Some(parsed.map_err(|error| error.at(format!("the marker {}", path.display()))))
+    pub(super) fn of_marker(path: &Path, content: &Content) -> Result<Self> {
+        let doubt = |wanted: fn(&str) -> bool| content.doubts.iter().find(|(key, _)| wanted(key)).map(|it| &it.1);
+        let pairs = content
+            .settings
+            .iter()
+            .map(|(key, value)| (key.as_str(), value.as_str()));
+        let settings = Self::new(path, &pairs.collect::<Vec<_>>()).map_err(|error| match doubt(|_| true) {
+            Some(doubt) => error.with(doubt),
+            None => error,
+        })?;
+        Ok(Self {
+            doubt: doubt(|key| key == "database").map(|doubt| format!("the marker {}: {doubt}", path.display())),
+            ..settings
+        })
     }
 
     fn new(path: &Path, pairs: &[(&str, &str)]) -> Result<Self> {
@@ -99,6 +109,9 @@ impl Settings {
                 "set address and dir for a node on this host, cluster for nodes elsewhere, or all three",
             ));
         }
+        if get("alias").is_some_and(|value| !["yes", "no"].contains(&value)) {
+            return Err(Error::invalid("alias is yes or no"));
+        }
         let read_mode = get("read_mode").map(|mode| ReadMode::parse(mode, "read_mode"));
         let timeout_ms = get("timeout_ms").map(|text| text.parse().ok().filter(|ms| *ms > 0));
         Ok(Self {
@@ -110,6 +123,7 @@ impl Settings {
             timeout_ms: timeout_ms
                 .unwrap_or(Some(0))
                 .ok_or_else(|| Error::invalid("timeout_ms is a number of milliseconds above 0"))?,
+            doubt: None,
         })
     }
 }

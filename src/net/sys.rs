@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::mem::MaybeUninit;
+use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::unix::thread::RawPthread;
 use std::ptr;
@@ -431,6 +432,34 @@ pub(crate) fn has_writer(file: &File) -> bool {
         libc::fcntl(fd, libc::F_SETLEASE, libc::F_UNLCK);
         refused.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
+}
+
+/// Takes a shared lock on a range of bytes, if the file system allows it. The lock belongs to `file` and ends with it.
+pub(crate) fn share_bytes(file: &File, bytes: Range<i64>) {
+    control_lock(file, libc::F_OFD_SETLK, libc::F_RDLCK, bytes);
+}
+
+pub(crate) fn unlock_bytes(file: &File, bytes: Range<i64>) {
+    control_lock(file, libc::F_OFD_SETLK, libc::F_UNLCK, bytes);
+}
+
+/// Returns the start of a lock in a range of bytes that does not belong to `file`.
+pub(crate) fn locked_byte(file: &File, bytes: Range<i64>) -> Option<i64> {
+    let found = control_lock(file, libc::F_OFD_GETLK, libc::F_WRLCK, bytes)?;
+    (libc::c_int::from(found.l_type) != libc::F_UNLCK).then_some(found.l_start)
+}
+
+fn control_lock(file: &File, command: libc::c_int, kind: libc::c_int, bytes: Range<i64>) -> Option<libc::flock> {
+    let mut lock = libc::flock {
+        l_type: kind as libc::c_short,
+        l_whence: libc::SEEK_SET as libc::c_short,
+        l_start: bytes.start,
+        l_len: bytes.end - bytes.start,
+        l_pid: 0,
+    };
+    // SAFETY: the descriptor is open, and these commands take a writable `flock`.
+    check(unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut lock) }).ok()?;
+    Some(lock)
 }
 
 /// Returns the maximum number of file descriptors that this process may have open.

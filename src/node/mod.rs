@@ -16,7 +16,7 @@ mod start;
 pub(crate) mod tests;
 
 pub(crate) use config::{Bootstrap, Config};
-pub(crate) use directory::files::Entry;
+pub(crate) use directory::files::{Entry, load_info};
 pub(crate) use directory::inspect::{Directory, addresses, inspect};
 pub(crate) use handle::Node;
 pub(crate) use handle::health::Probe;

@@ -1,12 +1,15 @@
 //! Markers: the small files through which the SQLite extension finds a replicated database (docs/using/extension.md).
 
 // The extension's own parser, so that both accept the same files.
+#[path = "../../../src/extension/aliases.rs"]
+mod aliases;
 #[path = "../../../src/extension/marker.rs"]
+#[expect(dead_code, reason = "only the extension checks where a marker was written")]
 mod format;
 
 use std::fs::{self, File, Permissions};
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
@@ -15,7 +18,10 @@ use super::arguments::Connect;
 use super::certificate::choose_certificate;
 use crate::failure::{Failure, Result, file_failed};
 
-use format::{LONGEST, PREFIX, VERSION};
+use aliases::Target;
+// aliases.rs knows the parser by this name.
+use format as marker;
+use format::{CONVERTED_AT, LONGEST, PREFIX, VERSION, WRITTEN_AT};
 
 pub(crate) struct Marker {
     /// The marker's path. Its folder contains no symbolic links, as in the path that SQLite gives the extension.
@@ -27,8 +33,14 @@ impl Marker {
     /// Returns None if the file is no marker.
     pub(crate) fn read(path: &str) -> Option<Result<Self>> {
         let path = fs::canonicalize(path).ok()?;
-        Some(match format::read(&path)? {
-            Ok(settings) => Ok(Self { path, settings }),
+        fs::metadata(&path)
+            .ok()
+            .filter(|found| found.is_file() && found.len() <= LONGEST)?;
+        Some(match format::parse(&fs::read(&path).ok()?)? {
+            Ok(content) => Ok(Self {
+                path,
+                settings: content.settings,
+            }),
             Err(fault) => Err(Failure::new(format!("the marker {}: {fault}", path.display()))),
         })
     }
@@ -66,9 +78,23 @@ impl Marker {
 
     /// Writes the marker durably under a temporary name in its folder.
     pub(crate) fn draft(&self) -> Result<NamedTempFile> {
-        let lines = self.settings.iter().map(|(key, value)| format!("{key} = {value}\n"));
-        let mut text = format!("{PREFIX}{VERSION}\n{}end\n", lines.collect::<String>());
-        // The extension takes every file of such a size for a database.
+        self.write_draft(WRITTEN_AT)
+    }
+
+    /// Like `draft`, for a database that has content. The extension then refuses to open it in a new, empty cluster after a move.
+    pub(crate) fn draft_converted(&self) -> Result<NamedTempFile> {
+        self.write_draft(CONVERTED_AT)
+    }
+
+    fn write_draft(&self, origin: &str) -> Result<NamedTempFile> {
+        let lines = self.settings.iter().map(|(key, value)| match format::value_of(value) {
+            Ok((_, None)) => format!("{key} = {value}\n"),
+            _ => format!("{key} = '{value}'\n"),
+        });
+        let path = self.path.to_str().filter(|path| !path.contains(char::is_control));
+        let origin = path.map(|path| format!("{origin}{path}\n")).unwrap_or_default();
+        let mut text = format!("{PREFIX}{VERSION}\n{}{origin}end\n", lines.collect::<String>());
+        // 0.2 takes every file of such a size for a database.
         if text.len().is_multiple_of(512) {
             text.push('\n');
         }
@@ -85,6 +111,12 @@ impl Marker {
             Ok(draft)
         };
         write().map_err(file_failed(&self.path))
+    }
+
+    /// Returns a warning if another marker on this host names the same database. This one has to be in its place.
+    pub(crate) fn find_alias(&self) -> Option<String> {
+        let target = Target::of(&self.path, &format::read(&self.path)?.ok()?)?;
+        target.record(&self.path, fs::metadata("/proc/self").ok()?.uid())
     }
 
     pub(crate) fn sync_folder(&self) -> Result<()> {

@@ -9,7 +9,6 @@ use std::time::Duration;
 use super::host::{Api, RawFile, code, text};
 use super::names::path_of;
 use crate::extension::{Host, Place, Running};
-use crate::log;
 
 thread_local! {
     /// The total sleep time requested by the busy handler during the current call to it. These sleeps are recorded here instead
@@ -155,7 +154,6 @@ impl Host for Connection {
     }
 
     fn warn(&self, message: &str) {
-        self.api.log(code::WARNING, message);
-        log::warn(format_args!("{message}"));
+        self.api.warn(message);
     }
 }

@@ -9,7 +9,7 @@ use super::host::{Methods, RawFile, code, text};
 use super::journal::IN_MEMORY;
 use super::names::Names;
 use crate::error::{Error, Kind, Result};
-use crate::extension::{Answer, File, Host, Level, Pragmas, Settings};
+use crate::extension::{Answer, File, Host, Level, Pragmas, Settings, warning_about};
 use crate::ffi::guard::caught;
 use crate::log;
 use crate::net::fork;
@@ -29,6 +29,7 @@ struct Inner {
     names: Names,
     generation: u64,
     last_error: String,
+    warning: String,
     pragmas: Pragmas,
     /// True once xFileControl has been called. SQLite calls it while opening a file, but a stacked VFS may forward none of these
     /// calls.
@@ -60,6 +61,7 @@ impl Database {
         let file = settings.and_then(|settings| File::open(settings, is_read_only));
         let inner = Box::new(Inner {
             last_error: file.as_ref().err().map(ToString::to_string).unwrap_or_default(),
+            warning: warning_about(names.path()),
             file,
             connection,
             names,
@@ -94,7 +96,7 @@ impl Inner {
             }
             Ok(file) => match caught(|| body(file, &self.connection)) {
                 Ok(code) => return code,
-                Err(error) => error.at(format!("database {}", file.name())),
+                Err(error) => file.explain(error),
             },
             Err(error) => {
                 let error = error.clone();
@@ -104,7 +106,7 @@ impl Inner {
         let code = match (error.kind(), error.sqlite_code() & 0xff) {
             // After a failed commit, SQLITE_BUSY would say that the transaction is still open.
             (_, code::BUSY) if otherwise == code::IOERR_LOCK => error.sqlite_code(),
-            (_, code::FULL) => code::FULL,
+            (_, code @ (code::FULL | code::CANTOPEN)) => code,
             (Kind::Unknown, _) => code::IOERR_FSYNC,
             (Kind::NoMemory, _) => code::IOERR_NOMEM,
             _ => otherwise,
@@ -144,6 +146,9 @@ impl Inner {
     fn pragma(&mut self, name: &str, value: Option<&str>) -> Answer<'_> {
         if name.eq_ignore_ascii_case("dqlitepy_error") {
             return Answer::Text(&self.last_error);
+        }
+        if name.eq_ignore_ascii_case("dqlitepy_warning") {
+            return Answer::Text(&self.warning);
         }
         if name.eq_ignore_ascii_case("dqlitepy_database") {
             return Answer::Text(self.file.as_ref().map_or("", File::name));

@@ -3,6 +3,8 @@
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 
+use crate::log;
+
 /// SQLite's result codes.
 pub(super) mod code {
     use std::ffi::c_int;
@@ -23,6 +25,18 @@ pub(super) mod code {
     pub(in super::super) const IOERR_NOMEM: c_int = 10 | 12 << 8;
     pub(in super::super) const IOERR_LOCK: c_int = 10 | 15 << 8;
     pub(in super::super) const IOERR_SHMMAP: c_int = 10 | 21 << 8;
+}
+
+/// The flags of xOpen.
+pub(super) mod flag {
+    use std::ffi::c_int;
+
+    pub(in super::super) const READONLY: c_int = 0x1;
+    pub(in super::super) const CREATE: c_int = 0x4;
+    pub(in super::super) const MAIN_DB: c_int = 0x100;
+    pub(in super::super) const MAIN_JOURNAL: c_int = 0x800;
+    pub(in super::super) const SHARED_CACHE: c_int = 0x2_0000;
+    pub(in super::super) const WAL: c_int = 0x8_0000;
 }
 
 /// `sqlite3_file`.
@@ -145,6 +159,12 @@ impl Api {
         type Mprintf = unsafe extern "C" fn(*const c_char, ...) -> *mut c_char;
         // SAFETY: this is sqlite3_mprintf, and the format takes one string.
         unsafe { self.function::<Mprintf>(69)(c"%s".as_ptr(), c_text(text).as_ptr()) }
+    }
+
+    /// Writes a warning to SQLite's error log and to the library's log.
+    pub(super) fn warn(self, message: &str) {
+        self.log(code::WARNING, message);
+        log::warn(format_args!("{message}"));
     }
 
     /// Writes to SQLite's error log (SQLITE_CONFIG_LOG).

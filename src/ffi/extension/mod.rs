@@ -6,6 +6,7 @@ mod database;
 mod host;
 mod journal;
 mod names;
+mod opening;
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::path::Path;
@@ -13,23 +14,18 @@ use std::ptr;
 use std::time::Duration;
 
 use crate::error::{Error, Result};
-use crate::extension::Settings;
+use crate::extension::{Settings, look_up};
 use crate::ffi::guard::{caught, guard_value};
 use connection::Connection;
 use database::Database;
+use host::flag::{MAIN_DB, MAIN_JOURNAL, READONLY, SHARED_CACHE, WAL};
 use host::{Api, RawFile, RawVfs, code, text};
 use journal::Journal;
 use names::Names;
+use opening::Opening;
 
 const NAME: &CStr = c"dqlitepy";
 const OLDEST_HOST: c_int = 3_037_000;
-
-/// Flags of xOpen.
-const READONLY: c_int = 0x1;
-const MAIN_DB: c_int = 0x100;
-const MAIN_JOURNAL: c_int = 0x800;
-const SHARED_CACHE: c_int = 0x2_0000;
-const WAL: c_int = 0x8_0000;
 
 /// The extension's VFS, allocated once for each copy of SQLite that loads the extension. It is never freed.
 #[repr(C)]
@@ -143,16 +139,14 @@ unsafe fn register(api: Api) -> Result<()> {
 }
 
 /// Returns the settings of a replicated database, or None for an ordinary file.
-///
-/// # Safety
-/// `name` is the name of a main database that SQLite has passed to xOpen.
-unsafe fn settings_of(api: Api, name: *const c_char, path: &Path) -> Option<Result<Settings>> {
-    // SAFETY: the caller's promise; the keys and values of such a name are strings.
+fn settings_of(opening: &Opening, path: &Path) -> Option<Result<Settings>> {
+    let Opening { api, name, .. } = *opening;
+    // SAFETY: see `Opening`; the keys and values of such a name are strings.
     unsafe {
         let value = |key: &CStr| text(api.uri_parameter(name, key.as_ptr()));
         // A URI that forgets the VFS must not silently open a local file.
         if value(c"vfs") != Some(NAME) && value(c"address").or(value(c"cluster")).is_none() {
-            return Settings::of_marker(path);
+            return look_up(path, opening);
         }
         let owned = |text: &CStr| text.to_string_lossy().into_owned();
         let keys = (0..).map_while(|position| text(api.uri_key(name, position)));
@@ -171,7 +165,7 @@ unsafe fn settings_of(api: Api, name: *const c_char, path: &Path) -> Option<Resu
 /// Rejects the URI options `nolock` and `immutable`, which disable SQLite's locking.
 ///
 /// # Safety
-/// As for `settings_of`.
+/// `name` is the name of a main database that SQLite has passed to xOpen.
 unsafe fn check_locks(api: Api, name: *const c_char) -> Result<()> {
     // SAFETY: the caller's promise.
     let is_set = |key: &&CStr| unsafe { api.uri_boolean(name, key.as_ptr(), 0) } != 0;
@@ -210,7 +204,15 @@ unsafe extern "C" fn open(
                 }
                 file.cast::<Journal>().write(Journal::new());
             } else if let Some(path) = text(name).filter(|_| flags & MAIN_DB != 0).map(names::path_of)
-                && let Some(settings) = settings_of(api, name, path)
+                && let Some(settings) = settings_of(
+                    &Opening {
+                        api,
+                        former: former(vfs),
+                        name,
+                        flags,
+                    },
+                    path,
+                )
             {
                 let settings = check_locks(api, name).and(settings);
                 let connection = Connection::new(api, flags & SHARED_CACHE != 0);

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 
 use super::host::text;
+use crate::extension::was_marker;
 use crate::net::fork::PerProcess;
 
 #[derive(Default)]
@@ -68,9 +69,9 @@ impl Drop for Names {
     }
 }
 
-/// Returns true if `path` looks like an ordinary SQLite file: its size is a multiple of 512. A marker file's size never is.
+/// Returns true if `path` looks like an ordinary SQLite file: its size is a multiple of 512, and it was not opened as a marker.
 fn is_plain_database(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|found| found.is_file() && found.len().is_multiple_of(512))
+    fs::metadata(path).is_ok_and(|found| found.is_file() && found.len().is_multiple_of(512)) && !was_marker(path)
 }
 
 pub(super) fn path_of(name: &CStr) -> &Path {

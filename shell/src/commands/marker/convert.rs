@@ -1,8 +1,8 @@
 //! The command `convert`: copies a SQLite file into a cluster, and puts a marker in its place.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
@@ -12,7 +12,7 @@ use tempfile::NamedTempFile;
 
 use super::options::MarkerOptions;
 use super::paths::with_suffix;
-use super::users;
+use super::{directory, users};
 use crate::connect::{self, Connect, Marker, text_rows};
 use crate::failure::{Failure, Result, file_failed};
 use crate::report;
@@ -29,7 +29,7 @@ pub(crate) fn convert(options: &MarkerOptions) -> Result<i32> {
     check_files(&path, &original)?;
     users::refuse_others(&path)?;
     let marker = options.marker(path.clone())?;
-    let draft = marker.draft()?;
+    let draft = marker.draft_converted()?;
     terminal::remember(draft.path().to_owned());
     let before = state(&path);
 
@@ -64,6 +64,7 @@ pub(crate) fn convert(options: &MarkerOptions) -> Result<i32> {
         }
     }
     marker.sync_folder()?;
+    marker.find_alias().inspect(|warning| terminal::warn(warning));
     explain(&marker, &original)?;
     Ok(0)
 }
@@ -104,9 +105,7 @@ fn start_node(marker: &Marker, wait_ms: u32) -> Result<Option<(Node, File)>> {
     let Some(dir) = marker.file("dir") else {
         return Ok(None);
     };
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-    let lock = created.and_then(|()| File::open(&dir));
-    let lock = lock.map_err(file_failed(Path::new(&dir)))?;
+    let lock = directory::open(Path::new(&dir)).map_err(file_failed(Path::new(&dir)))?;
     if matches!(lock.try_lock(), Err(TryLockError::WouldBlock))
         || dqlitepy::inspect_directory(&dir).is_ok_and(|report| report["running"] == true)
     {

@@ -6,7 +6,7 @@ use std::path::Path;
 use super::options::MarkerOptions;
 use super::paths::with_suffix;
 use crate::failure::{Failure, Result, file_failed};
-use crate::report;
+use crate::{report, terminal};
 
 pub(crate) fn create(options: &MarkerOptions) -> Result<i32> {
     let file = &options.file;
@@ -27,6 +27,7 @@ pub(crate) fn create(options: &MarkerOptions) -> Result<i32> {
     let placed = marker.draft()?.persist_noclobber(&marker.path);
     placed.map_err(|error| file_failed(file)(error.error))?;
     marker.sync_folder()?;
+    marker.find_alias().inspect(|warning| terminal::warn(warning));
     report::line(&format!(
         "{} is a marker of the database {}",
         file.display(),

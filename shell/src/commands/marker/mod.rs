@@ -2,6 +2,9 @@
 
 mod convert;
 mod create;
+// Shared with the extension, so that both give a new directory the same owner.
+#[path = "../../../../src/extension/directory.rs"]
+mod directory;
 mod options;
 pub(crate) mod paths;
 pub(crate) mod users;

@@ -50,6 +50,9 @@ pub(crate) struct MarkerOptions {
     /// The authorities that the cluster's certificates are signed by [default: those in --tls-cert]
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_ca: Option<PathBuf>,
+    /// Another marker on this host names the same database on purpose
+    #[arg(long)]
+    alias: bool,
 }
 
 fn read_mode(text: &str) -> Result<String> {
@@ -65,7 +68,7 @@ impl MarkerOptions {
     pub(super) fn marker(&self, path: PathBuf) -> Result<Marker> {
         let folder = path.parent().unwrap_or(&path);
         let file = |given: &Option<PathBuf>| given.as_deref().map(|given| seen_from(folder, given)).transpose();
-        // With the name in it, a marker that is renamed or copied still means the same database.
+        // With the name in it, a marker that is renamed still means the same database.
         let name = utf8(Path::new(path.file_name().unwrap_or_default()))?;
         let settings = [
             ("database", self.database.clone().or(Some(name))),
@@ -80,6 +83,7 @@ impl MarkerOptions {
             ("tls_cert", file(&self.tls_cert)?),
             ("tls_key", file(&self.tls_key)?),
             ("tls_ca", file(&self.tls_ca)?),
+            ("alias", self.alias.then(|| "yes".to_owned())),
         ];
         let given = settings.into_iter().filter_map(|(key, value)| Some((key, value?)));
         let settings = given.map(|(key, value)| checked(key, value)).collect::<Result<_>>()?;

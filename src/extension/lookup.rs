@@ -1,0 +1,179 @@
+//! Decides whether a path that the host opens is a marker, and refuses markers that were deleted, moved or copied by mistake.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::aliases::{Target, is_same_place};
+use super::marker::{self, Content};
+use super::settings::Settings;
+use crate::error::{Error, Result};
+use crate::net::fork::{Inherited, PerProcess};
+use crate::net::sys;
+use crate::node;
+
+/// The markers that this process or its parents have opened.
+static OPENED: Inherited<Arc<BTreeMap<Arc<Path>, Arc<Opened>>>> = Inherited::new();
+static CHANGING: PerProcess<Mutex<()>> = PerProcess::new();
+
+/// A marker's settings when it was last opened, and the warning about it.
+struct Opened {
+    settings: Vec<(String, String)>,
+    warning: String,
+}
+
+/// The host's SQLite while it opens a file.
+pub(crate) trait Opener {
+    fn may_create(&self) -> bool;
+    /// Reads the start of the file through the host's own VFS, which keeps the process's locks on a database.
+    fn read_start(&self, length: usize) -> Option<Vec<u8>>;
+    fn warn(&self, message: &str);
+}
+
+/// Returns the settings of the marker at `path`, or None if the host may open the path as an ordinary file.
+pub(crate) fn look_up(path: &Path, opener: &dyn Opener) -> Option<Result<Settings>> {
+    let size = match fs::metadata(path) {
+        Ok(found) if found.is_file() => found.len(),
+        Err(error) if error.kind() == ErrorKind::NotFound && opener.may_create() => 0,
+        _ => return None,
+    };
+    let settings = match read(path, size, opener) {
+        Some(content) => content.map_err(Error::invalid).and_then(|it| accept(path, it, opener)),
+        None if !was_marker(path) => return None,
+        None if size == 0 => Err(Error::invalid(
+            "it was deleted or emptied after this process had opened it, and SQLite would now create a local database. Its data \
+             is still in the cluster: write the marker again. To empty a database, drop its tables",
+        )),
+        // The former VFS reports why a file cannot be read.
+        None if opener.read_start(1).is_none() => return None,
+        None => {
+            remember(path, None);
+            let path = path.display();
+            opener.warn(&format!(
+                "{path} was a marker, and is now a local file that is not replicated"
+            ));
+            return None;
+        }
+    };
+    Some(settings.map_err(|error| error.at(format!("the marker {}", path.display()))))
+}
+
+/// Returns true if `path` was a marker when this process last opened it.
+pub(crate) fn was_marker(path: &Path) -> bool {
+    opened(path).is_some()
+}
+
+/// Returns the warning about the marker at `path`, or an empty text.
+pub(crate) fn warning_about(path: &Path) -> String {
+    opened(path).map(|it| it.warning.clone()).unwrap_or_default()
+}
+
+fn opened(path: &Path) -> Option<Arc<Opened>> {
+    OPENED.get()?.get(path).cloned()
+}
+
+fn remember(path: &Path, opened: Option<Opened>) {
+    let _changing = CHANGING.get().lock();
+    let mut all = Arc::unwrap_or_clone(OPENED.get().unwrap_or_default());
+    match opened {
+        Some(opened) => all.insert(path.into(), Arc::new(opened)),
+        None => all.remove(path),
+    };
+    OPENED.set(Some(Arc::new(all)));
+}
+
+fn read(path: &Path, size: u64, opener: &dyn Opener) -> Option<marker::Parsed> {
+    if marker::has_usual_size(size) {
+        return marker::parse(&fs::read(path).ok()?);
+    }
+    if size == 0 || (size > marker::LONGEST && size.is_multiple_of(512)) {
+        return None;
+    }
+    opener
+        .read_start(100)
+        .filter(|start| !start.starts_with(b"SQLite format 3\0"))?;
+    marker::parse(&opener.read_start(size.min(marker::LONGEST + 1) as usize)?)
+}
+
+fn accept(path: &Path, content: Content, opener: &dyn Opener) -> Result<Settings> {
+    let settings = Settings::of_marker(path, &content)?;
+    if opened(path).is_none_or(|known| known.settings != content.settings) {
+        let origin = content.origin.as_deref().filter(|origin| !is_same_place(origin, path));
+        let warnings = [
+            check_dir(path, origin, &content)?,
+            check_aliases(path, origin, &content)?,
+        ];
+        let doubts = content.doubts.into_iter().map(|(_, doubt)| doubt);
+        let doubts = doubts.map(|doubt| format!("the marker {}: {doubt}", path.display()));
+        let warnings: Vec<String> = warnings.into_iter().flatten().chain(doubts).collect();
+        warnings.iter().for_each(|warning| opener.warn(warning));
+        let opened = Opened {
+            settings: content.settings,
+            warning: warnings.join("\n"),
+        };
+        remember(path, Some(opened));
+    }
+    Ok(settings)
+}
+
+/// Refuses to start a node in a new directory by mistake. Returns a warning if the marker does not tell whether it is one.
+/// `origin` is the marker's first path, if that was another one.
+fn check_dir(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Option<String>> {
+    let has_node = |dir: &Path| !matches!(dir.join("info.yaml").try_exists(), Ok(false));
+    let Some(dir) = content.dir(path).filter(|dir| !has_node(dir)) else {
+        return Ok(None);
+    };
+    if let Some((_, doubt)) = content.doubts.iter().find(|(key, _)| key == "dir") {
+        return Err(Error::invalid(doubt));
+    }
+    if content.get("dir").is_some_and(|dir| dir.starts_with('/')) {
+        return Ok(None);
+    }
+    let is_alone = content.get("cluster").is_none_or(|members| !members.contains(','));
+    let Some((origin, former)) = origin.and_then(|origin| Some((origin, content.dir(origin)?))) else {
+        return Ok((is_alone && content.origin.is_none()).then(|| {
+            format!(
+                "the marker {} starts a new, empty cluster in {}. If the marker was moved, its data has stayed behind: set dir \
+                 to the absolute path of the former directory",
+                path.display(),
+                dir.display()
+            )
+        }));
+    };
+    // On another host the marker has another address, and its node gets the data from the cluster.
+    let is_left_behind =
+        matches!(node::load_info(&former), Ok(Some(it)) if content.get("address") == Some(&it.address));
+    if is_left_behind || (is_alone && content.is_converted) {
+        return Err(Error::invalid(format!(
+            "it was moved or copied from {}, so its relative dir is now {}, which has no data. Move {} there, or set dir to its \
+             absolute path. To start with an empty database, write a new marker",
+            origin.display(),
+            dir.display(),
+            former.display()
+        )));
+    }
+    Ok(None)
+}
+
+/// Refuses a copy of a marker that still exists on this host. Returns a warning if another marker may share the database on purpose.
+fn check_aliases(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Option<String>> {
+    let Some(target) = Target::of(path, content) else {
+        return Ok(None);
+    };
+    match origin.filter(|origin| target.is_named_by(origin)) {
+        // Hosts without a node of their own may share a file system.
+        Some(origin) if target.dir.is_none() && origin.file_name() == path.file_name() => {
+            Ok(Some(target.warning(path, origin)))
+        }
+        Some(origin) => Err(Error::invalid(format!(
+            "it is a copy of {}. A copy holds no data, and a change through it would change the original. Copy data with VACUUM \
+             INTO or SQLite's backup functions, or add the line \"alias = yes\" to open one database at both paths",
+            origin.display()
+        ))),
+        None => Ok(target.record(path, sys::user())),
+    }
+}

@@ -1,0 +1,41 @@
+//! Implements the `Opener` trait for a call of xOpen.
+
+use std::ffi::{c_char, c_int};
+
+use super::host::{Api, RawFile, RawVfs, code, flag};
+use crate::extension::Opener;
+
+/// The arguments of a call of xOpen for a main database, which are valid during that call.
+pub(super) struct Opening {
+    pub(super) api: Api,
+    pub(super) former: *mut RawVfs,
+    pub(super) name: *const c_char,
+    pub(super) flags: c_int,
+}
+
+impl Opener for Opening {
+    fn may_create(&self) -> bool {
+        self.flags & flag::CREATE != 0
+    }
+
+    fn read_start(&self, length: usize) -> Option<Vec<u8>> {
+        let (mut bytes, mut granted) = (vec![0; length], 0);
+        // SAFETY: see the type. The file has zeroed, aligned room of the size that its VFS asks for. As SQLite does, this closes it
+        // whenever xOpen has set its methods.
+        unsafe {
+            let mut room = vec![0_u128; ((*self.former).file_size as usize).div_ceil(size_of::<u128>())];
+            let (file, flags) = (room.as_mut_ptr().cast::<RawFile>(), flag::READONLY | flag::MAIN_DB);
+            let opened = ((*self.former).open)(self.former, self.name, file, flags, &raw mut granted);
+            let methods = (*file).methods;
+            (!methods.is_null()).then_some(())?;
+            let is_read =
+                opened == code::OK && ((*methods).read)(file, bytes.as_mut_ptr(), length as c_int, 0) == code::OK;
+            ((*methods).close)(file);
+            is_read.then_some(bytes)
+        }
+    }
+
+    fn warn(&self, message: &str) {
+        self.api.warn(message);
+    }
+}
