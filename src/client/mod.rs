@@ -11,7 +11,8 @@ mod replica;
 
 pub(crate) use connection::cluster_id::{ClusterId, Identity};
 pub(crate) use connection::interrupt::{Cancel, Wake, WakeSlot, cancelled, interrupted};
-pub(crate) use connection::queries::{Member, leader_of, members, members_of, who_leads};
+pub(crate) use connection::queries::{Member, members, members_of, who_leads};
+pub(crate) use connection::stall::{ask_unless_absent, is_stall, is_stalled, stall};
 pub(crate) use connection::{Body, Broken, Conn, Incoming};
 pub(crate) use leader::connector::Connector;
 pub(crate) use leader::dialer::Local;

@@ -3,6 +3,7 @@
 pub(super) mod cluster_id;
 pub(super) mod interrupt;
 pub(super) mod queries;
+pub(super) mod stall;
 
 use std::ops::Range;
 use std::sync::Arc;

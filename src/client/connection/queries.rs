@@ -42,24 +42,12 @@ pub(crate) fn who_leads(conn: &mut Conn, deadline: Instant) -> Result<(u64, Stri
 }
 
 /// Asks the node at `address` for its member list. The list is empty if the node does not answer or belongs to no
-/// cluster.
+/// cluster. A decision that risks data must use `stall::ask_unless_absent` instead.
 pub(crate) fn members_of(address: &Address, tls: Option<&Tls>, limit: Duration) -> Vec<Member> {
     let deadline = Instant::now() + limit;
     Stream::connect(address, tls, deadline)
         .and_then(|stream| members(&mut Conn::new(stream), deadline))
         .unwrap_or_default()
-}
-
-/// Asks the node at `address` who the leader is. Returns the leader's address only if the named node confirms that it leads.
-pub(crate) fn leader_of(address: &Address, tls: Option<&Tls>, limit: Duration) -> Option<String> {
-    let named_by = |address: &Address| {
-        let deadline = Instant::now() + limit;
-        let stream = Stream::connect(address, tls, deadline)?;
-        who_leads(&mut Conn::new(stream), deadline).map(|(_, leader)| leader)
-    };
-    let leader = named_by(address).ok().filter(|leader| !leader.is_empty())?;
-    let itself = Address::parse_peer(&leader, "address").and_then(|address| named_by(&address));
-    (itself.ok()? == leader).then_some(leader)
 }
 
 /// Decodes a string field of a response. The engine sends only ASCII, so invalid UTF-8 means that the peer is another kind of

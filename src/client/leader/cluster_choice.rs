@@ -9,9 +9,10 @@ use parking_lot::Mutex;
 
 use crate::client::connection::Conn;
 use crate::client::connection::cluster_id::{ClusterId, Identity};
-use crate::client::connection::queries::members;
+use crate::client::connection::queries::{Member, members};
+use crate::client::connection::stall::is_stalled;
 use crate::client::leader::dialer::Dialer;
-use crate::client::leader::survey::{Introduction, Report, survey};
+use crate::client::leader::survey::{Introduction, Report, Survey, survey};
 use crate::error::{Error, Result};
 use crate::log;
 use crate::net::{Address, parse_csv};
@@ -114,7 +115,9 @@ impl ClusterChoice {
             return Ok(());
         }
         let decided = |reports: &[Report]| is_majority(votes(reports, leader.id));
-        let fresh = survey(dialer, &self.listed, vote_ends(deadline), decided)?.reports;
+        let surveyed = survey(dialer, &self.listed, vote_ends(deadline), decided)?;
+        check_not_outnumbered(leader.id, &its_members, &surveyed)?;
+        let fresh = surveyed.reports;
         let mut refusals = self.refusals.lock();
         refusals.retain(|(at, old)| at.elapsed() < REMEMBER && fresh.iter().all(|new| new.address != old.address));
         let mut reports = fresh.clone();
@@ -125,6 +128,25 @@ impl ClusterChoice {
         }
         verdict
     }
+}
+
+/// Rejects the leader of the cluster `id` while the stalled nodes outside that cluster outnumber the nodes that vote for it. They
+/// may be the cluster that the list refers to.
+fn check_not_outnumbered(id: ClusterId, its_members: &[Member], surveyed: &Survey) -> Result<()> {
+    let votes = votes(&surveyed.reports, id).max(1);
+    let is_member = |address: &String| its_members.iter().any(|member| member.address == *address);
+    let mut strangers: Vec<_> = surveyed.silent.iter().filter(|(it, _)| !is_member(it)).collect();
+    if strangers.len() > votes {
+        strangers.retain(|(address, why)| is_stalled(address, why));
+    }
+    if strangers.len() <= votes {
+        return Ok(());
+    }
+    let strangers: Vec<&str> = strangers.iter().map(|(address, _)| address.as_str()).collect();
+    Err(Error::internal(format!(
+        "leads the cluster {id}, but {} are stalled and may belong to another one. Correct the list, or add {PIN}ID to it",
+        strangers.join(" and ")
+    )))
 }
 
 /// Returns the deadline for asking the nodes which cluster they belong to. At least half of the time until `deadline` is left for

@@ -339,33 +339,6 @@ impl Client {
         Ok(())
     }
 
-    /// Transfers the leadership to node `id`, or to any other voter if `id` is 0.
-    pub(crate) fn transfer(&self, id: u64) -> Result<()> {
-        let deadline = self.deadline();
-        let (present, leader) = self.cluster_and_leader(deadline)?;
-        if id == 0 {
-            let leads = present
-                .iter()
-                .find(|member| member.address == leader)
-                .map_or(0, |member| member.id);
-            let peers = probe(&self.connector, &present, deadline);
-            return change::move_lead(&self.connector, &leader, &roles::next_leaders(&peers, leads), deadline);
-        }
-        let doing = format!("node {id} cannot lead");
-        let member = find(&present, id).map_err(|error| error.at(&doing))?;
-        if member.role != Role::Voter {
-            let what = change::name(member.role);
-            return Err(Error::misuse(format!("{doing}: it is a {what}; make it a voter first")));
-        }
-        let mut leader = leader;
-        // Somebody else may lead meanwhile.
-        while leader != member.address {
-            change::move_lead(&self.connector, &leader, &[id], deadline)?;
-            leader = self.connector.leader(deadline)?.1;
-        }
-        Ok(())
-    }
-
     /// Returns the failure domain and the weight of the node at `address`.
     pub(crate) fn describe(&self, address: &Address) -> Result<Metadata> {
         let (deadline, address) = (self.deadline(), address.to_string());
@@ -401,7 +374,7 @@ impl Client {
         Ok(self.cluster_and_leader(deadline)?.0)
     }
 
-    fn cluster_and_leader(&self, deadline: Instant) -> Result<(Vec<Member>, String)> {
+    pub(super) fn cluster_and_leader(&self, deadline: Instant) -> Result<(Vec<Member>, String)> {
         let (mut conn, leader) = self.connector.leader(deadline)?;
         Ok((members(&mut conn, deadline)?, leader))
     }
@@ -429,7 +402,7 @@ fn check_majority(peers: &[Peer], without: u64) -> Result<()> {
     )))
 }
 
-fn find(members: &[Member], id: u64) -> Result<&Member> {
+pub(super) fn find(members: &[Member], id: u64) -> Result<&Member> {
     members.iter().find(|member| member.id == id).ok_or_else(|| {
         let those = list(members);
         Error::new(Kind::NotFound, format!("no such member; the members are {those}"))

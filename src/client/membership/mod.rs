@@ -7,3 +7,4 @@ pub(super) mod release;
 pub(super) mod role_changes;
 pub(super) mod roles;
 pub(super) mod status;
+mod transfer;

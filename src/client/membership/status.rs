@@ -94,7 +94,7 @@ pub(crate) fn committed_index(leader: &mut Conn, member: u64, applied: u64, dead
     }
 }
 
-fn more(conn: &mut Conn, deadline: Instant) -> Result<Option<More>> {
+pub(super) fn more(conn: &mut Conn, deadline: Instant) -> Result<Option<More>> {
     Ok(
         match conn.call(&Request::Status, deadline).map_err(Broken::into_error)? {
             Response::Status(status) => Some(More {

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::client::{Conn, members};
+use crate::client::{ask_unless_absent, members};
 use crate::error::{Error, Result};
 use crate::net::fork;
 use crate::net::{Address, Stream};
@@ -12,7 +12,7 @@ use crate::node::instance::Instance;
 use crate::tls::Tls;
 use crate::wire::{Request, VERSION};
 
-/// The time limit of each of the check's two requests, which may pass through several hosts.
+/// The time limit of the test connection, which may pass through several hosts.
 const LOOK: Duration = Duration::from_millis(500);
 
 /// Recognises the raft connection that the node opens to its own advertised address.
@@ -42,7 +42,7 @@ impl AddressCheck {
     }
 }
 
-/// Fails if another node answers at this node's advertised address. Getting no answer is not an error, because the address may be
+/// Fails if another node runs at this node's advertised address. Getting no connection is not an error, because the address may be
 /// reachable only from other hosts.
 pub(crate) fn check(node: &Instance) -> Result<()> {
     let (check, me, Some(bind)) = (node.callbacks().address_check(), node.me(), &node.config().bind) else {
@@ -52,9 +52,16 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
     if !check.has_seen() {
         look(check.word, &me.address, &address, node.tls());
     }
-    let somebody = !check.has_seen() && answers(&address, node.tls());
-    // A listener of ours that was slow to look at the link has come to it before it let the question in.
-    if !somebody || check.has_seen() {
+    if check.has_seen() {
+        return Ok(());
+    }
+    let answer = ask_unless_absent(&address, node.tls(), members);
+    // If this node's listener was only slow, it has seen the test connection by now.
+    if check.has_seen()
+        || answer
+            .map_err(|error| error.at("another node may have this address"))?
+            .is_none()
+    {
         return Ok(());
     }
     Err(Error::invalid(format!(
@@ -80,12 +87,4 @@ fn look(word: u64, name: &str, address: &Address, tls: Option<&Tls>) {
     {
         let _ = stream.read_some(&mut [0; 8], deadline);
     }
-}
-
-/// Returns true if any node answers at `address`.
-fn answers(address: &Address, tls: Option<&Tls>) -> bool {
-    let deadline = Instant::now() + LOOK;
-    Stream::connect(address, tls, deadline)
-        .and_then(|stream| members(&mut Conn::new(stream), deadline))
-        .is_ok()
 }

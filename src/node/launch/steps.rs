@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::client::is_stall;
 use crate::error::{Error, Result};
 use crate::log;
 use crate::node::config::Config;
@@ -60,14 +61,23 @@ fn start(config: &Config) -> Result<Arc<Instance>> {
 fn open(config: &Config, known: Option<Entry>) -> Result<Result<Arc<Instance>>> {
     // Before the port is bound, so that members which start together do not wait for each other's answers.
     let foreign = member_checks::before_start(config, known.as_ref())?;
-    let (listener, bound, address) = listen(config, known.as_ref())?;
+    let (mut listener, mut bound, address) = listen(config, known.as_ref())?;
     reachability::check(config, known.is_some())?;
     let me = Entry {
         id: node_id::decide(config, known.as_ref())?,
         address,
         role: 0,
     };
-    let plan = Plan::make(config, &me, known.as_ref())?;
+    let plan = match Plan::make(config, &me, known.as_ref()) {
+        // The address that seems stalled may be another name for this node's port, which is bound but not served yet.
+        Err(error) if is_stall(&error) => {
+            drop(listener);
+            let plan = Plan::make(config, &me, known.as_ref())?;
+            (listener, bound, _) = listen(config, Some(&me))?;
+            plan
+        }
+        plan => plan?,
+    };
     plan::check_pinned(config, plan)?;
     let created = files::make_dir(&config.dir)?;
     let fresh = NewFiles::look(&config.dir, created)?;

@@ -8,10 +8,7 @@
 //! The leader removes the member, adds it again without a vote, and promotes it once it has the whole log. So a copy
 //! that lacks the original's acknowledged entries or votes does no harm. go-dqlite's leaders support all these steps.
 
-use std::time::Duration;
-
-use crate::client;
-use crate::client::{Client, Member};
+use crate::client::{Client, Member, ask_unless_absent, members};
 use crate::error::{Error, Kind, Result};
 use crate::net::Address;
 use crate::node::config::Config;
@@ -19,9 +16,6 @@ use crate::node::config::Goal;
 use crate::node::directory::files::{self, Entry, Join};
 use crate::node::directory::inspect::inspect;
 use crate::node::start::Plan;
-
-/// The timeout for asking a node for its member list.
-const ANSWER: Duration = Duration::from_secs(1);
 
 /// Returns the node's stored id, address and role if the stored address differs from `me`'s. `known` is the content of info.yaml.
 pub(crate) fn former(config: &Config, me: &Entry, known: Option<&Entry>) -> Option<Entry> {
@@ -78,7 +72,9 @@ pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option
 fn is_listed_elsewhere(config: &Config, me: &Entry) -> Result<bool> {
     let others = config.cluster.iter().filter(|listed| listed.to_string() != me.address);
     for other in others {
-        let theirs = client::members_of(other, config.tls.as_deref(), ANSWER);
+        let theirs = ask_unless_absent(other, config.tls.as_deref(), members)
+            .map_err(|error| error.at("cannot tell whether this node is the only member of its cluster"))?
+            .unwrap_or_default();
         if theirs.iter().any(|member| member.id == me.id) {
             return Ok(true);
         }
@@ -164,15 +160,15 @@ fn others(config: &Config, me: &Entry) -> Result<Vec<Address>> {
     Ok(others)
 }
 
-/// Fails if the node is still running at its former address.
+/// Fails if the node is still running at its former address, or may be.
 fn check_gone(config: &Config, former: &Entry) -> Result<()> {
-    let runs = Address::parse_peer(&former.address, "address")
-        .map(|address| client::members_of(&address, config.tls.as_deref(), ANSWER))
-        .is_ok_and(|members| {
-            let is_former = |member: &Member| (member.id, &member.address) == (former.id, &former.address);
-            members.iter().any(is_former)
-        });
-    if !runs {
+    let Ok(address) = Address::parse_peer(&former.address, "address") else {
+        return Ok(());
+    };
+    let listed = ask_unless_absent(&address, config.tls.as_deref(), members)
+        .map_err(|error| error.at(format!("node {} may still run at its former address", former.id)))?;
+    let is_former = |member: &Member| (member.id, &member.address) == (former.id, &former.address);
+    if !listed.iter().flatten().any(is_former) {
         return Ok(());
     }
     Err(Error::misuse(format!(

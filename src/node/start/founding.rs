@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::client::{Connector, Report};
+use crate::client::{Connector, Report, is_stalled, stall};
 use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::node::config::Bootstrap;
@@ -47,6 +47,13 @@ pub(crate) fn decide(config: &Config, address: &str) -> Result<Plan> {
     let survey = connector.survey(&others, Instant::now() + SURVEY, any_has_cluster)?;
     if any_has_cluster(&survey.reports) {
         return Ok(Plan::Join);
+    }
+    if mode == Bootstrap::Auto
+        && let Some((other, _)) = survey.silent.iter().find(|(other, why)| is_stalled(other, why))
+    {
+        return Err(stall(other).at(format!(
+            "the node at {address} is empty, and founds no cluster while a listed node may belong to one"
+        )));
     }
     let silent = survey.silent.iter().map(|(other, why)| format!("{other} ({why})"));
     let silent = silent.collect::<Vec<_>>().join(", ");

@@ -7,6 +7,7 @@ pub(super) mod new_files;
 pub(super) mod occupied;
 pub(super) mod plan;
 pub(super) mod reachability;
+mod recovery;
 
 /// The way in which a node starts. `Plan::make` chooses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

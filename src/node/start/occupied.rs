@@ -7,25 +7,25 @@ use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::client::{Conn, Member, members};
-use crate::error::Result;
+use crate::client::{Conn, Member, ask_unless_absent, members, stall};
+use crate::error::{Error, Kind, Result};
 use crate::net::sys;
 use crate::net::{Address, Stream};
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Entry};
 
-/// The timeout for connecting to the address in info.yaml, which may be unreachable if the directory is a copy.
-const CONNECT: Duration = Duration::from_millis(300);
-
-/// The timeout for a listening process to report its members. It is generous, so that a busy node is not mistaken for an absent
-/// one.
-const ANSWER: Duration = Duration::from_secs(5);
+/// How long an engine may take to answer on its Unix socket before it counts as stalled.
+const ANSWER: Duration = Duration::from_secs(2);
 
 /// Fails if another node is running on the data directory. `known` is the content of info.yaml. Changes nothing.
 pub(crate) fn check(config: &Config, known: Option<&Entry>) -> Result<()> {
     let dir = &config.dir;
-    let is_asked = !files::has_lock_file(dir);
-    if dir.exists() && (has_open_log(dir)? || known.is_some_and(|known| is_asked && answers(known, config))) {
+    if !dir.exists() {
+        return Ok(());
+    }
+    let may_be_in_use = |error: Error| error.at(format!("data_dir {} may be in use", dir.display()));
+    let asked = known.filter(|_| !files::has_lock_file(dir));
+    if has_open_log(dir)? || asked.map_or(Ok(false), |known| answers(known, config).map_err(may_be_in_use))? {
         return Err(files::in_use(dir));
     }
     Ok(())
@@ -55,16 +55,19 @@ fn is_open_here(segment: &File) -> bool {
 /// Returns true if the node described by info.yaml answers. This detects an idle follower without open segments. Call it only if
 /// no newer engine has used the directory, because the address may otherwise belong to another member. With TLS, go-dqlite's
 /// engine listens on a Unix socket named after the node.
-fn answers(known: &Entry, config: &Config) -> bool {
+fn answers(known: &Entry, config: &Config) -> Result<bool> {
     let is_known = |member: &Member| (member.id, &member.address) == (known.id, &known.address);
-    let lists_it = |stream: Stream| {
-        members(&mut Conn::new(stream), Instant::now() + ANSWER).is_ok_and(|members| members.iter().any(is_known))
+    let name = format!("dqlite-{}", known.id);
+    if let Ok(stream) = SocketAddr::from_abstract_name(&name).and_then(|name| UnixStream::connect_addr(&name)) {
+        match members(&mut Conn::new(Stream::from_unix(stream)), Instant::now() + ANSWER) {
+            Ok(listed) if listed.iter().any(is_known) => return Ok(true),
+            Err(error) if error.kind() == Kind::Timeout => return Err(stall(format!("the socket @{name}"))),
+            _ => {}
+        }
+    }
+    let Ok(address) = Address::parse_peer(&known.address, "address") else {
+        return Ok(false);
     };
-    let local = SocketAddr::from_abstract_name(format!("dqlite-{}", known.id))
-        .and_then(|name| UnixStream::connect_addr(&name))
-        .is_ok_and(|stream| lists_it(Stream::from_unix(stream)));
-    local
-        || Address::parse_peer(&known.address, "address")
-            .and_then(|address| Stream::connect(&address, config.tls.as_deref(), Instant::now() + CONNECT))
-            .is_ok_and(lists_it)
+    let listed = ask_unless_absent(&address, config.tls.as_deref(), members)?;
+    Ok(listed.iter().flatten().any(is_known))
 }

@@ -1,11 +1,7 @@
 //! Decides whether a start founds a cluster, joins one or continues with its data.
 
-use std::time::Duration;
-
-use crate::client;
 use crate::client::Role;
 use crate::error::{Error, Result};
-use crate::net::Address;
 use crate::node::config::Bootstrap;
 use crate::node::config::Config;
 use crate::node::config::Goal;
@@ -15,9 +11,7 @@ use crate::node::directory::files::{self, Entry, Join};
 use crate::node::start::Plan;
 use crate::node::start::address_change;
 use crate::node::start::founding;
-
-/// The timeout for asking another member for its leader before a recovery.
-const SURVEY: Duration = Duration::from_secs(2);
+use crate::node::start::recovery;
 
 impl Plan {
     pub(crate) fn joins(self) -> bool {
@@ -29,7 +23,7 @@ impl Plan {
     pub(crate) fn make(config: &Config, me: &Entry, known: Option<&Entry>) -> Result<Self> {
         let address = me.address.as_str();
         if config.goal == Goal::Recover {
-            return Self::for_recovery(config, address);
+            return recovery::check(config, address).map(|()| Self::Recover);
         }
         if let Some(former) = address_change::former(config, me, known)
             && let Some(plan) = address_change::plan(config, me, &former)?
@@ -75,32 +69,6 @@ impl Plan {
             return Ok(Self::Join);
         }
         Ok(plan)
-    }
-
-    fn for_recovery(config: &Config, address: &str) -> Result<Self> {
-        let dir = &config.dir;
-        // One that was taken in has a log, also before it has heard so.
-        if !dir.exists() || files::load_join(dir)? == Some(Join::Reset) || !files::has_raft_log(dir)? {
-            return Err(Error::misuse(format!(
-                "{} holds no data of a cluster that could be recovered: choose the member whose log is the newest",
-                dir.display()
-            )));
-        }
-        let known = files::load_cluster(dir);
-        let known = known
-            .iter()
-            .map(|member| Address::parse_peer(&member.address, "address"));
-        let others = known.flatten().chain(config.cluster.iter().cloned());
-        let others = others.filter(|member| member.to_string() != address);
-        if let Some(leader) = others
-            .filter_map(|member| client::leader_of(&member, config.tls.as_deref(), SURVEY))
-            .next()
-        {
-            return Err(Error::misuse(format!(
-                "nothing was changed: the cluster still has a leader, {leader}, which this node finds when it is started"
-            )));
-        }
-        Ok(Self::Recover)
     }
 }
 
