@@ -65,8 +65,32 @@ fn unacceptable(refusal: &CertificateError, peer: &str) -> String {
             "the {peer}'s certificate {}",
             unsupported(signature_algorithm_id, Some(algorithm::name(public_key_algorithm_id)))
         ),
+        CertificateError::Other(cause) => format!("the {peer}'s certificate {}", flaw(&format!("{:?}", cause.0))),
         other => format!("the {peer}'s certificate is not accepted: {other}"),
     }
+}
+
+/// Describes an error for which rustls has no variant of its own. `name` is that of the variant in the crate webpki.
+fn flaw(name: &str) -> String {
+    let known = match name {
+        "CaUsedAsEndEntity" => {
+            "is marked as an authority (CA:TRUE), and such a certificate is accepted only if the trusted pool lists it. \
+             What to do: issue it with basicConstraints=CA:FALSE"
+        }
+        "EndEntityUsedAsCa" => {
+            "is signed by a certificate that is not marked as an authority. What to do: issue that one with \
+             basicConstraints=CA:TRUE"
+        }
+        "UnsupportedCertVersion" => {
+            "has no extensions (X.509 version 1). What to do: issue it with a subjectAltName, which makes it version 3"
+        }
+        "PathLenConstraintViolated" => "has more authorities in its chain than the pathlen of one of them allows",
+        "NameConstraintViolation" => "has a name that the nameConstraints of its authority do not allow",
+        "UnsupportedCriticalExtension" => "has a critical extension that is not supported",
+        "MaximumPathDepthExceeded" => "has too many intermediate certificates in its chain",
+        other => return format!("is not accepted: {other}"),
+    };
+    known.to_owned()
 }
 
 /// Returns the end of an error message about an unsupported signature algorithm: "is signed using ...". `key` is the name of the
@@ -92,9 +116,10 @@ fn refused(alert: AlertDescription, peer: &str) -> String {
         AlertDescription::DecryptError => "its signature cannot be verified there",
         AlertDescription::CertificateRequired => "there is none",
         AlertDescription::UnsupportedCertificate => "it was not made for this purpose (its extended key usage says so)",
-        AlertDescription::BadCertificate | AlertDescription::CertificateUnknown | AlertDescription::AccessDenied => {
-            "it does not say why"
+        AlertDescription::CertificateUnknown => {
+            "it or its chain has a flaw, such as CA:TRUE on a certificate that is no authority; the log there names it"
         }
+        AlertDescription::BadCertificate | AlertDescription::AccessDenied => "it does not say why",
         other => return format!("the {peer} refuses the connection ({other:?})"),
     };
     format!("the {peer} {NOT_ACCEPTED}: {why}")

@@ -110,7 +110,7 @@ impl Pool {
                 verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, rest, now, algorithms)
             }
         };
-        checked.map_err(as_unknown)
+        checked.map_err(|error| as_unknown(error, own))
     }
 }
 
@@ -119,13 +119,15 @@ pub(super) fn unix(moment: Moment) -> UnixTime {
     UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds))
 }
 
-/// Maps a bad signature or a peer's untrusted CA certificate to `UnknownIssuer`. A bad signature usually means that another
-/// cluster's CA has the same name as ours.
-fn as_unknown(error: Error) -> Error {
+/// Maps two errors that have a simpler cause to `UnknownIssuer`. A bad signature usually means that another cluster's CA has the
+/// same name as ours. A self-signed certificate `own` would be accepted in spite of its other flaws if the pool listed it.
+fn as_unknown(error: Error, own: &CertificateDer<'_>) -> Error {
+    let is_self_signed = || Facts::read(own).is_some_and(|facts| facts.issuer == facts.subject);
     match error {
         Error::InvalidCertificate(CertificateError::BadSignature) => CertificateError::UnknownIssuer.into(),
-        // An authority's own certificate, that is not in the pool itself.
-        Error::InvalidCertificate(CertificateError::Other(_)) => CertificateError::UnknownIssuer.into(),
+        Error::InvalidCertificate(CertificateError::Other(_)) if is_self_signed() => {
+            CertificateError::UnknownIssuer.into()
+        }
         other => other,
     }
 }
