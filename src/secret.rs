@@ -100,8 +100,14 @@ pub(crate) fn redact(message: &str) -> Cow<'_, str> {
 
 /// If `text` starts with a secret key, returns that key's length in bytes.
 fn key_length(text: &str) -> Option<usize> {
-    if AGE_PREFIXES.iter().any(|prefix| text.starts_with(prefix)) {
-        return Some(span(text, |c| c.is_ascii_alphanumeric() || c == '-'));
+    let has_prefix = |prefix: &&str| {
+        text.get(..prefix.len())
+            .is_some_and(|it| it.eq_ignore_ascii_case(prefix))
+    };
+    if AGE_PREFIXES.iter().any(has_prefix) {
+        let length = span(text, |c| c.is_ascii_alphanumeric() || c == '-');
+        // A short word in lower case is the name of a file or a program, such as age-plugin-yubikey.
+        return (text.starts_with("AGE") || length >= SHORTEST_KEY).then_some(length);
     }
     if let Some(block) = text.strip_prefix("-----BEGIN ") {
         let label = &block[..span(block, |c| c.is_ascii_uppercase() || c == ' ')];

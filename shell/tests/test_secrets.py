@@ -12,6 +12,7 @@ from support.program import run
 
 # This key protects nothing.
 AGE_KEY = "AGE-SECRET-KEY-1QYQSZQGPQYQSZQGPQYQSZQGPQYQSZQGPQYQSZQGPQYQSZQGPQYQSZ9K4CN"
+AGE_KEYS = {"age": AGE_KEY, "age in lower case": AGE_KEY.lower(), "age file": f"# created: today\\n{AGE_KEY}"}
 KINDS = {"ecdsa": "ec -pkeyopt ec_paramgen_curve:P-256", "ed25519": "ed25519", "rsa": "rsa:2048"}
 
 # What files and environment variables make of PEM.
@@ -139,9 +140,9 @@ def test_the_path_of_a_missing_key_is_shown(pairs):
         use(pairs["ecdsa"][0], path)
 
 
-@pytest.mark.parametrize("form", [*TEXTS, "age"])
+@pytest.mark.parametrize("form", [*TEXTS, *AGE_KEYS])
 def test_the_program_shows_no_key(pairs, tmp_path, monkeypatch, form):
-    given = AGE_KEY if form == "age" else TEXTS[form](pairs["ecdsa"][1])
+    given = AGE_KEYS.get(form) or TEXTS[form](pairs["ecdsa"][1])
     address, other = free_address(), pairs["rsa"][0]
     serve = ("serve", tmp_path / "node", "--address", address)
     marker = ("marker", tmp_path / "a.db", "--cluster", address, "--tls-cert=missing")
