@@ -6,9 +6,11 @@ import csv
 import io
 import json
 import random
+import subprocess
 import uuid
 
 import pytest
+from support import PROGRAM
 from support.program import run
 
 PEOPLE = [{"name": "Zoë", "city": "Köln", "born": "1815"}, {"name": "José", "city": "New York", "born": "1906"}]
@@ -171,3 +173,94 @@ def test_what_pythons_csv_module_writes_is_read_back(load, seed):
     writer.writerows(rows)
     done, found = load(text.getvalue())
     assert found == rows, done.stderr
+
+
+TABLE = "CREATE TABLE t(name, email, home_city)"
+ANN = [{"name": "Ann", "email": "a@x", "home_city": "Rome"}]
+
+
+@pytest.mark.parametrize(
+    ("content", "options"),
+    [
+        ("Home City,name,E-Mail\nRome,Ann,a@x\n", ""),
+        ("People\nhomeCity; NAME ;e_mail\nRome;Ann;a@x\n", "--header"),
+        ("Rome,Ann,a@x\n", "--columns 'Home City,name,E-Mail'"),
+        ("People\nname,mail,home_city\nAnn,a@x,Rome\n", "--header"),
+        ("town,name,id,email\nRome,Ann,7,a@x\n", "--header --columns home_city,name,,email"),
+    ],
+)
+def test_names_that_are_spelled_differently_find_their_columns(load, content, options):
+    done, rows = load(content, options, before=TABLE)
+    assert (done.returncode, rows) == (0, ANN), done.stderr
+
+
+@pytest.mark.parametrize(
+    ("content", "options", "reason"),
+    [
+        ("town,name,email\nRome,Ann,a@x\n", "", '--header --columns ",name,email"'),
+        ("town,name,email\nRome,Ann,a@x\n", "--header", '"town" is none of them'),
+        ("People\ntown,name,email\nRome,Ann,a@x\n", "", "line 2 names some columns"),
+        ("Stadt,Name,Post\nRome,Ann,a@x\n", "", '"Stadt" is none of them'),
+        ("name,phone,home_city\nAnn,x,Rome\n", "", '"phone" is none of them'),
+        ("email,name,name\na@x,Ann,Anna\n", "", "comes twice"),
+        ("email\na@x\n", "", "only one column"),
+        ("Rome,Ann,a@x\n", "--columns town,name,email", '"town", which is no column'),
+    ],
+)
+def test_a_header_that_fits_only_in_part_imports_nothing(load, content, options, reason):
+    done, rows = load(content, options, before=TABLE)
+    assert (done.returncode, rows) == (1, []), done.stderr
+    assert reason in done.stderr
+
+
+def test_fields_beyond_the_columns_are_left_out_with_a_note(load):
+    done, rows = load("id,email,name,home_city,notes\n7,a@x,Ann,Rome,none\n", before=TABLE)
+    assert (done.returncode, rows) == (0, ANN), done.stderr
+    assert 'left out field 1, because "id"' in done.stderr
+    assert 'left out field 5, because "notes"' in done.stderr
+
+
+def test_a_row_that_has_a_name_of_a_column_can_be_imported(load):
+    done, rows = load("name,x,y\n", "--columns name,email,home_city", before=TABLE)
+    assert (done.returncode, rows) == (0, [{"name": "name", "email": "x", "home_city": "y"}])
+    assert load("name,1,2\n", before=TABLE)[1] == [{"name": "name", "email": "1", "home_city": "2"}]
+
+
+def test_a_skipped_header_in_another_order_is_reported(load):
+    assert "in another order" in load("email,name\na@x,Ann\n", "--skip 1", before=TABLE)[0].stderr
+    assert load("name,email,home_city\nAnn,a@x,Rome\n", "--csv --skip 1", before=TABLE)[0].stderr == ""
+
+
+def import_with_little_memory(alone, path, before):
+    command = [PROGRAM, "--create", alone.list, uuid.uuid4().hex, before, f".import --csv {path} t"]
+    limit = ["sh", "-c", 'ulimit -d 100000; exec "$@"', "-"]
+    return subprocess.run([*limit, *command], capture_output=True, text=True, timeout=300)
+
+
+@pytest.mark.parametrize(("head", "field", "before"), [("", "a,", "SELECT 1"), ("a,b,c\n1,2,3\n", ",", TABLE)])
+def test_a_line_with_too_many_fields_is_refused_with_little_memory(alone, tmp_path, head, field, before):
+    (tmp_path / "t.csv").write_text(head + field * 2_200_000 + "\n")
+    done = import_with_little_memory(alone, tmp_path / "t.csv", before)
+    assert done.returncode == 1, done.stderr
+    assert "has more than 2000 fields" in done.stderr
+
+
+@pytest.mark.long
+def test_a_line_that_does_not_fit_into_memory_is_an_error(alone):
+    done = import_with_little_memory(alone, """'|head -c 120000000 /dev/zero | tr -c x x'""", "SELECT 1")
+    assert done.returncode == 1, done.stderr
+    assert "line 1: there is not enough memory" in done.stderr
+
+
+@pytest.mark.long
+def test_rows_of_many_empty_fields_need_little_memory(alone, tmp_path):
+    (tmp_path / "t.csv").write_text(",".join(f"c{n}" for n in range(500)) + "\n" + ("x" + "," * 499 + "\n") * 10_000)
+    done = import_with_little_memory(alone, tmp_path / "t.csv", "SELECT 1")
+    assert done.returncode == 0, done.stderr
+
+
+def test_the_limit_of_fields_counts_neither_padding_nor_other_separators(load):
+    assert load("a,b" + "," * 16_000 + "\n1,2" + "," * 16_000 + "\n")[1] == [{"a": "1", "b": "2"}]
+    assert load("a\tb\n1\t" + "x," * 3000 + "\n2\ty\n")[1][1] == {"a": "2", "b": "y"}
+    names = [f"c{n}" for n in range(2000)]
+    assert load(f"{','.join(names)}\n" * 2)[1] == [{name: name for name in names}]

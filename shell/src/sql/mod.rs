@@ -6,6 +6,6 @@ mod splitter;
 mod tokens;
 
 pub(crate) use raw_bytes::to_utf8;
-pub(crate) use source::{Source, open};
+pub(crate) use source::{Source, open, protect_line_ends};
 pub(crate) use splitter::{Splitter, Statement};
 pub(crate) use tokens::words;

@@ -1,11 +1,13 @@
 //! Opens text files, and reads scripts in blocks of whole lines.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::process::{Child, Command, Stdio};
 
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
+use super::tokens::{Token, tokens};
 use crate::failure::{Failure, Result};
 
 /// Bytes of one read.
@@ -82,7 +84,8 @@ impl Source {
         &self.name
     }
 
-    /// Returns the whole lines that have arrived, at least one; None at the end.
+    /// Returns the whole lines that have arrived, at least one; None at the end. CR LF becomes LF, also inside a string, as in
+    /// sqlite3.
     pub(crate) fn next(&mut self) -> Result<Option<Vec<u8>>> {
         let mut lines = std::mem::take(&mut self.partial);
         loop {
@@ -91,6 +94,13 @@ impl Source {
             let read = self.reader.read(&mut lines[before..]);
             lines.truncate(before + read.as_ref().map_or(0, |count| *count));
             match read {
+                Ok(0) if hides_statements(&lines) => {
+                    return Err(Failure::new(format!(
+                        "{}: its lines end with CR alone, so a comment would hide the statements after it. What to do: convert it \
+                         with tr '\\r' '\\n'",
+                        self.name
+                    )));
+                }
                 Ok(0) => return Ok((!lines.is_empty()).then_some(lines)),
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => {
                     return Err(Failure::new(format!("{}: {error}", self.name)));
@@ -99,8 +109,47 @@ impl Source {
             }
             if let Some(end) = lines[before..].iter().rposition(|byte| *byte == b'\n') {
                 self.partial = lines.split_off(before + end + 1);
-                return Ok(Some(lines));
+                return Ok(Some(with_unix_line_ends(lines)));
             }
         }
     }
+}
+
+/// Returns true if a text without LF has a comment that continues after a CR.
+fn hides_statements(text: &[u8]) -> bool {
+    let hides = |comment: &[u8]| comment.trim_ascii_end().contains(&b'\r');
+    let is_comment = |bytes: &[u8]| bytes.starts_with(b"--");
+    (text.starts_with(b"#") && hides(text)) || tokens(text).any(|(_, bytes)| is_comment(bytes) && hides(bytes))
+}
+
+fn with_unix_line_ends(mut lines: Vec<u8>) -> Vec<u8> {
+    if !lines.contains(&b'\r') {
+        return lines;
+    }
+    let mut kept = 0;
+    for at in 0..lines.len() {
+        if !lines[at..].starts_with(b"\r\n") {
+            lines[kept] = lines[at];
+            kept += 1;
+        }
+    }
+    lines.truncate(kept);
+    lines
+}
+
+/// Doubles the CR of each CR LF in the strings and names of a statement, so that they are unchanged after a `Source` has read it.
+pub(crate) fn protect_line_ends(sql: &[u8]) -> Cow<'_, [u8]> {
+    if !sql.contains(&b'\r') {
+        return sql.into();
+    }
+    let mut protected = Vec::new();
+    for (token, bytes) in tokens(sql) {
+        for (at, byte) in bytes.iter().enumerate() {
+            if matches!(token, Token::Literal | Token::Name) && bytes[at..].starts_with(b"\r\n") {
+                protected.push(b'\r');
+            }
+            protected.push(*byte);
+        }
+    }
+    protected.into()
 }

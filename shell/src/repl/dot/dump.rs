@@ -52,7 +52,10 @@ fn write(session: &Session, wanted: &str, sink: &mut Sink) -> Result<()> {
     let progress = (!sink.is_terminal())
         .then(|| Progress::new(session, &tables))
         .transpose()?;
-    let mut put = |text: &[u8]| sink.write_all(text).map_err(|error| output_failed(&error));
+    let mut put = |sql: &[u8]| {
+        let written = sink.write_all(&crate::sql::protect_line_ends(sql));
+        written.map_err(|error| output_failed(&error))
+    };
     put(b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n")?;
     let mut virtual_tables = false;
     let mut rows_done = 0;

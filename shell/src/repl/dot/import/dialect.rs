@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::input::Input;
-use super::records::{Dialect, Record, Records};
+use super::records::{Dialect, MOST_COLUMNS, Record, Records};
 use super::request::Request;
 use crate::failure::{Failure, Result};
 use crate::terminal::{Bar, Unit};
@@ -266,6 +266,14 @@ fn read_all(input: &Input, records: &mut Records<'_>, dialect: Dialect, skip: u6
     let bar = Bar::new("check", Unit::Bytes);
     let (mut last_values, mut spanning, mut empty_rows, mut width) = (Vec::new(), None, 0, 0);
     while let Some(record) = records.next()? {
+        if record.is_too_wide {
+            return Err(Failure::new(format!(
+                "line {} has more than {MOST_COLUMNS} fields, and a table may have {MOST_COLUMNS} columns. What to do: check the \
+                 file's line ends, and that its separator is {}",
+                record.line,
+                name(dialect.separator)
+            )));
+        }
         last_values.resize(last_values.len().max(record.fields.len()), 0);
         for (last, field) in last_values.iter_mut().zip(&record.fields) {
             if !field.trim().is_empty() {

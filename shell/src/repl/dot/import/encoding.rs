@@ -5,6 +5,7 @@ use std::io::BufRead;
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
+use super::line;
 use crate::failure::{Failure, Result};
 use crate::terminal::is_interrupted;
 
@@ -60,10 +61,13 @@ fn utf_16(start: &[u8]) -> Option<&'static Encoding> {
 }
 
 /// Reads the whole file, because its only accent may be in the last line.
-fn single_bytes(file: impl BufRead, notes: &mut Vec<String>) -> Result<&'static Encoding> {
+fn single_bytes(mut file: impl BufRead, notes: &mut Vec<String>) -> Result<&'static Encoding> {
     let (mut first_valid, mut first_invalid, mut sample) = (None, None, Vec::new());
-    for (line, number) in file.split(b'\n').zip(1_u64..) {
-        let line = line.map_err(|error| Failure::new(error.to_string()))?;
+    for number in 1_u64.. {
+        let line = line::read(&mut file).map_err(|error| Failure::new(format!("line {number}: {error}")))?;
+        if line.is_empty() {
+            break;
+        }
         if is_interrupted() {
             return Err(Failure::interrupted());
         }

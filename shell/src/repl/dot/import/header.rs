@@ -1,12 +1,10 @@
 //! Finds the titles and the header of a file, and the column that each field goes to.
 
 use super::dialect::{MOST_TITLES, Survey, name, usual};
+use super::names::{columns_of, distinct, is_in_order, option};
 use super::records::Record;
 use super::request::Request;
 use crate::failure::{Failure, Result};
-
-/// SQLite's limit on the number of columns.
-const MOST_COLUMNS: usize = 2000;
 
 pub(super) struct Layout {
     /// Lines before the first row.
@@ -15,71 +13,135 @@ pub(super) struct Layout {
     pub(super) columns: Vec<Option<String>>,
 }
 
-/// The layout for columns that the table or the user has given. Every line is a row, unless one repeats the columns' names.
+/// The layout for columns that the table or the user has given. Every line is a row, unless one has the columns' names.
 pub(super) fn for_columns(
     survey: &Survey,
     request: &Request,
     columns: Vec<Option<String>>,
     notes: &mut Vec<String>,
-) -> Layout {
+) -> Result<Layout> {
     let records = survey.sample.records.as_slice();
-    for (at, header) in records.iter().enumerate().take(MOST_TITLES + 1) {
-        let Some(named) = match_names(header, &columns) else {
+    let mut partial: Option<(usize, Vec<Option<String>>)> = None;
+    for (at, record) in records.iter().enumerate().take(MOST_TITLES + 1) {
+        if records[..at].iter().any(|title| title.filled() >= record.filled()) {
             continue;
-        };
-        if records[..at].iter().any(|title| title.filled() >= header.filled()) {
-            break;
         }
-        note_titles(survey, &records[..at], notes);
-        let order = if named == columns {
-            ""
-        } else {
-            ", and matched the columns by name"
-        };
-        notes.push(format!("detected the header in line {}{order}", header.line));
-        for (field, _) in named.iter().enumerate().filter(|(_, column)| column.is_none()) {
-            if has_values(survey, header, field) {
-                notes.push(format!("left out field {}, which has no name", field + 1));
-            }
+        let named = named_columns(record, &columns);
+        if is_whole_header(record, &named, &columns) {
+            note_titles(survey, &records[..at], notes);
+            return Ok(by_name(survey, record, named, &columns, notes));
         }
-        return Layout {
-            skip: header.end,
-            columns: named,
-        };
+        // One name may be chance, in a line that has numbers or that follows a shorter row.
+        let is_chance = count(&named) == 1 && (at > 0 || record.fields.iter().any(|field| is_number(field)));
+        if !is_chance && count(&named) > partial.as_ref().map_or(0, |(_, best)| count(best)) {
+            partial = Some((at, named));
+        }
+    }
+    if let Some((at, named)) = &partial {
+        if request.columns.is_none() && !(request.header && is_in_order(named, &columns)) {
+            return Err(unclear_header(&records[*at], named, &columns, request));
+        }
+        if request.header {
+            note_titles(survey, &records[..*at], notes);
+        }
     }
     let mut skip = survey.skip;
-    match records.first() {
+    match records.get(partial.as_ref().map_or(0, |(at, _)| *at)) {
         Some(header) if request.header => skip = header.end,
-        Some(first) if names_numbers(records) => notes.push(format!(
+        Some(first) if partial.is_some() || names_numbers(records) => notes.push(format!(
             "line {} is taken for a row, because it does not name the columns; --header leaves it out",
             first.line
         )),
         _ => {}
     }
-    Layout { skip, columns }
+    Ok(Layout { skip, columns })
 }
 
-/// The column that each field names, if the record is a header for these columns.
-fn match_names(header: &Record, columns: &[Option<String>]) -> Option<Vec<Option<String>>> {
-    if header.filled() > MOST_COLUMNS {
-        return None;
+/// Warns if the last line that `--skip` leaves out names the columns in another order. They are filled by position, as in sqlite3.
+pub(super) fn check_skipped(skipped: &Record, columns: &[Option<String>], notes: &mut Vec<String>) {
+    let named = named_columns(skipped, columns);
+    if count(&named) >= 2 && !is_in_order(&named, columns) {
+        notes.push(format!(
+            "line {} names the columns in another order, but is skipped, so they are filled in the table's order. Without \
+             --skip they are matched by name",
+            skipped.line
+        ));
     }
-    let mut named = Vec::new();
-    for (name, field) in names(header).iter().zip(&header.fields) {
-        let column = columns
-            .iter()
-            .flatten()
-            .find(|column| column.eq_ignore_ascii_case(name));
-        if column.is_none() && !field.trim().is_empty() {
-            return None;
+}
+
+/// The column that each field of a record names.
+fn named_columns(record: &Record, columns: &[Option<String>]) -> Vec<Option<String>> {
+    columns_of(&names(record), columns)
+}
+
+fn count(named: &[Option<String>]) -> usize {
+    named.iter().flatten().count()
+}
+
+/// Whether the record names every column, or has no other names.
+fn is_whole_header(record: &Record, named: &[Option<String>], columns: &[Option<String>]) -> bool {
+    let is_known = |(field, column): (&String, &Option<String>)| column.is_some() || field.trim().is_empty();
+    let has_all = count(named) >= columns.len().max(2);
+    let has_no_other = count(named) >= columns.len().min(2) && record.fields.iter().zip(named).all(is_known);
+    record.filled() > 0 && (has_all || has_no_other)
+}
+
+fn by_name(
+    survey: &Survey,
+    header: &Record,
+    mut named: Vec<Option<String>>,
+    columns: &[Option<String>],
+    notes: &mut Vec<String>,
+) -> Layout {
+    named.truncate(
+        header
+            .filled()
+            .max(named.iter().rposition(Option::is_some).map_or(0, |at| at + 1)),
+    );
+    let order = if named == columns {
+        ""
+    } else {
+        ", and matched the columns by name"
+    };
+    notes.push(format!("detected the header in line {}{order}", header.line));
+    for (field, _) in named.iter().enumerate().filter(|(_, column)| column.is_none()) {
+        if has_values(survey, header, field) {
+            let reason = match header.fields[field].trim() {
+                "" => "which has no name".to_owned(),
+                name => format!("because \"{}\" is not among the columns", shortened(name)),
+            };
+            notes.push(format!("left out field {}, {reason}", field + 1));
         }
-        named.push(column.cloned());
     }
-    while named.last() == Some(&None) {
-        named.pop();
+    Layout {
+        skip: header.end,
+        columns: named,
     }
-    let found = named.iter().flatten().count();
-    (header.filled() > 0 && found >= columns.len().min(2)).then_some(named)
+}
+
+fn shortened(name: &str) -> String {
+    name.chars().take(60).collect()
+}
+
+/// The error for a line that names some of the table's columns, and is no header of it.
+fn unclear_header(line: &Record, named: &[Option<String>], columns: &[Option<String>], request: &Request) -> Failure {
+    let mut fields = line.fields.iter().zip(named);
+    let unknown = fields.find(|(field, column)| column.is_none() && !field.trim().is_empty());
+    let problem = match unknown {
+        Some((field, _)) => format!(
+            "some columns of {}, but \"{}\" is none of them or comes twice",
+            request.table,
+            shortened(field.trim())
+        ),
+        None => format!("only one column of {}", request.table),
+    };
+    Failure::new(format!(
+        "line {} names {problem}. What to do: if it is the header, say --header --columns {} and add the column of each other \
+         field (an empty name leaves a field out); if it is a row, say --columns {}",
+        line.line,
+        option(named),
+        option(columns)
+    ))
 }
 
 /// The layout for a new table, whose columns the header names.
@@ -91,13 +153,6 @@ pub(super) fn for_new_table(survey: &Survey, request: &Request, notes: &mut Vec<
             request.table
         )));
     };
-    if header.fields.len() > MOST_COLUMNS {
-        return Err(Failure::new(format!(
-            "line {} has {} fields, and a table may have {MOST_COLUMNS} columns",
-            header.line,
-            header.fields.len()
-        )));
-    }
     if !request.header {
         check_header(survey, table, request)?;
     }
@@ -260,23 +315,5 @@ fn names(header: &Record) -> Vec<String> {
         "" => format!("column{}", at + 1),
         name => name.to_owned(),
     };
-    distinct(
-        &header
-            .fields
-            .iter()
-            .take(MOST_COLUMNS)
-            .enumerate()
-            .map(name)
-            .collect::<Vec<_>>(),
-    )
-}
-
-/// Numbers the names that occur more than once, as sqlite3 does.
-pub(super) fn distinct(names: &[String]) -> Vec<String> {
-    let number =
-        |(at, name): (usize, &String)| match names.iter().filter(|other| other.eq_ignore_ascii_case(name)).count() {
-            1 => name.clone(),
-            _ => format!("{name}_{}", at + 1),
-        };
-    names.iter().enumerate().map(number).collect()
+    distinct(&header.fields.iter().enumerate().map(name).collect::<Vec<_>>())
 }

@@ -1,20 +1,17 @@
 //! The file of an import as lines of UTF-8. It can be read several times, also if it comes from a pipe.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::io::{self, BufReader, Read, Seek};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use encoding_rs::{Encoding, UTF_8};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
-use super::encoding;
+use super::{encoding, line};
 use crate::failure::{Failure, Result};
 use crate::sql;
 use crate::terminal::is_interrupted;
-
-/// SQLite's limit for a row.
-pub(super) const LONGEST_ROW: usize = 1_000_000_000;
 
 pub(super) struct Input {
     file: File,
@@ -94,9 +91,7 @@ impl Lines<'_> {
             return Err(Failure::interrupted());
         }
         let number = self.number + 1;
-        let line = self
-            .read()
-            .map_err(|error| Failure::new(format!("line {number}: {error}")))?;
+        let line = line::read(&mut self.reader).map_err(|error| Failure::new(format!("line {number}: {error}")))?;
         if line.is_empty() {
             return Ok(None);
         }
@@ -113,27 +108,5 @@ impl Lines<'_> {
                 self.encoding.name()
             ))),
         }
-    }
-
-    fn read(&mut self) -> io::Result<Vec<u8>> {
-        let mut line = Vec::new();
-        while !matches!(line.last(), Some(b'\n' | b'\r')) {
-            let buffer = self.reader.fill_buf()?;
-            let end = buffer.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
-            let length = end.map_or(buffer.len(), |at| at + 1);
-            if length == 0 {
-                return Ok(line);
-            }
-            if line.len() + length > LONGEST_ROW {
-                return Err(io::Error::other("it is longer than a row may be"));
-            }
-            line.extend_from_slice(&buffer[..length]);
-            self.reader.consume(length);
-        }
-        if line.ends_with(b"\r") && self.reader.fill_buf()?.starts_with(b"\n") {
-            line.push(b'\n');
-            self.reader.consume(1);
-        }
-        Ok(line)
     }
 }

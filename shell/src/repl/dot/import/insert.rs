@@ -58,7 +58,8 @@ impl<'a> Inserter<'a> {
             if is_blank {
                 continue;
             }
-            bytes += record.fields.iter().map(String::len).sum::<usize>() + 16;
+            // Empty fields count too, because they take memory.
+            bytes += record.fields.iter().map(String::len).sum::<usize>() + self.width + 16;
             batch.push((record.line, self.row(record)));
             if bytes >= BATCH {
                 self.write(&std::mem::take(&mut batch), records.lines.number)?;

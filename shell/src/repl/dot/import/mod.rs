@@ -5,6 +5,8 @@ mod encoding;
 mod header;
 mod input;
 mod insert;
+mod line;
+mod names;
 mod records;
 mod request;
 
@@ -75,12 +77,18 @@ pub(super) fn import(shell: &mut Shell, words: &[String]) -> Result<()> {
 fn examine(input: &mut Input, request: &Request, existing: &[String]) -> Result<(Dialect, Layout)> {
     let mut notes = Vec::new();
     input.choose_encoding(request.encoding, &mut notes)?;
-    let columns = given_columns(request, existing, &mut notes);
+    let columns = given_columns(request, existing, &mut notes)?;
     let survey = dialect::survey(input, request, columns.as_ref().map(Vec::len), &mut notes)?;
     let layout = match columns {
-        Some(columns) => header::for_columns(&survey, request, columns, &mut notes),
+        Some(columns) => header::for_columns(&survey, request, columns, &mut notes)?,
         None => header::for_new_table(&survey, request, &mut notes)?,
     };
+    if request.skip > 0 && request.columns.is_none() && !existing.is_empty() && layout.skip == request.skip {
+        // The skipped lines need not be valid records.
+        if let Ok(Some(skipped)) = Records::open(input, survey.dialect, request.skip - 1)?.next() {
+            header::check_skipped(&skipped, &layout.columns, &mut notes);
+        }
+    }
     if survey.empty_rows > 0 {
         notes.push(format!(
             "lines with only separators become rows of empty texts: {}",
@@ -94,30 +102,39 @@ fn examine(input: &mut Input, request: &Request, existing: &[String]) -> Result<
 }
 
 /// The column of each field according to `--columns` and the table; None if the header has to name them.
-fn given_columns(request: &Request, existing: &[String], notes: &mut Vec<String>) -> Option<Vec<Option<String>>> {
-    let all = |names: Vec<String>| (!names.is_empty()).then(|| names.into_iter().map(Some).collect());
-    let Some(names) = &request.columns else {
-        return all(existing.to_vec());
+fn given_columns(
+    request: &Request,
+    existing: &[String],
+    notes: &mut Vec<String>,
+) -> Result<Option<Vec<Option<String>>>> {
+    let all = |names: &[String]| names.iter().cloned().map(Some).collect::<Vec<_>>();
+    let in_table = all(existing);
+    let Some(given) = &request.columns else {
+        return Ok((!existing.is_empty()).then_some(in_table));
     };
     if existing.is_empty() {
-        return all(header::distinct(names));
+        return Ok(Some(all(&names::distinct(given))));
     }
-    let find = |name: &String| {
-        existing
-            .iter()
-            .find(|column| column.eq_ignore_ascii_case(name))
-            .cloned()
-    };
-    let columns: Vec<Option<String>> = header::distinct(names).iter().map(find).collect();
-    let is_known = |(name, column): (&String, &Option<String>)| name.is_empty() || column.is_some();
-    if names.iter().zip(&columns).all(is_known) && columns.iter().any(Option::is_some) {
-        return Some(columns);
+    let columns = names::columns_of(&names::distinct(given), &in_table);
+    let unknown = given
+        .iter()
+        .zip(&columns)
+        .find(|(name, it)| !name.is_empty() && it.is_none());
+    match unknown {
+        None if columns.iter().any(Option::is_some) => return Ok(Some(columns)),
+        Some((name, _)) if !names::is_in_order(&columns, &in_table) => {
+            return Err(Failure::new(format!(
+                "--columns names \"{name}\", which is no column of {} or comes twice. Its columns are {}",
+                request.table,
+                names::option(&in_table)
+            )));
+        }
+        _ => notes.push(format!(
+            "{} has other columns than --columns names, so they are filled in their order",
+            request.table
+        )),
     }
-    notes.push(format!(
-        "{} has other columns than --columns names, so they are filled in their order",
-        request.table
-    ));
-    all(existing.to_vec())
+    Ok(Some(in_table))
 }
 
 /// The options that replace what was detected in the lines that a second run skips.
@@ -129,13 +146,9 @@ fn options_to_continue(request: &Request, dialect: Dialect, layout: &Layout, exi
     if !dialect.quotes {
         options.push_str(" --quote none");
     }
-    let names: Vec<&str> = layout
-        .columns
-        .iter()
-        .map(|name| name.as_deref().unwrap_or(""))
-        .collect();
-    if layout.columns.contains(&None) || (!existing.is_empty() && names != existing) {
-        options.push_str(&format!(" --columns {:?}", names.join(",")));
+    let is_in_order = existing.is_empty() || layout.columns.iter().flatten().eq(existing);
+    if layout.columns.contains(&None) || !is_in_order {
+        options.push_str(&format!(" --columns {}", names::option(&layout.columns)));
     }
     if request.header {
         options.push_str(", without --header");

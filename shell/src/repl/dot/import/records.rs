@@ -1,7 +1,13 @@
 //! Reads records of separated values. Unlike most CSV readers it reports a misplaced quote, which would merge rows.
 
-use super::input::{Input, LONGEST_ROW, Lines};
+use super::input::{Input, Lines};
+use super::line::{LONGEST_ROW, NO_MEMORY};
 use crate::failure::{Failure, Result};
+
+/// SQLite's limit on the number of columns.
+pub(super) const MOST_COLUMNS: usize = 2000;
+/// A spreadsheet may pad its lines with empty fields up to its own number of columns.
+const MOST_PADDED: usize = 16_384;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Dialect {
@@ -14,7 +20,10 @@ pub(super) struct Dialect {
 
 #[derive(Clone, Debug)]
 pub(super) struct Record {
+    /// At most `MOST_COLUMNS`, so that a line needs little more memory than its text.
     pub(super) fields: Vec<String>,
+    /// The record has further fields that are not padding. That is no error while separators are only tried.
+    pub(super) is_too_wide: bool,
     /// The record's first and last line.
     pub(super) line: u64,
     pub(super) end: u64,
@@ -104,26 +113,34 @@ impl<'a> Records<'a> {
                 text.bytes().take_while(|byte| *byte == b' ').count()
             }
         };
+        let (mut count, mut is_too_wide) = (0, false);
         loop {
+            let mut field = String::new();
             if padded {
                 at += spaces(&line[at..]);
             }
             if quotes && line[at..].starts_with('"') {
                 let opened = self.lines.number;
-                fields.push(self.quoted(&mut line, &mut at)?);
+                field = self.quoted(&mut line, &mut at)?;
                 at += spaces(&line[at..]);
                 if !line[at..].starts_with(separator) && !without_end(&line[at..]).is_empty() {
                     return Err(self.refuse(opened, Some(self.lines.number)));
                 }
             } else {
                 let rest = without_end(&line[at..]);
-                let field = rest.split(separator).next().unwrap_or(rest);
+                self.append(&mut field, rest.split(separator).next().unwrap_or(rest))?;
                 at += field.len();
-                fields.push(field.to_owned());
+            }
+            count += 1;
+            if count <= MOST_COLUMNS {
+                fields.push(field);
+            } else {
+                is_too_wide |= count > MOST_PADDED || !field.trim().is_empty();
             }
             if !line[at..].starts_with(separator) {
                 return Ok(Record {
                     fields,
+                    is_too_wide,
                     line: first,
                     end: self.lines.number,
                 });
@@ -138,21 +155,28 @@ impl<'a> Records<'a> {
         *at += 1;
         loop {
             let Some(length) = line[*at..].find('"') else {
-                field.push_str(&line[*at..]);
+                self.append(&mut field, &line[*at..])?;
                 match self.lines.next()? {
                     Some(next) if field.len() <= LONGEST_ROW => (*line, *at) = (next, 0),
                     _ => return Err(self.refuse(opened, None)),
                 }
                 continue;
             };
-            field.push_str(&line[*at..*at + length]);
+            self.append(&mut field, &line[*at..*at + length])?;
             *at += length + 1;
             if !line[*at..].starts_with('"') {
                 return Ok(field);
             }
-            field.push('"');
+            self.append(&mut field, "\"")?;
             *at += 1;
         }
+    }
+
+    fn append(&self, field: &mut String, text: &str) -> Result<()> {
+        let reserved = field.try_reserve(text.len());
+        reserved.map_err(|_| Failure::new(format!("line {}: {NO_MEMORY}", self.lines.number)))?;
+        field.push_str(text);
+        Ok(())
     }
 
     fn refuse(&mut self, opened: u64, closed: Option<u64>) -> Failure {
