@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Any
 from urllib.parse import quote, urlencode
 
+import django
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base
 from django.db.utils import DatabaseErrorWrapper
@@ -25,6 +26,9 @@ from libdqlitepy.django.options import extension_options
 
 # SQLite's texts for the codes that the extension returns.
 _VAGUE_ERRORS = ("disk I/O error", "unable to open database file", "database or disk is full")
+_TRANSACTION_MODES = ("DEFERRED", "EXCLUSIVE", "IMMEDIATE")
+# Django before 5.1 lacks the options transaction_mode and init_command, so this backend implements them there.
+_HAS_NEW_OPTIONS = django.VERSION >= (5, 1)
 
 register_vfs()
 
@@ -86,6 +90,8 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def get_connection_params(self) -> dict[str, Any]:
         parameters = super().get_connection_params()
         options = self.settings_dict["OPTIONS"]
+        if not _HAS_NEW_OPTIONS:
+            self._take_new_options(parameters)
         if "transaction_mode" not in options:
             # A deferred transaction that reads and then writes fails if another host has written in between.
             self.transaction_mode = "IMMEDIATE"
@@ -95,6 +101,22 @@ class DatabaseWrapper(base.DatabaseWrapper):
         for key in extension_options(self.settings_dict):
             del parameters[key]
         return {**parameters, "database": _uri(self.settings_dict), "factory": factory}
+
+    def _take_new_options(self, parameters: dict[str, Any]) -> None:
+        mode = parameters.pop("transaction_mode", None)
+        if mode is not None and str(mode).upper() not in _TRANSACTION_MODES:
+            raise ImproperlyConfigured(f"transaction_mode is {mode!r}: use {', '.join(_TRANSACTION_MODES)} or None")
+        self.transaction_mode = mode
+        parameters.pop("init_command", None)
+
+    def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
+        connection = super().get_new_connection(conn_params)
+        if not _HAS_NEW_OPTIONS:
+            connection.executescript(self.settings_dict["OPTIONS"].get("init_command", ""))
+        return connection
+
+    def _start_transaction_under_autocommit(self) -> None:
+        self.cursor().execute(f"BEGIN {self.transaction_mode}" if self.transaction_mode else "BEGIN")
 
     @cached_property
     def wrap_database_errors(self) -> _ErrorsWithCause:
