@@ -36,7 +36,7 @@ pub(crate) fn parse() -> Options {
             exit_if_mistyped(&command, word);
         }
     }
-    let matches = hide_variables(Options::command()).try_get_matches_from(arguments);
+    let matches = ignore_empty_variables(hide_variables(Options::command())).try_get_matches_from(arguments);
     let options = matches.and_then(|matches| Options::from_arg_matches(&matches));
     options.unwrap_or_else(|error| exit_with(&error))
 }
@@ -49,6 +49,16 @@ pub(super) fn hide_variables(command: Command) -> Command {
             argument.hide_env_values(has_value)
         })
         .mut_subcommands(hide_variables)
+}
+
+/// Treats an empty environment variable as one that is not set, because templates write those for missing values.
+fn ignore_empty_variables(command: Command) -> Command {
+    command
+        .mut_args(|argument| match argument.get_env().and_then(env::var_os) {
+            Some(value) if value.as_encoded_bytes().trim_ascii().is_empty() => argument.env(None),
+            _ => argument,
+        })
+        .mut_subcommands(ignore_empty_variables)
 }
 
 /// Prints clap's error or help, and ends the program. An error quotes the wrong argument, which may be a key.

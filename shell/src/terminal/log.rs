@@ -1,15 +1,15 @@
 //! The log on stderr: with times for people, with levels for systemd's journal, which has times of its own.
 
-use std::env;
 use std::io::Write;
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use super::systemd::is_journal;
 use crate::output::for_terminal;
 
 pub(crate) fn say(level: &str, message: &str) {
     static JOURNAL: OnceLock<bool> = OnceLock::new();
-    let journal = *JOURNAL.get_or_init(|| env::var_os("JOURNAL_STREAM").is_some());
+    let journal = *JOURNAL.get_or_init(is_journal);
     let message = for_terminal(message).replace('\n', " ");
     let line = if journal {
         let priority = match level {

@@ -7,6 +7,7 @@ mod log;
 mod pager;
 mod progress;
 mod sink;
+mod systemd;
 
 use std::io::IsTerminal;
 
@@ -15,6 +16,7 @@ pub(crate) use interrupt::{Running, exit, forget, is_interrupted, listen, rememb
 pub(crate) use log::say;
 pub(crate) use progress::{Bar, Progress, Unit};
 pub(crate) use sink::Sink;
+pub(crate) use systemd::notify;
 
 /// Whether a person types and reads here.
 pub(crate) fn is_interactive() -> bool {

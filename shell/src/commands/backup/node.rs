@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use dqlitepy::Node;
-use sd_notify::NotifyState;
 
 use super::clock::Time;
 use super::codec::Recipients;
@@ -21,7 +20,7 @@ use super::{election, store, temporary};
 use crate::connect::{self, Connect, Connection};
 use crate::failure::Result;
 use crate::secret::Secret;
-use crate::terminal::say;
+use crate::terminal::{notify, say};
 
 const BACKUP_TIMEOUT_MS: u32 = 30_000;
 const RESTORE_TIMEOUT_MS: u32 = 600_000;
@@ -148,7 +147,7 @@ impl NodeBackup {
             let proceed = || {
                 if extended.get().elapsed() > Duration::from_secs(1) {
                     extended.set(Instant::now());
-                    let _ = sd_notify::notify(false, &[NotifyState::ExtendTimeoutUsec(RESTORE_TIMEOUT_MS * 1000)]);
+                    notify(&format!("EXTEND_TIMEOUT_USEC={}", RESTORE_TIMEOUT_MS * 1000));
                 }
                 !is_stopping()
             };

@@ -1,0 +1,33 @@
+//! Reports a service's state to systemd, and finds out whether stderr is its journal (sd_notify(3), systemd.exec(5)).
+
+use std::env;
+use std::ffi::OsStr;
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+/// Sends assignments such as `READY=1`, one in each line. Does nothing unless systemd has asked for them.
+pub(crate) fn notify(state: &str) {
+    if let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) {
+        // The variable may be inherited from a service that has ended. Otherwise systemd reports the missing message.
+        let _ = send(&socket, state);
+    }
+}
+
+fn send(socket: &OsStr, state: &str) -> io::Result<usize> {
+    let address = match socket.as_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(socket)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(format!("{state}\n").as_bytes(), &address)
+}
+
+/// Returns true if stderr is the journal. `JOURNAL_STREAM` alone does not say so, because a process inherits it when its stderr
+/// is redirected, and so do the terminals of a desktop session.
+pub(super) fn is_journal() -> bool {
+    let (Ok(stream), Ok(stderr)) = (env::var("JOURNAL_STREAM"), rustix::fs::fstat(io::stderr())) else {
+        return false;
+    };
+    stream == format!("{}:{}", stderr.st_dev, stderr.st_ino)
+}
