@@ -239,7 +239,12 @@ impl Model {
         }
         self.follow(STAGING);
         self.run(44);
-        assert_eq!(self.stored_by_staging() > 0, self.staging == Staging::Shared);
+        let has_stored = self.stored_by_staging() > 0;
+        assert_eq!(
+            has_stored,
+            self.staging == Staging::Shared,
+            "whether another cluster has written to the store"
+        );
         // Until production has returned, staging looks like its successor and may apply retention to its backups.
         self.world.state().deleted.clear();
         self.back_up_completely();

@@ -1,0 +1,37 @@
+"""Checks that the model test of backups (shell/src/commands/backup/tests/model.rs) finds planted bugs."""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+FOLDER = Path(__file__).resolve().parent / "backup_bugs"
+
+# The assertions of the model that may report each bug.
+BUGS = {
+    "newest_by_clock": "is not restored to its newest stored state",
+    "retention_by_clock": "retention has deleted",
+    "living_owner_ignored": "another cluster has written to the store",
+    "foreign_retention": "another cluster has deleted",
+    "no_choice": "a restore did not make the user choose",
+    "deleted_between_backups": "is outdated",
+    "deleted_during_restart": "is outdated",
+}
+
+
+@pytest.mark.parametrize("patch", sorted(FOLDER.glob("*.patch")), ids=lambda patch: patch.stem)
+def test_each_bug_can_be_planted(patch):
+    assert patch.stem in BUGS
+    subprocess.run(["patch", "--dry-run", "--batch", "--fuzz=0", "-p1", "-i", patch], cwd=FOLDER.parents[2], check=True)
+
+
+@pytest.mark.long
+@pytest.mark.xdist_group("backup_bugs")
+@pytest.mark.parametrize("bug", BUGS)
+def test_the_model_finds_a_planted_bug(bug):
+    environment = {**os.environ, "DQLITEPY_BACKUP_SEED": "1", "DQLITEPY_BACKUP_SEEDS": "60"}
+    done = subprocess.run([FOLDER / "run", bug], env=environment, text=True, capture_output=True, check=False)
+    output = done.stdout + done.stderr
+    assert re.search(f"thread 'seed \\d+'.* panicked at .*\n.*{BUGS[bug]}", output), output[-4000:]
