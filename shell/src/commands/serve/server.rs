@@ -6,14 +6,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlitepy::{Node, NodeState, Probe, generate_node_id};
-use sd_notify::NotifyState;
 
 use super::http;
 use super::options::ServerOptions;
 use super::service::{Hold, Service, failure_of, is_in};
 use crate::commands::backup::NodeBackup;
 use crate::failure::{Failure, Result};
-use crate::terminal::say;
+use crate::terminal::{notify, say};
 
 /// The time after which a start logs what it waits for.
 const START: Duration = Duration::from_secs(2);
@@ -68,7 +67,7 @@ impl<'a> Server<'a> {
     /// Tells the readiness probe, systemd and the log that the start is complete.
     pub(crate) fn announce(&mut self) -> Result<()> {
         self.starting = None;
-        notify(&[NotifyState::Ready, NotifyState::Status("the node serves")]);
+        notify("READY=1\nSTATUS=the node serves");
         let cluster = if self.node.status()?.founded {
             ", in a new cluster"
         } else {
@@ -131,7 +130,7 @@ fn create(directory: &str, options: &ServerOptions, address: &str) -> Result<Nod
 
 /// Waits until the node serves, however long the other members take; false if a signal or a failure came first.
 fn start(node: &Node, service: &Service) -> Result<bool> {
-    let mut logged: Option<Instant> = None;
+    let (began, mut logged) = (Instant::now(), None::<(Instant, bool)>);
     loop {
         // The start goes on in the background; starting again waits for it.
         let waiting = match call_unless(node, Node::launch, || service.is_stopping()) {
@@ -139,24 +138,27 @@ fn start(node: &Node, service: &Service) -> Result<bool> {
             Err(failure) if failure.is_temporary() => failure,
             done => return done.map(|()| true),
         };
-        if logged.is_none_or(|logged| logged.elapsed() >= REPEAT) {
-            logged = Some(Instant::now());
-            say("warning", &waiting.message);
+        let is_loading = !waiting.lacks_other_nodes();
+        if logged.is_none_or(|(at, was_loading)| at.elapsed() >= REPEAT || was_loading != is_loading) {
+            logged = Some((Instant::now(), is_loading));
+            let seconds = began.elapsed().as_secs();
+            // The library's message speaks of a deadline, which is only this loop's interval.
+            match is_loading {
+                true => say("info", &format!("the node is still loading its data after {seconds} s")),
+                false => say("warning", &waiting.message),
+            }
         }
-        notify(&match waiting.lacks_other_nodes() {
+        match is_loading {
+            true => notify(&format!("EXTEND_TIMEOUT_USEC={EXTEND_US}\nSTATUS=loading the data")),
             // Otherwise `systemctl start`, and the boot of this host, would wait for the other hosts.
-            true => [NotifyState::Ready, NotifyState::Status("waiting for the other members")],
-            false => [
-                NotifyState::ExtendTimeoutUsec(EXTEND_US),
-                NotifyState::Status("loading the data"),
-            ],
-        });
+            false => notify("READY=1\nSTATUS=waiting for the other members"),
+        }
     }
 }
 
 /// Stops the node. The result is an error if the node has failed, so that the supervisor starts it again.
 fn stop(node: &Node) -> Result<i32> {
-    notify(&[NotifyState::Stopping, NotifyState::Status("handing over")]);
+    notify("STOPPING=1\nSTATUS=handing over");
     if is_in(node, NodeState::Running) {
         say("info", "stopping: another member takes over first, if there is one");
         // A handover would wait for a leader until its deadline, and the others may be stopping too.
@@ -196,9 +198,4 @@ fn call_unless(node: &Node, call: fn(&Node) -> dqlitepy::Result<()>, give_up: im
             }
         }
     })
-}
-
-/// Tells systemd, if it has started this process.
-pub(crate) fn notify(state: &[NotifyState<'_>]) {
-    let _ = sd_notify::notify(false, state);
 }
