@@ -38,6 +38,10 @@ const TOPICS: &[(&str, &str)] = &[
         "Clients: the members of a cluster and their roles",
     ),
     (
+        "dqlitepy_client_sessions",
+        "Operators: list, end and limit the sessions of a cluster",
+    ),
+    (
         "dqlitepy_session_open",
         "Sessions: databases and transactions, any number at once",
     ),

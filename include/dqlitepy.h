@@ -1335,6 +1335,87 @@ int dqlitepy_client_status(dqlitepy_handle handle,
                            const char *address,
                            char **json_out);
 
+/* ======== Operators: list, end and limit the sessions of a cluster ======== */
+
+/**
+ * Lists the connections of clients to all members, with who holds a write lock and who waits for it.
+ *
+ * The result is a JSON object with two lists. `members` has objects such as `{"id": 1, "address": "10.0.0.1:9001", "leader":
+ * true, "error": null}`. `error` says why a member's sessions are missing: it does not answer, or it runs go-dqlite or
+ * version 0.2. `sessions` has objects such as `{"id": 4711, "member": "10.0.0.1:9001", "peer": "10.0.0.7:51234", "pid": 812,
+ * "program": "python3", "extension": false, "database": "app.db", "state": "idle_in_transaction", "connected_ms": 90000,
+ * "state_ms": 12000, "transaction_ms": 12500, "write_lock_ms": 12500, "waits_for": null, "statement": null}`.
+ * docs/operating/sessions.md explains the fields. With TLS the client needs a member's certificate.
+ *
+ * @param handle the client
+ * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Blocks until the members have answered, for the client's timeout at most. Followers get 3 s.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID (also: not a member's certificate), DQLITEPY_NOTFOUND (handle), DQLITEPY_NOLEADER,
+ *   DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
+ * @since 0.3.0
+ */
+int dqlitepy_client_sessions(dqlitepy_handle handle,
+                             char **json_out);
+
+/**
+ * Ends a session on any member: its statement fails, its transaction is rolled back, and its write lock is released.
+ *
+ * A commit that has reached the raft log completes. The session's client may connect again. With TLS the client of this call needs a
+ * member's certificate.
+ *
+ * @param handle the client
+ * @param session_id an id from dqlitepy_client_sessions
+ * @note Blocks until the member has answered, for the client's timeout at most. A running statement may end a moment later.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle or session), DQLITEPY_UNKNOWN (the answer was lost), DQLITEPY_MISUSE (two members
+ *   have this id), or a code of dqlitepy_client_sessions
+ * @since 0.3.0
+ */
+int dqlitepy_client_end_session(dqlitepy_handle handle,
+                                unsigned long long session_id);
+
+/**
+ * Cancels the statement that a session runs now. It fails with SQLite's code 9, unless it ends first or is being committed.
+ *
+ * As after sqlite3_interrupt, a write that has begun to run rolls back its whole transaction. The session stays open.
+ *
+ * @param handle the client
+ * @param session_id an id from dqlitepy_client_sessions
+ * @note Blocks until the member has answered, for the client's timeout at most. The statement may end a moment later.
+ * @return DQLITEPY_MISUSE if the session runs no statement; otherwise as dqlitepy_client_end_session
+ * @since 0.3.0
+ */
+int dqlitepy_client_cancel_statement(dqlitepy_handle handle,
+                                     unsigned long long session_id);
+
+/**
+ * Makes the node end each session whose transaction is open and whose client has sent nothing for this time.
+ *
+ * The transaction is rolled back, and the client's next statement fails with the reason. The leader's value applies to transactions that
+ * write, so use the same one on every member.
+ *
+ * @param handle a node that does not run
+ * @param msecs milliseconds; 0 (default): transactions may stay idle for any time
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @since 0.3.0
+ */
+int dqlitepy_node_set_idle_transaction_timeout(dqlitepy_handle handle,
+                                               unsigned int msecs);
+
+/**
+ * Makes the node log a warning for each statement that takes at least this time, including its wait for the write lock and its commit.
+ *
+ * The line shows no parameters, and a `?` for each string, blob and number in the statement's text.
+ *
+ * @param handle a node that does not run
+ * @param msecs milliseconds; 0 (default): no statement is logged
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @since 0.3.0
+ */
+int dqlitepy_node_set_slow_statement_threshold(dqlitepy_handle handle,
+                                               unsigned int msecs);
+
 /* ======== Sessions: databases and transactions, any number at once ======== */
 
 /**

@@ -26,6 +26,7 @@ mod queue;
 mod receipts;
 mod render;
 mod secret;
+mod sessions;
 mod statements;
 #[cfg(any(test, fuzzing))]
 mod testing;

@@ -18,6 +18,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "ffi",
         &[
+            "sessions",
             "handle",
             "queue",
             "node",
@@ -33,19 +34,30 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ),
     (
         "extension",
-        &["node", "client", "db", "engine", "net", "pages", "tls", "wire"],
+        &[
+            "sessions", "node", "client", "db", "engine", "net", "pages", "tls", "wire",
+        ],
     ),
     ("handle", &["queue", "node", "client", "db"]),
     ("queue", &["node", "client", "db", "net"]),
-    ("node", &["db", "client", "listener", "engine", "net", "wire", "tls"]),
+    (
+        "node",
+        &["sessions", "db", "client", "listener", "engine", "net", "wire", "tls"],
+    ),
     (
         "db",
-        &["client", "render", "wire", "net", "engine", "pages", "receipts"],
+        &[
+            "sessions", "client", "render", "wire", "net", "engine", "pages", "receipts",
+        ],
     ),
     ("client", &["wire", "net", "tls"]),
     ("listener", &["engine", "wire", "net", "tls"]),
     ("render", &["wire"]),
-    ("engine", &["consensus", "tls", "pages", "receipts", "statements"]),
+    (
+        "engine",
+        &["sessions", "consensus", "tls", "pages", "receipts", "statements"],
+    ),
+    ("sessions", &["wire"]),
     ("statements", &[]),
     ("pages", &[]),
     ("consensus", &[]),

@@ -61,6 +61,8 @@ fn run(options: Options) -> Result<i32> {
     match options.command {
         None => run_sql(options.sql),
         Some(Command::Status(options)) => cluster::status(options),
+        Some(Command::Sessions(options)) => cluster::sessions::list(&options),
+        Some(Command::End(options)) => cluster::sessions::end(&options),
         Some(Command::Add {
             cluster,
             address,

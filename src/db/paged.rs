@@ -12,7 +12,7 @@ use crate::db::sql::{Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::memory;
 use crate::pages::{PAGE_SIZE, Page, Position};
-use crate::wire::{Request, Response, Update};
+use crate::wire::{Request, Response, SESSION_ENDED, Update};
 
 /// The COMMIT_PAGES flag that asks the leader to return the database's version after the commit.
 const WANTS_VERSION: u64 = 2;
@@ -151,7 +151,10 @@ impl PagedSession {
         if self.session.try_own_copy(read, deadline, &mut attempt) {
             return Ok(());
         }
-        let mut fetched = self.session.attempts(read, deadline, &mut attempt);
+        let mut fetched = self
+            .session
+            .attempts(read, deadline, &mut attempt)
+            .map_err(final_if_ended);
         if fetched
             .as_ref()
             .is_err_and(|error| error.kind() == Kind::TransactionLost)
@@ -202,7 +205,7 @@ impl PagedSession {
                 .or_else(|failed| session.resolve(commit, failed, deadline).map(drop))
         });
         self.unlock(deadline);
-        committed
+        committed.map_err(final_if_ended)
     }
 
     /// Ends a write transaction that has changed nothing, and releases the write lock. Sends a read request to verify that the
@@ -221,12 +224,23 @@ impl PagedSession {
             )
         });
         self.unlock(deadline);
-        proven
+        proven.map_err(final_if_ended)
     }
 
     /// Returns the address of a reachable member that runs go-dqlite or an earlier release of this library, if there is one.
     pub(crate) fn older_member(&self, deadline: Instant) -> Result<Option<String>> {
         older_member(self.session.connector(), deadline)
+    }
+}
+
+/// After a lost transaction the extension takes the lock again and commits the same pages. A session that the node has ended must not do
+/// that, so its error gets another kind.
+fn final_if_ended(error: Error) -> Error {
+    match error.kind() {
+        Kind::TransactionLost if error.message().contains(SESSION_ENDED) => {
+            Error::new(Kind::Interrupted, error.message())
+        }
+        _ => error,
     }
 }
 

@@ -21,6 +21,7 @@ pub(crate) mod reserve;
 pub(crate) mod segment_entries;
 pub(crate) mod segment_index;
 pub(crate) mod segment_tail;
+mod sessions;
 pub(crate) mod snapshot_trailer;
 mod snapshots;
 mod sql_functions;
@@ -54,6 +55,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::memory::{self, Budget};
 use crate::pages::{Histories, Undo};
+use crate::sessions::{Limits, Monitor};
 use crate::tls::SharedSession;
 
 /// The id that go-dqlite gives the first node of a cluster: the digest of the address "1" with salt 0. See
@@ -79,6 +81,7 @@ pub(crate) struct Options<'a> {
     /// The memory limit in bytes. None selects the cgroup's limit.
     pub(crate) memory_limit: Option<u64>,
     pub(crate) strangers: visit::Limits,
+    pub(crate) sessions: Limits,
 }
 
 /// Snapshot settings: the number of entries between snapshots, and the number of entries that the log retains after one.
@@ -287,6 +290,7 @@ struct Callbacks {
     undo: Mutex<Undo>,
     snapshot_failures: AtomicU64,
     budget: Budget,
+    monitor: Arc<Monitor>,
 }
 
 impl Engine {
@@ -304,6 +308,7 @@ impl Engine {
             undo: Mutex::default(),
             snapshot_failures: AtomicU64::new(0),
             budget: Budget::new(options.address, options.memory_limit),
+            monitor: Arc::new(Monitor::new(options.id, options.address, options.sessions)),
         });
         let raw = sys::glue_options {
             id: options.id,
@@ -371,6 +376,11 @@ impl Engine {
     /// Asks the event loop for the node's raft state.
     pub(crate) fn inspect(&self, timeout: Duration) -> Result<Status> {
         self.ask(sys::glue_node_inspect, timeout)
+    }
+
+    /// Returns the measurements of the node's work, or None after `stop`.
+    pub(crate) fn monitor(&self) -> Option<Arc<Monitor>> {
+        self.callbacks.lock().as_ref().map(|it| Arc::clone(&it.monitor))
     }
 
     /// Returns the node's Raft state like `inspect`. If the node has no data (`Status::blank`), it also refuses all further
@@ -606,7 +616,13 @@ unsafe extern "C" fn whole(data: *mut c_void, piece: *const sys::glue_piece) -> 
         sys::GLUE_ENTRY => Piece::Entry(raw.type_, bytes),
         _ => Piece::Snapshot(bytes),
     };
-    catch_unwind(AssertUnwindSafe(|| callbacks.owner.is_whole(raw.peer, piece))).unwrap_or(false)
+    let check = || {
+        if raw.kind == sys::GLUE_MESSAGE {
+            callbacks.monitor.hear(raw.peer);
+        }
+        callbacks.owner.is_whole(raw.peer, piece)
+    };
+    catch_unwind(AssertUnwindSafe(check)).unwrap_or(false)
 }
 
 unsafe extern "C" fn left_out(data: *mut c_void, peer: u64, what: *const c_char) {

@@ -267,6 +267,7 @@ fn make_node(settings: &NodeSettings, cluster: &Cluster, tls: Option<Arc<Tls>>) 
         config.bind.clone_from(&settings.bind);
         config.options.bootstrap = settings.bootstrap;
         config.options.memory_limit = settings.memory_limit;
+        config.options.sessions = settings.sessions;
         config.tls = tls;
         Ok(())
     })?;

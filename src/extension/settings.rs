@@ -7,9 +7,10 @@ use crate::db::{self, ReadMode};
 use crate::error::{Error, Result};
 use crate::net::{self, Address};
 use crate::node::Bootstrap;
+use crate::sessions::Limits;
 use crate::tls;
 
-const KEYS: [&str; 13] = [
+const KEYS: [&str; 15] = [
     "database",
     "address",
     "dir",
@@ -17,6 +18,8 @@ const KEYS: [&str; 13] = [
     "bind",
     "bootstrap",
     "memory_limit_mb",
+    "idle_transaction_timeout_ms",
+    "slow_statement_ms",
     "read_mode",
     "timeout_ms",
     "tls_cert",
@@ -36,6 +39,7 @@ pub(super) struct NodeSettings {
     pub(super) bootstrap: Bootstrap,
     /// The memory limit in bytes. None selects the cgroup's limit.
     pub(super) memory_limit: Option<u64>,
+    pub(super) sessions: Limits,
 }
 
 /// How a process reaches a cluster.
@@ -132,9 +136,17 @@ type Get<'a, 'b> = &'b dyn Fn(&str) -> Option<&'a str>;
 
 fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<NodeSettings>> {
     let (Some(address), Some(dir)) = (get("address"), get("dir")) else {
-        return match ["address", "dir", "bind", "bootstrap", "memory_limit_mb"]
-            .into_iter()
-            .find(|key| get(key).is_some())
+        return match [
+            "address",
+            "dir",
+            "bind",
+            "bootstrap",
+            "memory_limit_mb",
+            "idle_transaction_timeout_ms",
+            "slow_statement_ms",
+        ]
+        .into_iter()
+        .find(|key| get(key).is_some())
         {
             Some(key) => Err(Error::invalid(format!(
                 "{key} is a setting of a node, which needs both address and dir"
@@ -155,6 +167,12 @@ fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<NodeSetting
     };
     let megabytes: u64 = (get("memory_limit_mb").unwrap_or("0").parse())
         .map_err(|_| Error::invalid("memory_limit_mb is a number of MiB"))?;
+    let limit = |key| match get(key).unwrap_or("0").parse() {
+        Ok(ms) => Ok(Limits::of_millis(ms)),
+        Err(_) => Err(Error::invalid(format!(
+            "{key} is a number of milliseconds, or 0 for off"
+        ))),
+    };
     Ok(Some(NodeSettings {
         // The host's other processes dial it, so the kernel cannot choose the port.
         address: Address::parse_peer(address, "address")?.to_string(),
@@ -164,6 +182,10 @@ fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<NodeSetting
             .transpose()?,
         bootstrap,
         memory_limit: crate::memory::parse_limit(megabytes.saturating_mul(1 << 20))?,
+        sessions: Limits {
+            idle_transaction: limit("idle_transaction_timeout_ms")?,
+            slow_statement: limit("slow_statement_ms")?,
+        },
     }))
 }
 

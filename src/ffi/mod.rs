@@ -22,6 +22,8 @@ mod hold;
 mod client;
 mod status;
 
+mod sessions;
+
 mod session;
 mod statement;
 

@@ -1,5 +1,7 @@
 //! Groups metric samples by name before rendering, as the Prometheus format requires.
 
+use std::time::Duration;
+
 /// A label and its value.
 pub(crate) type Label = (&'static str, String);
 
@@ -13,6 +15,7 @@ pub(crate) enum Type {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Number {
     Whole(u64),
+    Seconds(f64),
     /// The cumulative count for each upper bound in seconds (None is infinity), and the sum of all observations.
     Histogram {
         buckets: Vec<(Option<f64>, u64)>,
@@ -46,6 +49,11 @@ impl Families {
     /// Adds a sample of a metric that goes up and down.
     pub(crate) fn gauge(&mut self, name: &str, help: &'static str, labels: Vec<Label>, number: u64) {
         self.add(Type::Gauge, name, help, labels, Number::Whole(number));
+    }
+
+    /// Adds a sample of a duration that goes up and down.
+    pub(crate) fn seconds(&mut self, name: &str, help: &'static str, labels: Vec<Label>, time: Duration) {
+        self.add(Type::Gauge, name, help, labels, Number::Seconds(time.as_secs_f64()));
     }
 
     pub(crate) fn histogram(

@@ -1,6 +1,7 @@
 //! Collects metrics per node handle and per client. The counters are lock-free atomics; process totals are summed on demand.
 
 mod family;
+mod histogram;
 pub(crate) mod nodes;
 
 use std::sync::Arc;
@@ -12,14 +13,9 @@ use parking_lot::Mutex;
 use crate::error::{Error, Kind};
 use crate::net::fork::PerProcess;
 
-pub(crate) use family::{Families, Family, Number, Sample, Type};
-
-/// The upper bounds of the buckets of call durations, in microseconds. One more bucket takes longer calls.
-const BOUNDS: [u64; 16] = [
-    50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
-    10_000_000,
-];
-const BUCKETS: usize = BOUNDS.len() + 1;
+pub(crate) use family::{Families, Family, Label, Number, Sample, Type};
+pub(crate) use histogram::Histogram;
+use histogram::{BOUNDS, BUCKETS, cumulative};
 
 /// The categories in which calls are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -254,17 +250,11 @@ impl Snapshot {
         for ((family, help), number) in COUNTS.iter().zip(self.counts) {
             into.counter(&name(family), help, labels.to_vec(), number);
         }
-        let mut upto = 0;
-        let buckets = self.buckets.iter().enumerate().map(|(at, number)| {
-            upto += number;
-            (BOUNDS.get(at).map(|micros| *micros as f64 / 1e6), upto)
-        });
-        let buckets = buckets.collect();
         into.histogram(
             &name("call_duration_seconds"),
             "Duration of calls, waiting for locks and repeating included.",
             labels.to_vec(),
-            buckets,
+            cumulative(self.buckets),
             self.micros as f64 / 1e6,
         );
     }

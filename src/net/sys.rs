@@ -462,6 +462,27 @@ fn control_lock(file: &File, command: libc::c_int, kind: libc::c_int, bytes: Ran
     Some(lock)
 }
 
+/// The space of a file system, in bytes.
+pub(crate) struct DiskSpace {
+    /// What users other than root can still write.
+    pub(crate) free: u64,
+    pub(crate) size: u64,
+}
+
+/// Returns the space of the file system that holds `dir`. It blocks while that file system hangs.
+pub(crate) fn disk_space(dir: &std::path::Path) -> Option<DiskSpace> {
+    let (dir, mut found) = (File::open(dir).ok()?, MaybeUninit::<libc::statvfs64>::zeroed());
+    // SAFETY: the struct is of the right type and writable; all zeros are valid.
+    let found = unsafe {
+        check(libc::fstatvfs64(dir.as_raw_fd(), found.as_mut_ptr())).ok()?;
+        found.assume_init()
+    };
+    Some(DiskSpace {
+        free: found.f_bavail.saturating_mul(found.f_frsize),
+        size: found.f_blocks.saturating_mul(found.f_frsize),
+    })
+}
+
 /// Returns the maximum number of file descriptors that this process may have open.
 pub(crate) fn descriptor_limit() -> u64 {
     let mut limit = libc::rlimit {

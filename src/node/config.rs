@@ -8,6 +8,7 @@ use crate::engine::Snapshots;
 use crate::limits::{self, Timeout};
 use crate::listener::Hold;
 use crate::net::Address;
+use crate::sessions;
 use crate::tls::Tls;
 
 /// A node's identity and settings. The settings can change until it starts.
@@ -48,6 +49,7 @@ pub(crate) struct Options {
     pub(crate) block_size: Option<u32>,
     /// Whether SQL statements from this process may run on the caller's thread instead of an engine thread.
     pub(crate) caller_threads: bool,
+    pub(crate) sessions: sessions::Limits,
     pub(crate) bootstrap: Bootstrap,
     /// The pinned cluster id. If set, the node refuses to belong to any other cluster.
     pub(crate) cluster_id: Option<ClusterId>,
@@ -68,6 +70,7 @@ impl Default for Options {
             snapshots: None,
             block_size: None,
             caller_threads: true,
+            sessions: sessions::Limits::default(),
             bootstrap: Bootstrap::default(),
             cluster_id: None,
         }

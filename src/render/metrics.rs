@@ -38,6 +38,7 @@ fn json_sample(out: &mut Text, sample: &Sample) {
     out.put(b"}, ");
     match &sample.number {
         Number::Whole(number) => out.put(format!("\"value\": {number}").as_bytes()),
+        Number::Seconds(seconds) => out.put(format!("\"value\": {seconds}").as_bytes()),
         Number::Histogram { buckets, sum } => {
             let count = buckets.last().map_or(0, |(_, count)| *count);
             out.put(format!("\"count\": {count}, \"sum\": {sum}, \"buckets\": {{").as_bytes());
@@ -89,6 +90,7 @@ fn lines(out: &mut String, family: &str, sample: &Sample) {
     };
     let _ = match &sample.number {
         Number::Whole(number) => writeln!(out, "{family}{} {number}", labels(None)),
+        Number::Seconds(seconds) => writeln!(out, "{family}{} {seconds}", labels(None)),
         Number::Histogram { buckets, sum } => {
             let mut last = 0;
             for (bound, count) in buckets {

@@ -11,6 +11,7 @@
 //! | `request`, `params` | encoding requests, and checking those from the network |
 //! | `response`, `rows`, `files` | decoding answers |
 //! | `profile` | the self-description that a node can append to its answer to LEADER |
+//! | `sessions` | the lists of a node's sessions and followers |
 //! | `link` | checking raft's messages between nodes |
 //! | `value`, `cursor` | SQL values, and the primitive fields that encode them |
 //!
@@ -35,6 +36,7 @@ mod refused;
 mod request;
 mod response;
 mod rows;
+mod sessions;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -50,6 +52,7 @@ pub(crate) use refused::Refused;
 pub(crate) use request::{When, encode_empty, encode_failure};
 pub(crate) use response::{Response, Role, Update, Writer};
 pub(crate) use rows::{End, Rows};
+pub(crate) use sessions::{Follower, Process, SESSION_ENDED, SessionInfo, State};
 pub(crate) use table::Request;
 pub(crate) use value::Value;
 #[cfg(test)]

@@ -93,7 +93,8 @@ impl<'a> Request<'a> {
             Self::Exec { params, .. } | Self::Query { params, .. } => (0, params),
             Self::ExecSql { sql, params, .. } | Self::QuerySql { sql, params, .. } => (sql.len(), params),
             Self::Prepare { sql, .. } => (sql.len(), Params::NONE),
-            Self::Open { name, .. } | Self::Dump { name } => (name.len(), Params::NONE),
+            Self::Open { name, vfs, .. } => (name.len() + vfs.len(), Params::NONE),
+            Self::Dump { name } => (name.len(), Params::NONE),
             Self::Connect { address, .. } | Self::Pulse { address, .. } | Self::Add { address, .. } => {
                 (address.len(), Params::NONE)
             }

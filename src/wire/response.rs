@@ -3,6 +3,7 @@
 use super::Header;
 use super::cursor::{Cursor, Malformed};
 use super::rows::Rows;
+use super::sessions::{self, Follower, SessionInfo};
 use crate::pages::{PAGE_SIZE, Page, Position, UNKNOWN, Version};
 use crate::receipts::{Outcome, Receipt};
 
@@ -26,6 +27,8 @@ mod kind {
     pub(super) const WRITER: u8 = 208;
     pub(super) const OUTCOME: u8 = 209;
     pub(super) const VERSION: u8 = 210;
+    pub(super) const SESSIONS: u8 = 220;
+    pub(super) const PROGRESS: u8 = 222;
 }
 
 pub(super) const EMPTY: u8 = kind::EMPTY;
@@ -198,6 +201,8 @@ pub(crate) enum Response<'a> {
     Writer(Writer),
     Outcome(Outcome<'a>),
     Version(Update<'a>),
+    Sessions(Vec<SessionInfo>),
+    Progress(Vec<Follower>),
 }
 
 /// The body of a VERSION response: a database's latest log position, and the pages changed since the position that the client
@@ -253,6 +258,8 @@ impl<'a> Response<'a> {
             kind::FILES => files(&mut from),
             kind::STMT => stmt(header.schema, &mut from),
             kind::STATUS => status(&mut from),
+            kind::SESSIONS => sessions::sessions(&mut from).map(Self::Sessions),
+            kind::PROGRESS => sessions::followers(&mut from).map(Self::Progress),
             _ => fixed(header.kind, &mut from),
         }
     }
@@ -288,6 +295,8 @@ impl<'a> Response<'a> {
             Self::Writer(_) => "WRITER",
             Self::Outcome(_) => "OUTCOME",
             Self::Version(_) => "VERSION",
+            Self::Sessions(_) => "SESSIONS",
+            Self::Progress(_) => "PROGRESS",
         }
     }
 }

@@ -38,6 +38,7 @@ from libdqlitepy.node import (
     Tls,
     set_tls,
 )
+from libdqlitepy.sessions import SessionInfo, SessionList
 
 __version__: str = _lib.dqlitepy_version_string().decode()
 
@@ -74,6 +75,8 @@ __all__ = [  # noqa: PLE0604
     "NodeNotRunningError",
     "NodeStartError",
     "NodeStopError",
+    "SessionInfo",
+    "SessionList",
     "Tls",
     "__version__",
     "engine_version",

@@ -141,6 +141,16 @@ _SIGNATURES: dict[str, list[Any]] = {
 }
 
 
+# The package also works with a library of 0.2, which lacks these. Only their use fails then.
+_SIGNATURES_SINCE_0_3: dict[str, list[Any]] = {
+    "node_set_idle_transaction_timeout": [Handle, c_uint],
+    "node_set_slow_statement_threshold": [Handle, c_uint],
+    "client_sessions": [Handle, _TEXT_OUT],
+    "client_end_session": [Handle, c_ulonglong],
+    "client_cancel_statement": [Handle, c_ulonglong],
+}
+
+
 def _find() -> ctypes.CDLL:
     """The library in this folder, else the one that the variable names, else that of the system."""
     for name in _NAMES:
@@ -169,8 +179,9 @@ def _find() -> ctypes.CDLL:
 
 def _load() -> ctypes.CDLL:
     library = _find()
+    newer = {name: arguments for name, arguments in _SIGNATURES_SINCE_0_3.items() if hasattr(library, f"dqlitepy_{name}")}
     try:
-        for name, arguments in _SIGNATURES.items():
+        for name, arguments in (_SIGNATURES | newer).items():
             function = getattr(library, f"dqlitepy_{name}")
             function.argtypes, function.restype = arguments, c_int
         library.dqlitepy_node_destroy.argtypes = [Handle]

@@ -14,6 +14,7 @@ from libdqlitepy import errors
 from libdqlitepy._library import Handle, check, finalizer, lib, text, text_from
 from libdqlitepy._statement import numbers_of
 from libdqlitepy._waiting import interruptible
+from libdqlitepy.sessions import SessionList, parse_sessions
 
 VOTER, STANDBY, SPARE = 0, 1, 2
 BOOTSTRAP_AUTO, BOOTSTRAP_NEVER, BOOTSTRAP_FORCE, BOOTSTRAP_UNANIMOUS = 0, 1, 2, 3
@@ -78,6 +79,8 @@ class Node:
         start_timeout_ms: int | None = None,
         stop_timeout_ms: int | None = None,
         memory_limit: int | None = None,
+        idle_transaction_timeout_ms: int | None = None,
+        slow_statement_ms: int | None = None,
     ) -> None:
         self.address, self.data_dir, self.bind_address = address, Path(data_dir), bind_address
         encoded, directory, handle = text(address, "the address"), text(self.data_dir, "the directory"), Handle()
@@ -113,6 +116,14 @@ class Node:
             if not isinstance(memory_limit, int) or not 0 <= memory_limit < 2**64:
                 raise errors.ProgrammingError(f"memory_limit takes bytes as an int, 0 or at least 16 MiB, not {memory_limit!r}")
             check(lib.dqlitepy_node_set_memory_limit(self._handle, memory_limit))
+        for name, milliseconds in (
+            ("dqlitepy_node_set_idle_transaction_timeout", idle_transaction_timeout_ms),
+            ("dqlitepy_node_set_slow_statement_threshold", slow_statement_ms),
+        ):
+            if milliseconds is not None:
+                if not isinstance(milliseconds, int) or not 0 <= milliseconds < 2**32:
+                    raise errors.ProgrammingError(f"{name} takes 0 to {2**32 - 1}, not {milliseconds!r}")
+                check(getattr(lib, name)(self._handle, milliseconds))
         if tls:
             check(lib.dqlitepy_node_set_tls(self._handle, *tls.encode()))
 
@@ -287,6 +298,18 @@ class Client:
         """Lets the voter `node_id` lead, or with 0 any other than the one that leads now."""
         self._call(lib.dqlitepy_client_transfer, node_id)
 
+    def sessions(self) -> SessionList:
+        """Lists the connections of clients to all members (docs/operating/sessions.md). Since 0.3."""
+        return parse_sessions(self._text(lib.dqlitepy_client_sessions))
+
+    def end_session(self, session_id: int) -> None:
+        """Ends a session: its statement fails, its transaction is rolled back, and its write lock is released. Since 0.3."""
+        self._call(lib.dqlitepy_client_end_session, _checked_session_id(session_id))
+
+    def cancel_statement(self, session_id: int) -> None:
+        """Cancels the statement that a session runs now. Fails if it runs none. Since 0.3."""
+        self._call(lib.dqlitepy_client_cancel_statement, _checked_session_id(session_id))
+
     def close(self) -> None:
         self._handle = 0
         self._close()
@@ -296,6 +319,13 @@ class Client:
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self.close()
+
+
+def _checked_session_id(session_id: int) -> int:
+    """Refuses a number that ctypes would cut to the id of another session."""
+    if not isinstance(session_id, int) or not 0 <= session_id < 2**64:
+        raise errors.ProgrammingError(f"{session_id!r} is not a session's id")
+    return session_id
 
 
 def pin(cluster_id: str | None) -> bytes:

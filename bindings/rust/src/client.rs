@@ -66,7 +66,7 @@ pub struct Placement {
 /// Manages a cluster. Its calls take 10 s at most unless a timeout is set.
 #[derive(Debug)]
 pub struct Client {
-    handle: u64,
+    pub(crate) handle: u64,
 }
 
 impl Client {

@@ -160,6 +160,11 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_client_describe(handle: u64, address: *const c_char, failure_domain_out: *mut u64, weight_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_client_set_weight(handle: u64, address: *const c_char, weight: u64) -> c_int;
     pub(crate) fn dqlitepy_client_status(handle: u64, address: *const c_char, json_out: *mut *mut c_char) -> c_int;
+    pub(crate) fn dqlitepy_client_sessions(handle: u64, json_out: *mut *mut c_char) -> c_int;
+    pub(crate) fn dqlitepy_client_end_session(handle: u64, session_id: u64) -> c_int;
+    pub(crate) fn dqlitepy_client_cancel_statement(handle: u64, session_id: u64) -> c_int;
+    pub(crate) fn dqlitepy_node_set_idle_transaction_timeout(handle: u64, msecs: c_uint) -> c_int;
+    pub(crate) fn dqlitepy_node_set_slow_statement_threshold(handle: u64, msecs: c_uint) -> c_int;
     pub(crate) fn dqlitepy_session_open(node: u64, db_name: *const c_char, session_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_session_open_addresses(addresses_csv: *const c_char, db_name: *const c_char, session_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_session_close(session: u64) -> c_int;

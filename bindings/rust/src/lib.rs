@@ -34,6 +34,7 @@ mod pages;
 mod process;
 mod queue;
 mod rows;
+mod sessions;
 mod statement;
 mod tls;
 mod transaction;
@@ -57,6 +58,7 @@ pub use queue::{Completion, Queue, QueuedRows, Reply, Token};
 pub use rows::{Row, RowIndex, Rows, Step};
 /// The crate of the JSON reports that [`Client::status`] and [`inspect_directory`] return.
 pub use serde_json;
+pub use sessions::{AskedMember, Session, SessionState, Sessions};
 pub use statement::{ParameterIndex, Statement};
 pub use tls::{Tls, set_default_tls};
 pub use transaction::{Savepoint, Transaction, TransactionBehavior};

@@ -5,6 +5,7 @@ use dqlitepy::Role;
 
 use crate::commands::certs::Certs;
 use crate::commands::cluster::Status;
+use crate::commands::cluster::sessions::{EndSession, ListSessions};
 use crate::commands::marker::MarkerOptions;
 use crate::commands::recover::Recover;
 use crate::commands::serve::Serve;
@@ -55,6 +56,10 @@ pub(crate) struct Sql {
 pub(crate) enum Command {
     /// Show every member of a cluster: role, reachability, replication lag, databases, version
     Status(Status),
+    /// List the clients of all members: their statements, transactions and write locks
+    Sessions(ListSessions),
+    /// End a client's session and roll back its transaction, or cancel its statement
+    End(EndSession),
     /// Add a node to a cluster
     Add {
         #[command(flatten)]

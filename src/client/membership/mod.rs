@@ -6,5 +6,6 @@ pub(super) mod probe;
 pub(super) mod release;
 pub(super) mod role_changes;
 pub(super) mod roles;
+pub(super) mod sessions;
 pub(super) mod status;
 mod transfer;

@@ -8,6 +8,7 @@ use crate::client::{Broken, Conn};
 use crate::db::session::failure::{Failed, code, failure};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
+use crate::sessions;
 use crate::wire::{Params, Request, Response};
 
 /// The OPEN flag for a connection that reads the node's local replica, even on a follower. [protocol 5]
@@ -55,6 +56,7 @@ impl Session {
             if self.role != Role::Copy {
                 conn.ends_with_lead_of(&address, &Arc::new(self.connector.for_call(&self.wake)));
             }
+            let process = sessions::own_process().announcement();
             let request = Request::Open {
                 name: self.database.as_bytes(),
                 flags: if self.role == Role::Copy {
@@ -62,7 +64,7 @@ impl Session {
                 } else {
                     OPEN_WRITER
                 },
-                vfs: b"volatile",
+                vfs: process.as_bytes(),
             };
             let opened = conn.call(&request, deadline).map_err(Broken::into_error);
             // Why the connection was ended says more than that it was.

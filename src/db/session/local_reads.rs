@@ -190,6 +190,8 @@ const BEGIN_SNAPSHOT: &str = "BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1";
 
 /// SQLite's code for a write where only reads are allowed.
 const READ_ONLY: i32 = 8;
+/// SQLite's code for an interrupted statement.
+const INTERRUPT: i32 = 9;
 
 impl Session {
     /// Begins a read-only transaction. It runs on this node's replica if the read mode allows that and the replica is fresh
@@ -285,6 +287,8 @@ impl LocalCopy {
                 Err(Failed::Woken { unknown }) => Ok(Err(self.session.woken(unknown))),
                 Err(Failed::Refused(error) | Failed::Ended(error)) if taken.get() => Ok(Err(error)),
                 Err(Failed::Refused(error)) if is_passing(&error) && tries.next().is_some() => continue,
+                // An operator has stopped it, so it must not run again on the leader.
+                Err(Failed::Refused(error)) if error.sqlite_code() == INTERRUPT => Ok(Err(error)),
                 // The schema may be another one by now.
                 Err(Failed::Refused(error)) => Err(error),
                 Err(Failed::Misreported) => Err(failure::misreported()),

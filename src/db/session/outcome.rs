@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::{Attempt, Changes, Session};
 use crate::client::{Conn, Member, Role, members};
 use crate::db::session::attempt::numbers;
-use crate::db::session::failure::{Failed, cause_of, failure, is_answer, not_run, rows_are_lost};
+use crate::db::session::failure::{Failed, cause_of, code, failure, is_answer, not_run, rows_are_lost};
 use crate::db::sql::{Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
@@ -93,6 +93,13 @@ impl Session {
                 self.token = Some(Token::new(writer));
                 Ok(())
             }
+            Ok(Response::Failure {
+                code: code::NOT_LEADER,
+                message,
+            }) => Err(Failed::NotRun(Error::new(
+                Kind::Retry,
+                String::from_utf8_lossy(message),
+            ))),
             Ok(_) => Err(Failed::NotRun(Error::new(Kind::Retry, "the leader has changed"))),
             Err(broken) => Err(not_run(&broken)),
         }

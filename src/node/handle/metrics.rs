@@ -1,17 +1,21 @@
-//! Collects node metrics: call counters, raft state and disk usage.
+//! Collects node metrics: call counters, raft state, sessions and disk usage.
 
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::client;
+use crate::client::{self, Conn};
+use crate::error::Result;
 use crate::limits;
 use crate::metrics::{Families, Snapshot, nodes};
+use crate::net::sys;
 use crate::node::directory::files;
 use crate::node::handle::{Node, Phase};
 use crate::node::instance::Instance;
+use crate::sessions::Monitor;
 use crate::tls::{Reason, Tls};
+use crate::wire::{Follower, SessionInfo, State};
 
 /// The role names, indexed by the role's number in the wire protocol.
 const ROLES: [&str; 3] = ["voter", "standby", "spare"];
@@ -75,8 +79,10 @@ impl Node {
             Some(instance) => instance.dir().to_owned(),
             None => self.config.lock().dir.clone(),
         };
-        if let Some(Some(sizes)) = self.look.within(limits::DIRECTORY_LOOK, move || sizes(&dir)) {
+        let look = move || Some((sizes(&dir)?, sys::disk_space(&dir)));
+        if let Some(Some((sizes, space))) = self.look.within(limits::DIRECTORY_LOOK, look) {
             directory(sizes, labels, into);
+            disk(space, labels, into);
         }
         if let Some(instance) = instance {
             raft(&instance, labels, into);
@@ -179,7 +185,7 @@ fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
         status.snapshot_failures,
     );
     memory(&status.memory, labels, into);
-    databases(instance, labels, into);
+    work(instance, labels, into);
 }
 
 fn memory(figures: &crate::memory::Figures, labels: &Labels, into: &mut Families) {
@@ -212,15 +218,82 @@ fn memory(figures: &crate::memory::Figures, labels: &Labels, into: &mut Families
     );
 }
 
-fn databases(instance: &Instance, labels: &Labels, into: &mut Families) {
+/// Adds the metrics of the node's own work, and those for which it takes a request to the engine.
+fn work(instance: &Instance, labels: &Labels, into: &mut Families) {
+    let (Some(monitor), Ok(mut conn)) = (instance.monitor(), instance.dial()) else {
+        return;
+    };
+    monitor.add_metrics(labels, into);
+    // After a failure the connection is not usable, so the remaining metrics are left out.
+    let _ = ask_engine(&mut conn, &monitor, labels, into);
+}
+
+fn ask_engine(conn: &mut Conn, monitor: &Monitor, labels: &Labels, into: &mut Families) -> Result<()> {
     let deadline = Instant::now() + limits::QUICK;
-    let found = instance
-        .dial()
-        .and_then(|mut conn| client::own_databases(&mut conn, deadline));
-    for (name, bytes) in found.unwrap_or_default() {
+    for (name, bytes) in client::own_databases(conn, deadline)? {
         let labels = with(labels, "database", &name);
         into.gauge("dqlitepy_node_database_bytes", "The size of a database.", labels, bytes);
     }
+    for follower in client::own_followers(conn, deadline)? {
+        member(&follower, monitor, labels, into);
+    }
+    sessions(&client::own_sessions(conn, deadline)?, labels, into);
+    Ok(())
+}
+
+fn member(follower: &Follower, monitor: &Monitor, labels: &Labels, into: &mut Families) {
+    let labels = with(labels, "member_id", &follower.id.to_string());
+    let labels = with(&labels, "member_address", &follower.address);
+    into.gauge(
+        "dqlitepy_node_member_lag_entries",
+        "Entries of this leader's log that a voter or stand-by has not acknowledged.",
+        labels.clone(),
+        follower.lag,
+    );
+    into.seconds(
+        "dqlitepy_node_member_silence_seconds",
+        "Time since this leader last had a raft message from a voter or stand-by.",
+        labels,
+        monitor.silence(follower.id),
+    );
+}
+
+fn sessions(all: &[SessionInfo], labels: &Labels, into: &mut Families) {
+    let open = || all.iter().filter(|session| session.database.is_some());
+    for state in State::ALL.into_iter().filter(|state| *state != State::Ended) {
+        into.gauge(
+            "dqlitepy_node_sessions",
+            "Connections that have a database open.",
+            with(labels, "state", state.name()),
+            open().filter(|session| session.state == state).count() as u64,
+        );
+    }
+    into.seconds(
+        "dqlitepy_node_oldest_transaction_seconds",
+        "The age of the oldest open transaction or running statement.",
+        labels.clone(),
+        open()
+            .filter_map(|session| session.transaction)
+            .max()
+            .unwrap_or_default(),
+    );
+    into.seconds(
+        "dqlitepy_node_oldest_write_lock_seconds",
+        "The longest time for which a session has held a write lock that it still holds.",
+        labels.clone(),
+        open()
+            .filter_map(|session| session.write_lock)
+            .max()
+            .unwrap_or_default(),
+    );
+}
+
+fn disk(space: Option<sys::DiskSpace>, labels: &Labels, into: &mut Families) {
+    let Some(space) = space else { return };
+    let help = "Bytes that the node can still write to the file system of its data directory.";
+    into.gauge("dqlitepy_node_disk_free_bytes", help, labels.clone(), space.free);
+    let help = "The size of the file system of the data directory.";
+    into.gauge("dqlitepy_node_disk_size_bytes", help, labels.clone(), space.size);
 }
 
 /// (kind, total bytes, file count) for log segments, snapshots and other files.

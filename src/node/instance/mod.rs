@@ -35,6 +35,7 @@ use crate::node::directory::files::{self, Entry};
 use crate::node::instance::background::Background;
 use crate::node::instance::engine_callbacks::EngineCallbacks;
 use crate::node::start::Plan;
+use crate::sessions::Monitor;
 use crate::tls::Tls;
 
 /// How long the engine may take to report its members or its raft state. It answers from memory.
@@ -151,6 +152,7 @@ impl Instance {
             failure_domain: set.failure_domain,
             weight: set.weight,
             memory_limit: set.memory_limit,
+            sessions: set.sessions,
             strangers: strangers(&listener::Limits::default()),
         };
         self.callbacks.reads().begin();
@@ -325,6 +327,11 @@ impl Instance {
         let status = self.core()?.engine.inspect(ASK_ENGINE)?;
         self.callbacks.see(&status);
         Ok(status)
+    }
+
+    /// Returns the measurements of the node's work, or None if it has no engine.
+    pub(crate) fn monitor(&self) -> Option<Arc<Monitor>> {
+        self.core().ok()?.engine.monitor()
     }
 
     /// Fails if the engine's event loop does not answer within `timeout`. Succeeds if there is no engine, as while the node

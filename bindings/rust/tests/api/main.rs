@@ -7,6 +7,7 @@ mod manual;
 mod node;
 mod queue;
 mod released;
+mod sessions;
 mod sql;
 mod support;
 mod tls;

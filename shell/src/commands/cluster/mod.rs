@@ -1,6 +1,7 @@
-//! The commands that show and change the members of a cluster.
+//! The commands that show and change the members of a cluster, and its sessions.
 
 mod change;
+pub(crate) mod sessions;
 mod status;
 mod verdict;
 

@@ -35,6 +35,12 @@ pub(crate) struct MarkerOptions {
     /// Memory limit of the node in MiB [default: that of the cgroup]
     #[arg(long, value_name = "MIB", requires = "address")]
     memory_limit_mb: Option<u64>,
+    /// End sessions whose transaction is idle for this time [default: never]
+    #[arg(long, value_name = "MS", requires = "address")]
+    idle_transaction_timeout_ms: Option<u32>,
+    /// Log statements that take at least this time [default: none]
+    #[arg(long, value_name = "MS", requires = "address")]
+    slow_statement_ms: Option<u32>,
     /// linearizable, bounded:MS or leader [default: linearizable]
     #[arg(long, value_name = "MODE", value_parser = read_mode)]
     read_mode: Option<String>,
@@ -78,6 +84,11 @@ impl MarkerOptions {
             ("bind", self.bind.clone()),
             ("bootstrap", self.bootstrap.clone()),
             ("memory_limit_mb", self.memory_limit_mb.map(|it| it.to_string())),
+            (
+                "idle_transaction_timeout_ms",
+                self.idle_transaction_timeout_ms.map(|ms| ms.to_string()),
+            ),
+            ("slow_statement_ms", self.slow_statement_ms.map(|ms| ms.to_string())),
             ("read_mode", self.read_mode.clone()),
             ("timeout_ms", self.timeout_ms.map(|ms| ms.to_string())),
             ("tls_cert", file(&self.tls_cert)?),

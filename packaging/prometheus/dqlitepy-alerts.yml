@@ -1,0 +1,132 @@
+# Alert rules for Prometheus. Name this file under rule_files, and scrape every member. docs/operating/metrics.md describes them.
+groups:
+  - name: dqlitepy
+    rules:
+      # Spares do not receive the log, so only voters always know the leader.
+      - alert: DqlitepyNoLeader
+        expr: dqlitepy_node_role{role="voter"} == 1 unless on (job, instance, id) dqlitepy_node_leader
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.address }} knows no leader, so it cannot serve writes"
+          remedy: Run dqlitepy status, and start or reconnect a majority of the voters.
+
+      - alert: DqlitepyNodeStopped
+        expr: dqlitepy_node_up == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The node at {{ $labels.address }} does not run, although its process does"
+          remedy: Read its log for the cause, and start it again.
+
+      - alert: DqlitepyCopyLost
+        expr: dqlitepy_node_member_silence_seconds > 60
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.member_address }} does not answer its leader, so the data has one copy less"
+          remedy: Start the member again. If it is lost for good, use dqlitepy remove and dqlitepy add.
+
+      - alert: DqlitepyMemberLags
+        expr: dqlitepy_node_member_lag_entries > 1000 and dqlitepy_node_member_silence_seconds <= 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member_address }} is more than 1000 log entries behind its leader"
+          remedy: Check that member's disk, network and log.
+
+      - alert: DqlitepyWritesBlocked
+        expr: dqlitepy_node_oldest_write_lock_seconds > 60
+        labels: {severity: warning}
+        annotations:
+          summary: "A session at {{ $labels.address }} has held a write lock for more than a minute"
+          remedy: Find it with dqlitepy sessions, and end it with dqlitepy end.
+
+      - alert: DqlitepyMemoryLow
+        expr: dqlitepy_node_data_bytes / dqlitepy_node_data_limit_bytes > 0.85
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The databases at {{ $labels.address }} use more than 85 % of what the memory limit allows"
+          remedy: Raise the memory limit on every member, or delete data.
+
+      - alert: DqlitepyMemoryExhausted
+        expr: increase(dqlitepy_node_memory_refusals_total[10m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.address }} refuses writes because of its memory limit"
+          remedy: Raise the memory limit on every member, or delete data.
+
+      # A snapshot needs room for all databases beside the previous one.
+      - alert: DqlitepyDiskLow
+        expr: >-
+          dqlitepy_node_disk_free_bytes < dqlitepy_node_disk_size_bytes * 0.1
+          or dqlitepy_node_disk_free_bytes < dqlitepy_node_data_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.address }} is 90 % full, or has no room for a snapshot"
+          remedy: Free space or enlarge the disk. Do not delete files of the data directory.
+
+      - alert: DqlitepySnapshotsFail
+        expr: increase(dqlitepy_node_snapshot_failures_total[30m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.address }} could not take a snapshot, so its raft log grows"
+          remedy: Read its log for the cause, which is usually a full disk.
+
+      - alert: DqlitepyCertificateExpiresSoon
+        expr: dqlitepy_node_tls_certificate_expiry_timestamp_seconds - time() < 30 * 86400 >= 3 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.address }} expires within 30 days"
+          remedy: Renew it with dqlitepy certs. The node reads the new files without a restart.
+
+      - alert: DqlitepyCertificateExpires
+        expr: dqlitepy_node_tls_certificate_expiry_timestamp_seconds - time() < 3 * 86400
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate of {{ $labels.address }} expires within 3 days, or has expired"
+          remedy: Renew it with dqlitepy certs. The node reads the new files without a restart.
+
+      # The time stamp also ages in a --metrics-file whose process has ended. It is 0 before the first backup.
+      - alert: DqlitepyBackupOld
+        expr: >-
+          time() - (dqlitepy_backup_last_success_timestamp_seconds > 0) > 3600
+          or dqlitepy_backup_age_seconds > 3600
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The last good backup that {{ $labels.instance }} knows is more than an hour old"
+          remedy: Read the log of the process that runs the backup.
+
+      - alert: DqlitepyBackupFails
+        expr: increase(dqlitepy_backup_failures_total[10m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup that {{ $labels.instance }} knows fails again and again"
+          remedy: Read the log of the process that runs the backup.
+
+      - alert: DqlitepyBackupStoreConflict
+        expr: dqlitepy_backup_store_conflict == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Another cluster owns or writes to the backup store of {{ $labels.instance }}"
+          remedy: Give each cluster a store of its own.
+
+      # Not increase(), which misses what was counted before the first scrape. These alerts last until the process restarts.
+      - alert: DqlitepyChecksumMismatch
+        expr: dqlitepy_checksum_mismatches_total > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found data that does not match its checksum"
+          remedy: Read its log, and check the host's memory and disk.
+
+      - alert: DqlitepyDamagedPages
+        expr: dqlitepy_damaged_pages_total > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged pages"
+          remedy: Read its log, run dqlitepy doctor on its data directory, and check the host's memory and disk.

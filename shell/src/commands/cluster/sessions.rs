@@ -1,0 +1,169 @@
+//! Implements `dqlitepy sessions` and `dqlitepy end`, which find and end the clients that block a cluster.
+
+use std::cmp::Reverse;
+
+use clap::Args;
+use dqlitepy::{Client, Session, SessionState, Sessions};
+use serde_json::json;
+
+use crate::connect::{self, Cluster, Confirm};
+use crate::failure::Result;
+use crate::output::for_terminal;
+use crate::report;
+use crate::terminal::{Running, confirm};
+
+/// The most characters of a statement that the table shows.
+const STATEMENT_WIDTH: usize = 60;
+
+#[derive(Args, Debug)]
+pub(crate) struct ListSessions {
+    #[command(flatten)]
+    cluster: Cluster,
+    /// Also list the connections that have no database open, such as those that only ask for the leader
+    #[arg(long)]
+    all: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct EndSession {
+    #[command(flatten)]
+    cluster: Cluster,
+    /// The session's id, as "dqlitepy sessions" shows it
+    session: u64,
+    /// Cancel only the statement that the session runs now
+    #[arg(long)]
+    statement: bool,
+    #[command(flatten)]
+    confirm: Confirm,
+}
+
+fn client_of(cluster: &Cluster) -> Result<Client> {
+    let addresses = connect::prepare(&cluster.addresses, &cluster.connect)?;
+    connect::client(&addresses, cluster.connect.timeout_ms(10))
+}
+
+fn ask(client: &Client) -> Result<Sessions> {
+    let _running = Running::client(client);
+    Ok(client.sessions()?)
+}
+
+pub(crate) fn list(options: &ListSessions) -> Result<i32> {
+    let mut found = ask(&client_of(&options.cluster)?)?;
+    (found.sessions).retain(|session| options.all || session.database.is_some());
+    // Whoever blocks others comes first.
+    (found.sessions).sort_by_key(|session| Reverse((session.write_lock, session.transaction)));
+    if options.cluster.json {
+        report::json(&found.to_json())?;
+        return Ok(0);
+    }
+    let names = [
+        "session",
+        "member",
+        "peer",
+        "process",
+        "database",
+        "state",
+        "for",
+        "transaction",
+        "write lock",
+        "statement",
+    ];
+    report::table(&names, &found.sessions.iter().map(row).collect::<Vec<_>>())?;
+    if found.sessions.is_empty() {
+        eprintln!("No session has a database open.");
+    }
+    for member in &found.members {
+        if let Some(error) = &member.error {
+            let line = format!("Warning: the sessions of {} are missing: {error}", member.address);
+            eprintln!("{}", for_terminal(&line));
+        }
+    }
+    Ok(0)
+}
+
+fn row(session: &Session) -> Vec<String> {
+    let lock = match (session.write_lock, session.waits_for) {
+        (Some(held), _) => Some(format!("held for {}", seconds(held))),
+        (None, holder) => holder.map(|holder| format!("waits for {holder}")),
+    };
+    let cells = [
+        Some(session.id.to_string()),
+        Some(session.member.clone()),
+        Some(session.peer.clone()),
+        process(session),
+        session.database.as_deref().map(one_line),
+        Some(session.state.name().to_owned()),
+        Some(seconds(session.in_state)),
+        session.transaction.map(seconds),
+        lock,
+        session.statement.as_deref().map(shortened),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())).into()
+}
+
+fn process(session: &Session) -> Option<String> {
+    let words = [
+        session.pid.map(|pid| pid.to_string()),
+        session.program.as_deref().map(one_line),
+        session.is_extension.then(|| "(extension)".to_owned()),
+    ];
+    Some(words.into_iter().flatten().collect::<Vec<_>>().join(" ")).filter(|text| !text.is_empty())
+}
+
+fn seconds(time: std::time::Duration) -> String {
+    format!("{:.1} s", time.as_secs_f64())
+}
+
+/// A client chooses these texts, and must not be able to add lines to the table.
+fn one_line(text: &str) -> String {
+    let words = text.split(|c: char| c.is_whitespace() || c.is_control());
+    words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
+}
+
+fn shortened(statement: &str) -> String {
+    let line = one_line(statement);
+    match line.char_indices().nth(STATEMENT_WIDTH) {
+        Some((end, _)) => format!("{}...", &line[..end]),
+        None => line,
+    }
+}
+
+pub(crate) fn end(options: &EndSession) -> Result<i32> {
+    let (client, id) = (client_of(&options.cluster)?, options.session);
+    // The library explains an id that no member lists.
+    if !options.confirm.yes
+        && let Some(session) = ask(&client)?.sessions.iter().find(|session| session.id == id)
+    {
+        confirm(&explanation(session, options.statement), false)?;
+    }
+    let _running = Running::client(&client);
+    let (stopped, done) = match options.statement {
+        true => (client.cancel_statement(id), "statement"),
+        false => (client.end_session(id), "session"),
+    };
+    stopped?;
+    match (options.cluster.json, options.statement) {
+        (true, _) => report::json(&json!({ "id": id, "ended": done }))?,
+        (false, true) => report::line(&format!("The statement of session {id} was cancelled."))?,
+        (false, false) => report::line(&format!("Session {id} was ended."))?,
+    }
+    Ok(0)
+}
+
+fn explanation(session: &Session, only_statement: bool) -> String {
+    let process = process(session).map(|it| format!("process {it}, ")).unwrap_or_default();
+    let who = format!(
+        "Session {} ({process}{}) at {}",
+        session.id, session.peer, session.member
+    );
+    let doing = match (&session.statement, session.state) {
+        (Some(statement), _) => format!("runs: {}", shortened(statement)),
+        (None, SessionState::IdleInTransaction) => "has a transaction open".to_owned(),
+        (None, _) => "is idle".to_owned(),
+    };
+    let effect = match only_statement {
+        true => "Its statement fails. If that is a write, its transaction is rolled back.",
+        false => "Its statement fails and its transaction is rolled back. Its program may connect again.",
+    };
+    format!("{who} {doing}\n{effect}")
+}

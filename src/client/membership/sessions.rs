@@ -1,0 +1,170 @@
+//! Lists the sessions of all members, and stops one of them.
+
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use crate::client::connection::queries::{Member, members, unexpected};
+use crate::client::connection::{Broken, Conn};
+use crate::client::leader::dialer::Dialer;
+use crate::client::leader::survey::introduce;
+use crate::client::membership::client::Client;
+use crate::error::{Error, Kind, Result};
+use crate::net::sys;
+use crate::wire::{Follower, Request, Response, SessionInfo};
+
+/// How long a follower may take to list its sessions, so that one that hangs does not delay the whole list for long.
+const FOLLOWER_ANSWER: Duration = Duration::from_secs(3);
+
+/// The FAILURE codes of these requests. [protocol 5.10]
+const NO_SESSION: u64 = 12;
+const NO_STATEMENT: u64 = 21;
+const NOT_AUTHORISED: u64 = 23;
+const UNKNOWN_REQUEST: u64 = 1005;
+
+/// What STOP ends, with its number on the wire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    Statement = 1,
+    Session = 2,
+}
+
+/// A member with its sessions, or with the reason why they are unknown.
+pub(crate) struct MemberSessions {
+    pub(crate) member: Member,
+    pub(crate) leads: bool,
+    pub(crate) sessions: Result<Vec<SessionInfo>>,
+}
+
+impl Client {
+    /// Asks all members for their sessions, the leader first in the result. Fails without a leader, and if the client's certificate
+    /// is not a member's.
+    pub(crate) fn sessions(&self) -> Result<Vec<MemberSessions>> {
+        self.all_sessions(self.deadline())
+    }
+
+    /// Cancels the running statement of the session `id`, or ends the session, on whichever member has it.
+    pub(crate) fn stop_session(&self, id: u64, what: Stop) -> Result<()> {
+        let deadline = self.deadline();
+        let address = self.find_session(id, deadline)?;
+        let request = Request::Stop { id, what: what as u64 };
+        match self.connector.dial(&address, deadline)?.call(&request, deadline) {
+            Ok(Response::Empty) => Ok(()),
+            Ok(Response::Failure { code: NO_SESSION, .. }) => {
+                Err(Error::new(Kind::NotFound, format!("session {id} has just ended")))
+            }
+            Ok(Response::Failure { code: NO_STATEMENT, .. }) => Err(Error::misuse(format!(
+                "session {id} runs no statement; end the session to roll back its transaction"
+            ))),
+            Ok(other) => Err(unexpected(request.name(), &other)),
+            Err(broken) if broken.sent => Err(Error::new(Kind::Unknown, broken.reason)
+                .with("it is not known whether the session was stopped; list the sessions again")),
+            Err(broken) => Err(broken.into_error()),
+        }
+    }
+
+    /// Returns the address of the member that has the session.
+    fn find_session(&self, id: u64, deadline: Instant) -> Result<String> {
+        let (mut owners, mut unknown) = (Vec::new(), String::new());
+        for MemberSessions { member, sessions, .. } in self.all_sessions(deadline)? {
+            match sessions {
+                Ok(sessions) if sessions.iter().any(|session| session.id == id) => owners.push(member.address),
+                Ok(_) => {}
+                Err(error) => unknown += &format!("; the sessions of {} are unknown: {error}", member.address),
+            }
+        }
+        match owners.as_slice() {
+            [owner] => Ok(owner.clone()),
+            [] => Err(Error::new(
+                Kind::NotFound,
+                format!("no member lists a session {id}{unknown}"),
+            )),
+            _ => Err(Error::misuse(format!(
+                "{} each have a session {id}, so none was stopped",
+                owners.join(" and ")
+            ))),
+        }
+    }
+
+    fn all_sessions(&self, deadline: Instant) -> Result<Vec<MemberSessions>> {
+        let (mut conn, leader) = self.connector.leader(deadline)?;
+        let (leaders, others): (Vec<_>, Vec<_>) =
+            (members(&mut conn, deadline)?.into_iter()).partition(|member| member.address == leader);
+        let limit = deadline.min(Instant::now() + FOLLOWER_ANSWER);
+        let asked: Vec<_> = (others.iter())
+            .map(|member| ask_in_background(self.connector.dialer(), member.address.clone(), limit))
+            .collect();
+        let mut all = Vec::new();
+        for member in leaders {
+            let (leads, sessions) = (true, sessions_if_supported(&mut conn, deadline));
+            if let Some(refusal) = sessions.as_ref().err().filter(|error| error.kind() == Kind::Invalid) {
+                return Err(refusal.clone());
+            }
+            all.push(MemberSessions {
+                member,
+                leads,
+                sessions,
+            });
+        }
+        for (member, answer) in others.into_iter().zip(asked) {
+            let sessions = answer
+                .recv()
+                .unwrap_or_else(|_| Err(Error::internal("no thread to ask the member")));
+            let leads = false;
+            all.push(MemberSessions {
+                member,
+                leads,
+                sessions,
+            });
+        }
+        // An interrupt would otherwise look like members that do not answer.
+        self.connector.dialer().call().check()?;
+        Ok(all)
+    }
+}
+
+fn ask_in_background(dialer: Dialer, address: String, deadline: Instant) -> mpsc::Receiver<Result<Vec<SessionInfo>>> {
+    let (sender, answer) = mpsc::channel();
+    let ask = move || sessions_if_supported(&mut dialer.dial(&address, deadline)?, deadline);
+    drop(sys::spawn("dqlite-probe", move || drop(sender.send(ask()))));
+    answer
+}
+
+/// Old versions of dqlite never answer a request that they do not know, so only nodes with a profile are asked.
+fn sessions_if_supported(conn: &mut Conn, deadline: Instant) -> Result<Vec<SessionInfo>> {
+    match introduce(conn, deadline)?.profile {
+        Some(_) => own_sessions(conn, deadline),
+        None => Err(unsupported("go-dqlite or libdqlitepy 0.2")),
+    }
+}
+
+fn unsupported(software: &str) -> Error {
+    Error::misuse(format!(
+        "it runs {software}, which cannot list or end sessions; that needs libdqlitepy 0.3"
+    ))
+}
+
+/// Returns the sessions of the node at the other end, except this connection.
+pub(crate) fn own_sessions(conn: &mut Conn, deadline: Instant) -> Result<Vec<SessionInfo>> {
+    match conn.call(&Request::Sessions, deadline).map_err(Broken::into_error)? {
+        Response::Sessions(sessions) => Ok(sessions),
+        Response::Failure {
+            code: UNKNOWN_REQUEST, ..
+        } => Err(unsupported("libdqlitepy 0.2")),
+        Response::Failure {
+            code: NOT_AUTHORISED,
+            message,
+        } => Err(Error::invalid(format!(
+            "listing and ending sessions needs a member's certificate: {}",
+            String::from_utf8_lossy(message)
+        ))),
+        other => Err(unexpected("SESSIONS", &other)),
+    }
+}
+
+/// Returns the members that the node at the other end replicates to. There are none unless it leads.
+pub(crate) fn own_followers(conn: &mut Conn, deadline: Instant) -> Result<Vec<Follower>> {
+    match conn.call(&Request::Progress, deadline).map_err(Broken::into_error)? {
+        Response::Progress(followers) => Ok(followers),
+        other => Err(unexpected("PROGRESS", &other)),
+    }
+}

@@ -1,0 +1,175 @@
+//! Exposes the `sessions` module to the C glue code. vendor/glue/gateway/sessions.h declares and documents these functions.
+//!
+//! That header declares them as hidden, so the library does not export them. The glue holds the event loop's lock during each call and
+//! passes only pointers that are valid for the call. `node` is NULL for a bare engine (benches/engine.rs).
+
+use std::ffi::{CStr, c_char, c_int, c_uint};
+use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::slice;
+
+use socket2::SockRef;
+
+use super::boundary::caught;
+use super::visit::millis;
+use super::{Callbacks, sys, write_text};
+use crate::sessions::{self, Cause, Facts, LONGEST_STATEMENT, Monitor, Texts, Times, Verdict};
+
+type Node<'a> = Option<&'a Callbacks>;
+
+type Message = [c_char; sys::GLUE_ERRMSG_SIZE as usize];
+
+/// GLUE_SESSION_SIZE. The texts of a session fit even if each byte becomes a replacement character.
+const SESSION_SIZE: usize = 8192;
+
+/// A session, with the layout of C's `struct glue_session_view`. The glue's pointers are NULL or lead to strings, and the descriptor is
+/// open or -1.
+#[repr(C)]
+struct View {
+    facts: Facts,
+    fd: c_int,
+    announcement: *const c_char,
+    database: *const c_char,
+    sql: *const c_char,
+    tail: *const c_char,
+}
+
+impl View {
+    fn texts(&self) -> Texts {
+        let text = |start: *const c_char| {
+            // SAFETY: see the type.
+            (!start.is_null()).then(|| unsafe { CStr::from_ptr(start) }.to_string_lossy().into_owned())
+        };
+        // SAFETY: see the type.
+        let socket = (self.fd >= 0).then(|| unsafe { BorrowedFd::borrow_raw(self.fd) });
+        let address = socket.and_then(|socket| SockRef::from(&socket).peer_addr().ok());
+        let peer = match (&address, address.as_ref().and_then(|address| address.as_socket())) {
+            _ if self.facts.is_in_process => "in-process".to_owned(),
+            (_, Some(tcp)) => SocketAddr::new(tcp.ip().to_canonical(), tcp.port()).to_string(),
+            (Some(_), None) => "local".to_owned(),
+            (None, None) => "unknown".to_owned(),
+        };
+        let announcement = text(self.announcement).unwrap_or_default();
+        Texts {
+            peer,
+            process: sessions::client_process(socket.and_then(peer_process), &announcement),
+            database: text(self.database),
+            sql: (!self.sql.is_null()).then(|| self.statement()),
+        }
+    }
+
+    /// Returns the beginning of the statement. The whole text may have gigabytes.
+    fn statement(&self) -> String {
+        let own = self.tail.addr().checked_sub(self.sql.addr()).unwrap_or(usize::MAX);
+        // SAFETY: `sql` is a string, and strnlen counts only its bytes.
+        let bytes = unsafe { slice::from_raw_parts(self.sql.cast(), libc::strnlen(self.sql, LONGEST_STATEMENT + 1)) };
+        let length = bytes.len().min(own);
+        let shown = String::from_utf8_lossy(&bytes[..length.min(LONGEST_STATEMENT)]);
+        format!("{shown}{}", if length > LONGEST_STATEMENT { "..." } else { "" })
+    }
+}
+
+/// Returns the process at the other end of a Unix socket. Returns None for TCP, and for a process outside this one's namespace.
+fn peer_process(socket: BorrowedFd<'_>) -> Option<u32> {
+    let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
+    let (fd, mut size) = (socket.as_raw_fd(), size_of_val(&peer) as libc::socklen_t);
+    // SAFETY: `peer` is writable for `size` bytes. A failed call leaves it unchanged.
+    unsafe {
+        libc::getsockopt(
+            fd,
+            libc::SOL_SOCKET,
+            libc::SO_PEERCRED,
+            (&raw mut peer).cast(),
+            &raw mut size,
+        )
+    };
+    u32::try_from(peer.pid).ok().filter(|id| *id != 0)
+}
+
+/// Converts C's `enum glue_cause`.
+fn cause_of(number: c_uint) -> Cause {
+    match number {
+        1 => Cause::Cancelled,
+        2 => Cause::Ended,
+        _ => Cause::Idle,
+    }
+}
+
+/// Calls `body` with the node's monitor. Returns the default without a node or after a panic.
+#[inline(always)]
+fn with<T: Default>(node: Node, body: impl FnOnce(&Monitor) -> T) -> T {
+    node.and_then(|node| caught(|| body(&node.monitor))).unwrap_or_default()
+}
+
+// SAFETY: no other symbol begins with glue_monitor_.
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_tick_ms(node: Node, limits_idleness: &mut bool) -> c_uint {
+    let limits = with(node, Monitor::limits);
+    *limits_idleness = limits.idle_transaction.is_some();
+    millis(Monitor::tick(limits))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_serial_of(node: Node, id: u64) -> u64 {
+    with(node, |monitor| monitor.serial_of(id))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_count_statement(node: Node, times: &Times, writes: bool) -> bool {
+    with(node, |monitor| monitor.count_statement(times, writes))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_count_sync(node: Node, took_ns: u64) {
+    with(node, |monitor| monitor.count_sync(took_ns));
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_log_slow(node: Node, view: &View) {
+    with(node, |monitor| monitor.log_slow(&view.facts, view.texts()));
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_log_stop(node: Node, view: &View, cause: c_uint) {
+    with(node, |monitor| {
+        monitor.log_stop(&view.facts, view.texts(), cause_of(cause))
+    });
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_check(node: Node, view: &View, times: &mut Times) -> Verdict {
+    with(node, |monitor| monitor.check(&view.facts, times, || view.texts()))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_monitor_encode(node: Node, view: &View, room: *mut u8) -> usize {
+    with(node, |monitor| {
+        let mut entry = Vec::new();
+        monitor.describe(&view.facts, view.texts()).encode(&mut entry);
+        let size = if entry.len() <= SESSION_SIZE { entry.len() } else { 0 };
+        // SAFETY: the glue passes room for SESSION_SIZE bytes.
+        unsafe { room.copy_from_nonoverlapping(entry.as_ptr(), size) };
+        size
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_explain_lock(node: Node, holder: &View, message: &mut Message) {
+    let text = with(node, |monitor| monitor.explain_lock(&holder.facts, holder.texts()));
+    write_text(&text, message.as_mut_ptr(), message.len());
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_explain_stop(node: Node, cause: c_uint, message: &mut Message) {
+    let text = with(node, |monitor| monitor.explain_stop(cause_of(cause)));
+    write_text(&text, message.as_mut_ptr(), message.len());
+}

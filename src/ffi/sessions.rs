@@ -1,0 +1,145 @@
+//! Exports the functions with which an operator lists, ends and limits the sessions of a cluster.
+
+use std::ffi::{c_char, c_int, c_uint, c_ulonglong};
+use std::time::Duration;
+
+use crate::client::{Client, MemberSessions, SessionInfo, Stop};
+use crate::ffi::guard::{guard, with};
+use crate::ffi::options::configure;
+use crate::ffi::{alloc, args, dqlitepy_handle, object};
+use crate::render::Tree;
+use crate::sessions::Limits;
+
+/// Lists the connections of clients to all members, with who holds a write lock and who waits for it.
+///
+/// The result is a JSON object with two lists. `members` has objects such as `{"id": 1, "address": "10.0.0.1:9001", "leader":
+/// true, "error": null}`. `error` says why a member's sessions are missing: it does not answer, or it runs go-dqlite or
+/// version 0.2. `sessions` has objects such as `{"id": 4711, "member": "10.0.0.1:9001", "peer": "10.0.0.7:51234", "pid": 812,
+/// "program": "python3", "extension": false, "database": "app.db", "state": "idle_in_transaction", "connected_ms": 90000,
+/// "state_ms": 12000, "transaction_ms": 12500, "write_lock_ms": 12500, "waits_for": null, "statement": null}`.
+/// docs/operating/sessions.md explains the fields. With TLS the client needs a member's certificate.
+///
+/// @param handle the client
+/// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+/// @note Blocks until the members have answered, for the client's timeout at most. Followers get 3 s.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID (also: not a member's certificate), DQLITEPY_NOTFOUND (handle), DQLITEPY_NOLEADER,
+///   DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
+/// @since 0.3.0
+///
+/// # Safety
+/// `json_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_client_sessions(handle: dqlitepy_handle, json_out: *mut *mut c_char) -> c_int {
+    // SAFETY: the caller's promise.
+    guard(with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+        let all = object::<Client>(handle)?.counted(Client::sessions)?;
+        let sessions = all.iter().flat_map(|it| {
+            let sessions = it.sessions.iter().flatten();
+            sessions.map(|session| session_tree(&it.member.address, session))
+        });
+        let tree = Tree::Object(vec![
+            ("members", Tree::list(&all, member_tree)),
+            ("sessions", Tree::List(sessions.collect())),
+        ]);
+        *out = alloc::handed_over(tree.into_json())?;
+        Ok(())
+    }))
+}
+
+fn member_tree(it: &MemberSessions) -> Tree {
+    let error = it.sessions.as_ref().err();
+    Tree::Object(vec![
+        ("id", Tree::Number(it.member.id)),
+        ("address", Tree::text(&it.member.address)),
+        ("leader", Tree::Flag(it.leads)),
+        ("error", error.map_or(Tree::Null, |error| Tree::text(error.message()))),
+    ])
+}
+
+fn session_tree(member: &str, session: &SessionInfo) -> Tree {
+    let number = |number: Option<u64>| number.map_or(Tree::Null, Tree::Number);
+    let millis = |time: Option<Duration>| number(time.and_then(|time| time.as_millis().try_into().ok()));
+    let text = |text: Option<&str>| text.filter(|text| !text.is_empty()).map_or(Tree::Null, Tree::text);
+    let process = session.process.as_ref();
+    Tree::Object(vec![
+        ("id", Tree::Number(session.id)),
+        ("member", Tree::text(member)),
+        ("peer", Tree::text(&session.peer)),
+        ("pid", number(process.map(|process| process.id.into()))),
+        ("program", text(process.map(|process| process.name.as_str()))),
+        ("extension", Tree::Flag(session.is_extension)),
+        ("database", text(session.database.as_deref())),
+        ("state", Tree::text(session.state.name())),
+        ("connected_ms", millis(Some(session.connected))),
+        ("state_ms", millis(Some(session.in_state))),
+        ("transaction_ms", millis(session.transaction)),
+        ("write_lock_ms", millis(session.write_lock)),
+        ("waits_for", number(session.waits_for)),
+        ("statement", text(session.statement.as_deref())),
+    ])
+}
+
+/// Ends a session on any member: its statement fails, its transaction is rolled back, and its write lock is released.
+///
+/// A commit that has reached the raft log completes. The session's client may connect again. With TLS the client of this call needs a
+/// member's certificate.
+///
+/// @param handle the client
+/// @param session_id an id from dqlitepy_client_sessions
+/// @note Blocks until the member has answered, for the client's timeout at most. A running statement may end a moment later.
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle or session), DQLITEPY_UNKNOWN (the answer was lost), DQLITEPY_MISUSE (two members
+///   have this id), or a code of dqlitepy_client_sessions
+/// @since 0.3.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_client_end_session(handle: dqlitepy_handle, session_id: c_ulonglong) -> c_int {
+    guard(|| object::<Client>(handle)?.counted(|client| client.stop_session(session_id, Stop::Session)))
+}
+
+/// Cancels the statement that a session runs now. It fails with SQLite's code 9, unless it ends first or is being committed.
+///
+/// As after sqlite3_interrupt, a write that has begun to run rolls back its whole transaction. The session stays open.
+///
+/// @param handle the client
+/// @param session_id an id from dqlitepy_client_sessions
+/// @note Blocks until the member has answered, for the client's timeout at most. The statement may end a moment later.
+/// @return DQLITEPY_MISUSE if the session runs no statement; otherwise as dqlitepy_client_end_session
+/// @since 0.3.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_client_cancel_statement(handle: dqlitepy_handle, session_id: c_ulonglong) -> c_int {
+    guard(|| object::<Client>(handle)?.counted(|client| client.stop_session(session_id, Stop::Statement)))
+}
+
+/// Makes the node end each session whose transaction is open and whose client has sent nothing for this time.
+///
+/// The transaction is rolled back, and the client's next statement fails with the reason. The leader's value applies to transactions that
+/// write, so use the same one on every member.
+///
+/// @param handle a node that does not run
+/// @param msecs milliseconds; 0 (default): transactions may stay idle for any time
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @since 0.3.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_node_set_idle_transaction_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
+    configure(handle, |config| {
+        config.options.sessions.idle_transaction = Limits::of_millis(msecs);
+        Ok(())
+    })
+}
+
+/// Makes the node log a warning for each statement that takes at least this time, including its wait for the write lock and its commit.
+///
+/// The line shows no parameters, and a `?` for each string, blob and number in the statement's text.
+///
+/// @param handle a node that does not run
+/// @param msecs milliseconds; 0 (default): no statement is logged
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @since 0.3.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_node_set_slow_statement_threshold(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
+    configure(handle, |config| {
+        config.options.sessions.slow_statement = Limits::of_millis(msecs);
+        Ok(())
+    })
+}

@@ -1,0 +1,46 @@
+//! Counts durations in buckets.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::family::{Families, Label};
+
+/// The upper bounds of the buckets, in microseconds. One more bucket takes longer durations.
+pub(super) const BOUNDS: [u64; 16] = [
+    50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
+    10_000_000,
+];
+pub(super) const BUCKETS: usize = BOUNDS.len() + 1;
+
+/// A histogram that any thread may read, and one thread at a time adds to.
+#[derive(Default)]
+pub(crate) struct Histogram {
+    buckets: [AtomicU64; BUCKETS],
+    nanos: AtomicU64,
+}
+
+impl Histogram {
+    #[inline]
+    pub(crate) fn add(&self, nanos: u64) {
+        // Most durations are in the first buckets, so a binary search would take longer.
+        let bucket = BOUNDS.iter().position(|micros| nanos <= micros * 1000);
+        for (counter, more) in [(&self.buckets[bucket.unwrap_or(BOUNDS.len())], 1), (&self.nanos, nanos)] {
+            counter.store(counter.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn describe(&self, name: &str, help: &'static str, labels: Vec<Label>, into: &mut Families) {
+        let counts = self.buckets.each_ref().map(|count| count.load(Ordering::Relaxed));
+        let seconds = self.nanos.load(Ordering::Relaxed) as f64 / 1e9;
+        into.histogram(name, help, labels, cumulative(counts), seconds);
+    }
+}
+
+/// Returns each upper bound in seconds with the number of durations up to it. The last bound is None.
+pub(super) fn cumulative(counts: [u64; BUCKETS]) -> Vec<(Option<f64>, u64)> {
+    let mut upto = 0;
+    let buckets = counts.into_iter().enumerate().map(|(at, count)| {
+        upto += count;
+        (BOUNDS.get(at).map(|micros| *micros as f64 / 1e6), upto)
+    });
+    buckets.collect()
+}
