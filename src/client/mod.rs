@@ -1,6 +1,6 @@
 //! Implements the client side of cluster operations other than SQL.
 //!
-//! `membership` uses `leader`, which uses `replica`; all of them use `connection`.
+//! The submodules are layered, from top to bottom: `membership`, `leader`, `replica`, `connection`.
 
 mod connection;
 #[cfg(test)]

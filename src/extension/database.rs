@@ -33,8 +33,8 @@ pub(super) struct Database {
     pub(super) cache: Mutex<Cache>,
 }
 
-/// A session and the route change counter (`Keeper::changes`) at its creation. If the counter has advanced since, the session
-/// uses an outdated route to the cluster.
+/// A session, and the number of connector changes (`Keeper::changes`) when it was created. If that number has grown since, the
+/// session uses an outdated connector.
 pub(super) struct Session(Box<PagedSession>, u64);
 
 impl Deref for Session {

@@ -47,8 +47,8 @@ pub(crate) struct File {
     snapshot: Option<Snapshot>,
     phase: Phase,
     written: BTreeMap<u32, Box<Page>>,
-    /// Pages of a successful commit whose response was lost, so that `snapshot` could not advance to include them. Open cursors
-    /// read them from here.
+    /// The pages written by a commit that succeeded but whose response was lost. `snapshot` cannot advance without the commit's
+    /// log index, so open cursors read these pages from here.
     unplaced: BTreeMap<u32, Box<Page>>,
     /// The file's size in pages, excluding uncommitted writes. `size` includes them.
     stored_size: u32,
@@ -60,8 +60,8 @@ pub(crate) struct File {
     cached: Option<State>,
     /// Whether this file is the destination of a VACUUM INTO. None until the first lock.
     is_vacuum_target: Option<bool>,
-    /// True if SQLite was granted its write lock without taking the cluster's write lock. This is done when SQLite only changes
-    /// the journal mode.
+    /// True if SQLite was told that it has the write lock although the cluster's write lock was not taken. That is safe when
+    /// SQLite only changes the journal mode.
     feigns_lock: bool,
 }
 

@@ -31,15 +31,16 @@ const FIRST_PAUSE: Duration = Duration::from_millis(2);
 
 static KEEPERS: PerProcess<Mutex<Vec<Arc<Keeper>>>> = PerProcess::new();
 
-/// Manages this process's route to one cluster: through an in-process node, or as a network client. A keeper is never dropped.
+/// Manages how this process reaches one cluster: through an in-process node, or as a network client. A `Keeper` is never dropped.
 pub(super) struct Keeper {
     cluster: Cluster,
     /// The current connector or the node's startup error. None while the node starts for the first time.
     route: Mutex<Option<Result<Arc<Connector>>>>,
     decided: Condvar,
-    /// The number of changes of `route`. Sessions are recreated after each change.
+    /// The number of times that the connector in `route` has changed. Sessions are recreated after each change.
     changes: AtomicU64,
-    /// The value of the route change counter `changes` right after this process's node last stopped.
+    /// The value of `changes` right after this process's node last stopped. Sessions created at a lower value still use the
+    /// stopped node.
     ended: AtomicU64,
     /// Set if this process may open the data directory.
     handover: OnceLock<Arc<Handover>>,
@@ -81,7 +82,8 @@ impl Keeper {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Returns true if this process's node has stopped since the caller read `route` from the route change counter `changes`.
+    /// Returns true if this process's node has stopped since the caller read the counter `changes`. `route` is the value that it
+    /// read.
     pub(super) fn has_ended(&self, route: u64) -> bool {
         route < self.ended.load(Ordering::Acquire)
     }
@@ -185,8 +187,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Waits for a file lock on the data directory, then keeps the node running. Never returns. The engine's own directory lock
-    /// cannot elect the process, because the engine takes it only after binding the port.
+    /// Waits until this process wins the file lock on the data directory, and then keeps the node running. Never returns. The
+    /// engine's own directory lock cannot serve for this election, because the engine takes it only after binding the port.
     fn keep(self: &Arc<Self>, node: &Node, directory: &File, client: &Arc<Connector>) {
         // Where directories cannot be locked, the processes compete for the engine's lock.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {
@@ -231,8 +233,8 @@ impl Keeper {
     }
 }
 
-/// A callback that switches the keeper to a network connector as soon as the in-process node stops. Polling would not do: other
-/// code in the process may start a new node between two polls, and the old node's connector would never find it.
+/// A callback that makes the `Keeper` connect over the network as soon as the in-process node stops. Polling could miss the stop,
+/// because other code in the process may start a new node between two polls.
 struct Fallback(Arc<Keeper>, Arc<Connector>);
 
 impl Wake for Fallback {

@@ -461,7 +461,7 @@ fn urgent_tasks_take_no_thread_from_the_others() {
     assert_eq!(begun.recv_timeout(DEADLINE), Ok(all));
 }
 
-/// A waiting ordinary task still gets a thread when all existing threads switch to urgent tasks.
+/// A waiting task of normal priority still gets a thread when all existing threads have moved on to urgent tasks.
 #[test]
 fn who_waits_gets_the_thread_that_an_urgent_task_does_not_count_for() {
     let pool = Pool::new(Duration::from_millis(50));

@@ -54,16 +54,16 @@ impl Pool {
         self.certificates().any(|own| own.as_ref() == certificate.as_ref())
     }
 
-    /// Returns true if the pool contains this certificate or its issuer. The issuer is matched by name without a signature check,
-    /// because the certificate comes from the operator's configuration and not from a peer.
+    /// Returns true if this set of trusted certificates contains `certificate` or its issuer. The issuer is matched by name only.
+    /// That is safe because `certificate` comes from the operator's configuration, not from a peer.
     pub(super) fn covers(&self, certificate: &CertificateDer<'_>) -> bool {
         let issuer = Facts::read(certificate).filter(|facts| facts.issuer != facts.subject);
         let mut listed = self.certificates().filter_map(|own| Facts::read(own));
         self.lists(certificate) || issuer.is_some_and(|signed| listed.any(|own| own.subject == signed.issuer))
     }
 
-    /// Returns true if the certificate itself is in the pool. Fails if it is in the pool but not valid at `now`. This check is
-    /// needed because go-dqlite's instructions have peers present a self-signed CA certificate, which rustls refuses.
+    /// Returns true if `certificate` is itself one of the trusted certificates. Fails if it is, but is not valid at `now`.
+    /// go-dqlite's documented setup needs this check: its peers present a self-signed CA certificate, which rustls would refuse.
     fn holds(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Result<bool, Error> {
         if !self.lists(certificate) {
             return Ok(false);
@@ -79,7 +79,8 @@ impl Pool {
         Ok(true)
     }
 
-    /// Verifies that the peer's certificate `own` is in the pool, or chains to the pool through the intermediates `rest`.
+    /// Verifies a peer's certificate `own`. It must either be one of the trusted certificates, or chain to one through the
+    /// intermediates `rest`.
     pub(super) fn check(
         &self,
         own: &CertificateDer<'_>,
@@ -93,8 +94,8 @@ impl Pool {
         self.check_path(own, rest, now, usage)
     }
 
-    /// Verifies that the peer's certificate `own` chains to the pool through the intermediates `rest`. Being in the pool is not
-    /// enough.
+    /// Verifies that a peer's certificate `own` chains to a trusted certificate through the intermediates `rest`. Unlike `check`,
+    /// this does not accept a certificate just because it is itself in the trusted set.
     pub(super) fn check_path(
         &self,
         own: &CertificateDer<'_>,

@@ -1,7 +1,8 @@
-//! Decides whether a leader belongs to the cluster that a client intends to reach with its address list.
+//! Keeps a client from connecting to the leader of the wrong cluster.
 //!
-//! A host name in the list may now point to a node of another cluster. To guard against that, the client can pin the cluster's
-//! id. Otherwise the client picks the cluster that most listed nodes belong to (a "vote"), and then stays with that cluster.
+//! A host name in the client's address list may now point to a node of another cluster. The client can name the cluster id that
+//! it expects (*pin* it). Otherwise it picks the cluster that most listed nodes belong to (a *vote*), and stays with that
+//! cluster.
 
 use std::time::{Duration, Instant};
 
@@ -20,11 +21,11 @@ use crate::net::{Address, parse_csv};
 /// The prefix of the address list entry that pins the cluster id.
 const PIN: &str = "cluster_id=";
 
-/// The timeout for asking the listed nodes which cluster they belong to (a vote).
+/// The timeout for asking the nodes in the client's address list which cluster they belong to.
 const VOTE: Duration = Duration::from_secs(1);
 
-/// How long the answers are cached after a vote has rejected a leader. A cached answer stands in for a node that does not answer
-/// the next vote in time.
+/// How long the entries of `refusals` are cached. A cached report is used for a node that fails to answer in time when it is
+/// asked again.
 const REMEMBER: Duration = Duration::from_secs(10);
 
 /// Splits a client's comma-separated address list into the addresses and the id of its `cluster_id=` entry, if any.
@@ -50,8 +51,8 @@ pub(super) struct ClusterChoice {
     pinned: Option<ClusterId>,
     /// The cluster of the last leader that was accepted.
     known: Mutex<Option<ClusterId>>,
-    /// The nodes' answers, with their times, from votes that rejected a leader. The leader search repeats the vote, and a node
-    /// that is slow to answer once must not reverse the rejection.
+    /// Cached reports, with their times, of which cluster each listed node belongs to. They are stored when they cause a leader
+    /// to be rejected, so that a node that answers too late next time cannot reverse that decision.
     refusals: Mutex<Vec<(Instant, Report)>>,
 }
 
@@ -65,8 +66,8 @@ impl ClusterChoice {
         }
     }
 
-    /// Rejects a node that is outside the pinned cluster. The error is `Kind::Misuse`, which the leader search treats as
-    /// permanent.
+    /// Fails if the client has pinned a cluster id and `node` belongs to another cluster. The error is `Kind::Misuse`, so the
+    /// leader search does not retry.
     pub(super) fn check_node(&self, node: &Introduction) -> Result<()> {
         match (self.pinned, node.cluster_id()) {
             (Some(pinned), Some(id)) if id != pinned => Err(Error::misuse(format!(
@@ -76,7 +77,8 @@ impl ClusterChoice {
         }
     }
 
-    /// Rejects the leader at `address` if it is outside the cluster that the address list refers to.
+    /// Fails if the leader at `address` does not belong to the cluster that the client wants: the pinned one, or the one that the
+    /// nodes in its address list belong to.
     pub(super) fn check_leader(
         &self,
         dialer: &Dialer,
@@ -156,8 +158,8 @@ fn vote_ends(deadline: Instant) -> Instant {
     now + VOTE.min(deadline.saturating_duration_since(now) / 2)
 }
 
-/// Checks that a follower of the leader at `address` reports the `pinned` cluster id. Used for leaders that report no id
-/// themselves, because they run go-dqlite or an older version of this library.
+/// Fails unless a follower of the leader at `address` reports the expected cluster id `pinned`. This is the fallback for a leader
+/// that reports no cluster id, because it runs go-dqlite or an older version of this library.
 fn check_followers(
     dialer: &Dialer,
     conn: &mut Conn,

@@ -75,7 +75,7 @@ pub(crate) struct Survey {
     pub(crate) silent: Vec<(String, Error)>,
 }
 
-/// One node's address and report, or None if the caller was interrupted.
+/// A message to the surveying thread: one node's address and result, or None to signal that the caller was interrupted.
 type Reply = Option<(String, Result<Report>)>;
 
 pub(crate) fn survey(

@@ -1,4 +1,4 @@
-//! Implements the calls of a client handle.
+//! Implements `Client`, which queries and changes the membership of a cluster.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -92,12 +92,12 @@ impl Client {
         self.connector.metrics().snapshot()
     }
 
-    /// The leader's address.
+    /// Returns the leader's address.
     pub(crate) fn leader(&self) -> Result<String> {
         Ok(self.connector.leader(self.deadline())?.1)
     }
 
-    /// The cluster's identity, if its leader knows one.
+    /// Returns the cluster's identity, or None if the leader does not know it.
     pub(crate) fn identity(&self) -> Result<Option<Identity>> {
         let deadline = self.deadline();
         Ok(introduce(&mut self.connector.leader(deadline)?.0, deadline)?.identity)
@@ -162,8 +162,8 @@ impl Client {
         })
     }
 
-    /// Checks a node before it is added, and returns true if it is reachable. A node that leads its own cluster must first agree
-    /// to leave that cluster, because the engine cannot replace one log with another.
+    /// Checks that the node at `address` can be added to the cluster, and returns true if it is reachable. If that node leads a
+    /// cluster of its own, it must first agree to leave it, because two Raft logs cannot be merged.
     fn check_newcomer(
         &self,
         id: u64,
@@ -220,8 +220,8 @@ impl Client {
         )))
     }
 
-    /// Asks the node at `address` to leave its own cluster and join that of `leader`, which only a node without data will do.
-    /// Returns None once the node is a member, or its reason for refusing.
+    /// Asks the node at `address` to abandon its own cluster and join the cluster of `leader`. Only a node without data agrees.
+    /// Returns None once the node has joined, or else its reason for refusing.
     fn ask_to_join(&self, id: u64, address: &str, leader: &str, deadline: Instant) -> Result<Option<String>> {
         let request = Request::Join {
             id,
@@ -301,8 +301,8 @@ impl Client {
         change::assign_while(&self.connector, id, role, &still, deadline)
     }
 
-    /// Fails if node `id` is a voter and no majority of the other voters is online. This is checked before each retry, because
-    /// another client may have demoted a voter meanwhile.
+    /// Fails if removing the vote of node `id` would leave the cluster without an online majority. Call it before each retry,
+    /// because another client may have demoted a voter meanwhile.
     fn check_spared(&self, id: u64, present: &[Member], deadline: Instant) -> Result<()> {
         let votes = present
             .iter()
@@ -314,7 +314,7 @@ impl Client {
     }
 
     /// Prepares to demote or remove `voter`: checks that a majority of the other voters is online, and transfers the leadership
-    /// if `voter` leads. If it is the only voter, another member is promoted if `replace` is true; otherwise the call fails.
+    /// if `voter` has it. If there is no other voter, this fails unless `replace` is true, which allows promoting another member.
     fn release(
         &self,
         voter: &Member,

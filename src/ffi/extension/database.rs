@@ -31,8 +31,8 @@ struct Inner {
     last_error: String,
     warning: String,
     pragmas: Pragmas,
-    /// True once xFileControl has been called. SQLite calls it while opening a file, but a stacked VFS may forward none of these
-    /// calls.
+    /// Whether SQLite's xFileControl calls reach this file. SQLite makes some while opening a file, but a VFS that wraps ours may
+    /// not forward them.
     gets_controls: bool,
 }
 
@@ -49,8 +49,8 @@ const READ_ONLY: Methods = Methods {
     ..IN_MEMORY
 };
 static READ_ONLY_METHODS: Methods = READ_ONLY;
-/// The I/O methods of a writable file. They claim version 2 so that SQLite attempts a switch to WAL mode, which turns the journal
-/// back on after journal_mode=OFF. SQLite then finds no WAL and keeps its rollback journal.
+/// The I/O methods of a writable file. They declare version 2, so that SQLite attempts a requested switch to WAL mode. The
+/// attempt finds no WAL and leaves the rollback journal in use, but it does turn the journal back on after journal_mode=OFF.
 static METHODS: Methods = Methods {
     version: 2,
     ..READ_ONLY

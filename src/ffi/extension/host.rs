@@ -39,13 +39,14 @@ pub(super) mod flag {
     pub(in super::super) const WAL: c_int = 0x8_0000;
 }
 
-/// `sqlite3_file`.
+/// The Rust declaration of SQLite's `sqlite3_file`.
 #[repr(C)]
 pub(super) struct RawFile {
     pub(super) methods: *const Methods,
 }
 
-/// `sqlite3_io_methods` in version 3. A stacked VFS may call any of its functions, whatever `version` says.
+/// The Rust declaration of SQLite's `sqlite3_io_methods`, version 3. A VFS that wraps ours may call any of these functions,
+/// regardless of the `version` field.
 #[repr(C)]
 pub(super) struct Methods {
     pub(super) version: c_int,
@@ -69,7 +70,7 @@ pub(super) struct Methods {
     pub(super) unfetch: unsafe extern "C" fn(*mut RawFile, i64, *mut c_void) -> c_int,
 }
 
-/// `sqlite3_vfs` in version 2.
+/// The Rust declaration of SQLite's `sqlite3_vfs`, version 2.
 #[repr(C)]
 pub(super) struct RawVfs {
     pub(super) version: c_int,

@@ -74,7 +74,8 @@ pub unsafe extern "C" fn sqlite3_dqlitepy_init(
     })
 }
 
-/// Registers the extension's VFS as the default. If it is already registered, makes it the default again only in place of "unix".
+/// Registers the extension's VFS as SQLite's default. If it is already registered, it becomes the default again only if the
+/// current default is "unix", so that a program's own choice is respected.
 ///
 /// # Safety
 /// `api` belongs to a SQLite that stays loaded.

@@ -50,8 +50,8 @@ impl Names {
         &self.path
     }
 
-    /// Returns true if this database's journal could be mistaken for the journal of a plain database at the same path. Call this
-    /// after the first read lock, when SQLite has looked for the journal.
+    /// Returns true if this database's journal cannot be told apart from the journal of an ordinary SQLite database at the same
+    /// path. Call it after the first read lock, by which time SQLite has looked for the journal.
     pub(super) fn is_ambiguous(&self) -> bool {
         let is_passed_by_address = REGISTRY.get().lock().addresses.get(&self.journal) == Some(&true);
         !is_passed_by_address && is_plain_database(&self.path)

@@ -1,5 +1,5 @@
-//! Checks that a node's advertised address reaches the node, if it listens on a different address. Otherwise the members could
-//! mistake another process for this node.
+//! Checks that a node's advertised address really leads to that node, when it listens on a different address. Otherwise the other
+//! members could mistake another process for this node.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::wire::{Request, VERSION};
 /// The time limit of the test connection, which may pass through several hosts.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// Recognises the raft connection that the node opens to its own advertised address.
+/// Detects the arrival of the test connection that the node opens to its own advertised address.
 pub(crate) struct AddressCheck {
     /// The random node id that the test connection announces.
     word: u64,
@@ -71,8 +71,8 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
     )))
 }
 
-/// Opens a raft connection to `address` that claims the node id `word` and the address `name`. Waits until the other side closes
-/// it, for at most `LOOK`.
+/// Opens the test connection: a Raft connection to `address` whose sender claims to have the node id `word` and the address
+/// `name`. Waits up to `LOOK` for the other side to close it.
 fn look(word: u64, name: &str, address: &Address, tls: Option<&Tls>) {
     let deadline = Instant::now() + LOOK;
     let mut bytes = VERSION.to_le_bytes().to_vec();

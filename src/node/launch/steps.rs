@@ -56,8 +56,8 @@ fn start(config: &Config) -> Result<Arc<Instance>> {
     Ok(instance)
 }
 
-/// Chooses a `Plan` and starts the engine. The outer error is a failed check. The inner error comes from starting the engine and
-/// may be due to damaged files.
+/// Decides how the node starts (`Plan`), and starts the engine. The outer error means that a precondition failed. The inner error
+/// comes from the engine, and may be caused by damaged files.
 fn open(config: &Config, known: Option<Entry>) -> Result<Result<Arc<Instance>>> {
     // Before the port is bound, so that members which start together do not wait for each other's answers.
     let foreign = member_checks::before_start(config, known.as_ref())?;

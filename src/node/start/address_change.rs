@@ -17,7 +17,8 @@ use crate::node::directory::files::{self, Entry, Join};
 use crate::node::directory::inspect::inspect;
 use crate::node::start::Plan;
 
-/// Returns the node's stored id, address and role if the stored address differs from `me`'s. `known` is the content of info.yaml.
+/// Returns the node's stored entry (id, address and role) if the node now starts at a different address. `known` is the content
+/// of info.yaml, and `me` is the node as it starts now.
 pub(crate) fn former(config: &Config, me: &Entry, known: Option<&Entry>) -> Option<Entry> {
     let moved = |entry: &&Entry| entry.id == me.id && entry.address != me.address;
     if let Some(known) = known.filter(moved) {
@@ -30,8 +31,8 @@ pub(crate) fn former(config: &Config, me: &Entry, known: Option<&Entry>) -> Opti
     }
 }
 
-/// Returns the plan for starting at a new address. None means that the node has no log and no membership to update, so a normal
-/// start suffices. With `Goal::ChangeAddress`, this may remove the old address from the cluster.
+/// Decides how a node starts at a new address. Returns None if a normal start suffices, because the node has no log and no
+/// membership to update. With `Goal::ChangeAddress`, this may also remove the old address from the cluster.
 pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option<Plan>> {
     let dir = &config.dir;
     files::check_unlocked(dir)?;
@@ -67,8 +68,8 @@ pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option
     )))
 }
 
-/// Returns true if another node in the configured cluster list counts this node as a member. Fails if one belongs to a
-/// multi-member cluster without this node, because two clusters would then run side by side.
+/// Returns true if any other node in the configured address list has this node in its member list. Fails if one of them belongs
+/// to a cluster of several members that lacks this node, because starting would create a second cluster.
 fn is_listed_elsewhere(config: &Config, me: &Entry) -> Result<bool> {
     let others = config.cluster.iter().filter(|listed| listed.to_string() != me.address);
     for other in others {

@@ -12,7 +12,8 @@ use crate::node::start::Plan;
 /// The timeout for asking the nodes in the configured cluster list whether they belong to a cluster.
 const SURVEY: Duration = Duration::from_secs(2);
 
-/// Returns `Plan::Bootstrap` or `Plan::Join`. Fails with `Kind::NoLeader` if required answers are missing; the caller retries.
+/// Decides whether the node at `address` founds a cluster (`Plan::Bootstrap`) or joins one (`Plan::Join`). Fails with
+/// `Kind::NoLeader` if too few of the other nodes answer; the caller then retries.
 pub(crate) fn decide(config: &Config, address: &str) -> Result<Plan> {
     let listed: Vec<String> = config.cluster.iter().map(ToString::to_string).collect();
     let others: Vec<String> = listed.iter().filter(|other| *other != address).cloned().collect();

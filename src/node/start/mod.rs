@@ -20,6 +20,7 @@ pub(crate) enum Plan {
     Recover,
     /// Wait to be added to a cluster; never found one.
     Join,
-    /// Discard an empty log, then proceed as for `Join`. Used if the previous run crashed while discarding the log.
+    /// Discard the node's log, which holds no data, then wait to be added to a cluster. Used if the previous run crashed while
+    /// discarding the log.
     Reset,
 }

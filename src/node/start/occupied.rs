@@ -1,4 +1,5 @@
-//! Detects a node that runs on a data directory without locking it, as engines before 1.16.5 do (go-dqlite of Debian 12).
+//! Detects another node that is using the data directory without locking it. dqlite before 1.16.5, as in Debian 12's go-dqlite,
+//! takes no lock.
 
 use std::fs::{self, File, Metadata};
 use std::os::linux::net::SocketAddrExt;
@@ -40,8 +41,8 @@ fn has_open_log(dir: &Path) -> Result<bool> {
     }))
 }
 
-/// Returns true if this process has the segment open. A failed node never closes its log, but its directory may be used
-/// again.
+/// Returns true if this process has the log segment open. That must not count as the directory being in use, because a node that
+/// has failed never closes its log.
 fn is_open_here(segment: &File) -> bool {
     let file_of = |found: Metadata| (found.dev(), found.ino());
     let (Ok(wanted), Ok(own)) = (segment.metadata().map(file_of), fs::read_dir("/proc/self/fd")) else {

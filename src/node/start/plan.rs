@@ -18,8 +18,8 @@ impl Plan {
         matches!(self, Self::Join | Self::Reset)
     }
 
-    /// Chooses the plan from the directory's content. For a new directory it also asks the other members. It has no side effects
-    /// unless the node's address differs from `known`, the content of info.yaml.
+    /// Decides how the node starts, based on its data directory. With an empty directory it also asks the other nodes. It has no
+    /// side effects, unless the node's address differs from the one in info.yaml (`known`).
     pub(crate) fn make(config: &Config, me: &Entry, known: Option<&Entry>) -> Result<Self> {
         let address = me.address.as_str();
         if config.goal == Goal::Recover {
@@ -72,7 +72,7 @@ impl Plan {
     }
 }
 
-/// Fails if a cluster id is configured and the directory holds data without that id.
+/// Fails if the configuration pins a cluster id and the directory holds data that is not marked with that id.
 pub(crate) fn check_pinned(config: &Config, plan: Plan) -> Result<()> {
     let (Some(pinned), Plan::Restart | Plan::Recover) = (config.options.cluster_id, plan) else {
         return Ok(());

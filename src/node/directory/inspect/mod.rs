@@ -46,7 +46,7 @@ pub(crate) struct Directory {
     /// The undamaged snapshots.
     pub(crate) snapshots: Vec<Snapshot>,
     pub(crate) problems: Vec<Problem>,
-    /// The shell commands that repair `problems`. Their advice texts refer to these commands.
+    /// The shell commands that repair `problems`. The advice text of each problem refers to them.
     pub(crate) commands: Vec<String>,
     /// The total size of all files.
     pub(crate) bytes: u64,
@@ -105,8 +105,8 @@ impl Problem {
 }
 
 impl Directory {
-    /// Returns the term and the index of the last entry. Of two members, the one with the greater pair has every committed
-    /// entry that the other has.
+    /// Returns the (term, index) of the last log entry. When comparing members, the one with the greater pair has the more
+    /// up-to-date log.
     pub(crate) fn last(&self) -> (u64, u64) {
         let snapshot = self
             .snapshots
@@ -141,7 +141,8 @@ pub(crate) fn damage_of_locked(dir: &Path) -> Result<Option<Damage>> {
     Ok(read(dir, false)?.and_then(|directory| directory.damage))
 }
 
-/// Returns true if the stored term or vote is damaged, or the whole log is missing. Reads only small files.
+/// Returns true if a quick check finds that the stored term or vote is damaged, or that the whole log is missing. Reads only
+/// small files.
 pub(crate) fn is_suspicious(dir: &Path) -> Result<bool> {
     let (manifest, has_log) = (Manifest::read(dir), files::has_raft_log(dir)?);
     let votes = votes::read(dir, has_log, &manifest);

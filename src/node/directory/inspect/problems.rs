@@ -100,10 +100,11 @@ pub(super) fn find(dir: &Path, directory: &mut Directory, findings: Findings<'_>
     directory.damage = (!described.is_empty()).then_some(damage);
 }
 
-/// Returns true if the cluster has another voter, which means that the committed entries also exist on other members.
+/// Returns true if the cluster has a voter other than this node, and so another copy of the committed entries. `noted` is the
+/// member list from cluster.yaml, and `in_log` is the one from the log.
 ///
-/// A damaged log may still name members that have left. A member in `in_log` therefore counts only if cluster.yaml (`noted`)
-/// lists it too. This check is skipped if that file is empty or the node is still joining.
+/// A damaged log may still name members that have left, so a voter in `in_log` counts only if `noted` lists it too. That check is
+/// skipped if `noted` is empty or the node is still joining.
 fn has_other_voters(dir: &Path, me: &Entry, noted: &[Entry], in_log: &[Entry]) -> bool {
     let is_incomplete = noted.is_empty() || matches!(files::load_join(dir), Ok(Some(_)));
     let is_current = |member: &&Entry| is_incomplete || noted.iter().any(|other| other.id == member.id);
@@ -111,11 +112,11 @@ fn has_other_voters(dir: &Path, me: &Entry, noted: &[Entry], in_log: &[Entry]) -
     members.any(|member| is_other_voter(member, me))
 }
 
-/// Returns true if the node was the only voter at the end of its log, and so may hold the only copy of acknowledged entries.
-/// Earlier periods as the only voter do not matter, because a member receives the log before it becomes a voter.
+/// Returns true if this node was the cluster's only voter when its log ended. It may then hold the only copy of acknowledged
+/// entries. Earlier periods as the only voter do not matter, because a member receives the log before it becomes a voter.
 ///
-/// The log's last member list (`last_in_log`) is preferred, because cluster.yaml (`noted`) is written a moment later.
-/// cluster.yaml is used if the log may have lost a membership change.
+/// This uses the log's last member list, `last_in_log`. It falls back to `noted`, from cluster.yaml, if the log may have lost a
+/// membership change. That file is written a moment later than the log.
 fn was_only_voter(dir: &Path, me: &Entry, noted: &[Entry], last_in_log: Option<&[Entry]>) -> bool {
     // Neither list is complete while the node joins.
     if matches!(files::load_join(dir), Ok(Some(_))) {
@@ -147,7 +148,8 @@ fn info_damage(dir: &Path, directory: &Directory, members: &[Entry], error: Opti
     Some(Problem::damage("info.yaml", &what))
 }
 
-/// Reports a node that has neither a log nor a member list. That node cannot tell whether it may found a cluster (`Plan::make`).
+/// Returns a problem if the node has neither a log nor a member list. Such a node cannot start, because it cannot tell whether it
+/// may found a cluster (`Plan::make`).
 fn lost_log(dir: &Path, directory: &Directory, noted: &[Entry]) -> Option<Problem> {
     let is_lost = noted.is_empty()
         && directory.node.is_some()

@@ -55,7 +55,8 @@ pub(super) fn read(dir: &Path, has_log: bool, manifest: &Manifest) -> Votes {
     Votes { newest, problems }
 }
 
-/// Returns true if `vote`, read from the file `name`, matches the manifest's record or could have been written after it.
+/// Returns true if the term and vote read from the file `name` are consistent with the manifest: they equal the recorded ones, or
+/// are a valid later state.
 fn agrees(manifest: &Manifest, name: &str, vote: Vote) -> bool {
     let follows = |earlier: Vote| {
         vote.term > earlier.term || (vote.term == earlier.term && [0, vote.voted_for].contains(&earlier.voted_for))
