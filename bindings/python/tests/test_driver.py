@@ -7,6 +7,7 @@ import random
 import sqlite3
 import threading
 import time
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
@@ -58,14 +59,14 @@ def test_values_are_those_of_the_module_sqlite3(connection):
     assert answers[0] == answers[1]
 
 
-@pytest.mark.filterwarnings("ignore:The default date:DeprecationWarning")
 def test_times_are_stored_as_by_sqlite3_and_come_back_if_asked_for(node, database):
     plain, parsed = db.connect(node, database), db.connect(node, database, detect_types=db.PARSE_DECLTYPES)
     plain.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, at TIMESTAMP)")
     plain.executemany("INSERT INTO t (at) VALUES (?)", [(each,) for each in TIMES])
     plain.execute("INSERT INTO t (at) VALUES (1700000000), ('2024-01-02T03:04:05.123456789Z'), ('soon')")
     plain.commit()
-    with closing(sqlite3.connect(":memory:")) as other:
+    with closing(sqlite3.connect(":memory:")) as other, warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "The default date", DeprecationWarning)  # of sqlite3, from Python 3.12 on
         stored = other.execute("SELECT " + ", ".join("?" * len(TIMES)), TIMES).fetchone()
     assert [row[0] for row in plain.execute("SELECT at FROM t LIMIT ?", [len(TIMES)])] == list(stored)
     assert [row[0] for row in parsed.execute("SELECT at FROM t")] == [

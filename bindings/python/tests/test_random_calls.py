@@ -200,11 +200,15 @@ def run_statement(side, sql, parameters):
 def set_factories(side, rows, text):
     for connection in (side.connection, side.reader):
         connection.row_factory, connection.text_factory = rows, text
+    if not IS_RECENT:  # the sqlite3 of Python 3.10 has already converted the next row, with the old text_factory
+        start_reading(side, 5, 1)
 
 
 def set_level(side, level):
     if level is None and type(side) is not Driver:  # if this commit fails, the level stays
         side.call(side.connection.commit())
+    if level and type(side) is Reference and not IS_RECENT:  # the sqlite3 of Python 3.10 keeps the caller's spelling
+        level = level.upper()
     side.connection.isolation_level = level
 
 
