@@ -3,7 +3,7 @@
 //! The leader sends *lease requests* to the voters, in numbered rounds. A request is an empty AppendEntries message whose
 //! previous index lies far beyond the end of any log and encodes the round. Any raft implementation rejects it at once without
 //! disk I/O, and replies with that index and its own term. So replies from a majority confirm that the node was the leader when
-//! the round began. Voters of this release also promise not to vote for a while (see `promise`). Promises from a majority give
+//! the round began. Voters that run 0.3 also promise not to vote for a while (see `promise`). Promises from a majority give
 //! the leader a *lease*, during which it answers reads at once.
 
 use super::cluster::{Cluster, record, record_mut};
@@ -12,7 +12,7 @@ use super::cluster::{Cluster, record, record_mut};
 pub(super) const LEASE_MS: u64 = 100;
 
 /// The base of the fake log indexes that mark an AppendEntries message as a lease request. The low 48 bits hold the term and the
-/// round number. The base cannot be higher, because older releases refuse indexes above 10^15.
+/// round number. The base cannot be higher, because some builds of 0.2 refuse indexes above 10^15.
 const FIRST_REQUEST: u64 = 1 << 49;
 const ROUND_BITS: u32 = 34;
 const ROUND_MASK: u64 = (1 << ROUND_BITS) - 1;
@@ -132,7 +132,7 @@ impl Lease {
     }
 
     /// Records a voter's reply to a lease request of the current term. `promised` is true if the voter has also promised not to
-    /// vote, which go-dqlite and older releases do not.
+    /// vote, which go-dqlite and some builds of 0.2 do not.
     pub(crate) fn take_answer(&mut self, from: u64, rejected_index: u64, promised: bool) {
         let age = self.round.wrapping_sub(rejected_index) & ROUND_MASK;
         let round = self.round.saturating_sub(age);

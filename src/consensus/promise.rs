@@ -8,14 +8,14 @@ use super::lease::LEASE_MS;
 
 pub(super) const PROMISE_MS: u64 = LEASE_MS * 5 / 4;
 
-/// The longest read lease that a leader running an older release of this library may hold. Such a leader does not ask the voters.
+/// The longest read lease that a leader running one of the first builds of 0.2 may hold. Such a leader does not ask the voters.
 /// With each commit it assumes a lease of half an election timeout, capped at this value.
 const LONGEST_EARLIER_LEASE_MS: u64 = 1500;
 
 #[derive(Default)]
 pub(crate) struct Promise {
     until: u64,
-    /// The time until which this node must not vote, in case its leader runs an older release that assumes a read lease without
+    /// The time until which this node must not vote, in case its leader runs a build of 0.2 that assumes a read lease without
     /// asking.
     earlier_until: u64,
     /// The last term in which the leader sent a lease request, and so is known to ask before it takes a read lease.
@@ -36,7 +36,7 @@ impl Promise {
         self.earlier_until = 0;
     }
 
-    /// Blocks voting for a while in case the leader of `term` runs an older release, which assumes a read lease after each
+    /// Blocks voting for a while in case the leader of `term` runs a build of 0.2 that assumes a read lease after each
     /// acknowledgement. Call it before acknowledging an entry or a heartbeat. `patience` is the heartbeat timeout that the leader
     /// has requested, or 0.
     pub(super) fn note_earlier_release(&mut self, cluster: &Cluster, term: u64, patience: u64, now: u64) {
@@ -51,7 +51,7 @@ impl Promise {
     }
 }
 
-/// Returns how long a member must not vote after an acknowledgement, so that the read lease of a leader running an older release
+/// Returns how long a member must not vote after an acknowledgement, so that the read lease of a leader running a build of 0.2
 /// expires first. `patience` is the heartbeat timeout that the leader has requested, or 0. With a timeout, the lease lasts at
 /// most 7/10 of it.
 fn earlier_promise(election_timeout: u64, patience: u64) -> u64 {

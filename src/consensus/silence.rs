@@ -68,7 +68,7 @@ impl Silence {
     }
 
     /// Starts ignoring heartbeats for one election timeout, because leadership is being transferred to this node. Otherwise each
-    /// heartbeat from a leader of an older release would block this node from voting for itself.
+    /// heartbeat from a leader that runs 0.2 would block this node from voting for itself.
     pub(crate) fn take_over(&mut self, cluster: &Cluster, now: u64) {
         self.takes_over_until = now + cluster.standing.election_timeout;
     }

@@ -134,7 +134,7 @@ impl LikeIndexes {
             }
             exec(&mut session, "COMMIT", deadline)?;
             log::info(format_args!(
-                "rebuilt the indexes {} of the database {database:?}: they were made by an earlier build, in which LIKE \
+                "rebuilt the indexes {} of the database {database:?}: they were made by a build of 0.2, in which LIKE \
                  and GLOB matched blobs",
                 rebuilt.join(", ")
             ));

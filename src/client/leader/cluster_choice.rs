@@ -159,7 +159,7 @@ fn vote_ends(deadline: Instant) -> Instant {
 }
 
 /// Fails unless a follower of the leader at `address` reports the expected cluster id `pinned`. This is the fallback for a leader
-/// that reports no cluster id, because it runs go-dqlite or an older version of this library.
+/// that reports no cluster id, because it runs go-dqlite or a build of 0.2 without ids.
 fn check_followers(
     dialer: &Dialer,
     conn: &mut Conn,

@@ -19,7 +19,7 @@ use crate::wire::{Profile, Response};
 pub(crate) struct Introduction {
     /// The leader's address, if the node knows one.
     pub(crate) leader: Option<String>,
-    /// The node's description of itself. None if it runs go-dqlite or an older version of this library.
+    /// The node's description of itself. None if it runs go-dqlite or some builds of 0.2.
     pub(crate) profile: Option<Profile>,
     pub(crate) identity: Option<Identity>,
 }

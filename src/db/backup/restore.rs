@@ -336,7 +336,7 @@ fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, pa
 }
 
 /// Returns true if the leader supports page-level restores. Fails if such a restore is unsafe: the file could not be fully
-/// checked, and another member runs an older release. That member would reject every Raft snapshot containing this database, and
+/// checked, and another member runs go-dqlite or 0.2. That member would reject every Raft snapshot containing this database, and
 /// could never start again.
 fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     task.catch_up()?;
@@ -352,7 +352,7 @@ fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     }
 }
 
-/// Returns the address of a reachable member that runs go-dqlite or an earlier release of this library, if there is one.
+/// Returns the address of a reachable member that runs go-dqlite or one of the first builds of 0.2, if there is one.
 pub(in crate::db) fn older_member(connector: &Connector, deadline: Instant) -> Result<Option<String>> {
     let listed = members(&mut connector.leader(deadline)?.0, deadline)?;
     let mut addresses = listed.into_iter().map(|member| member.address);

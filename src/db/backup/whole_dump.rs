@@ -1,4 +1,4 @@
-//! Downloads a whole database with one DUMP request. This is the fallback for go-dqlite and earlier releases of this library,
+//! Downloads a whole database with one DUMP request. This is the fallback for go-dqlite and some builds of 0.2,
 //! which do not support page requests.
 
 use std::fs::File;

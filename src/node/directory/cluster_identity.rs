@@ -12,7 +12,7 @@ use crate::error::Result;
 use crate::node::directory::files::{self, CLUSTER_ID, REPLACED};
 
 /// The line that ends the file `cluster-id` while the founding node is the cluster's only member. If the line is present although
-/// `cluster.yaml` lists several members, the stored identity is discarded. An older release, which ignores `cluster-id`, may have
+/// `cluster.yaml` lists several members, the stored identity is discarded. A build of 0.2 that ignores `cluster-id` may have
 /// moved the node to another cluster.
 const ALONE: &str = "alone\n";
 

@@ -32,7 +32,7 @@ const POOLS: [(Rights, &str, &str); 2] = [
 ];
 
 /// The marker file that makes a node require TLS, unless a setting allows plain connections. It is the only TLS marker file that
-/// earlier releases read.
+/// some builds of 0.2 read.
 const TLS_ONLY: Mark = Mark {
     name: "tls-only",
     text: "The node on this directory takes connections with TLS only.\n",

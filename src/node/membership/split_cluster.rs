@@ -127,7 +127,7 @@ impl SplitDetector {
         None
     }
 
-    /// Logs a warning if members of the cluster from before a recovery are still running. Older releases do not stop by
+    /// Logs a warning if members of the cluster from before a recovery are still running. Some builds of 0.2 do not stop by
     /// themselves after a recovery. Such members never make the recovered cluster stop.
     fn warn_of_old_members(&mut self, node: &Arc<Instance>, status: &Status, own: &[Member], slot: &Arc<WakeSlot>) {
         let ours = own.iter().find(|member| member.id == status.leader);
