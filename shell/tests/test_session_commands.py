@@ -13,12 +13,11 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
+import libdqlitepy
 import pytest
 from support import PROGRAM, free_address, wait_until
 from support.harness import Cluster
 from support.program import Server, run
-
-import libdqlitepy
 
 
 def sessions(*arguments: object) -> Any:
@@ -48,7 +47,9 @@ def test_an_operator_finds_and_ends_a_blocking_client(cluster: Cluster) -> None:
     leader = cluster.leader()
     with blocker(cluster.list) as shell:
         blocked = run(cluster.list, "app.db", "PRAGMA busy_timeout = 10", "INSERT INTO t VALUES ('kept')")
-        named = re.search(rf"database is locked: session (\d+) \(process {shell.pid} .* has held the write lock for ", blocked.stderr)
+        named = re.search(
+            rf"database is locked: session (\d+) \(process {shell.pid} .* has held the write lock for ", blocked.stderr
+        )
         assert named, blocked.stderr
 
         listed = run("sessions", cluster.list)

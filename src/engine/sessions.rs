@@ -137,7 +137,7 @@ extern "C" fn glue_monitor_log_slow(node: Node, view: &View) {
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_log_stop(node: Node, view: &View, cause: c_uint) {
     with(node, |monitor| {
-        monitor.log_stop(&view.facts, view.texts(), cause_of(cause))
+        monitor.log_stop(&view.facts, view.texts(), cause_of(cause));
     });
 }
 

@@ -209,7 +209,7 @@ requests! {
     212 LOCK, schemas 0..=0 else 1005, served by leader, sent by client
         => Lock { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, wait_ms: u64 as Word, waited_ms: u64 as Word };
     220 SESSIONS, schemas 0..=0 else 1005, served by any, sent by client
-        => Sessions;
+        => Sessions { flags: u64 as Word };
     221 STOP, schemas 0..=0 else 1005, served by any, sent by client
         => Stop { id: u64 as Word, what: u64 as Word };
     222 PROGRESS, schemas 0..=0 else 1005, served by any, sent by client

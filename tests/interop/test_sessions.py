@@ -3,12 +3,11 @@
 import os
 from contextlib import closing
 
+import libdqlitepy as db
 import pytest
 from support import wait_until
 from support.harness import Cluster
 from support.program import Server, all_vote, run
-
-import libdqlitepy as db
 
 from .test_mixed import start
 

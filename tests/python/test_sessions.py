@@ -11,11 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 
+import libdqlitepy as db
 import pytest
 import support
 from support import wait_until, wire
-
-import libdqlitepy as db
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)"
 SQLITE_BUSY, SQLITE_INTERRUPT, NOT_LEADER = 5, 9, 10250
@@ -330,7 +329,9 @@ def test_a_local_read_is_found_on_its_member_and_lag_on_the_leader(tmp_path):
         )
         client = stack.enter_context(db.Client(addresses, timeout_ms=60_000))
         wait_until(lambda: [member.role for member in client.cluster()] == [db.VOTER] * 3, 60)
-        reader = stack.enter_context(closing(db.connect(follower, "app.db", autocommit=True, timeout=120, read_mode="linearizable")))
+        reader = stack.enter_context(
+            closing(db.connect(follower, "app.db", autocommit=True, timeout=120, read_mode="linearizable"))
+        )
         reader.execute("CREATE TABLE t (a)")
         future = threads.submit(reader.execute, f"{ENDLESS} SELECT max(i) FROM n")
         stack.callback(reader.interrupt)

@@ -21,6 +21,9 @@ const NO_STATEMENT: u64 = 21;
 const NOT_AUTHORISED: u64 = 23;
 const UNKNOWN_REQUEST: u64 = 1005;
 
+/// The flag of SESSIONS that spares the node's event loop some system calls for each session.
+const BRIEF: u64 = 1;
+
 /// What STOP ends, with its number on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
@@ -132,7 +135,7 @@ fn ask_in_background(dialer: Dialer, address: String, deadline: Instant) -> mpsc
 /// Old versions of dqlite never answer a request that they do not know, so only nodes with a profile are asked.
 fn sessions_if_supported(conn: &mut Conn, deadline: Instant) -> Result<Vec<SessionInfo>> {
     match introduce(conn, deadline)?.profile {
-        Some(_) => own_sessions(conn, deadline),
+        Some(_) => ask_sessions(conn, 0, deadline),
         None => Err(unsupported("go-dqlite or libdqlitepy 0.2")),
     }
 }
@@ -143,9 +146,16 @@ fn unsupported(software: &str) -> Error {
     ))
 }
 
-/// Returns the sessions of the node at the other end, except this connection.
+/// Returns the sessions of the node at the other end, except this connection. They lack peers, processes and statements.
 pub(crate) fn own_sessions(conn: &mut Conn, deadline: Instant) -> Result<Vec<SessionInfo>> {
-    match conn.call(&Request::Sessions, deadline).map_err(Broken::into_error)? {
+    ask_sessions(conn, BRIEF, deadline)
+}
+
+fn ask_sessions(conn: &mut Conn, flags: u64, deadline: Instant) -> Result<Vec<SessionInfo>> {
+    match conn
+        .call(&Request::Sessions { flags }, deadline)
+        .map_err(Broken::into_error)?
+    {
         Response::Sessions(sessions) => Ok(sessions),
         Response::Failure {
             code: UNKNOWN_REQUEST, ..
