@@ -80,6 +80,7 @@ impl Live {
             failure_domain: 0,
             weight: 0,
             memory_limit: None,
+            sessions: crate::sessions::Limits::default(),
             strangers: visit::Limits {
                 arriving: limits.arriving,
                 pause: limits.pause,
