@@ -1,7 +1,7 @@
 """What the SQLite extension costs through Python's sqlite3, against a plain file in WAL mode with synchronous=FULL.
 
 The first row compares a session's BEGIN READ ONLY on a follower with that on the leader's node. Both sides of a row take turns,
-and the ratios are medians of the rounds. CPU time includes all nodes of the row. TMPDIR chooses the disk, and
+and the ratios are medians of the rounds. CPU time includes all processes of the row. TMPDIR chooses the disk, and
 DQLITEPY_LIBRARY the library.
 """
 
@@ -25,10 +25,13 @@ sys.path.insert(0, str(TOP / "bindings/python"))
 import libdqlitepy  # noqa: E402
 
 ROWS = 100_000
+WORKERS = 16
+INSERTS_OF_WORKER = 50
 TEXT = "a value of the usual length"
 # Does some work, and returns the number of operations.
 Work = Callable[[], int]
-Compare = Callable[[str, Work, Work, Sequence[int]], None]
+Process = subprocess.Popen[bytes]
+Compare = Callable[[str, Work, Work, Sequence[Process]], None]
 
 
 def free_addresses(count: int) -> list[str]:
@@ -88,8 +91,8 @@ def read_only(session: libdqlitepy.Connection, count: int = 500) -> int:
 
 
 @contextmanager
-def other_processes(*markers: Path) -> Iterator[list[int]]:
-    """Runs each marker's node in a process of its own, and yields their ids once they answer."""
+def other_processes(*markers: Path) -> Iterator[list[Process]]:
+    """Opens each database in a process of its own, and yields the processes once they answer."""
     with ExitStack() as stack:
         commands = [[sys.executable, __file__, "--hold", str(path)] for path in markers]
         pipe = subprocess.PIPE
@@ -97,31 +100,41 @@ def other_processes(*markers: Path) -> Iterator[list[int]]:
         for process in processes:
             assert process.stdout
             assert process.stdout.readline(), "a node did not start"
-        yield [process.pid for process in processes]
+        yield processes
 
 
 def hold(path: Path) -> None:
-    sqlite3.connect(path).execute("PRAGMA schema_version")
+    """Keeps the database open, and inserts rows for each line of its input."""
+    db = sqlite3.connect(path, isolation_level=None, timeout=60)
+    db.executescript("PRAGMA synchronous = FULL; PRAGMA schema_version")
     print("running", flush=True)
-    sys.stdin.read()
+    for _ in sys.stdin:
+        print(insert_singly(db, INSERTS_OF_WORKER), flush=True)
 
 
-def measure(work: Work, others: Sequence[int]) -> tuple[float, float]:
+def insert_together(workers: Sequence[Process]) -> int:
+    for worker in workers:
+        assert worker.stdin
+        os.write(worker.stdin.fileno(), b"\n")
+    return sum(int(worker.stdout.readline()) for worker in workers if worker.stdout)
+
+
+def measure(work: Work, others: Sequence[Process]) -> tuple[float, float]:
     """Returns the wall and CPU seconds of one operation."""
 
     def cpu() -> float:
         # Linux derives the id of another process's CPU clock from its pid.
-        return time.process_time() + sum(time.clock_gettime(~pid << 3 | 2) for pid in others)
+        return time.process_time() + sum(time.clock_gettime(~other.pid << 3 | 2) for other in others)
 
     wall_before, cpu_before = time.perf_counter(), cpu()
     count = work()
     return (time.perf_counter() - wall_before) / count, (cpu() - cpu_before) / count
 
 
-def compare(rounds: int, name: str, work: Work, baseline: Work, others: Sequence[int]) -> None:
+def compare(rounds: int, name: str, work: Work, baseline: Work, others: Sequence[Process]) -> None:
     work()  # fills the caches
     baseline()
-    pairs = [(measure(work, others), measure(baseline, ())) for _ in range(rounds)]
+    pairs = [(measure(work, others), measure(baseline, others)) for _ in range(rounds)]
     wall, cpu = (statistics.median(ours[at] / theirs[at] for ours, theirs in pairs) for at in (0, 1))
     ours_us, theirs_us = (statistics.median(pair[side][0] for pair in pairs) * 1e6 for side in (0, 1))
     print(f"| {name} | {ours_us:,.1f} | {theirs_us:,.1f} | {wall:.2f} | {cpu:.2f} |", flush=True)
@@ -144,14 +157,19 @@ def files(folder: Path, row: Compare) -> None:
     for name, work in [
         ("SELECT by key, one node", select_by_key),
         ("fetching 100,000 rows", fetch_all),
-        ("one INSERT, one node", insert_singly),
+        ("one INSERT in the node's process", insert_singly),
         ("100,000 INSERTs in one transaction", insert_many),
     ]:
         row(name, partial(work, db), partial(work, plain), ())
 
     path = marker(folder / "shared.db", shared)
     with other_processes(path) as others:
-        row("SELECT by key, another worker", partial(select_by_key, open_filled(path)), partial(select_by_key, plain), others)
+        db = open_filled(path)
+        row("SELECT by key in a worker", partial(select_by_key, db), partial(select_by_key, plain), others)
+        row("one INSERT in a worker", partial(insert_singly, db), partial(insert_singly, plain), others)
+        with other_processes(*[path] * WORKERS) as ours, other_processes(*[folder / "plain.db"] * WORKERS) as theirs:
+            everybody = [*others, *ours, *theirs]
+            row(f"INSERTs of {WORKERS} workers", partial(insert_together, ours), partial(insert_together, theirs), everybody)
 
     settings = {"cluster": ",".join(three), "bootstrap": "auto", "read_mode": "bounded:500"}
     *first, last = [marker(folder / f"member{at}.db", address, **settings) for at, address in enumerate(three)]

@@ -79,6 +79,7 @@ const PARTS: &[(&str, &[&str])] = &[
             "session",
             "handles",
             "backup",
+            "shared_state",
             "paged",
             "group_commit",
             "like_indexes",

@@ -12,6 +12,7 @@ mod like_indexes;
 mod name;
 mod paged;
 mod session;
+mod shared_state;
 mod sql;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -8,6 +8,7 @@ use crate::db::backup::older_member;
 use crate::db::session::failure::{Failed, ended, not_run, refused, senseless};
 use crate::db::session::local_reads::Reads;
 use crate::db::session::{Attempt, Session};
+use crate::db::shared_state;
 use crate::db::sql::{Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::memory;
@@ -71,13 +72,14 @@ impl PagedSession {
     }
 
     /// Finds out which pages have changed since `known`, the caller's version of the database, and passes them to `learn`. The
-    /// answer is as fresh as the read mode requires. `learn` is not called if an in-process node shows that nothing has changed.
+    /// answer is as fresh as the read mode requires. `learn` is not called if a node on this host shows that nothing has changed.
     pub(crate) fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let read = &self.read;
         // An earlier user may have lost the write lock with the connection.
         self.session.take_back(deadline);
         self.session.run(read, deadline, |session| {
             let (needs_lease, cluster) = (!session.is_on_copy(), cluster_of(session, &known, deadline)?);
+            shared_state::watch(session.conn()?, deadline).map_err(|broken| not_run(&broken))?;
             match session.conn()?.unchanged_version(needs_lease) {
                 Some(applied) if applied <= known.index && cluster == known.cluster => Ok(()),
                 _ => ask(

@@ -1,5 +1,7 @@
 //! Hands client connections to the engine, and lets the engine call Rust to validate their requests.
 
+pub(crate) mod shared_state;
+
 use std::ffi::{CStr, c_char, c_uint, c_void};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};

@@ -5,7 +5,7 @@
 //! it.
 
 use std::cell::RefCell;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::database::Database;
 use super::handover::Turn;
@@ -15,6 +15,10 @@ use crate::db::{ReadMode, Wait};
 use crate::error::{Error, Result};
 
 const BUSY: i32 = 5;
+/// The busy handler's sleeps are added up until they reach this.
+const SHORTEST_WAIT: Duration = Duration::from_millis(30);
+/// A lock that takes longer than this to get has probably had a queue.
+const QUEUED: Duration = Duration::from_micros(200);
 
 /// The locking state of one connection.
 pub(super) struct Locking {
@@ -26,6 +30,7 @@ pub(super) struct Locking {
     /// the write lock up front.
     outrun: Option<u32>,
     turn: Option<Turn>,
+    patience: Patience,
 }
 
 impl Locking {
@@ -36,6 +41,7 @@ impl Locking {
             opener: None,
             outrun: None,
             turn: None,
+            patience: Patience::default(),
         }
     }
 
@@ -59,8 +65,8 @@ impl Locking {
         };
         let hoped = match intent {
             _ if self.is_read_only => return Snapshot::take(database, None),
-            Intent::Write => return patiently(host, &mut with_lock),
-            _ if is_retry => patiently(host, &mut with_lock),
+            Intent::Write => return self.patience.run(host, &mut with_lock),
+            _ if is_retry => self.patience.run(host, &mut with_lock),
             // The lock brings the newest state, which a writer needs.
             Intent::Unknown | Intent::Vacuum if self.reads_may_be_stale => {
                 Snapshot::take(database, Some(Wait::default())).map(|mut newest| {
@@ -78,7 +84,7 @@ impl Locking {
 
     /// Takes the write lock for a transaction that has begun. After BUSY_SNAPSHOT, its retry takes the lock up front.
     pub(super) fn upgrade(&mut self, database: &Database, snapshot: &mut Snapshot, host: &dyn Host) -> Result<()> {
-        let locked = patiently(host, |wait| {
+        let locked = self.patience.run(host, |wait| {
             // It has had the lock, and lost it with the node.
             if self.turn.is_some() {
                 return snapshot.lock(database, wait);
@@ -125,19 +131,49 @@ fn in_turn<T>(
     }
 }
 
-/// Retries `attempt` while the write lock is busy. Each sleep requested by SQLite's busy handler is spent waiting in the leader's
-/// lock queue instead. The application's busy timeout thus applies, and writers get the lock in arrival order.
-fn patiently<T>(host: &dyn Host, mut attempt: impl FnMut(Wait) -> Result<T>) -> Result<T> {
-    let mut wait = Wait::default();
-    loop {
-        match attempt(wait) {
-            Err(error) if error.sqlite_code() == BUSY => {
-                wait = Wait {
-                    so_far: wait.so_far + wait.more,
-                    more: host.next_wait().ok_or(error)?,
+/// Remembers whether a connection's writers have to queue.
+#[derive(Default)]
+struct Patience {
+    /// The last writer has found the lock busy, and the busy handler has asked for sleeps.
+    expects_queue: bool,
+}
+
+impl Patience {
+    /// Retries `attempt` while the write lock is busy. The sleeps that SQLite's busy handler requests are spent waiting in the
+    /// leader's lock queue instead. The application's busy timeout thus applies, and writers get the lock in arrival order.
+    fn run<T>(&mut self, host: &dyn Host, mut attempt: impl FnMut(Wait) -> Result<T>) -> Result<T> {
+        let mut wait = Wait::default();
+        if self.expects_queue {
+            wait.more = next_waits(host).unwrap_or_default();
+        }
+        let began = Instant::now();
+        loop {
+            match attempt(wait) {
+                Err(error) if error.sqlite_code() == BUSY => {
+                    wait = Wait {
+                        so_far: wait.so_far + wait.more,
+                        more: next_waits(host).ok_or(error)?,
+                    }
+                }
+                result => {
+                    self.expects_queue = !wait.more.is_zero() && began.elapsed() > QUEUED;
+                    return result;
                 }
             }
-            result => return result,
         }
     }
+}
+
+/// Returns the sum of the busy handler's next sleeps, or None if it gives up. SQLite's handler begins with 1, 2 and 5 ms, and each
+/// wait that ends without the lock costs a round trip.
+fn next_waits(host: &dyn Host) -> Option<Duration> {
+    let mut sum = host.next_wait()?;
+    // A handler that has asked for no sleep has slept by itself.
+    while !sum.is_zero() && sum < SHORTEST_WAIT {
+        match host.next_wait() {
+            Some(more) if !more.is_zero() => sum += more,
+            _ => break,
+        }
+    }
+    Some(sum)
 }

@@ -322,6 +322,13 @@ impl Stream {
         }
     }
 
+    /// Returns true if both ends of the connection are on this host.
+    pub(crate) fn is_within_host(&self) -> bool {
+        let socket = SockRef::from(&self.shared.socket);
+        let [own, peer] = [socket.local_addr(), socket.peer_addr()].map(|end| Some(end.ok()?.as_socket()?.ip()));
+        !self.tcp || peer.is_some_and(|peer| peer.is_loopback() || Some(peer) == own)
+    }
+
     pub(crate) fn has_shortcut(&self) -> bool {
         self.shortcut.is_some()
     }

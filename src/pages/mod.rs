@@ -5,6 +5,7 @@ mod commit;
 mod empty;
 mod header;
 mod history;
+mod shared;
 mod undo;
 
 pub(crate) use answers::{MOST_FETCHED, UNKNOWN, describe, fetch};
@@ -14,6 +15,7 @@ pub(crate) use header::{
     Field, HEADER_SIZE, for_file, for_replication, is_in_wal_mode, is_unused, show_as_file, to_commit,
 };
 pub(crate) use history::{Histories, Version};
+pub(crate) use shared::{Seen, SharedState};
 pub(crate) use undo::{Current, Undo};
 
 /// The page size in bytes. The engine supports no other size.

@@ -10,6 +10,8 @@ use super::table::Request;
 /// The magic value with which a client asks for the node's `Profile`. It is sent in the otherwise unused field of a LEADER
 /// request, and must match vendor/glue/connections/node_profile.c.
 const MARK: u64 = u64::from_le_bytes(*b"profile?");
+/// The value that asks where the node shares its state with the processes on its host. [protocol 5.10]
+const SHARING_MARK: u64 = u64::from_le_bytes(*b"sharing?");
 
 const NEW: u64 = 1;
 const EMPTY: u64 = 2;
@@ -34,9 +36,25 @@ pub(crate) struct Profile {
 impl Profile {
     /// Appends a LEADER request that also asks for the profile.
     pub(crate) fn encode_request(out: &mut Vec<u8>) {
-        let start = begin(Request::Leader.kind(), 0, out);
-        put_u64(MARK, out);
-        finish(start, out);
+        encode_marked(MARK, out);
+    }
+
+    /// Appends a LEADER request that asks for the location of the node's shared state.
+    pub(crate) fn encode_location_request(out: &mut Vec<u8>) {
+        encode_marked(SHARING_MARK, out);
+    }
+
+    /// Reads the answer to that request: a segment's id, token and creator, and the node's time. None if the node has sent none.
+    pub(crate) fn decode_location(body: &[u8]) -> Result<Option<[u64; 4]>, Malformed> {
+        let Some(mut from) = appendix(body)? else {
+            return Ok(None);
+        };
+        Ok(Some([
+            from.u64("segment")?,
+            from.u64("token")?,
+            from.u64("user")?,
+            from.u64("time")?,
+        ]))
     }
 
     /// Appends the profile. It follows the standard fields of a NODE response.
@@ -54,12 +72,9 @@ impl Profile {
 
     /// Reads the profile from the body of a NODE answer; None if the node has sent none.
     pub(crate) fn decode(body: &[u8]) -> Result<Option<Self>, Malformed> {
-        let mut from = Cursor::new(body);
-        from.u64("node id")?;
-        from.text("node address")?;
-        if from.is_empty() {
+        let Some(mut from) = appendix(body)? else {
             return Ok(None);
-        }
+        };
         let (flags, expiry) = (from.u64("profile flags")?, from.u64("certificate expiry")?);
         Ok(Some(Self {
             is_new: flags & NEW != 0,
@@ -69,6 +84,20 @@ impl Profile {
             identity: String::from_utf8_lossy(from.text("cluster identity")?).into_owned(),
         }))
     }
+}
+
+fn encode_marked(mark: u64, out: &mut Vec<u8>) {
+    let start = begin(Request::Leader.kind(), 0, out);
+    put_u64(mark, out);
+    finish(start, out);
+}
+
+/// Returns what follows the standard fields of a NODE answer, if anything does.
+fn appendix(body: &[u8]) -> Result<Option<Cursor<'_>>, Malformed> {
+    let mut from = Cursor::new(body);
+    from.u64("node id")?;
+    from.text("node address")?;
+    Ok((!from.is_empty()).then_some(from))
 }
 
 #[cfg(test)]

@@ -32,8 +32,8 @@ def one(db: Any, sql: str, *parameters: object) -> Any:
 class Host:
     """Another process, with the connection `db`. Use it in a with statement, which ends the process."""
 
-    def __init__(self, path: Path) -> None:
-        command = [sys.executable, __file__, str(path)]
+    def __init__(self, path: Path, *wrapper: str) -> None:
+        command = [*wrapper, sys.executable, __file__, str(path)]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def __enter__(self) -> Host:

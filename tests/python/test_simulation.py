@@ -54,6 +54,8 @@ def test_it_finds_the_fault_that_a_fix_prevents(fix, violation):
 
 BUGS = {
     "cut_off_pages": "wrong pages",
+    "ended_publisher": "stale pages",
+    "endless_sharing": "stale state|stale pages",
     "first_shared_page": "wrong entry",
     "late_grant": "lost update|stale pages|wrong pages",
     "older_term": "committed entry",

@@ -176,10 +176,12 @@ void run_next_event(void)
 	if (event.needs_loop) {
 		/* As the loop lock. */
 		atomic_store(&process->glue.lock.settled, 0);
+		glue_shared_withdraw(&process->glue);
 	}
 	event.act(event.data, event.number);
 	if (event.needs_loop) {
 		watch_log_writes();
+		publish_state();
 	}
 	glue_guard_top = NULL;
 	if (event.node != NULL) {

@@ -8,6 +8,7 @@
 #include <inttypes.h>
 #include <stdbool.h>
 
+#include "glue/gateway/shared_state.h"
 #include "glue/node/node.h"
 #include "raft.h"
 
@@ -182,6 +183,8 @@ void serve_pages(void);
 void forget_pages(void);
 void apply_pages(const struct raft_buffer *bytes);
 void watch_log_writes(void);
+/* Does what the release of the loop lock does, and checks that no node shares an older state. */
+void publish_state(void);
 
 /* ---- faults.c ---- */
 
@@ -244,6 +247,7 @@ bool has_recovered(micros since);
 	X(LOST, "message lost") \
 	X(DUPLICATED, "message duplicated") \
 	X(DELAYED, "message overtaken") \
+	X(SHARED_READ, "worker has found a valid shared state") \
 	X(PAGES_READ, "transaction of the extension has only read") \
 	X(PAGES_COMMITTED, "pages committed") \
 	X(NOTHING_COMMITTED, "commit without pages") \

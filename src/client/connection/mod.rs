@@ -3,6 +3,7 @@
 pub(super) mod cluster_id;
 pub(super) mod interrupt;
 pub(super) mod queries;
+mod shared_state;
 pub(super) mod stall;
 
 use std::ops::Range;
@@ -46,6 +47,7 @@ pub(crate) struct Conn {
     requests_sent: u64,
     /// The raft log index last passed to `note_version`, or 0.
     version: u64,
+    watch: shared_state::Watch,
     /// The cached result of `cluster()`, or None until the node has been asked.
     cluster: Option<u64>,
 }
@@ -132,6 +134,7 @@ impl Conn {
             requests_queued: 0,
             requests_sent: 0,
             version: 0,
+            watch: shared_state::Watch::default(),
             cluster: None,
         }
     }
@@ -261,12 +264,6 @@ impl Conn {
     /// Records the raft log index from the node's latest `Response::Version`, for `unchanged_version` to compare against.
     pub(crate) fn note_version(&mut self, index: u64) {
         self.version = index;
-    }
-
-    /// Returns the index recorded by `note_version` if the node runs in this process and has applied no log entry since. If
-    /// `needs_lease` is true, the node must also still be the leader.
-    pub(crate) fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
-        self.stream.settled(needs_lease).filter(|index| *index == self.version)
     }
 
     /// Returns the number of queued bytes.

@@ -16,6 +16,15 @@ mod backup {
     }
 }
 
+/// The simulator decides which connections have it (`link_settled`).
+mod shared_state {
+    use crate::client::{Broken, Conn};
+
+    pub(super) fn watch(_: &mut Conn, _: std::time::Instant) -> Result<(), Broken> {
+        Ok(())
+    }
+}
+
 /// Knows only the three statements that `PagedSession` names. failure.rs needs the other kinds to compile.
 mod sql {
     pub(super) mod value {

@@ -11,8 +11,9 @@ mod undo;
 
 use std::cell::{RefCell, RefMut};
 use std::ffi::c_void;
+use std::sync::atomic::Ordering::SeqCst;
 
-use crate::pages::{Histories, Undo};
+use crate::pages::{Histories, Seen, SharedState, Undo};
 
 /// Has the interface of the library's mutex.
 #[derive(Default)]
@@ -61,4 +62,33 @@ extern "C" fn undo_functions() -> &'static sys::glue_undo_functions {
 #[unsafe(no_mangle)]
 extern "C" fn page_functions() -> &'static sys::glue_page_functions {
     &pages::FUNCTIONS
+}
+
+// These replace src/engine/visit/shared_state.rs, and keep the state on the heap.
+
+#[unsafe(no_mangle)]
+extern "C" fn glue_publisher_new() -> &'static SharedState {
+    Box::leak(Box::default())
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn glue_publisher_locate(_: &SharedState, _: *mut u64) {}
+
+#[unsafe(no_mangle)]
+extern "C" fn glue_publisher_withdraw(state: &SharedState) {
+    state.withdraw();
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn glue_publisher_publish(state: &SharedState, applied: u64, lease_ms: u64, now: u64) {
+    state.publish(applied, lease_ms, now);
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn look_at_shared_state(state: &SharedState, has_ended: bool, now: u64) -> u64 {
+    state.owner.store((!has_ended).into(), SeqCst);
+    match state.look(now) {
+        Seen::Current(index) => index,
+        Seen::Changing | Seen::Unknown => 0,
+    }
 }

@@ -53,6 +53,9 @@ bool open_link(struct link *link, bool with_database)
 	link->next = server->links;
 	server->links = link;
 	gateway->raft = raft_of(here);
+	if (link->is_on_host) {
+		glue_shared_locate(&here->process->glue, (uint8_t *)(uint64_t[4]){ 0 });
+	}
 	if (with_database) {
 		leader__init(&link->leader, &server->served[link->history].db, gateway->raft);
 		link->leader.data = gateway;
@@ -262,6 +265,24 @@ void serve_pages(void)
 	process->engine.raft_io.version = 3;
 	process->engine.raft_io.timer_stop = stop_wait;
 	raft_register_state_cb(raft_of(here), change_state);
+}
+
+void publish_state(void)
+{
+	if (here->process == NULL) {
+		return;
+	}
+	glue_shared_publish(&here->process->glue);
+	/* A worker could look at any moment. */
+	EACH_NODE(node)
+	{
+		const struct glue_publisher *publisher = node->process != NULL ? node->process->glue.readers.publisher : NULL;
+		uint64_t index = publisher != NULL ? look_at_shared_state(publisher, false, clock_of(node)) : 0;
+		if (index != 0 && index < raft_of(here)->last_applied) {
+			violation("stale state: node %" PRIu64 " shares index %" PRIu64 ", and node %" PRIu64 " has applied more", node->id, index,
+				  here->id);
+		}
+	}
 }
 
 void forget_pages(void)

@@ -52,6 +52,7 @@ struct link {
 	raft_term term;
 	bool is_local;	    /* it reads the node's own copy */
 	bool is_in_process; /* the client runs in the node's process */
+	bool is_on_host;    /* the client runs in another process on the node's host */
 	bool has_ended;	    /* the node has closed it, and nothing of it runs any more */
 	/* When the last request arrived: `applied_term`, and whether the connection had the write lock. */
 	raft_term applied_term;
@@ -94,6 +95,9 @@ const struct glue_undo_functions *undo_functions(void);
 const struct glue_page_functions *page_functions(void);
 /* Returns the `data` for these functions of one node. */
 void *new_page_records(void);
+
+/* Returns the index that a worker takes from the state, or 0. */
+uint64_t look_at_shared_state(const struct glue_publisher *publisher, bool has_ended, uint64_t now);
 
 /* ---- model.rs and programs.rs ---- */
 

@@ -184,6 +184,7 @@ struct link *link_open(unsigned home, bool is_local, bool with_database)
 	*link = (struct link){ .node = node, .process = node->process, .history = present_history, .answered = send_answer };
 	link->is_local = is_local;
 	link->is_in_process = node->id == home;
+	link->is_on_host = !link->is_in_process && chance(600);
 	buffer__init(&link->conn.read);
 	buffer__init(&link->conn.write);
 	if (!wait_for_node(link, deliver_open, with_database)) {
@@ -222,9 +223,17 @@ unsigned link_history(const struct link *link)
 	return link->history;
 }
 
-/* Returns what glue_node_settled tells a client in the node's process, or 0. */
+/* Returns the index that a client on the node's host learns without a request, or 0. */
 uint64_t link_settled(struct link *link, bool needs_lease)
 {
+	/* A worker keeps the memory of a node that has crashed. */
+	if (link->is_on_host && link->history == present_history) {
+		uint64_t index = look_at_shared_state(link->process->glue.readers.publisher, !is_alive(link), clock_of(link->node));
+		if (index != 0) {
+			reach(SHARED_READ);
+		}
+		return index;
+	}
 	if (!link->is_in_process || !is_alive(link) || link->history != present_history) {
 		return 0;
 	}

@@ -1,0 +1,46 @@
+//! Lets a connection to a leader on this host see without a request that nothing has changed (docs/internals/adr/0018).
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::client::{Broken, Conn};
+use crate::engine::visit::shared_state::Segment;
+use crate::net::sys;
+use crate::pages::Seen;
+
+/// How long a reader waits for a working node. If all readers sent requests instead, they would keep it working.
+const LONGEST_WAIT: Duration = Duration::from_micros(50);
+
+/// Makes `Conn::unchanged_version` use the node's shared state, if this process can read it.
+pub(super) fn watch(conn: &mut Conn, deadline: Instant) -> Result<(), Broken> {
+    if !conn.may_locate_shared_state() {
+        return Ok(());
+    }
+    let asked_at = now();
+    let Some([id, token, user, time]) = conn.locate_shared_state(deadline)? else {
+        return Ok(());
+    };
+    // A time namespace gives a process another clock.
+    if (asked_at..=now()).contains(&time)
+        && let Some(segment) = Segment::open(id, token, user)
+    {
+        conn.watch(Box::new(move || current_index(&segment)));
+    }
+    Ok(())
+}
+
+fn current_index(segment: &Segment) -> Option<u64> {
+    let mut began = None;
+    loop {
+        match segment.state().look(now()) {
+            Seen::Current(index) => return Some(index),
+            // The node may need this very processor to finish.
+            Seen::Changing if began.get_or_insert_with(Instant::now).elapsed() < LONGEST_WAIT => thread::yield_now(),
+            Seen::Changing | Seen::Unknown => return None,
+        }
+    }
+}
+
+fn now() -> u64 {
+    sys::since_boot().as_millis() as u64
+}
