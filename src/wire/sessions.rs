@@ -1,4 +1,4 @@
-//! Encodes and decodes the answers to SESSIONS and PROGRESS, and the process that a client names in OPEN. [protocol 5.10]
+//! Encodes and decodes the answers to SESSIONS and PROGRESS, and the process that a client names in OPEN. [protocol 5.11]
 
 use std::time::Duration;
 

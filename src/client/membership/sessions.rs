@@ -15,7 +15,7 @@ use crate::wire::{Follower, Request, Response, SessionInfo};
 /// How long a follower may take to list its sessions, so that one that hangs does not delay the whole list for long.
 const FOLLOWER_ANSWER: Duration = Duration::from_secs(3);
 
-/// The FAILURE codes of these requests. [protocol 5.10]
+/// The FAILURE codes of these requests. [protocol 5.11]
 const NO_SESSION: u64 = 12;
 const NO_STATEMENT: u64 = 21;
 const NOT_AUTHORISED: u64 = 23;
