@@ -52,7 +52,7 @@ upgrade: ## move to another dqlite: VERSION=1.18.8, VERSION=newest, or VERSION=p
 header: setup ## write include/dqlitepy.h anew from the sources
 	scripts/header
 
-demo: lib ## the main job on real data: load, query, kill -9, and everything is there again; a cluster that loses its leader
+demo: shell ## load real data, kill -9, and find all of it; a cluster that loses its leader; the same for an unmodified program
 	examples/demo/run
 
 check: setup ## format, lints, unit tests and a short test of each area

@@ -20,6 +20,8 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 # Names of the processor: in the ELF header, in the platform tag, and in dqlitepy's folders.
 MACHINES = {"X86-64": ("x86_64", "linux-amd64"), "AArch64": ("aarch64", "linux-arm64")}
+# What `dqlitepy run` loads into its program.
+RUN_PARTS = ("libdqlitepy_preload.so", "node.cjs", "ruby.rb", "sitecustomize.py")
 
 
 class NativeParts(BuildHookInterface):
@@ -41,7 +43,10 @@ class NativeParts(BuildHookInterface):
         root = Path(self.root)
         library = Path(output(root / "packaging/library"))
         program = Path(output(root / "packaging/program"))
-        header, program_header = headers(library), headers(program)
+        run_parts = [program.parent / "dqlitepy-run" / name for name in RUN_PARTS]
+        if missing := [part for part in run_parts if not part.exists()]:
+            raise SystemExit(f"libdqlitepy: {missing[0]} is missing. What to do: keep that folder beside the program")
+        header, program_header = headers(library), headers(program) + headers(run_parts[0])
         machine, dqlitepy_folder = machine_of(header)
         if machine_of(program_header)[0] != machine:
             raise SystemExit(f"libdqlitepy: {program} is not for {machine}. What to do: name one in DQLITEPY_PREBUILT_SHELL")
@@ -62,6 +67,7 @@ class NativeParts(BuildHookInterface):
             str(root / "packaging/wheel-files/dqlitepy.py"): "dqlitepy.py",
             str(licenses): "libdqlitepy/LICENSES.txt",
             str(root / "vendor/dqlite/LICENSE"): "libdqlitepy/LICENSE.dqlite",
+            **{str(part): f"libdqlitepy/dqlitepy-run/{part.name}" for part in run_parts},
         }
 
 

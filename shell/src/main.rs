@@ -29,7 +29,7 @@ mod terminal;
 
 use cli::options::{Command, Options, Sql};
 use cli::{invocation, manual};
-use commands::{certs, cluster, doctor, marker, recover, serve};
+use commands::{certs, cluster, doctor, marker, recover, run, serve};
 use failure::{Failure, Result, output_failed};
 use output::{Mode, for_terminal};
 use repl::prompt;
@@ -38,7 +38,7 @@ use repl::shell::Shell;
 
 fn main() {
     let options = invocation::parse();
-    let code = run(options).unwrap_or_else(|failure| {
+    let code = dispatch(options).unwrap_or_else(|failure| {
         if !failure.is_closed() {
             eprintln!("Error: {}", for_terminal(&failure.message));
         }
@@ -47,17 +47,17 @@ fn main() {
     terminal::exit(code);
 }
 
-fn run(options: Options) -> Result<i32> {
+fn dispatch(options: Options) -> Result<i32> {
     // A node is stopped in order; everything else can be interrupted.
-    if let Some(Command::Serve(options)) = &options.command {
-        return serve::serve(options);
+    let handles_signals = match &options.command {
+        Some(Command::Serve(_) | Command::Run(_) | Command::RunProgram(_)) => true,
+        Some(Command::Backup(command)) => command.is_service(),
+        Some(Command::Folder(command)) => command.is_service(),
+        _ => false,
+    };
+    if !handles_signals {
+        terminal::listen().map_err(|error| Failure::new(format!("listening for signals: {error}")))?;
     }
-    if let Some(Command::Backup(command)) = &options.command
-        && command.is_service()
-    {
-        return command.run();
-    }
-    terminal::listen().map_err(|error| Failure::new(format!("listening for signals: {error}")))?;
     match options.command {
         None => run_sql(options.sql),
         Some(Command::Status(options)) => cluster::status(options),
@@ -89,6 +89,9 @@ fn run(options: Options) -> Result<i32> {
         Some(Command::Doctor { directories, json }) => doctor::doctor(&directories, json),
         Some(Command::Recover(options)) => recover::recover(&options),
         Some(Command::Serve(options)) => serve::serve(&options),
+        Some(Command::Run(options)) => Ok(run::run(options)),
+        Some(Command::RunProgram(options)) => Ok(run::launch(&options)),
+        Some(Command::Folder(command)) => command.run(),
         Some(Command::Certs(options)) => certs::certs(&options),
         Some(Command::Marker(options)) => marker::create(&options),
         Some(Command::Convert(options)) => marker::convert(&options),

@@ -8,6 +8,7 @@ use crate::commands::cluster::Status;
 use crate::commands::cluster::sessions::{EndSession, ListSessions};
 use crate::commands::marker::MarkerOptions;
 use crate::commands::recover::Recover;
+use crate::commands::run::{FolderCommand, Launch, Run};
 use crate::commands::serve::Serve;
 use crate::connect::{Cluster, Confirm, Connect};
 
@@ -114,6 +115,14 @@ pub(crate) enum Command {
     Recover(Recover),
     /// Run a node, with its log on stderr
     Serve(Serve),
+    /// Run a node and an unmodified program, and replicate the program's SQLite databases
+    Run(Run),
+    /// List, undelete and purge the databases of `run`, or turn them back into plain files
+    #[command(subcommand)]
+    Folder(FolderCommand),
+    /// Become the program of `run`
+    #[command(hide = true)]
+    RunProgram(Launch),
     /// Create certificates for TLS: an authority, and a certificate for each member
     Certs(Certs),
     /// Create a marker, through which a program with the SQLite extension opens a replicated database

@@ -6,4 +6,5 @@ pub(crate) mod cluster;
 pub(crate) mod doctor;
 pub(crate) mod marker;
 pub(crate) mod recover;
+pub(crate) mod run;
 pub(crate) mod serve;

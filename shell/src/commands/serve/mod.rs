@@ -10,8 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::failure::Result;
-pub(crate) use options::Serve;
-use server::Server;
+pub(crate) use events::forward_log;
+pub(crate) use options::{Serve, ServerOptions};
+pub(crate) use server::Server;
+pub(crate) use service::{Service, lock};
 
 /// How often the node's state is checked, in case the log has dropped the message about its failure.
 const CHECK: Duration = Duration::from_secs(10);

@@ -73,7 +73,7 @@ impl Service {
     }
 
     /// The membership probe. Returns the leader's address.
-    pub(super) fn member(&self) -> Result<String> {
+    pub(crate) fn member(&self) -> Result<String> {
         Ok(self.node.upgrade().ok_or_else(stopping)?.probe(Probe::Member)?)
     }
 

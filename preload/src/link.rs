@@ -1,0 +1,196 @@
+//! Reads the settings that `run` has put into the environment, and sends requests to it.
+
+use std::env;
+use std::ffi::{CString, c_int};
+use std::io::{self, BufReader, Read, Write};
+use std::os::fd::AsRawFd;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::{SocketAddr, UnixStream};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use crate::protocol::{self, DEFAULT_DIRECTORY, End, Message, variable};
+
+/// How long `run` may take to answer. Its own calls wait 30 s for a leader.
+const PATIENCE: Duration = Duration::from_secs(100);
+/// The same for a request that copies a whole database.
+pub(crate) const COPY_PATIENCE: Duration = Duration::from_secs(3600);
+
+pub(crate) struct Settings {
+    pub(crate) folder: PathBuf,
+    pub(crate) extension: CString,
+    /// The device and the inode of the default data directory, if the folder has one.
+    pub(crate) inner_directory: Option<(u64, u64)>,
+    socket: SocketAddr,
+    user: libc::uid_t,
+    token: String,
+    is_attached: bool,
+}
+
+/// Returns None outside `run`. The library then only passes calls on.
+pub(crate) fn settings() -> Option<&'static Settings> {
+    static SETTINGS: OnceLock<Option<Settings>> = OnceLock::new();
+    let read = || {
+        let socket = env::var(variable::SOCKET).ok()?;
+        let mut words = socket.split(' ');
+        let folder = PathBuf::from(env::var_os(variable::FOLDER)?);
+        Some(Settings {
+            inner_directory: folder
+                .join(DEFAULT_DIRECTORY)
+                .metadata()
+                .ok()
+                .map(|it| (it.dev(), it.ino())),
+            folder,
+            extension: CString::new(env::var_os(variable::EXTENSION)?.into_vec()).ok()?,
+            socket: SocketAddr::from_abstract_name(words.next()?).ok()?,
+            user: words.next()?.parse().ok()?,
+            token: words.next()?.to_owned(),
+            is_attached: env::var_os(variable::ATTACHED).is_some(),
+        })
+    };
+    SETTINGS.get_or_init(read).as_ref()
+}
+
+/// The `errno` of a call that failed. Its cause has been reported.
+pub(crate) struct Errno(pub(crate) c_int);
+
+impl From<io::Error> for Errno {
+    fn from(error: io::Error) -> Self {
+        Self(error.raw_os_error().unwrap_or(libc::EIO))
+    }
+}
+
+impl Settings {
+    /// Returns a path relative to the folder, or None if it is outside. The path's parent has no symbolic links.
+    pub(crate) fn relative(&'static self, path: &Path) -> Result<End, Errno> {
+        let Ok(relative) = path.strip_prefix(&self.folder) else {
+            return Ok(None);
+        };
+        let refuse = || {
+            self.refuse(
+                libc::EILSEQ,
+                &format!("{} is not UTF-8, so it cannot be replicated", path.display()),
+            )
+        };
+        Ok(Some(relative.to_str().ok_or_else(refuse)?.to_owned()))
+    }
+
+    /// Sends a request, and returns the first reply with the connection.
+    pub(crate) fn ask(&'static self, request: &Message, patience: Option<Duration>) -> Result<(Message, Link), Errno> {
+        let mut link = self.connect(request, patience.unwrap_or(PATIENCE)).map_err(|error| {
+            let folder = self.folder.display();
+            print(&format!(
+                "`dqlitepy run` for {folder} cannot be reached ({error}). What to do: start it"
+            ));
+            Errno(libc::EIO)
+        })?;
+        Ok((link.receive()?, link))
+    }
+
+    /// Writes to the log of `run`.
+    pub(crate) fn warn(&'static self, message: &str) {
+        // `run` closes the connection when it has written the line.
+        let logged = self
+            .connect(&Message::Warning(message.to_owned()), PATIENCE)
+            .and_then(|mut link| link.read(&mut [0]));
+        if logged.is_err() || self.is_attached {
+            print(message);
+        }
+    }
+
+    pub(crate) fn refuse(&'static self, errno: c_int, message: &str) -> Errno {
+        self.warn(message);
+        Errno(errno)
+    }
+
+    fn connect(&'static self, request: &Message, patience: Duration) -> io::Result<Link> {
+        let stream = UnixStream::connect_addr(&self.socket)?;
+        // Anybody can bind an abstract name while `run` is stopped.
+        if peer_user(&stream) != Some(self.user) {
+            return Err(io::Error::other("its socket belongs to another user"));
+        }
+        stream.set_read_timeout(Some(patience))?;
+        stream.set_write_timeout(Some(patience))?;
+        let mut link = Link(BufReader::new(stream), self);
+        let mut bytes = Vec::new();
+        Message::Token(self.token.clone()).send(&mut bytes)?;
+        request.send(&mut bytes)?;
+        link.write_all(&bytes)?;
+        Ok(link)
+    }
+}
+
+/// A connection to `run`.
+pub(crate) struct Link(BufReader<UnixStream>, &'static Settings);
+
+impl Link {
+    pub(crate) fn receive(&mut self) -> Result<Message, Errno> {
+        match Message::receive(self) {
+            Ok(Message::Refused { errno, message }) => {
+                // `run` has logged it.
+                if self.1.is_attached && !message.is_empty() {
+                    print(&message);
+                }
+                Err(Errno(errno))
+            }
+            received => received.map_err(|error| {
+                print(&format!(
+                    "`dqlitepy run` has not answered ({error}), so the outcome is unknown"
+                ));
+                Errno(libc::EIO)
+            }),
+        }
+    }
+}
+
+impl Read for Link {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.0.read(into)
+    }
+}
+
+impl Write for Link {
+    /// Does not raise SIGPIPE, which would end the program.
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let socket = self.0.get_ref().as_raw_fd();
+        // SAFETY: the socket is open, and the bytes live through the call.
+        let sent = unsafe { libc::send(socket, bytes.as_ptr().cast(), bytes.len(), libc::MSG_NOSIGNAL) };
+        usize::try_from(sent).map_err(|_| io::Error::last_os_error())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Reports a reply that does not fit the request.
+pub(crate) fn unexpected() -> Errno {
+    print(&protocol::unexpected().to_string());
+    Errno(libc::EIO)
+}
+
+fn peer_user(stream: &UnixStream) -> Option<libc::uid_t> {
+    let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
+    let (socket, mut size) = (stream.as_raw_fd(), size_of::<libc::ucred>() as libc::socklen_t);
+    // SAFETY: the option writes a `ucred` of that size.
+    let failed = unsafe {
+        libc::getsockopt(
+            socket,
+            libc::SOL_SOCKET,
+            libc::SO_PEERCRED,
+            (&raw mut peer).cast(),
+            &raw mut size,
+        )
+    };
+    (failed == 0).then_some(peer.uid)
+}
+
+/// Writes a line to stderr without Rust's lock, which a forked child may find taken.
+fn print(message: &str) {
+    let line = format!("dqlitepy: {}\n", message.replace(char::is_control, " "));
+    // SAFETY: the bytes live through the call.
+    unsafe { libc::write(libc::STDERR_FILENO, line.as_ptr().cast(), line.len()) };
+}

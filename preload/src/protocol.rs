@@ -1,0 +1,188 @@
+//! The messages between the preloaded library and `dqlitepy run`. Both compile this file, so it uses only the standard library.
+//!
+//! A connection carries one request: the token, the request, and then the replies. A message is a count of fields and the
+//! fields, each behind its length. The content of a file follows its `File` message.
+
+use std::io::{self, ErrorKind, Read, Write};
+
+/// The size of every placeholder in bytes. It is no multiple of 512, so no SQLite file has it, and `unlink` needs only a `stat`
+/// to pass on other files.
+pub(crate) const PLACEHOLDER_SIZE: u64 = 1499;
+pub(crate) const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";
+/// The beginning of the names of temporary files, which `run` ignores.
+pub(crate) const TEMPORARY_PREFIX: &str = ".dqlitepy-";
+
+/// The name of the node's data directory in the folder, unless `--dir` is given.
+pub(crate) const DEFAULT_DIRECTORY: &str = ".dqlitepy";
+
+/// The variables that `run` sets for its program.
+pub(crate) mod variable {
+    /// The replicated folder, without symbolic links.
+    pub(crate) const FOLDER: &str = "DQLITEPY_RUN_FOLDER";
+    /// The abstract socket's name, the id of the user who listens there, and the token, separated by spaces.
+    pub(crate) const SOCKET: &str = "DQLITEPY_RUN_SOCKET";
+    /// The path of libdqlitepy.so.
+    pub(crate) const EXTENSION: &str = "DQLITEPY_RUN_EXTENSION";
+    /// Is set under `run --attach`, whose user does not see the log.
+    pub(crate) const ATTACHED: &str = "DQLITEPY_RUN_ATTACHED";
+}
+
+const LONGEST_FIELD: usize = 64 << 10;
+
+/// One end of a rename: a path relative to the folder, or None for one outside it.
+pub(crate) type End = Option<String>;
+
+/// What the source of a rename is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Content {
+    Sqlite,
+    /// It has the size of a placeholder.
+    Placeholder,
+    Other,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Message {
+    /// The first message of a connection.
+    Token(String),
+
+    /// Asks which database a path names. Answered by `Database` or `Pass`.
+    Open {
+        path: String,
+        creates: bool,
+    },
+    /// Answered by `Done` or `Pass`.
+    Remove(String),
+    /// Answered by `Done`, `Pass`, `File` or `SendFile`.
+    Rename {
+        from: End,
+        to: End,
+        replaces: bool,
+        content: Content,
+    },
+    /// Asks whether a path may get a hard link or be exchanged with another. Answered by `Pass`.
+    Alias(String),
+    /// Asks for each `Warning` and `Stop`. When the sender closes its half, `run` checks the folder and answers `Done`.
+    Attach,
+
+    /// No replicated database is involved: the C library or SQLite does the work.
+    Pass,
+    Done,
+    /// The URI parameters for the extension: keys and values in turn, beginning with the database's name.
+    Database(Vec<String>),
+    /// So many bytes follow. The receiver answers `Done` when they are stored durably.
+    File(u64),
+    /// Asks for the source of a rename as a `File`.
+    SendFile,
+    /// May answer any request. An empty message means an ordinary error, such as ENOENT.
+    Refused {
+        errno: i32,
+        message: String,
+    },
+    /// Something that the operator has to know. As a request it has no answer.
+    Warning(String),
+    /// The program has to be killed for this reason.
+    Stop(String),
+}
+
+impl Message {
+    pub(crate) fn send(&self, to: &mut impl Write) -> io::Result<()> {
+        let fields = self.fields();
+        let mut bytes = vec![u8::try_from(fields.len()).map_err(|_| ErrorKind::InvalidInput)?];
+        for field in fields {
+            bytes.extend((field.len() as u32).to_le_bytes());
+            bytes.extend(field.as_bytes());
+        }
+        to.write_all(&bytes)
+    }
+
+    pub(crate) fn receive(from: &mut impl Read) -> io::Result<Self> {
+        let mut count = [0];
+        from.read_exact(&mut count)?;
+        let field = |_| -> io::Result<String> {
+            let mut length = [0; 4];
+            from.read_exact(&mut length)?;
+            let length = Some(u32::from_le_bytes(length) as usize).filter(|length| *length <= LONGEST_FIELD);
+            let mut bytes = vec![0; length.ok_or_else(unexpected)?];
+            from.read_exact(&mut bytes)?;
+            String::from_utf8(bytes).map_err(|_| unexpected())
+        };
+        let fields = (0..count[0]).map(field).collect::<io::Result<Vec<_>>>()?;
+        Self::parse(&fields.iter().map(String::as_str).collect::<Vec<_>>()).ok_or_else(unexpected)
+    }
+
+    fn fields(&self) -> Vec<String> {
+        let all = |fields: &[&dyn ToString]| fields.iter().map(|field| field.to_string()).collect();
+        // The folder itself is "", so a path outside it is "/".
+        let end = |end: &End| end.clone().unwrap_or_else(|| "/".to_owned());
+        match self {
+            Self::Token(token) => all(&[&"token", token]),
+            Self::Open { path, creates } => all(&[&"open", path, creates]),
+            Self::Remove(path) => all(&[&"remove", path]),
+            Self::Rename {
+                from,
+                to,
+                replaces,
+                content,
+            } => all(&[&"rename", &end(from), &end(to), replaces, &(*content as u8)]),
+            Self::Alias(path) => all(&[&"alias", path]),
+            Self::Attach => all(&[&"attach"]),
+            Self::Pass => all(&[&"pass"]),
+            Self::Done => all(&[&"done"]),
+            Self::Database(parameters) => [&["database".to_owned()], parameters.as_slice()].concat(),
+            Self::File(size) => all(&[&"file", size]),
+            Self::SendFile => all(&[&"send-file"]),
+            Self::Refused { errno, message } => all(&[&"refused", errno, message]),
+            Self::Warning(text) => all(&[&"warning", text]),
+            Self::Stop(text) => all(&[&"stop", text]),
+        }
+    }
+
+    fn parse(fields: &[&str]) -> Option<Self> {
+        let end = |text: &str| (text != "/").then(|| text.to_owned());
+        Some(match *fields {
+            ["token", token] => Self::Token(token.to_owned()),
+            ["open", path, creates] => Self::Open {
+                path: path.to_owned(),
+                creates: creates.parse().ok()?,
+            },
+            ["remove", path] => Self::Remove(path.to_owned()),
+            ["rename", from, to, replaces, content] => Self::Rename {
+                from: end(from),
+                to: end(to),
+                replaces: replaces.parse().ok()?,
+                content: *[Content::Sqlite, Content::Placeholder, Content::Other]
+                    .get(content.parse::<usize>().ok()?)?,
+            },
+            ["alias", path] => Self::Alias(path.to_owned()),
+            ["attach"] => Self::Attach,
+            ["pass"] => Self::Pass,
+            ["done"] => Self::Done,
+            ["database", ref parameters @ ..] => Self::Database(parameters.iter().map(|it| (*it).to_owned()).collect()),
+            ["file", size] => Self::File(size.parse().ok()?),
+            ["send-file"] => Self::SendFile,
+            ["refused", errno, message] => Self::Refused {
+                errno: errno.parse().ok()?,
+                message: message.to_owned(),
+            },
+            ["warning", text] => Self::Warning(text.to_owned()),
+            ["stop", text] => Self::Stop(text.to_owned()),
+            _ => return None,
+        })
+    }
+}
+
+/// Copies exactly `size` bytes.
+pub(crate) fn copy(from: &mut impl Read, to: &mut impl Write, size: u64) -> io::Result<()> {
+    match io::copy(&mut from.take(size), to)? == size {
+        true => Ok(()),
+        false => Err(ErrorKind::UnexpectedEof.into()),
+    }
+}
+
+pub(crate) fn unexpected() -> io::Error {
+    io::Error::new(
+        ErrorKind::InvalidData,
+        "an unexpected message: the program dqlitepy and its libraries may be of different releases",
+    )
+}

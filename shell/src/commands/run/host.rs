@@ -1,0 +1,194 @@
+//! The course of `dqlitepy run`: the node starts, then the folder is prepared, then the program runs, and the node stops last.
+
+use std::fs::{self, DirBuilder};
+use std::net::TcpListener;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::alarms::Alarms;
+use super::catalog::Catalog;
+use super::first_start::{self, Waiting};
+use super::folder::Folder;
+use super::guard::Guard;
+use super::options::Run;
+use super::parts::Parts;
+use super::protocol::DEFAULT_DIRECTORY;
+use super::record::{Record, utf8};
+use super::rule::Rule;
+use super::socket::Socket;
+use super::status::{Exit, NEEDS_OPERATOR, NODE_FAILED};
+use super::supervisor::{GRACE, Supervisor};
+use super::{program, upkeep};
+use crate::commands::serve::{Server, forward_log};
+use crate::connect::{CERTIFICATE, KEY};
+use crate::failure::{Failure, Result, file_failed};
+use crate::terminal::say;
+
+/// The ports for a node without `--address`. They lie below those that the kernel hands out.
+const PORTS: std::ops::Range<u16> = 19_000..20_000;
+
+pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
+    program::check(&options.program)?;
+    let parts = Parts::find()?;
+    let rule = create_folders(&options)?;
+    if options.node.address.is_none() && options.node.cluster.is_empty() && !rule.directory.join("info.yaml").exists() {
+        options.node.address = Some(loopback_address(&rule.root)?);
+    }
+    let directory = utf8(&rule.directory)?.to_owned();
+    let mut server = Server::new(&directory, &options.node)?;
+    let service = Arc::clone(&server.service);
+    let supervisor = Supervisor::new(true, move || service.begin_stopping())?;
+    forward_log(supervisor.waker())?;
+
+    let ended = host(&mut server, &supervisor, &options, rule, &parts);
+    let interruption = supervisor.interruption();
+    server.service.begin_stopping();
+    match (ended, server.stop()) {
+        (_, Err(failure)) => Err(Exit(NODE_FAILED, failure.message)),
+        (Ok(Some(code)), _) => Ok(code),
+        (Ok(None), _) => Ok(interruption.unwrap_or(NODE_FAILED)),
+        (Err(exit), _) => Err(exit),
+    }
+}
+
+/// Returns the program's exit code, or None if a signal or a failure of the node has prevented or ended it.
+fn host(
+    server: &mut Server<'_>,
+    supervisor: &Supervisor,
+    options: &Run,
+    rule: Rule,
+    parts: &Parts,
+) -> std::result::Result<Option<i32>, Exit> {
+    let listed = listed(options, &server.address)?;
+    // The cause may pass, like a port that is still in use, so a supervisor should try again.
+    if !server.start().map_err(|failure| Exit(NODE_FAILED, failure.message))? {
+        return Ok(None);
+    }
+    let prepared = prepare(server, supervisor, options, rule, &listed);
+    if server.service.is_stopping() {
+        return Ok(None);
+    }
+    let (folder, guard, record) = prepared?;
+    let must_stop = || {
+        folder
+            .alarms
+            .reason_to_stop()
+            .map(|reason| Exit(NEEDS_OPERATOR, reason))
+    };
+    server.announce()?;
+    let child = supervisor.start(&options.program, parts.environment(&record))?;
+    let ended = supervisor.wait(child, || {
+        must_stop().map(Some).or(server.service.is_stopping().then_some(None))
+    });
+    let is_killed = matches!(ended, Err(Some(_)));
+    if supervisor.end_all(if is_killed { Duration::ZERO } else { GRACE }) && ended.is_ok() {
+        say(
+            "warning",
+            "the program has left processes behind, which were ended. It has to stay in the foreground",
+        );
+    }
+    if ended.is_ok() {
+        guard.finish();
+    }
+    must_stop().map_or(Ok(ended.ok()), Err)
+}
+
+fn prepare(
+    server: &Server<'_>,
+    supervisor: &Supervisor,
+    options: &Run,
+    rule: Rule,
+    listed: &[String],
+) -> Result<(Arc<Folder>, Arc<Guard>, Record)> {
+    let record = Record::new(&rule.directory, &rule.root)?;
+    let settings = extension_settings(&rule.directory, listed)?;
+    let catalog = Waiting::new(&server.service).until_done(|| {
+        let node = Arc::clone(&server.node);
+        Catalog::open(Box::new(move |name| Ok(node.open(name)?)), true)
+    })?;
+    let (alarms, service) = (Alarms::new(supervisor.waker()), Arc::clone(&server.service));
+    let folder = Arc::new(Folder::new(rule, catalog, alarms, service, &server.address)?);
+    // `folder export` needs it as soon as the first file is replaced.
+    record.write(&folder.rule.directory)?;
+    first_start::prepare(&folder, options, listed)?;
+    let jobs = upkeep::start(&folder, &server.node, options.keep_deleted)?;
+    let guard = Guard::start(Arc::clone(&folder), jobs)?;
+    let socket = Socket {
+        folder: Arc::clone(&folder),
+        guard: Arc::clone(&guard),
+        record: record.clone(),
+        settings,
+    };
+    socket.listen()?;
+    Ok((folder, guard, record))
+}
+
+fn create_folders(options: &Run) -> Result<Rule> {
+    let root = options
+        .databases
+        .as_ref()
+        .ok_or_else(|| Failure::new("--databases is missing"))?;
+    if root.is_file() {
+        return Err(Failure::new(format!(
+            "--databases {}: that is a file. What to do: name its folder",
+            root.display()
+        )));
+    }
+    let directory = options.dir.clone().unwrap_or_else(|| root.join(DEFAULT_DIRECTORY));
+    fs::create_dir_all(root).map_err(file_failed(root))?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&directory)
+        .map_err(file_failed(&directory))?;
+    Rule::new(root, &directory, &options.except)
+}
+
+/// Chooses a free port by the folder's path, so that programs which run at different times rarely get the same one.
+fn loopback_address(root: &Path) -> Result<String> {
+    let first = twox_hash::XxHash3_64::oneshot(root.as_os_str().as_encoded_bytes()) as usize % PORTS.len();
+    let mut addresses = PORTS
+        .cycle()
+        .skip(first)
+        .take(PORTS.len())
+        .map(|port| format!("127.0.0.1:{port}"));
+    let free = addresses.find(|address| TcpListener::bind(address).is_ok());
+    free.ok_or_else(|| Failure::new("no port on 127.0.0.1 is free. What to do: say --address HOST:PORT"))
+}
+
+/// Returns this host's address, and then the others of `--cluster`.
+fn listed(options: &Run, address: &str) -> Result<Vec<String>> {
+    let others = options
+        .node
+        .cluster
+        .split(',')
+        .map(str::trim)
+        .filter(|it| !it.is_empty() && *it != address);
+    let listed: Vec<String> = std::iter::once(address).chain(others).map(str::to_owned).collect();
+    match &options.import_from {
+        Some(host) if !listed.contains(host) => Err(Failure::new(format!(
+            "--import-from {host}: the hosts are {}",
+            listed.join(", ")
+        ))),
+        _ => Ok(listed),
+    }
+}
+
+/// Returns the settings with which the program's processes reach the cluster.
+fn extension_settings(directory: &Path, listed: &[String]) -> Result<Vec<String>> {
+    let mut settings = vec![
+        "vfs".to_owned(),
+        "dqlitepy".to_owned(),
+        "cluster".to_owned(),
+        listed.join(","),
+    ];
+    // The program inherits a certificate that the environment names.
+    if std::env::var_os("DQLITEPY_TLS_CERT").is_none_or(|it| it.is_empty()) && directory.join(CERTIFICATE).exists() {
+        for (key, file) in [("tls_cert", CERTIFICATE), ("tls_key", KEY)] {
+            settings.extend([key.to_owned(), utf8(&directory.join(file))?.to_owned()]);
+        }
+    }
+    Ok(settings)
+}

@@ -1,0 +1,133 @@
+//! Checks that the preloaded library can reach a program, and starts it.
+
+use std::env;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::process::{CommandExt, parent_id};
+use std::path::{Path, PathBuf};
+use std::process::{self, Command};
+
+use rustix::process::{Pid, Signal, geteuid, set_parent_process_death_signal};
+
+use super::options::Launch;
+use super::parts::Environment;
+use super::protocol::SQLITE_HEADER;
+use super::status::{Exit, NEEDS_OPERATOR, NODE_FAILED, NOT_EXECUTABLE, NOT_FOUND};
+
+/// What to do about a program that `run` cannot cover.
+pub(super) const ADVICE: &str = "use a build of the program that links the system's libsqlite3 dynamically (Go with mattn/go-sqlite3: \
+    -tags libsqlite3), and let its processes keep LD_PRELOAD and DQLITEPY_RUN_*; or make it load the extension, and use markers \
+    in place of `dqlitepy run`";
+
+/// Refuses a program that is missing, or that has SQLite and cannot load the library. A static launcher without SQLite passes.
+pub(super) fn check(program: &[OsString]) -> Result<(), Exit> {
+    let name = program.first().map(OsString::as_os_str).unwrap_or_default();
+    let path = locate(name).ok_or_else(|| Exit(NOT_FOUND, format!("{}: no such program", name.display())))?;
+    if !is_executable(&path) {
+        return Err(Exit(NOT_EXECUTABLE, format!("{} is not executable", path.display())));
+    }
+    // The guard stands behind a file that cannot be read.
+    match obstacle(&path) {
+        Ok(Some(obstacle)) => Err(Exit(
+            NEEDS_OPERATOR,
+            format!(
+                "{} {obstacle}, so its databases would not be replicated. What to do: {ADVICE}",
+                path.display()
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn locate(name: &OsStr) -> Option<PathBuf> {
+    if name.as_encoded_bytes().contains(&b'/') {
+        return Some(PathBuf::from(name)).filter(|path| path.exists());
+    }
+    let folders = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+    let files: Vec<_> = env::split_paths(&folders)
+        .map(|it| it.join(name))
+        .filter(|it| it.is_file())
+        .collect();
+    files.iter().find(|path| is_executable(path)).or(files.first()).cloned()
+}
+
+fn is_executable(path: &Path) -> bool {
+    path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
+}
+
+fn obstacle(path: &Path) -> io::Result<Option<&'static str>> {
+    const SET_USER: u32 = 0o4000;
+    const SET_GROUP: u32 = 0o2000;
+    let (mut file, found) = (File::open(path)?, fs::metadata(path)?);
+    let mut magic = [0; 5];
+    file.read_exact(&mut magic)?;
+    if &magic != b"\x7fELF\x02" {
+        return Ok(None);
+    }
+    let changes_user = (found.mode() & SET_USER != 0 && found.uid() != geteuid().as_raw())
+        || (found.mode() & SET_GROUP != 0 && found.gid() != rustix::process::getegid().as_raw());
+    let obstacle = match interpreter(&file)? {
+        None => "is linked statically",
+        Some(loader) if loader.contains("musl") => "is built for musl",
+        Some(_) if changes_user => "is set-user-ID or set-group-ID",
+        Some(_) => return Ok(None),
+    };
+    let content = fs::read(path)?;
+    let contains = |text: &[u8]| memchr::memmem::find(&content, text).is_some();
+    Ok((contains(SQLITE_HEADER) || contains(b"libsqlite3.so")).then_some(obstacle))
+}
+
+/// Returns the dynamic linker that a 64-bit, little-endian ELF file names.
+fn interpreter(file: &File) -> io::Result<Option<String>> {
+    const PT_INTERP: u64 = 3;
+    let number = |at: u64, size: usize| {
+        let mut bytes = [0; 8];
+        file.read_exact_at(&mut bytes[..size], at)
+            .map(|()| u64::from_le_bytes(bytes))
+    };
+    let (table, entry_size, entries) = (number(32, 8)?, number(54, 2)?, number(56, 2)?);
+    for entry in (0..entries).map(|index| table.saturating_add(index * entry_size)) {
+        if number(entry, 4)? == PT_INTERP {
+            let mut name = vec![0; number(entry + 32, 8)?.min(4096) as usize];
+            file.read_exact_at(&mut name, number(entry + 8, 8)?)?;
+            return Ok(Some(String::from_utf8_lossy(&name).into_owned()));
+        }
+    }
+    Ok(None)
+}
+
+/// Starts the program through `launch`. Call it on the main thread, because the program gets SIGTERM when that thread ends.
+pub(super) fn start(program: &[OsString], environment: Environment) -> Result<Pid, Exit> {
+    let mut command = Command::new("/proc/self/exe");
+    command
+        .args(["run-program", &process::id().to_string(), "--"])
+        .args(program);
+    // Only `run` reports to systemd.
+    let child = command.envs(environment).env_remove("NOTIFY_SOCKET").spawn();
+    let child = child.map_err(|error| Exit(NODE_FAILED, format!("starting a process: {error}")))?;
+    Ok(Pid::from_child(&child))
+}
+
+/// Ties this process to its parent, and replaces it with the program. Returns the exit code if that fails.
+pub(crate) fn launch(Launch { parent, program }: &Launch) -> i32 {
+    let Some((name, arguments)) = program.split_first() else {
+        return NOT_FOUND;
+    };
+    if set_parent_process_death_signal(Some(Signal::TERM)).is_err() || parent_id() != *parent {
+        return NODE_FAILED;
+    }
+    let mut command = Command::new(name);
+    // systemd has passed its sockets to `run`, and they are meant for the program.
+    if env::var("LISTEN_PID").is_ok_and(|pid| pid == parent.to_string()) {
+        command.env("LISTEN_PID", process::id().to_string());
+    }
+    let error = command.args(arguments).exec();
+    let code = if error.kind() == ErrorKind::NotFound {
+        NOT_FOUND
+    } else {
+        NOT_EXECUTABLE
+    };
+    Exit(code, format!("{}: {error}", name.display())).report()
+}

@@ -1,0 +1,138 @@
+//! The folder rule: decides which paths are replicated, and lists the files at them.
+
+use std::fs::{self, Metadata};
+use std::path::{Component, Path, PathBuf};
+
+use glob::{MatchOptions, Pattern};
+
+use super::protocol::TEMPORARY_PREFIX;
+use crate::failure::{Failure, Result, file_failed};
+
+/// The end of the name of a file that was imported or set aside.
+pub(super) const ORIGINAL: &str = ".original";
+
+pub(super) struct Rule {
+    /// The folder and the node's data directory, without symbolic links.
+    pub(super) root: PathBuf,
+    pub(super) directory: PathBuf,
+    except: Vec<Pattern>,
+}
+
+impl Rule {
+    /// Both paths exist.
+    pub(super) fn new(root: &Path, directory: &Path, except: &[String]) -> Result<Self> {
+        let [root, directory] = [root, directory].map(|path| fs::canonicalize(path).map_err(file_failed(path)));
+        let (root, directory) = (root?, directory?);
+        if root.starts_with(&directory) {
+            return Err(Failure::new(
+                "--databases names the data directory or a folder in it. What to do: choose another one",
+            ));
+        }
+        let pattern = |text: &String| {
+            let path = Path::new(text);
+            let relative = path
+                .strip_prefix(&root)
+                .map_or(text.clone(), |it| format!("./{}", it.display()));
+            let wrong = |why: &str| Failure::new(format!("--except {text}: {why}"));
+            if relative.starts_with('/') || path.components().any(|part| part == Component::ParentDir) {
+                return Err(wrong(&format!("it is not below {}", root.display())));
+            }
+            // As in .gitignore, only a pattern with a slash is tied to the folder.
+            let relative = relative.trim_end_matches('/');
+            let anywhere = if relative.contains('/') { "" } else { "**/" };
+            Pattern::new(&format!("{anywhere}{}", relative.trim_start_matches("./"))).map_err(|error| wrong(error.msg))
+        };
+        Ok(Self {
+            except: except.iter().map(pattern).collect::<Result<_>>()?,
+            root,
+            directory,
+        })
+    }
+
+    pub(super) fn path(&self, relative: &str) -> PathBuf {
+        self.root.join(relative)
+    }
+
+    /// Returns whether a SQLite database at this path, or below it, is replicated.
+    pub(super) fn covers(&self, relative: &str) -> bool {
+        let options = MatchOptions {
+            require_literal_separator: true,
+            ..MatchOptions::new()
+        };
+        let is_excepted = |path: &Path| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            name.starts_with(TEMPORARY_PREFIX) || self.except.iter().any(|it| it.matches_path_with(path, options))
+        };
+        let is_the_nodes = self.directory.starts_with(&self.root) && self.path(relative).starts_with(&self.directory);
+        let mut paths = Path::new(relative)
+            .ancestors()
+            .filter(|path| !path.as_os_str().is_empty());
+        is_relative(relative) && !(is_the_nodes || relative.ends_with(ORIGINAL) || paths.any(is_excepted))
+    }
+
+    /// Calls `visit` for everything below `start` that the rule covers, and for a directory before it is read. Does not follow
+    /// symbolic links. Returns what could not be examined.
+    pub(super) fn walk(&self, start: &str, visit: &mut dyn FnMut(&str, &Metadata)) -> Vec<String> {
+        let (mut folders, mut faults) = (vec![start.to_owned()], Vec::new());
+        while let Some(folder) = folders.pop() {
+            let entries = fs::read_dir(self.path(&folder)).inspect_err(|error| {
+                if error.kind() != std::io::ErrorKind::NotFound && !folder.ends_with("lost+found") {
+                    faults.push(format!("{}: {error}", self.path(&folder).display()));
+                }
+            });
+            for entry in entries.into_iter().flatten().flatten() {
+                let Some(relative) = entry.file_name().to_str().map(|name| join(&folder, name)) else {
+                    faults.push(format!("{}: the name is not UTF-8", entry.path().display()));
+                    continue;
+                };
+                if let Some(found) = self.covers(&relative).then(|| entry.metadata().ok()).flatten() {
+                    visit(&relative, &found);
+                    folders.extend(found.is_dir().then_some(relative));
+                }
+            }
+        }
+        faults
+    }
+}
+
+pub(super) fn join(folder: &str, name: &str) -> String {
+    if folder.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{folder}/{name}")
+    }
+}
+
+/// Returns whether the path stays below the folder, and is the only spelling of its file.
+pub(super) fn is_relative(path: &str) -> bool {
+    path.split('/')
+        .all(|name| !["", ".", ".."].contains(&name) && !name.contains('\0'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exceptions_match_names_anywhere_and_paths_from_the_folder() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().canonicalize().unwrap();
+        fs::create_dir(root.join("node")).unwrap();
+        let except = ["*.bak", "cache/", "a/*.db", &format!("{}/top.db", root.display())].map(str::to_owned);
+        let rule = Rule::new(&root, &root.join("node"), &except).unwrap();
+        for local in
+            "x.bak b/x.bak cache/x b/cache/c/x a/x.db top.db node/x x.original .dqlitepy-1 ../x /x a//x".split(' ')
+        {
+            assert!(!rule.covers(local), "{local}");
+        }
+        for replicated in "x.db x.bak.db caches/x a/b/x.db b/a/x.db b/top.db nodes/x".split(' ') {
+            assert!(rule.covers(replicated), "{replicated}");
+        }
+        for wrong in ["/elsewhere/*", "../x", "[a"] {
+            assert!(
+                Rule::new(&root, &root.join("node"), &[wrong.to_owned()]).is_err(),
+                "{wrong}"
+            );
+        }
+    }
+}

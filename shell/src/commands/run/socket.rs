@@ -1,0 +1,130 @@
+//! Listens for the preloaded library and for `run --attach`, and answers each connection on a thread of its own.
+
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use super::folder::Folder;
+use super::guard::Guard;
+use super::plain::COPY_STEP;
+use super::protocol::{self, Message};
+use super::record::Record;
+use super::requests::{self, Refusal, Rename};
+use crate::failure::{Failure, Result};
+use crate::terminal::say;
+
+/// How long a client may take to send its request. It may be suspended, or starved on a busy host.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// How long an alarm may wait for a `run --attach` that does not read.
+const ALARM_PATIENCE: Duration = Duration::from_secs(1);
+
+pub(super) struct Socket {
+    pub(super) folder: Arc<Folder>,
+    pub(super) guard: Arc<Guard>,
+    pub(super) record: Record,
+    /// The extension's settings besides the database's name: keys and values in turn.
+    pub(super) settings: Vec<String>,
+}
+
+impl Socket {
+    pub(super) fn listen(self) -> Result<()> {
+        let name = self.record.socket.clone();
+        let failed = |error: io::Error| Failure::new(format!("listening at the socket @{name}: {error}"));
+        let listener = SocketAddr::from_abstract_name(&name).and_then(|at| UnixListener::bind_addr(&at));
+        let (listener, socket) = (listener.map_err(failed)?, Arc::new(self));
+        let accept = move || {
+            for stream in listener.incoming() {
+                let socket = Arc::clone(&socket);
+                let answer = |stream| thread::Builder::new().spawn(move || socket.answer(&Arc::new(stream)));
+                if stream.and_then(answer).is_err() {
+                    // No descriptor or thread is left.
+                    thread::sleep(Duration::from_millis(100));
+                }
+            }
+        };
+        thread::Builder::new()
+            .name("run-accept".to_owned())
+            .spawn(accept)
+            .map(drop)
+            .map_err(failed)
+    }
+
+    fn answer(&self, stream: &Arc<UnixStream>) -> io::Result<()> {
+        let (folder, mut link) = (&*self.folder, &**stream);
+        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_write_timeout(Some(COPY_STEP))?;
+        // Hashes are compared, so that the time taken tells nothing about the token.
+        let hash = |token: &str| ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
+        if !matches!(Message::receive(&mut link)?, Message::Token(it) if hash(&it).as_ref() == hash(&self.record.token).as_ref())
+        {
+            return Err(protocol::unexpected());
+        }
+        let request = Message::receive(&mut link)?;
+        stream.set_read_timeout(Some(COPY_STEP))?;
+        let (what, answer) = match &request {
+            Message::Open { path, creates } => {
+                let database = requests::open(folder, path, *creates);
+                (format!("opening {path}"), database.map(|name| self.parameters(name)))
+            }
+            Message::Remove(path) => (format!("deleting {path}"), requests::remove(folder, path)),
+            Message::Alias(path) => (format!("linking {path}"), requests::alias(folder, path)),
+            Message::Rename {
+                from,
+                to,
+                replaces,
+                content,
+            } => {
+                let (from, to, replaces, content) = (from.as_deref(), to.as_deref(), *replaces, *content);
+                let what = format!("renaming {}", from.unwrap_or("a file"));
+                (
+                    what,
+                    requests::rename(
+                        folder,
+                        &Rename {
+                            from,
+                            to,
+                            replaces,
+                            content,
+                        },
+                        &mut link,
+                    ),
+                )
+            }
+            Message::Warning(text) => {
+                say("warning", text);
+                // The sender waits for the end of the connection, so that its warning precedes its exit.
+                return Ok(());
+            }
+            Message::Attach => return self.attend(stream),
+            _ => return Err(protocol::unexpected()),
+        };
+        let refused = |Refusal(errno, mut message)| {
+            if !message.is_empty() {
+                message = format!("{what}: {message}");
+                say("warning", &message);
+            }
+            Message::Refused { errno, message }
+        };
+        answer.unwrap_or_else(refused).send(&mut link)
+    }
+
+    fn parameters(&self, database: Option<String>) -> Message {
+        database.map_or(Message::Pass, |name| {
+            Message::Database([&["database".to_owned(), name], &self.settings[..]].concat())
+        })
+    }
+
+    /// Sends alarms until the attached program has ended, and then those that its last actions cause.
+    fn attend(&self, stream: &Arc<UnixStream>) -> io::Result<()> {
+        stream.set_read_timeout(None)?;
+        stream.set_write_timeout(Some(ALARM_PATIENCE))?;
+        self.folder.alarms.attach(stream);
+        let _ = io::copy(&mut &**stream, &mut io::sink());
+        self.guard.finish();
+        self.folder.alarms.detach(stream);
+        Message::Done.send(&mut &**stream)
+    }
+}

@@ -1,0 +1,162 @@
+"""Existing files are imported once and kept, hosts with different files wait for the operator, and `folder export` goes back."""
+
+import os
+import random
+import shutil
+import sqlite3
+import sys
+import time
+from contextlib import closing
+
+import pytest
+from support import PROGRAM, wait_until
+
+from .hosts import execute, is_placeholder, plain_database, plain_rows
+
+SELECT = ["sqlite3", "app.db", "SELECT a FROM t"]
+
+
+def with_wal(path, count):
+    """Writes a database whose rows are all in its WAL, as a killed program leaves it."""
+    code = f"""
+import os, sqlite3, sys
+db = sqlite3.connect(sys.argv[1])
+db.executescript("PRAGMA page_size = 1024; PRAGMA journal_mode = WAL; PRAGMA wal_autocheckpoint = 0; CREATE TABLE t(a)")
+db.executemany("INSERT INTO t VALUES (?)", [[number] for number in range({count})])
+db.commit()
+os._exit(0)
+"""
+    execute(sys.executable, "-c", code, path)
+    return [str(number) for number in range(count)]
+
+
+def test_files_are_imported_once_and_exported_again(host):
+    rows = with_wal(host.folder / "app.db", 3)
+    plain_database(host.folder / "sub/other.db", "other").chmod(0o640)
+    (host.folder / "notes.txt").write_text("no database")
+    host.once(program=["sqlite3", "app.db", "INSERT INTO t VALUES ('new')"])
+    host.wait_for_files("app.db", "app.db.original", "app.db.original-wal", "notes.txt", "sub/other.db", "sub/other.db.original")
+
+    # The same file again, as in a new container, is no reason to import it again.
+    for suffix in ("", "-wal"):
+        shutil.copy(host.folder / f"app.db.original{suffix}", host.folder / f"app.db{suffix}")
+    assert host.once(program=SELECT).stdout.split() == [*rows, "new"]
+    assert plain_rows(host.folder / "app.db.original") == plain_rows(host.folder / "app.db.2.original") == rows
+
+    host.start().ready()
+    host.attach("sqlite3", "empty.db", "SELECT * FROM sqlite_schema")
+    assert "stop `dqlitepy run`" in host.manage("export", check=False).stderr
+    host.stop()
+    host.manage("export")
+    assert plain_rows(host.folder / "app.db") == [*rows, "new"] and plain_rows(host.folder / "sub/other.db") == ["other"]
+    assert (host.folder / "sub/other.db").stat().st_mode & 0o777 == 0o640
+    assert execute("sqlite3", host.folder / "empty.db", "PRAGMA integrity_check").stdout == "ok\n"
+
+    # The files may have changed since, so the cluster's copies do not silently take their place.
+    execute("sqlite3", host.folder / "app.db", "DELETE FROM t")
+    done = host.once(check=False)
+    assert done.returncode == 78 and "--keep-cluster" in done.stderr and plain_rows(host.folder / "app.db") == []
+    assert host.once("--keep-cluster", program=SELECT).stdout.split() == [*rows, "new"]
+    assert plain_rows(host.folder / "app.db.3.original") == []
+
+
+def test_different_files_wait_for_the_operator(hosts):
+    one, two, three = cluster = hosts(3).nodes
+    for host, value in zip(cluster, ("one", "two", "two"), strict=True):
+        plain_database(host.folder / "app.db", value)
+    plain_database(three.folder / "only.db", "three")
+    for host in cluster:
+        host.start()
+    for host in cluster:
+        assert host.wait_for_exit() == 78
+        assert all(f"on {other.address} (8" in host.log() for other in cluster) and "--import-from" in host.log()
+        assert not [path for path in host.folder.iterdir() if is_placeholder(path)]
+
+    one.start("--import-from", two.address), two.start(), three.start()
+    for host, value in zip(cluster, ("one", "two", "two"), strict=True):
+        assert host.ready().rows("app.db") == ["two"] and host.rows("only.db") == ["three"]
+        assert plain_rows(host.folder / "app.db.original") == [value]
+    assert [it["path"] for it in one.listed()] == ["app.db", "only.db"]
+
+    # Back to files on one host, while the others only serve.
+    one.cluster.settle()
+    for host in cluster:
+        host.stop()
+    two.serve(), three.serve()
+    one.manage("export")
+    assert plain_rows(one.folder / "only.db") == ["three"]
+
+
+@pytest.mark.long
+def test_no_program_starts_before_the_last_host_has_shown_its_files(hosts):
+    one, two, three = hosts(3).nodes
+    plain_database(three.folder / "app.db", "three")
+    for host in (one, two):
+        host.start("--bootstrap", "auto")
+    one.wait_for_log(f"waiting for `dqlitepy run` on {three.address}")
+    assert " serves " not in one.log() + two.log()
+    three.start()
+    assert one.ready().rows("app.db") == ["three"]
+
+
+def test_files_that_cannot_be_imported_stop_the_start(host):
+    path = plain_database(host.folder / "app.db", *range(5000))
+    with closing(sqlite3.connect(path)) as db:
+        db.execute("SELECT * FROM t")
+        done = host.once(check=False)
+        assert done.returncode == 78 and f"process {os.getpid()} has" in done.stderr
+    os.truncate(path, 8192)
+    done = host.once(check=False)
+    assert done.returncode == 78 and "was not imported" in done.stderr and path.stat().st_size == 8192
+    host.once("--except", "app.db")
+    assert host.listed() == []
+
+
+def test_a_lost_data_directory_does_not_start_the_program_empty(host, tmp_path):
+    host.once("--backup", tmp_path / "store", program=["sqlite3", "app.db", "CREATE TABLE t(a); INSERT INTO t VALUES (1)"])
+    host.wipe()
+    done = host.once(program=SELECT, check=False)
+    assert done.returncode == 78 and "another cluster" in done.stderr
+    host.wipe()
+    assert host.once("--restore-from", tmp_path / "store", program=SELECT).stdout == "1\n"
+
+
+@pytest.mark.parametrize("rounds", [1, pytest.param(15, marks=pytest.mark.long)])
+def test_a_killed_import_is_repeated(hosts, rounds):
+    seed = int(os.environ.get("RUN_SEED", random.randrange(1 << 32)))
+    print(f"RUN_SEED={seed}")
+    chance = random.Random(seed)
+    for _ in range(rounds):
+        host, names = hosts(1)[1], [f"{number}.db" for number in range(4)]
+        rows = [with_wal(host.folder / name, 2000) for name in names]
+        for _ in range(4):
+            host.start()
+            wait_until(lambda: any(it in host.log() for it in ("importing", " is replicated", " serves ")), 30, host.log)  # noqa: B023
+            time.sleep(chance.uniform(0, 0.3) ** 2)
+            host.kill()
+        host.start().ready()
+        host.wait_for_files(*(name + suffix for name in names for suffix in ("", ".original", ".original-wal")))
+        assert [host.rows(name) for name in names] == [plain_rows(host.folder / f"{name}.original") for name in names] == rows
+        assert len(execute(PROGRAM, "databases", host.dir).stdout.split(".db_")) == len(names) + 1
+        host.kill()
+
+
+def test_one_node_with_defaults_grows_to_three(hosts, tmp_path):
+    _, two, three = hosts(3).nodes
+    one, folder = two.cluster[1], tmp_path / "new folder"
+    done = execute(
+        PROGRAM, "run", "--databases", folder, "--", "sqlite3", folder / "app.db", "CREATE TABLE t(a); INSERT INTO t VALUES (1)"
+    )
+    assert "127.0.0.1:19" in done.stderr and sorted(os.listdir(folder)) == [".dqlitepy", "app.db"]
+    # A program that empties its folder cannot destroy the node, so that can be undone too.
+    done = execute(PROGRAM, "run", "--databases", folder, "--", "rm", "-r", folder, check=False)
+    assert done.returncode == 1 and "belongs to the node" in done.stderr and os.listdir(folder) == [".dqlitepy"]
+    execute(PROGRAM, "folder", "undelete", folder, "app.db")
+
+    one.spawn_command(PROGRAM, "run", "--databases", folder, "--address", one.address, "--cluster", one.list, "--", "sleep", 3600)
+    two.start(), three.start()
+    assert one.ready() and two.ready().rows("app.db") == ["1"] and three.ready()
+    one.cluster.settle()
+    execute(PROGRAM, "run", "--attach", folder, "--", "sqlite3", folder / "app.db", "INSERT INTO t VALUES (2)")
+    one.kill()
+    assert three.rows("app.db") == ["1", "2"]
