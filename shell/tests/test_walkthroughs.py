@@ -1,0 +1,55 @@
+"""The README's first steps and the tutorial work as a reader pastes them, and print what they say.
+
+The `sh` blocks of a page run in one bash, in a network of their own. A `text` block directly after one is its output.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from support import BUSY, PROGRAM, ROOT
+
+STEP = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```$)?", re.DOTALL | re.MULTILINE)
+END_OF_STEP = "-- end of step"
+# The namespace of process ids ends whatever a failed run leaves behind.
+SANDBOX = ["unshare", *([] if os.geteuid() == 0 else ["-r"]), "--net", "--pid", "--mount-proc", "--kill-child"]
+
+
+def paste(script, folder):
+    for tool in ("ip", *(["curl"] if "curl " in script else [])):
+        if not shutil.which(tool):
+            pytest.skip(f"{tool} is missing")
+    if subprocess.run([*SANDBOX, "ip", "link", "set", "lo", "up"], capture_output=True, check=False).returncode:
+        pytest.skip("this system allows no namespaces")
+    path = os.pathsep.join([str(PROGRAM.parent), str(Path(sys.executable).parent), os.environ["PATH"]])
+    command = [*SANDBOX, "bash", "-c", f"ip link set lo up\n{script}"]
+    try:
+        return subprocess.run(
+            command,
+            env={"PATH": path, "TMPDIR": str(folder), "HOME": str(folder)},
+            cwd=folder,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=120 * BUSY,
+            check=False,
+        )
+    finally:
+        for log in sorted(folder.glob("*/*.log")):
+            print(f"---- {log}\n{log.read_text()}")
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/using/tutorial.md"])
+def test_the_commands_work_twice(page, tmp_path):
+    steps = STEP.findall((ROOT / page).read_text()) * 2
+    assert any(output for _, output in steps)
+    done = paste("".join(f"{commands}echo {END_OF_STEP} $?\n" for commands, _ in steps), tmp_path)
+    results = re.findall(rf"(.*?){END_OF_STEP} (\d+)\n", done.stdout, re.DOTALL)
+    print(done.stdout, done.stderr)
+    for (commands, output), (printed, code) in zip(steps, results, strict=True):
+        assert printed == output if output else code == "0", commands
+    assert not re.search("^(Error|Traceback)", done.stderr, re.MULTILINE)
