@@ -269,7 +269,7 @@ def test_it_waits_and_heals_beside_members_of_0_2(three):
     (a.dir / "in-doubt").write_text("may have lost: entries\nwhich 0.2 ignores\n")
     a.serve(program=old)
     a.wait_for_log(" serves ")
-    (a.dir / "in-doubt").unlink()
+    (a.dir / "in-doubt").unlink(missing_ok=True)  # the last build of 0.2 removes it itself
     assert_healed(three)
 
     three.make_leader(a)
