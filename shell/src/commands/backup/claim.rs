@@ -204,9 +204,14 @@ pub(super) fn note_stop(store: &dyn Store, cluster: ClusterId, leader: &str) {
     let _ = write_sign(store, &heartbeat_path(cluster), leader, true);
 }
 
-/// Records a single backup for `last_sign`. A store that forbids replacing files keeps the first record.
+/// Records a single backup for `last_sign` and `last_single_backup`. A store that forbids replacing files keeps the first record.
 pub(super) fn note_single_backup(store: &dyn Store, cluster: ClusterId, leader: &str) {
     let _ = write_sign(store, &single_backup_path(cluster), leader, true);
+}
+
+/// Returns a value that changes whenever a single backup of the cluster begins or ends.
+pub(super) fn last_single_backup(store: &dyn Store, cluster: ClusterId) -> Result<Option<Value>> {
+    read_json(store, &single_backup_path(cluster))
 }
 
 /// Returns when a cluster last wrote to the store, and its leader's address then.

@@ -8,10 +8,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use serde_json::Value;
+
 use super::catalog;
-use super::claim::{RENEW_EVERY, Standing, Verdict, note_stop, write_heartbeat};
+use super::claim::{RENEW_EVERY, Standing, Verdict, last_single_backup, note_stop, write_heartbeat};
 use super::databases::cannot_list;
 use super::follower::{Follower, Turn};
+use super::format::ClusterId;
 use super::job::Job;
 use super::moment::Moment;
 use super::pool::{Pending, Pool};
@@ -69,6 +72,8 @@ pub(super) struct Supervisor {
     verdict: Option<(Verdict, Moment)>,
     /// The store was searched for databases that were deleted while no backup ran.
     has_searched: bool,
+    /// `last_single_backup` as of the last search.
+    single_backup: Option<Value>,
     /// When the last survey began whose databases all have a follower.
     surveyed: Option<Moment>,
     survey_log: RetryLog,
@@ -105,6 +110,7 @@ impl Supervisor {
             followed: BTreeMap::new(),
             verdict: None,
             has_searched: false,
+            single_backup: None,
             surveyed: None,
             survey_log: RetryLog::new("listing the databases for the backup".to_owned()),
             store_log: RetryLog::new(format!("the check of {}", job.target.store.name())),
@@ -201,22 +207,26 @@ impl Supervisor {
             self.verdict = Some((verdict, Moment::now()));
             if may_write {
                 write_heartbeat(&*job.target.store, writer, &survey.leader)?;
-                self.search_store(survey)?;
+                self.search_store(survey, writer)?;
             }
             Ok(())
         })
     }
 
-    /// Adds followers for the named databases, or once for all in the store: those that are gone record their deletion.
-    fn search_store(&mut self, survey: &Survey) -> Result<()> {
-        if !self.has_searched {
+    /// Adds followers for the named databases, or for all in the store: those that are gone record their deletion. It does so
+    /// once, and again after a single backup, which may have copied a database that existed only between two surveys.
+    fn search_store(&mut self, survey: &Survey, writer: ClusterId) -> Result<()> {
+        // A file that cannot be read must not stop this backup. The next check tries again.
+        let single_backup = last_single_backup(&*self.job.target.store, writer);
+        let single_backup = single_backup.unwrap_or_else(|_| self.single_backup.clone());
+        if !self.has_searched || single_backup != self.single_backup {
             let mut names = self.job.databases.clone();
             if names.is_empty() {
                 names = catalog::databases(&*self.job.target.store)?;
             }
-            let inherits = survey.has_tables();
+            let inherits = !self.has_searched && survey.has_tables();
             names.iter().for_each(|name| self.add(name, inherits));
-            self.has_searched = true;
+            (self.has_searched, self.single_backup) = (true, single_backup);
         }
         Ok(())
     }

@@ -149,6 +149,8 @@ pub(super) fn run(job: &Job, is_quiet: bool) -> Result<Summary> {
             summary.add(name, copied, is_quiet);
         }
     }
+    // A continuous backup now looks for copies of databases that it has never seen.
+    note_single_backup(&*job.target.store, origin.succession.cluster, &survey.leader);
     if summary.stored.is_empty() && summary.deleted.is_empty() && summary.exit_code == 0 {
         return Err(no_databases());
     }

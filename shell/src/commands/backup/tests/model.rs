@@ -9,7 +9,7 @@ use std::time::Duration;
 use dqlitepy::Version;
 use twox_hash::XxHash3_64;
 
-use super::super::claim::Standing;
+use super::super::claim::{Standing, note_single_backup};
 use super::super::clock::Time;
 use super::super::codec::{Identities, Recipients};
 use super::super::descent::Descent;
@@ -59,6 +59,8 @@ struct Model {
     production: Vec<ClusterId>,
     /// For each of production's databases, the true times of its changes and the new values.
     changes: BTreeMap<&'static str, Vec<(i64, Option<u64>)>>,
+    /// The values that single backups have stored beside a continuous one, which may not have noticed them yet.
+    stored_beside: Vec<u64>,
 }
 
 fn work(pools: &Pools) {
@@ -82,6 +84,7 @@ impl Model {
             world,
             staging: Staging::Absent,
             production: Vec::new(),
+            stored_beside: Vec::new(),
             changes: NAMES.map(|name| (name, vec![(0, None)])).into(),
         };
         model.found(PRODUCTION, Cluster::default());
@@ -163,10 +166,17 @@ impl Model {
             succession: verdict.succession,
         };
         let names = single::names(&job, &origin)?;
+        let before = self.world.state().stored.len();
         let copies = names
             .iter()
             .map(|name| single::copy(&job, &origin, name, &mut |_, _| true));
-        copies.filter_map(|copied| copied.failure).last().map_or(Ok(()), Err)
+        let failure = copies.filter_map(|copied| copied.failure).last();
+        note_single_backup(&*job.target.store, origin.succession.cluster, &origin.survey.leader);
+        if self.sites[site].follower.is_some() {
+            let stored = &self.world.state().stored[before..];
+            self.stored_beside.extend(stored.iter().filter_map(|read| read.value));
+        }
+        failure.map_or(Ok(()), Err)
     }
 
     fn follow(&mut self, site: usize) {
@@ -211,6 +221,7 @@ impl Model {
             }
             self.run(40);
         }
+        self.stored_beside.clear();
         self.check_newest(self.changes.values().flatten().map(|change| change.0).max().unwrap());
     }
 
@@ -408,8 +419,10 @@ impl Model {
             let value = restored.remove(name).map(|(value, _)| value);
             let newest = self.stored(name).pop().and_then(|read| read.value);
             assert_eq!(value, newest, "{name} is not restored to its newest stored state");
+            let is_current = |value| self.had(name, value, complete_until, i64::MAX);
+            let is_unnoticed = value.is_some_and(|value| self.stored_beside.contains(&value));
             assert!(
-                self.had(name, value, complete_until, i64::MAX),
+                is_current(value) || (is_unnoticed && is_current(None)),
                 "{name} is outdated: {value:?}"
             );
         }
@@ -508,6 +521,19 @@ fn restores_bring_what_was_stored() {
         });
         assert!(run.unwrap().join().is_ok(), "repeat with DQLITEPY_BACKUP_SEED={seed}");
     }
+}
+
+#[test]
+fn a_continuous_backup_records_the_deletion_of_a_database_that_only_a_single_one_has_seen() {
+    let mut model = Model::new(1);
+    model.write(PRODUCTION, "b", false);
+    model.follow(PRODUCTION);
+    model.run(40);
+    model.write(PRODUCTION, "b", true);
+    model.back_up(PRODUCTION).unwrap();
+    model.write(PRODUCTION, "b", false);
+    model.run(40);
+    assert!(!model.restore(None).unwrap().contains_key("b"));
 }
 
 #[test]
