@@ -57,7 +57,7 @@ fn report_damage<'a>(messages: impl Iterator<Item = &'a str>) -> i32 {
 }
 
 /// Returns the gaps between periods. The time after a deletion does not count as a gap.
-fn gaps(periods: &[Period]) -> impl Iterator<Item = (Time, Time)> {
+pub(super) fn gaps(periods: &[Period]) -> impl Iterator<Item = (Time, Time)> {
     let pairs = periods.iter().zip(periods.iter().skip(1));
     pairs
         .filter(|(before, _)| !before.ends_with_deletion)
@@ -65,10 +65,16 @@ fn gaps(periods: &[Period]) -> impl Iterator<Item = (Time, Time)> {
 }
 
 /// Whether a period is only the record of a deletion that happened in the gap before it.
-fn is_only_deletion(catalog: &Catalog, period: &Period) -> bool {
+pub(super) fn is_only_deletion(catalog: &Catalog, period: &Period) -> bool {
     let mut states = catalog.histories.iter().flat_map(History::restorable);
     period.ends_with_deletion
         && !states.any(|state| !state.is_deletion() && (period.from..=period.to).contains(&state.time))
+}
+
+/// Returns, for each damaged history, the times of the states that it cannot restore.
+pub(super) fn damaged_times(catalog: &Catalog) -> impl Iterator<Item = (Time, Time)> {
+    let span = |history: &History| Some((history.states.get(history.intact)?.time, history.states.last()?.end()));
+    catalog.histories.iter().filter_map(span)
 }
 
 fn rows(catalog: &Catalog) -> Vec<Vec<String>> {
@@ -94,11 +100,7 @@ fn rows(catalog: &Catalog) -> Vec<Vec<String>> {
         rows.push((period.from, period.to, state));
     }
     rows.extend(gaps(&periods).map(|(from, to)| (from, to, format!("gap of {}", describe(to.since(from))))));
-    for history in &catalog.histories {
-        if let (Some(first), Some(last)) = (history.states.get(history.intact), history.states.last()) {
-            rows.push((first.time, last.end(), "damaged".to_owned()));
-        }
-    }
+    rows.extend(damaged_times(catalog).map(|(from, to)| (from, to, "damaged".to_owned())));
     rows.sort();
     let row = |(from, to, state): (Time, Time, String)| {
         vec![

@@ -51,6 +51,10 @@ impl Metrics {
         self.has_conflict.store(has_conflict, Ordering::Relaxed);
     }
 
+    pub(super) fn has_conflict(&self) -> bool {
+        self.has_conflict.load(Ordering::Relaxed)
+    }
+
     pub(super) fn count_failure(&self) {
         self.failures.fetch_add(1, Ordering::Relaxed);
     }
@@ -80,7 +84,7 @@ impl Metrics {
                 "store_conflict",
                 "gauge",
                 "1 if another cluster owns the store or writes to it too, otherwise 0.",
-                f64::from(u8::from(self.has_conflict.load(Ordering::Relaxed))),
+                f64::from(u8::from(self.has_conflict())),
             ),
         ];
         let lines = metrics.map(|(name, kind, help, value)| {

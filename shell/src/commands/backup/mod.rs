@@ -6,7 +6,7 @@
 //!
 //! | direction | modules |
 //! | --- | --- |
-//! | commands | `command` (backup), `inspect`, `restore`, `databases`, `node` (serve) |
+//! | commands | `command` (backup), `inspect`, `restore`, `databases`, `node` and `overview` (serve) |
 //! | cluster to store, once | `single` |
 //! | cluster to store, continuously | `election`, `follow`, `follower`, `upkeep`, `pool` |
 //! | cluster to store, in both ways | `job`, `claim`, `source`, `writer`, `retention`, `ages`, `metrics` |
@@ -33,6 +33,7 @@ mod metrics;
 mod missing_rows;
 mod moment;
 mod node;
+mod overview;
 mod owners;
 mod plan;
 mod pool;
@@ -56,6 +57,7 @@ use clap::Subcommand;
 use crate::connect::Cluster;
 use crate::failure::Result;
 pub(crate) use node::{NodeBackup, NodeOptions};
+pub(crate) use overview::Overview;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

@@ -13,6 +13,7 @@ use super::codec::Recipients;
 use super::format::ClusterId;
 use super::founding::{FirstStart, Member};
 use super::job::{Job, Target};
+use super::overview::Overview;
 use super::source::Remote;
 use super::task::Task;
 use super::time_arguments::{parse_date, parse_duration};
@@ -127,6 +128,11 @@ impl NodeBackup {
     pub(crate) fn metrics(&self) -> impl Fn() -> String + Send + Sync + use<> {
         let metrics = self.job.as_ref().map(|job| Arc::clone(&job.metrics));
         move || metrics.as_ref().map(|metrics| metrics.text()).unwrap_or_default()
+    }
+
+    /// Returns what the status page needs, if the node has `--backup`.
+    pub(crate) fn overview(&self) -> Option<Overview> {
+        self.job.clone().map(Overview)
     }
 
     /// Restores a new cluster, then starts the backup. The node must be running. Returns false if `is_stopping` has

@@ -6,4 +6,5 @@ mod status;
 mod verdict;
 
 pub(crate) use change::{add, assign, remove, transfer};
-pub(crate) use status::{Status, status};
+pub(crate) use status::{Status, look, status};
+pub(crate) use verdict::{Fault, member_fault, only_copy};

@@ -89,7 +89,7 @@ fn exit_code(found: &Value, check: bool) -> i32 {
 }
 
 /// Asks the leader for the members, and each member for its state. Without a leader it asks the given addresses.
-fn look(client: &Client, addresses: &str) -> Result<Value> {
+pub(crate) fn look(client: &Client, addresses: &str) -> Result<Value> {
     let listed = client.members().and_then(|members| Ok((members, client.leader()?)));
     let (members, leader, problem) = match listed.map_err(Failure::from) {
         Ok((members, leader)) => (members.into_iter().map(Member::from).collect(), Some(leader), None),

@@ -1,4 +1,4 @@
-//! The HTTP pages of `serve`: /metrics for Prometheus, and /livez, /healthz and /readyz for probes.
+//! The HTTP pages of `serve`: the status page, /metrics for Prometheus, and /livez, /healthz and /readyz for probes.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::service::{Service, lock};
+use super::status::StatusPage;
 use crate::failure::{Failure, Result};
 
 /// Connections that may wait for their request. A further one closes the oldest, so that idle ones cannot block a probe.
@@ -20,6 +21,11 @@ const REQUEST: usize = 8 << 10;
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The most header fields that a request may have.
 const HEADERS: usize = 256;
+
+/// Keeps a browser from loading anything but the status page's own files, and from guessing another content type.
+const BROWSER_RULES: &str = "Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; \
+    connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'\r\nX-Content-Type-Options: nosniff\r\n\
+    Cache-Control: no-store";
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const OK: &str = "200 OK";
@@ -36,13 +42,14 @@ struct Request {
 
 struct Server {
     service: Arc<Service>,
+    status: Arc<StatusPage>,
     /// The connections that wait for their request, oldest first.
     waiting: Mutex<VecDeque<Arc<TcpStream>>>,
     answering: AtomicUsize,
 }
 
 /// Serves the pages in the background, and returns the bound address. `place` is an address, or a port on loopback.
-pub(super) fn open(place: &str, service: Arc<Service>) -> Result<SocketAddr> {
+pub(super) fn open(place: &str, service: Arc<Service>, status: Arc<StatusPage>) -> Result<SocketAddr> {
     let place = match place.parse::<u16>() {
         Ok(port) => format!("127.0.0.1:{port}"),
         Err(_) => place.to_owned(),
@@ -52,6 +59,7 @@ pub(super) fn open(place: &str, service: Arc<Service>) -> Result<SocketAddr> {
     let address = listener.local_addr().map_err(failed)?;
     let server = Arc::new(Server {
         service,
+        status,
         waiting: Mutex::default(),
         answering: AtomicUsize::new(0),
     });
@@ -120,10 +128,13 @@ impl Server {
             "/livez" => verdict(self.service.live().map(|()| "ok\n".to_owned())),
             "/healthz" => verdict(self.service.member().map(leads)),
             "/readyz" => verdict(self.service.ready().map(leads)),
-            _ => {
-                let pages = "there are /metrics, /livez, /healthz and /readyz\n";
-                ("404 Not Found", TEXT, pages.to_owned())
-            }
+            _ => match self.status.file(path) {
+                Some((kind, content)) => (OK, kind, content),
+                None => {
+                    let pages = "there are /, /status.json, /metrics, /livez, /healthz and /readyz\n";
+                    ("404 Not Found", TEXT, pages.to_owned())
+                }
+            },
         }
     }
 }
@@ -131,7 +142,8 @@ impl Server {
 fn send(mut connection: &TcpStream, (status, kind, body): Page, with_body: bool) -> io::Result<()> {
     connection.set_write_timeout(Some(PATIENCE))?;
     let answer = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nAllow: GET, HEAD\r\nConnection: close\r\n\r\n{}",
+        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nAllow: GET, HEAD\r\n{BROWSER_RULES}\r\n\
+         Connection: close\r\n\r\n{}",
         body.len(),
         if with_body { &body } else { "" }
     );

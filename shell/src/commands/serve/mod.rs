@@ -5,6 +5,7 @@ mod http;
 mod options;
 mod server;
 mod service;
+mod status;
 
 use std::sync::Arc;
 use std::time::Duration;

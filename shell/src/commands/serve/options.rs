@@ -44,7 +44,7 @@ pub(crate) struct ServerOptions {
     /// Memory limit of the node in MiB [default: that of the cgroup]
     #[arg(long, value_name = "MIB", env = "DQLITEPY_MEMORY_LIMIT_MB")]
     pub(crate) memory_limit_mb: Option<u64>,
-    /// Serve /metrics, /livez, /healthz and /readyz by HTTP: a port, which listens on loopback only, or an address
+    /// Serve a status page, /metrics, /livez, /healthz and /readyz by HTTP: a port, which listens on loopback only, or an address
     #[arg(long, value_name = "PORT", env = "DQLITEPY_HTTP")]
     pub(crate) http: Option<String>,
     #[command(flatten)]

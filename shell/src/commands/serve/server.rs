@@ -10,6 +10,7 @@ use dqlitepy::{Node, NodeState, Probe, generate_node_id};
 use super::http;
 use super::options::ServerOptions;
 use super::service::{Hold, Service, failure_of, is_in};
+use super::status::StatusPage;
 use crate::commands::backup::NodeBackup;
 use crate::failure::{Failure, Result};
 use crate::terminal::{notify, say};
@@ -57,8 +58,16 @@ impl<'a> Server<'a> {
     pub(crate) fn start(&mut self) -> Result<bool> {
         // Before the start, which may wait for other members for a long time: the probes say so meanwhile.
         if let Some(place) = &self.options.http {
-            let at = http::open(place, Arc::clone(&self.service))?;
-            let pages = format!("HTTP: http://{at}/metrics, /livez, /healthz and /readyz");
+            let status = StatusPage::start(
+                Arc::clone(&self.service),
+                self.directory,
+                &self.address,
+                self.backup.overview(),
+            );
+            let status = status.map_err(|error| Failure::new(format!("starting a thread: {error}")))?;
+            let at = http::open(place, Arc::clone(&self.service), status)?;
+            let pages =
+                format!("HTTP: http://{at}/metrics, /livez, /healthz and /readyz; the status page is http://{at}/");
             say("info", &pages);
         }
         Ok(start(&self.node, &self.service)? && self.backup.start(&self.node, &|| self.service.is_stopping())?)

@@ -34,6 +34,16 @@ impl Service {
         })
     }
 
+    /// Returns the node, unless it was dropped.
+    pub(super) fn node(&self) -> Option<Arc<Node>> {
+        self.node.upgrade()
+    }
+
+    /// Returns true while a `Hold` exists.
+    pub(super) fn is_held(&self) -> bool {
+        !lock(&self.holds).is_empty()
+    }
+
     pub(crate) fn hold(self: &Arc<Self>, reason: &str) -> Hold {
         lock(&self.holds).push(reason.to_owned());
         Hold {

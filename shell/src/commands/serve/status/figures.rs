@@ -1,0 +1,91 @@
+//! Reads numbers from the JSON of a node's metrics.
+
+use dqlitepy::{MetricsFormat, Node};
+use serde_json::Value;
+
+/// The metrics of one node at one moment. Names are given without the prefix `dqlitepy_node_`.
+#[derive(Default)]
+pub(super) struct Figures(Value);
+
+/// The number of durations up to each bound in seconds. The last bound is infinite.
+#[derive(Debug, Default)]
+pub(super) struct Histogram(Vec<(f64, f64)>);
+
+impl Figures {
+    pub(super) fn of(node: &Node) -> Self {
+        let text = node.metrics(MetricsFormat::Json).unwrap_or_default();
+        Self(serde_json::from_str(&text).unwrap_or_default())
+    }
+
+    pub(super) fn samples(&self, name: &str) -> &[Value] {
+        let samples = self.0[format!("dqlitepy_node_{name}")]["samples"].as_array();
+        samples.map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the largest value of a metric's samples, or None if the node does not report it.
+    pub(super) fn value(&self, name: &str) -> Option<f64> {
+        let values = self.samples(name).iter().filter_map(|sample| sample["value"].as_f64());
+        values.reduce(f64::max)
+    }
+
+    /// Returns a histogram's samples added up.
+    pub(super) fn histogram(&self, name: &str) -> Histogram {
+        let mut sum: Vec<(f64, f64)> = Vec::new();
+        for buckets in self.samples(name).iter().filter_map(|it| it["buckets"].as_object()) {
+            sum.resize(buckets.len(), (0.0, 0.0));
+            for (total, (bound, count)) in sum.iter_mut().zip(buckets) {
+                *total = (
+                    bound.parse().unwrap_or(f64::INFINITY),
+                    total.1 + count.as_f64().unwrap_or(0.0),
+                );
+            }
+        }
+        Histogram(sum)
+    }
+}
+
+impl Histogram {
+    /// Returns the durations that were counted after `earlier`.
+    pub(super) fn since(mut self, earlier: &Self) -> Self {
+        for (bucket, before) in self.0.iter_mut().zip(&earlier.0) {
+            bucket.1 = (bucket.1 - before.1).max(0.0);
+        }
+        self
+    }
+
+    pub(super) fn count(&self) -> f64 {
+        self.0.last().map_or(0.0, |(_, count)| *count)
+    }
+
+    /// Estimates the duration that the given share does not exceed, as Prometheus does. None if nothing was counted.
+    pub(super) fn quantile(&self, share: f64) -> Option<f64> {
+        let rank = self.count() * share;
+        let at = self.0.iter().position(|(_, count)| *count >= rank && *count > 0.0)?;
+        let (lower, below) = at.checked_sub(1).map_or((0.0, 0.0), |before| self.0[before]);
+        let (upper, count) = self.0[at];
+        Some(match upper.is_finite() {
+            true => lower + (upper - lower) * (rank - below) / (count - below),
+            false => lower,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn quantiles_are_those_of_the_interval() {
+        let of = |counts: [[u32; 3]; 2]| {
+            let samples = counts.map(|[a, b, c]| json!({ "buckets": { "1": a, "3": b, "+Inf": c } }));
+            Figures(json!({ "dqlitepy_node_h": { "samples": samples } })).histogram("h")
+        };
+        let before = of([[100, 100, 100], [0, 0, 0]]);
+        let interval = of([[102, 105, 105], [0, 3, 5]]).since(&before);
+        let quantiles = [0.1, 0.5, 0.99].map(|share| interval.quantile(share));
+        assert_eq!(quantiles, [Some(0.5), Some(2.0), Some(3.0)]);
+        assert_eq!(of([[100, 100, 100], [0, 0, 0]]).since(&before).quantile(0.5), None);
+    }
+}

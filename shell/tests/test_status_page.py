@@ -1,0 +1,177 @@
+"""The status page of `serve --http`: its data, and what a browser shows of it."""
+
+import json
+import threading
+import urllib.error
+import urllib.request
+from contextlib import closing, contextmanager
+
+import libdqlitepy
+import pytest
+from browser import CHROMIUM, Browser
+from support import wait_until
+from support.harness import Cluster
+from support.program import Server, run, servers
+
+MARKUP = ["<img src=x onerror=alert(1)>", "\"'><script>alert(1)<", "&amp;`a`${1}<b>"]
+SECRET = "a-private-value"
+HTTP = ("--http", "127.0.0.1:0")
+
+
+def page_of(server):
+    return server.log().split("HTTP: ")[1].split("/metrics")[0].split()[-1]
+
+
+def fetch(server, path, method="GET"):
+    request = urllib.request.Request(page_of(server) + path, method=method)
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as answer:
+        return answer.headers, answer.read().decode()
+
+
+def wait_for_status(server, condition):
+    seen = []
+    wait_until(lambda: seen.append(json.loads(fetch(server, "/status.json")[1])) or condition(seen[-1]), 20, lambda: seen[-1:])
+    return seen[-1]
+
+
+def wait_for_warning(server, words):
+    status = wait_for_status(server, lambda it: any(words in warning["text"] for warning in it["warnings"]))
+    return next(warning for warning in status["warnings"] if words in warning["text"])
+
+
+def fill(cluster, *names):
+    for name in names:
+        assert run("--create", cluster.list, name, f"CREATE TABLE private_table AS SELECT '{SECRET}' a").returncode == 0
+
+
+@contextmanager
+def writing(cluster, name):
+    stop = threading.Event()
+
+    def write():
+        with closing(libdqlitepy.connect(addresses=cluster.list, database=name)) as db:
+            while not stop.wait(0.05):
+                db.executescript("INSERT INTO private_table VALUES (1); SELECT count(*) FROM private_table")
+
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        writer.join()
+
+
+def test_the_status_has_rates_and_a_blocking_transaction_but_no_sql_or_data(tmp_path):
+    with servers(tmp_path, 2, *HTTP) as cluster, closing(libdqlitepy.connect(addresses=cluster.list, database="app.db")) as db:
+        fill(cluster, "app.db", "other.db")
+        cluster.settle()
+        leader, (follower,) = cluster.leader(), cluster.followers()
+        db.execute("BEGIN IMMEDIATE")
+        db.execute(f"INSERT INTO private_table VALUES ('{SECRET}')")
+        with writing(cluster, "other.db"):
+            wait_for_status(leader, lambda it: any(p["commits"] and p["entries"] and p["commit_p99"] for p in it["history"]))
+        for member in (leader, follower):
+            assert "dqlitepy sessions" in wait_for_warning(member, "has held a write lock")["remedy"]
+        headers, text = fetch(leader, "/status.json")
+        assert {database["name"] for database in json.loads(text)["databases"]["largest"]} == {"app.db", "other.db"}
+        assert not [word for word in (SECRET, "private_table", "INSERT") if word in text]
+        assert "default-src 'none'" in headers["Content-Security-Policy"]
+        with pytest.raises(urllib.error.HTTPError, match="405"):
+            fetch(cluster[1], "/", "POST")
+        db.rollback()
+        wait_for_status(cluster[1], lambda it: "write lock" not in str(it["warnings"]))
+
+
+def test_the_status_has_gaps_and_damage_of_the_backup(tmp_path):
+    store = tmp_path / "store"
+    with servers(tmp_path, 1, *HTTP, "--backup", str(store)) as cluster:
+
+        def backups(status):
+            return (status["backup"]["store"] or {}).get("databases", [])
+
+        fill(cluster, "app.db")
+        (first,) = backups(wait_for_status(cluster[1], backups))
+        assert (first["name"], first["is_damaged"]) == ("app.db", False)
+        assert first["restorable"]
+        # A change that the backup has missed leaves a gap, if that lasts more than 2 s.
+        cluster[1].stop()
+        cluster[1].arguments = HTTP
+        cluster[1].serve()
+        cluster[1].wait_for_log(" serves ")
+        assert run(cluster.list, "app.db", "DELETE FROM private_table").returncode == 0
+        assert wait_for_status(cluster[1], lambda it: len(it["history"]) >= 2)["backup"] is None
+        cluster[1].stop()
+        cluster[1].serve(None, "--backup", str(store))
+        cluster[1].wait_for_log(" serves ")
+        database = backups(wait_for_status(cluster[1], lambda it: backups(it) and backups(it)[0]["gaps"]))[0]
+        assert database["gaps"][0] == [database["restorable"][0][1], database["restorable"][1][0]]
+        min(store.rglob("*.db.lz4")).write_bytes(b"cut")
+        assert "--verify" in wait_for_warning(cluster[1], "backup of app.db is damaged")["remedy"]
+        assert str(store) not in fetch(cluster[1], "/status.json")[1]
+
+
+def test_the_status_of_a_node_that_waits_for_others(tmp_path):
+    with Cluster(tmp_path, 2, node=Server) as cluster:
+        cluster[2].serve(None, *HTTP)
+        cluster[2].wait_for_log("HTTP: ")
+        wait_for_warning(cluster[2], "This node is starting")
+
+
+def test_the_status_warns_of_memory_and_certificates(tmp_path):
+    with Cluster(tmp_path, 1, node=Server) as cluster:
+        host = cluster.list.split(":")[0]
+        assert run("certs", tmp_path / "certs", host, "--days", "10").returncode == 0
+        cluster[1].dir = tmp_path / "certs" / host
+        cluster[1].serve(None, *HTTP, "--memory-limit-mb", "64")
+        cluster[1].wait_for_log(" serves ")
+        wait_for_warning(cluster[1], f"The certificate of {cluster.list} expires in")
+        writes = ["CREATE TABLE t(a)", *["INSERT INTO t VALUES (zeroblob(1000000))"] * 40]
+        assert "memory limit" in run("--create", cluster[1].dir, "app.db", *writes).stderr
+        assert "--memory-limit-mb" in wait_for_warning(cluster[1], "has refused writes")["remedy"]
+
+
+@pytest.mark.skipif(not CHROMIUM, reason="chromium is not installed")
+def test_a_browser_shows_the_cluster_while_its_leaders_are_killed(tmp_path):
+    with servers(tmp_path, 3, *HTTP, "--backup", str(tmp_path / "store")) as cluster, closing(Browser(tmp_path)) as browser:
+        fill(cluster, "app.db", *MARKUP)
+        cluster.settle()
+        leader = cluster.leader()
+        browser.call("Page.navigate", url=page_of(leader))
+        browser.wait_for("#members tr", leader.address, "this node", "leader", "voter", "0 entries")
+        browser.wait_for("#summary .tile", "3 of 3")
+        with writing(cluster, "app.db"):
+            browser.wait_for("#latency .legend span", "commit p99", "s")
+            wait_until(lambda: "L" in browser.evaluate("document.querySelector('#latency .series-0[d]').getAttribute('d')"), 60)
+        for part in ("#databases", "#backup"):
+            wait_until(lambda it=part: set(browser.texts(f"{it} bdi")) == {"app.db", *MARKUP}, 60, lambda: browser.texts("bdi"))
+        assert browser.evaluate("document.querySelectorAll('body img, body script, bdi *').length") == 0
+        assert SECRET not in browser.evaluate("document.documentElement.outerHTML")
+        for width, scheme in ((1200, "light"), (360, "dark")):
+            browser.emulate(width, scheme)
+            assert browser.evaluate("document.documentElement.scrollWidth") <= width
+        # This has violations of the content security policy and failed requests.
+        assert not browser.reported("Log.entryAdded")
+
+        cluster.settle()
+        watched, pages = cluster.leader(), [page_of(it) for it in cluster.nodes]
+        browser.call("Page.navigate", url=page_of(watched))
+        browser.wait_for("#members tr", watched.address, "this node", "leader")
+        survivor, other = cluster.followers()
+        watched.kill()
+        browser.wait_for("#offline", "This node does not answer")
+        browser.call("Page.navigate", url=page_of(survivor))
+        browser.wait_for("#warnings .notice", f"{watched.address} is unreachable", "dqlitepy remove")
+        browser.wait_for("#summary .tile", "2 of 3", "no further one may fail")
+        browser.wait_for("#members tr", cluster.leader().address, "leader")
+        other.kill()
+        browser.wait_for("#verdict", "No leader")
+        browser.wait_for("#summary .tile", "1 of 3", "no majority")
+        for member in (watched, other):
+            member.serve()
+        browser.wait_for("#summary .tile", "3 of 3")
+        wait_until(lambda: "unreachable" not in browser.texts("main")[0], 60, lambda: browser.texts("main"))
+
+        assert not browser.reported("Runtime.exceptionThrown")
+        urls = {event["request"]["url"] for event in browser.reported("Network.requestWillBeSent")}
+        assert all(url.startswith((*pages, "data:")) for url in urls), urls
