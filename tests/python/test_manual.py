@@ -1,0 +1,36 @@
+"""The README and the manual agree with each other and with the messages in the source."""
+
+import re
+
+from support import ROOT
+
+README = (ROOT / "README.md").read_text()
+DOCS = ROOT / "docs"
+MESSAGES_OF_SQLITE = {"disk I/O error", "file is not a database"}
+
+
+def test_the_readme_is_short():
+    assert len(README.splitlines()) <= 130
+
+
+def test_the_figures_of_the_readme_are_those_of_the_performance_page():
+    section = README.partition("\n## Speed\n")[2].partition("\n## ")[0]
+    figures = re.findall(r"\d[\d,.]*\d(?: u?s\b)?", section)
+    page = (DOCS / "reference/performance.md").read_text()
+    assert figures
+    assert [figure for figure in figures if not re.search(rf" {re.escape(figure)}[ ,]", page)] == []
+
+
+def test_the_index_lists_every_page():
+    index = (DOCS / "README.md").read_text()
+    pages = [str(page.relative_to(DOCS)) for page in DOCS.glob("*/*.md")]
+    assert [page for page in pages if f"]({page})" not in index] == []
+
+
+def test_the_messages_of_the_troubleshooting_page_exist():
+    files = [file for folder in ("src", "shell/src") for file in (ROOT / folder).rglob("*.rs") if "tests" not in file.parts]
+    source = re.sub(r"\\\n\s*", "", "".join(file.read_text() for file in files))
+    page = (DOCS / "operating/troubleshooting.md").read_text()
+    messages = re.findall(r'^\| [^|"]*"([^"]+)"', page, re.MULTILINE)
+    assert messages
+    assert {message for message in messages if message not in source} <= MESSAGES_OF_SQLITE
