@@ -16,6 +16,8 @@ use crate::protocol::{self, DEFAULT_DIRECTORY, End, Message, variable};
 
 /// How long `run` may take to answer. Its own calls wait 30 s for a leader.
 const PATIENCE: Duration = Duration::from_secs(100);
+/// The same for a request that is only logged.
+const LOG_PATIENCE: Duration = Duration::from_secs(5);
 /// The same for a request that copies a whole database.
 pub(crate) const COPY_PATIENCE: Duration = Duration::from_secs(3600);
 
@@ -92,13 +94,14 @@ impl Settings {
 
     /// Writes to the log of `run`.
     pub(crate) fn warn(&'static self, message: &str) {
-        // `run` closes the connection when it has written the line.
-        let logged = self
-            .connect(&Message::Warning(message.to_owned()), PATIENCE)
-            .and_then(|mut link| link.read(&mut [0]));
-        if logged.is_err() || self.is_attached {
+        if self.tell(&Message::Warning(message.to_owned())).is_err() || self.is_attached {
             print(message);
         }
+    }
+
+    /// Sends a request without an answer. `run` closes the connection when it has logged it.
+    pub(crate) fn tell(&'static self, request: &Message) -> io::Result<()> {
+        self.connect(request, LOG_PATIENCE)?.read(&mut [0]).map(drop)
     }
 
     pub(crate) fn refuse(&'static self, errno: c_int, message: &str) -> Errno {

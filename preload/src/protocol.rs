@@ -62,6 +62,8 @@ pub(crate) enum Message {
     },
     /// Asks whether a path may get a hard link or be exchanged with another. Answered by `Pass`.
     Alias(String),
+    /// Reports a database that was opened for writing outside the folder. Has no answer.
+    Outside(String),
     /// Asks for each `Warning` and `Stop`. When the sender closes its half, `run` checks the folder and answers `Done`.
     Attach,
 
@@ -126,6 +128,7 @@ impl Message {
                 content,
             } => all(&[&"rename", &end(from), &end(to), replaces, &(*content as u8)]),
             Self::Alias(path) => all(&[&"alias", path]),
+            Self::Outside(path) => all(&[&"outside", path]),
             Self::Attach => all(&[&"attach"]),
             Self::Pass => all(&[&"pass"]),
             Self::Done => all(&[&"done"]),
@@ -155,6 +158,7 @@ impl Message {
                     .get(content.parse::<usize>().ok()?)?,
             },
             ["alias", path] => Self::Alias(path.to_owned()),
+            ["outside", path] => Self::Outside(path.to_owned()),
             ["attach"] => Self::Attach,
             ["pass"] => Self::Pass,
             ["done"] => Self::Done,

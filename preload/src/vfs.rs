@@ -17,6 +17,7 @@ use crate::symbols::{Scope, function, guarded, original_dlopen, take_error};
 
 const NAME: &CStr = c"dqlitepy";
 /// Flags of xOpen.
+const READ_WRITE: c_int = 0x2;
 const CREATE: c_int = 0x4;
 const MAIN_DB: c_int = 0x100;
 
@@ -206,6 +207,16 @@ unsafe extern "C" fn open(
     })
 }
 
+/// Tells `run` of the first few databases outside the folder, because a wrong path or a symbolic link may have put them there.
+fn report_outside(settings: &'static Settings, path: &Path) {
+    const MOST_REPORTS: u32 = 16;
+    static REPORTS: AtomicU32 = AtomicU32::new(0);
+    let next = |count| (count < MOST_REPORTS).then(|| count + 1);
+    if REPORTS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok() {
+        let _ = settings.tell(&Message::Outside(path.to_string_lossy().into_owned()));
+    }
+}
+
 /// Asks `run` about a main database below the folder. Returns None for a file that is not replicated by `run`.
 ///
 /// # Safety
@@ -226,6 +237,9 @@ unsafe fn decide(api: Api, name: *const c_char, flags: c_int) -> Result<Option<(
         return Ok(None);
     };
     let Some(relative) = settings.relative(&path)? else {
+        if flags & READ_WRITE != 0 {
+            report_outside(settings, &path);
+        }
         return Ok(None);
     };
     let creates = flags & CREATE != 0 && is_writable(&path).is_ok();

@@ -60,10 +60,12 @@ except sqlite3.OperationalError as error:
 def test_what_cannot_be_replicated_is_refused_with_its_cause(shared, tmp_path):
     shared.attach("mkdir", "stay")
     shared.sql("stay/a.db", CREATE.format(1))
+    (shared.folder / "secret.db").write_bytes(b"x" * 4096)
     for command, cause in [
+        (["sqlite3", "secret.db", "SELECT * FROM t"], "is encrypted"),
         (["mv", "stay", tmp_path], "move them one by one"),
         (["mv", shared.folder, tmp_path], "cannot move while in use"),
-        (["ln", "stay/a.db", "link.db"], "hard link"),
+        (["ln", "stay/a.db", "hard.db"], "hard link"),
         (["sqlite3", "file:stay/a.db?immutable=1", "SELECT * FROM t"], "immutable=1"),
     ]:
         done = shared.attach(*command, check=False)
@@ -71,6 +73,13 @@ def test_what_cannot_be_replicated_is_refused_with_its_cause(shared, tmp_path):
     assert shared.attach("sqlite3", "-readonly", "missing.db", "SELECT 1", check=False).returncode == 1
     assert not (shared.folder / "missing.db").exists()
     assert shared.rows("file:stay/a.db?immutable=0&mode=ro") == ["1"]
+
+
+def test_a_database_outside_the_folder_is_logged_once(shared, tmp_path):
+    (shared.folder / "link.db").symlink_to(tmp_path / "elsewhere.db")
+    shared.sql("link.db", CREATE.format(1))
+    assert shared.rows("link.db") == plain_rows(tmp_path / "elsewhere.db") == ["1"]
+    assert shared.log().count(f"{tmp_path}/elsewhere.db, which is outside") == 1
 
 
 def test_a_copy_gets_a_warning_and_cannot_harm_the_original(shared, tmp_path):

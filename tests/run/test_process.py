@@ -50,7 +50,8 @@ def test_exit_codes(host, tmp_path):
     assert host.once("--except", "[", check=False).returncode == 78
     assert host.once("--import-from", "elsewhere:1", check=False).returncode == 78
     host.start().ready()
-    assert host.once(check=False).returncode == 70
+    second = host.once(check=False)
+    assert second.returncode == 70 and "--attach" in second.stderr
     assert host.attach("sh", "-c", "exit 42", check=False).returncode == 42
     assert execute(PROGRAM, "run", "--attach", host.dir, "--except", "x", "--", "true", check=False).returncode == 2
 

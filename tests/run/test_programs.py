@@ -14,7 +14,7 @@ import pytest
 from support import wait_until
 from support.network import Namespaces
 
-from .hosts import PROGRAMS, need, plain_database
+from .hosts import PROGRAMS, execute, need
 
 PORT = 8080
 DEBIAN = PROGRAMS / "debian/usr"
@@ -58,40 +58,40 @@ class Isso:
 class ExistingDatabase:
     """The first host has a SQLite file, which is imported."""
 
-    select = "SELECT a FROM t"
+    select = "SELECT a FROM notes"
 
     def start(self, host):
         if not host.dir.exists() and host.number == 1:
-            plain_database(host.folder / "app.db")
+            execute("sqlite3", host.folder / "app.db", "CREATE TABLE notes(a)")
         self.launch(host)
 
 
 class PhpLiteAdmin(ExistingDatabase):
-    """A web interface in PHP."""
+    """A web interface in PHP. It finds databases by listing the folder and reading their headers."""
 
     def launch(self, host):
         need("php", DEBIAN / "share/phpliteadmin")
         site = host.cluster.work / f"site{host.number}"
         site.mkdir(exist_ok=True)
         (site / "index.php").write_bytes((DEBIAN / "share/phpliteadmin/phpliteadmin.php").read_bytes())
-        (site / "phpliteadmin.config.php").write_text(
-            f"<?php $password = ''; $directory = false; $databases = [['path' => '{host.folder}/app.db', 'name' => 'app']];"
-        )
+        (site / "phpliteadmin.config.php").write_text(f"<?php $password = ''; $directory = '{host.folder}';")
         options = [f"-dextension={next(DEBIAN.glob('lib/php/*/mbstring.so'))}", f"-dsession.save_path={site}"]
         libraries = str(next(DEBIAN.glob("lib/*/libonig.so.5")).parent)
         host.start(program=["php", *options, "-S", f"127.0.0.1:{PORT}", "-t", site], LD_LIBRARY_PATH=libraries)
 
     def write(self, host, text):
-        _, page, headers = request(host, "/index.php?view=sql")
+        path = "/index.php?" + urlencode({"view": "sql", "database": host.folder / "app.db"})
+        _, page, headers = request(host, path)
         token = re.search(r'name="token" value="(\w+)"', page)
         form = {
             "token": token[1] if token else "",
             "query": "Go",
             "delimiter": ";",
-            "queryval": f"INSERT INTO t VALUES ('{text}')",
+            "queryval": f"INSERT INTO notes VALUES ('{text}')",
         }
         headers = {"Cookie": headers["Set-Cookie"].split(";")[0], "Content-Type": "application/x-www-form-urlencoded"}
-        return "1 row(s) affected" in request(host, "/index.php?view=sql", urlencode(form), **headers)[1]
+        # It repeats the statement, and an error would follow in the same box.
+        return f"{text}&#039;)</b></div>" in request(host, path, urlencode(form), **headers)[1]
 
 
 class Soul(ExistingDatabase):
@@ -102,7 +102,7 @@ class Soul(ExistingDatabase):
         host.start(program=["node", PROGRAMS / "soul/node_modules/.bin/soul", "-d", host.folder / "app.db", "-p", PORT])
 
     def write(self, host, text):
-        return request(host, "/api/tables/t/rows", {"fields": {"a": text}})[0] == 201
+        return request(host, "/api/tables/notes/rows", {"fields": {"a": text}})[0] == 201
 
 
 class Sequel(ExistingDatabase):
@@ -113,7 +113,7 @@ class Sequel(ExistingDatabase):
         host.start()
 
     def write(self, host, text):
-        words = ["ruby", DEBIAN / "bin/sequel", "sqlite://app.db", "-c", f"DB[:t].insert(a: '{text}')"]
+        words = ["ruby", DEBIAN / "bin/sequel", "sqlite://app.db", "-c", f"DB[:notes].insert(a: '{text}')"]
         return host.attach(*words, check=False, RUBYLIB=DEBIAN / "lib/ruby/vendor_ruby").returncode == 0
 
 

@@ -33,7 +33,7 @@ const QUIET: Duration = Duration::from_secs(2);
 /// How often the whole folder is examined while a part of it cannot be watched.
 const RESCAN: Duration = Duration::from_secs(1);
 /// How often the warning about one placeholder's readers is repeated.
-const REPEAT: Duration = Duration::from_secs(60);
+const REPEAT: Duration = Duration::from_secs(3600);
 const SUFFIXES: [&str; 2] = ["-journal", "-wal"];
 
 pub(super) struct Guard {
@@ -270,7 +270,8 @@ impl Guard {
                 self.folder.alarms.warn(format!(
                     "a process has read {} as a file. It is a placeholder, so A COPY OF IT HOLDS NO DATA, and a SQLite that `run` \
                      does not reach says \"file is not a database\". What to do: back up with --backup, or with SQLite's .backup \
-                     or VACUUM INTO; start other programs with `dqlitepy run --attach {} --`; link them to libsqlite3 dynamically",
+                     or VACUUM INTO; start other programs with `dqlitepy run --attach {} --`; link them to libsqlite3 dynamically. \
+                     A look at the header alone is harmless",
                     self.folder.display(&path),
                     self.folder.rule.directory.display()
                 ));

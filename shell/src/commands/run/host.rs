@@ -4,8 +4,10 @@ use std::fs::{self, DirBuilder};
 use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use dqlitepy::NodeState;
 
 use super::alarms::Alarms;
 use super::catalog::Catalog;
@@ -63,7 +65,20 @@ fn host(
 ) -> std::result::Result<Option<i32>, Exit> {
     let listed = listed(options, &server.address)?;
     // The cause may pass, like a port that is still in use, so a supervisor should try again.
-    if !server.start().map_err(|failure| Exit(NODE_FAILED, failure.message))? {
+    let is_held = || dqlitepy::inspect_directory(&rule.directory).is_ok_and(|report| report["running"] == true);
+    let node = Arc::clone(&server.node);
+    let is_stopped = || node.status().is_ok_and(|status| status.state == NodeState::Stopped);
+    let failed = |failure: Failure| {
+        let hint = format!(
+            "; `dqlitepy run --attach {} -- PROGRAM` uses the running node",
+            rule.directory.display()
+        );
+        Exit(
+            NODE_FAILED,
+            failure.message + if is_stopped() && is_held() { &hint } else { "" },
+        )
+    };
+    if !server.start().map_err(failed)? {
         return Ok(None);
     }
     let prepared = prepare(server, supervisor, options, rule, &listed);
@@ -120,6 +135,7 @@ fn prepare(
         guard: Arc::clone(&guard),
         record: record.clone(),
         settings,
+        outside: Mutex::default(),
     };
     socket.listen()?;
     Ok((folder, guard, record))

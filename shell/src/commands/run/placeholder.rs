@@ -13,7 +13,8 @@ use tempfile::NamedTempFile;
 use super::protocol::{PLACEHOLDER_SIZE, SQLITE_HEADER, TEMPORARY_PREFIX};
 use super::record::hex;
 
-const FIRST_LINE: &str = "dqlitepy placeholder 1\n";
+/// Some programs look for SQLite's first bytes before they open a file. SQLite itself refuses the bytes that follow.
+const FIRST_LINES: &str = "SQLite format 3\0\ndqlitepy placeholder 1\n";
 const EXPLANATION: &str = "This file holds no data. It stands for a database that `dqlitepy run` replicates.
 Use it through:   dqlitepy run --attach DIR -- sqlite3 FILE
 Back it up with:  dqlitepy run --attach DIR -- sqlite3 FILE '.backup COPY'
@@ -45,7 +46,7 @@ pub(super) fn examine(path: &Path, relative: &str, catalog: &str) -> io::Result<
         _ if !found.is_file() => Found::Other,
         0 => Found::Empty,
         PLACEHOLDER_SIZE => match fs::read(path)? {
-            bytes if !bytes.starts_with(FIRST_LINE.as_bytes()) => Found::Other,
+            bytes if !bytes.starts_with(FIRST_LINES.as_bytes()) => Found::Other,
             bytes if !bytes.starts_with(beginning(relative).as_bytes()) => Found::Copy,
             bytes if bytes == text(relative, catalog).as_bytes() => Found::Own,
             _ => Found::Foreign,
@@ -68,7 +69,7 @@ pub(super) fn sqlite_header(path: &Path, found: &Metadata) -> Option<[u8; 100]> 
 
 fn beginning(relative: &str) -> String {
     let hash = ring::digest::digest(&ring::digest::SHA256, relative.as_bytes());
-    format!("{FIRST_LINE}{EXPLANATION}path = {}\n", hex(hash.as_ref()))
+    format!("{FIRST_LINES}{EXPLANATION}path = {}\n", hex(hash.as_ref()))
 }
 
 fn text(relative: &str, catalog: &str) -> String {

@@ -58,6 +58,14 @@ pub(super) fn open(folder: &Folder, path: &str, creates: bool) -> Answer<Option<
         Found::Copy => return refuse("is a copy of a placeholder, and holds no data. What to do: delete it"),
         Found::Foreign => return refuse("is a placeholder of another cluster. What to do: delete it"),
         Found::Other if known.is_some() => return refuse("hides a replicated database. What to do: move it away"),
+        // It has the size of a database, and a SQLite with encryption would use it.
+        Found::Other
+            if fs::metadata(folder.rule.path(path)).is_ok_and(|it| it.is_file() && it.len().is_multiple_of(512)) =>
+        {
+            return refuse(
+                "is encrypted or no database, so it cannot be replicated. What to do: keep it local with --except",
+            );
+        }
         // A marker works as usual, and anything else is "not a database".
         Found::Other => return Ok(None),
     }

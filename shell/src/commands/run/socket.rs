@@ -1,9 +1,10 @@
 //! Listens for the preloaded library and for `run --attach`, and answers each connection on a thread of its own.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use super::plain::COPY_STEP;
 use super::protocol::{self, Message};
 use super::record::Record;
 use super::requests::{self, Refusal, Rename};
+use crate::commands::serve::lock;
 use crate::failure::{Failure, Result};
 use crate::terminal::say;
 
@@ -20,6 +22,8 @@ use crate::terminal::say;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How long an alarm may wait for a `run --attach` that does not read.
 const ALARM_PATIENCE: Duration = Duration::from_secs(1);
+/// How many databases outside the folder are logged.
+const MOST_OUTSIDE: usize = 100;
 
 pub(super) struct Socket {
     pub(super) folder: Arc<Folder>,
@@ -27,6 +31,8 @@ pub(super) struct Socket {
     pub(super) record: Record,
     /// The extension's settings besides the database's name: keys and values in turn.
     pub(super) settings: Vec<String>,
+    /// The databases outside the folder that have been logged.
+    pub(super) outside: Mutex<BTreeSet<String>>,
 }
 
 impl Socket {
@@ -98,6 +104,10 @@ impl Socket {
                 // The sender waits for the end of the connection, so that its warning precedes its exit.
                 return Ok(());
             }
+            Message::Outside(path) => {
+                self.log_outside(path);
+                return Ok(());
+            }
             Message::Attach => return self.attend(stream),
             _ => return Err(protocol::unexpected()),
         };
@@ -109,6 +119,17 @@ impl Socket {
             Message::Refused { errno, message }
         };
         answer.unwrap_or_else(refused).send(&mut link)
+    }
+
+    fn log_outside(&self, path: &str) {
+        let mut logged = lock(&self.outside);
+        if logged.len() < MOST_OUTSIDE && logged.insert(path.to_owned()) {
+            let folder = self.folder.rule.root.display();
+            say(
+                "info",
+                &format!("the program has opened {path}, which is outside {folder} and so NOT replicated"),
+            );
+        }
     }
 
     fn parameters(&self, database: Option<String>) -> Message {
