@@ -20,7 +20,7 @@ def need(*tools):
     """Skips the test unless these programs (strings) and files (paths) exist."""
     for tool in tools:
         if not (tool.exists() if isinstance(tool, Path) else shutil.which(tool)):
-            pytest.skip(f"{tool} is missing; scripts/fetch-recipe-tools and scripts/fetch-run-programs install it")
+            pytest.skip(f"{tool} is missing; scripts/fetch-recipe-tools installs it")
 
 
 def execute(*command, cwd=None, check=True, **variables):
