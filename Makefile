@@ -73,7 +73,7 @@ asan: setup ## build with the address sanitizer and that of undefined behaviour,
 tsan: setup ## build with the thread sanitizer over Rust, its library and C, and run the C tests of threads on it
 	scripts/tsan
 
-leave-one-out: setup ## build without each fix of the engine in turn: its test must fail (two hours); FIXES="deaf vfs/delete-twice"
+leave-one-out: setup ## build without each fix of the engine in turn: its test must fail (two hours); FIXES="deaf store/send-in-parts"
 	scripts/leave-one-out $(FIXES)
 
 cures: leave-one-out ## the same as leave-one-out

@@ -30,8 +30,8 @@ const DEFINED: &[&str] = &[
     "-DHAVE_EXECINFO_H",
 ];
 
-/// Needs a test framework and is no part of the library.
-const LEFT_OUT: &str = "src/raft/fixture.c";
+/// The first needs a test framework. The page store takes the place of the others (vendor/glue/store).
+const LEFT_OUT: [&str; 3] = ["src/raft/fixture.c", "src/vfs.c", "src/fsm.c"];
 
 /// Fixes to leave out of this build, with commas between. Only the leave-one-out check sets it (scripts/leave-one-out).
 const WITHOUT: &str = "DQLITEPY_WITHOUT";
@@ -154,7 +154,7 @@ fn compile(root: &Path, engine: &Path, flags: &[String]) -> Result<()> {
     theirs.flag("-Wno-all").files(
         sources(&engine.join("src"))?
             .iter()
-            .filter(|file| !file.ends_with(LEFT_OUT)),
+            .filter(|file| !LEFT_OUT.iter().any(|name| file.ends_with(name))),
     );
     let mut ours = compiler(true);
     ours.flag("-Wno-unused-parameter")

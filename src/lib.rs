@@ -28,6 +28,7 @@ mod render;
 mod secret;
 mod sessions;
 mod statements;
+mod store;
 #[cfg(any(test, fuzzing))]
 mod testing;
 mod tls;

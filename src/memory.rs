@@ -3,10 +3,12 @@
 
 mod budget;
 mod cgroup;
+mod frames;
 mod limit;
 mod statement;
 
 pub(crate) use budget::{Budget, Figures};
+pub(crate) use frames::{Frame, Pool};
 pub(crate) use limit::Refusal;
 pub(crate) use statement::StatementMemory;
 

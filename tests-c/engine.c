@@ -7,7 +7,7 @@
 #include "glue/node/node_glue.h"
 #include "glue/raft/raft_glue.h"
 #include "glue/storage/storage_glue.h"
-#include "glue/vfs/vfs_glue.h"
+#include "glue/store/store_glue.h"
 #include "raft/byte.h"
 #include "raft/convert.h"
 #include "raft/log.h"

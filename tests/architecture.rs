@@ -42,7 +42,9 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("queue", &["node", "client", "db", "net"]),
     (
         "node",
-        &["sessions", "db", "client", "listener", "engine", "net", "wire", "tls"],
+        &[
+            "sessions", "db", "client", "listener", "engine", "net", "wire", "tls", "store", "pages",
+        ],
     ),
     (
         "db",
@@ -55,10 +57,20 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("render", &["wire"]),
     (
         "engine",
-        &["sessions", "consensus", "tls", "pages", "receipts", "statements"],
+        &[
+            "sessions",
+            "consensus",
+            "tls",
+            "pages",
+            "receipts",
+            "statements",
+            "store",
+            "net",
+        ],
     ),
     ("sessions", &["wire"]),
     ("statements", &[]),
+    ("store", &["pages", "net"]),
     ("pages", &[]),
     ("consensus", &[]),
     ("net", &["tls"]),
@@ -93,6 +105,7 @@ const PARTS: &[(&str, &[&str])] = &[
             "start",
             "instance",
             "membership",
+            "replica",
             "launch",
             "handle",
         ],
@@ -115,7 +128,7 @@ const PROGRAM_LAYERS: &[&[&str]] = &[
 const LEAVES: &[&str] = &["error", "limits", "log", "memory", "metrics", "secret"];
 
 /// Modules and files that may hold `unsafe`.
-const UNSAFE: &[&str] = &["ffi/", "engine/", "net/sys.rs", "net/fork.rs"];
+const UNSAFE: &[&str] = &["ffi/", "engine/", "net/sys.rs", "net/fork.rs", "memory/frames.rs"];
 
 fn sources() -> Vec<(String, String)> {
     sources_in("src")

@@ -8,7 +8,7 @@ use std::ffi::c_char;
 use libsqlite3_sys as ffi;
 
 use super::boundary::{caught, or_default};
-use super::{Callbacks, snapshots, sqlite_heap, sys, write_text};
+use super::{Callbacks, sqlite_heap, sys, write_text};
 use crate::memory::{Budget, Refusal, StatementMemory};
 
 type Node<'a> = Option<&'a Callbacks>;
@@ -18,7 +18,7 @@ type Reason = [c_char; sys::GLUE_ERRMSG_SIZE as usize];
 
 /// Calls `body` with the node's memory budget. Returns None if `node` is NULL or `body` panics.
 fn with<T>(node: Node, body: impl FnOnce(&Budget) -> T) -> Option<T> {
-    let budget = &node?.budget;
+    let budget = &node?.storage.budget;
     caught(|| body(budget))
 }
 
@@ -41,46 +41,22 @@ extern "C" fn glue_budget_log_allowance(node: Node) -> u64 {
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
-extern "C" fn glue_budget_resized(node: Node, before: u64, after: u64) {
-    with(node, |budget| budget.resized(before, after));
-}
-
-// SAFETY: as above.
-#[unsafe(no_mangle)]
 extern "C" fn glue_budget_started(node: Node, last_index: u64) {
     with(node, |budget| budget.started(last_index));
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
-extern "C" fn glue_budget_admits_write(node: Node, written: u64, growth: u64, reason: &mut Reason) -> bool {
-    admits(node, reason, |budget| budget.admit_write(written, growth))
-}
-
-// SAFETY: as above.
-#[unsafe(no_mangle)]
-extern "C" fn glue_budget_admits_entry(node: Node, index: u64, growth: u64, reason: &mut Reason) -> bool {
-    admits(node, reason, |budget| budget.admit_entry(index, growth))
-}
-
-// SAFETY: as above.
-#[unsafe(no_mangle)]
-extern "C" fn glue_budget_admits_snapshot(node: Node, size: u64, stored: bool, reason: &mut Reason) -> bool {
-    admits(node, reason, |budget| {
-        if stored {
-            budget.admit_stored_snapshot(size)
-        } else {
-            budget.admit_snapshot(size)
-        }
-    })
+extern "C" fn glue_budget_admits_snapshot(node: Node, size: u64, reason: &mut Reason) -> bool {
+    admits(node, reason, |budget| budget.admit_snapshot(size))
 }
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_images_fit(node: Node) -> bool {
     let fits = |budget: &Budget| {
-        let replaced = snapshots::replaced_bytes();
-        replaced == 0 || budget.spare().is_none_or(|spare| replaced <= spare)
+        let replaced = || node.map_or(0, |node| node.storage.store.surplus());
+        budget.spare().is_none_or(|spare| replaced() <= spare)
     };
     with(node, fits).unwrap_or(true)
 }

@@ -13,8 +13,6 @@ mod fork;
 pub(crate) mod lz4;
 pub(crate) mod manifest;
 mod memory_limit;
-mod names;
-mod pages;
 mod receipts;
 mod regexp;
 pub(crate) mod reserve;
@@ -28,9 +26,9 @@ mod sql_functions;
 pub(crate) mod sqlite;
 mod sqlite_heap;
 mod statements;
+pub(crate) mod store;
 mod sys;
 mod temporary_files;
-mod undo;
 pub(crate) mod visit;
 #[cfg(sanitized)]
 mod wrong;
@@ -53,10 +51,11 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::error::{Error, Kind, Result};
 use crate::limits;
-use crate::memory::{self, Budget};
-use crate::pages::{Histories, Undo};
+use crate::memory;
+use crate::pages::StoreFigures;
 use crate::sessions::{Limits, Monitor};
 use crate::tls::SharedSession;
+use store::{Storage, StorageMode};
 
 /// The id that go-dqlite gives the first node of a cluster: the digest of the address "1" with salt 0. See
 /// docs/reference/protocol.md, section 10.
@@ -80,6 +79,10 @@ pub(crate) struct Options<'a> {
     pub(crate) weight: u64,
     /// The memory limit in bytes. None selects the cgroup's limit.
     pub(crate) memory_limit: Option<u64>,
+    /// None keeps the mode that the directory has.
+    pub(crate) storage: Option<StorageMode>,
+    /// Whether a thread fetches the pages that a leader offers (`Storage::take_offer`).
+    pub(crate) fetches_pages: bool,
     pub(crate) strangers: visit::Limits,
     pub(crate) sessions: Limits,
 }
@@ -165,6 +168,7 @@ pub(crate) struct Status {
     /// The number of failed attempts to take a snapshot since the node started.
     pub(crate) snapshot_failures: u64,
     pub(crate) memory: memory::Figures,
+    pub(crate) store: StoreFigures,
 }
 
 /// The progress of a lagging member that is being brought up to date with a snapshot.
@@ -286,10 +290,8 @@ struct Callbacks {
     /// A guard that lets SQLite use the data directory for temporary files. It must live as long as the engine's threads.
     _temporary_files: temporary_files::Fallback,
     address: String,
-    histories: Mutex<Histories>,
-    undo: Mutex<Undo>,
     snapshot_failures: AtomicU64,
-    budget: Budget,
+    storage: Arc<Storage>,
     monitor: Arc<Monitor>,
 }
 
@@ -304,10 +306,8 @@ impl Engine {
             lost: AtomicBool::new(false),
             _temporary_files: temporary_files::Fallback::new(options.dir),
             address: options.address.to_owned(),
-            histories: Mutex::default(),
-            undo: Mutex::default(),
             snapshot_failures: AtomicU64::new(0),
-            budget: Budget::new(options.address, options.memory_limit),
+            storage: Storage::new(options.address, options.dir, options.storage, options.memory_limit)?,
             monitor: Arc::new(Monitor::new(options.id, options.address, options.sessions)),
         });
         let raw = sys::glue_options {
@@ -336,9 +336,7 @@ impl Engine {
             database_version: Some(database_version),
             changed: Some(changed),
             snapshot_failed: Some(snapshots::failed),
-            unchecked: Some(snapshots::unchecked),
-            pages: &raw const pages::FUNCTIONS,
-            undo: &raw const undo::FUNCTIONS,
+            fetches_pages: options.fetches_pages,
             profile: Some(profile),
             answered: Some(answered),
             data: ptr::from_ref::<Callbacks>(&callbacks).cast_mut().cast(),
@@ -383,6 +381,11 @@ impl Engine {
         self.callbacks.lock().as_ref().map(|it| Arc::clone(&it.monitor))
     }
 
+    /// Returns the node's page store, or None after `stop`.
+    pub(crate) fn storage(&self) -> Option<Arc<Storage>> {
+        self.callbacks.lock().as_ref().map(|it| Arc::clone(&it.storage))
+    }
+
     /// Returns the node's Raft state like `inspect`. If the node has no data (`Status::blank`), it also refuses all further
     /// writes, so that the caller can safely discard its log.
     pub(crate) fn give_up(&self, timeout: Duration) -> Result<Status> {
@@ -424,7 +427,8 @@ impl Engine {
             role: u64::try_from(status.role).ok(),
             databases: status.databases,
             snapshot_failures: callbacks.map_or(0, |it| it.snapshot_failures.load(Ordering::Relaxed)),
-            memory: callbacks.map(|it| it.budget.figures()).unwrap_or_default(),
+            memory: callbacks.map(|it| it.storage.budget.figures()).unwrap_or_default(),
+            store: callbacks.map(|it| it.storage.store.figures()).unwrap_or_default(),
         })
     }
 
@@ -476,6 +480,7 @@ impl Engine {
 
 /// Drops the callbacks, or leaks them if the node has failed. A failed node's background jobs may still call them.
 fn forget_if_lost(callbacks: Box<Callbacks>) {
+    callbacks.storage.close();
     if callbacks.lost.load(Ordering::Acquire) {
         Box::leak(callbacks);
     }
@@ -533,7 +538,11 @@ unsafe fn callbacks<'a>(data: *mut c_void) -> &'a Callbacks {
 unsafe extern "C" fn prepare(data: *mut c_void, reason: *mut c_char, size: usize) -> sys::glue_decision {
     // SAFETY: see `callbacks`.
     let callbacks = unsafe { callbacks(data) };
-    let decided = catch_unwind(AssertUnwindSafe(|| callbacks.owner.prepare()))
+    let prepare = || {
+        let start = callbacks.owner.prepare()?;
+        callbacks.storage.open_files().map(|()| start)
+    };
+    let decided = catch_unwind(AssertUnwindSafe(prepare))
         .unwrap_or_else(|_| Err(Error::new(Kind::Internal, "preparing the data directory panicked")));
     match decided {
         Ok(Start::AsIs) => sys::GLUE_START,

@@ -3,13 +3,10 @@
 //!
 //! The trailer is in the `.meta` file because that file is never sent to another member.
 
-use std::ffi::{CStr, OsStr, c_char};
-use std::fs;
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::io::{self, BufReader, Read};
 use std::slice;
 
-use super::boundary::{or_default, or_fail_node};
+use super::boundary::or_fail_node;
 use super::checksum::checksum;
 use super::segment_entries::word;
 
@@ -27,6 +24,26 @@ impl Content {
     pub(crate) fn add(&mut self, bytes: &[u8]) {
         self.size += bytes.len() as u64;
         self.checksum = checksum(bytes, self.checksum);
+    }
+}
+
+/// A reader that computes the `Content` of what passes through it.
+pub(crate) struct Summed<R>(R, Content);
+
+impl<R: Read> Summed<R> {
+    /// The checksum is much faster on large pieces.
+    pub(crate) fn buffered(from: R) -> BufReader<Self> {
+        BufReader::with_capacity(1 << 18, Self(from, Content::default()))
+    }
+
+    pub(crate) fn content(&self) -> Content {
+        self.1
+    }
+}
+
+impl<R: Read> Read for Summed<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.0.read(into).inspect(|size| self.1.add(&into[..*size]))
     }
 }
 
@@ -88,7 +105,7 @@ unsafe fn content_of(pieces: *const Piece, count: usize) -> Content {
     content
 }
 
-/// Builds a snapshot's trailer. vendor/glue/storage/storage_glue.h declares and documents this function and the next.
+/// Builds a snapshot's trailer. vendor/glue/storage/storage_glue.h declares and documents this function.
 ///
 /// # Safety
 /// `pieces` points to `count` valid buffers.
@@ -103,34 +120,4 @@ unsafe extern "C" fn glue_trailer_make(
 ) {
     // SAFETY: the caller's promise.
     or_fail_node(|| *into = encode(term, index, unsafe { content_of(pieces, count) }));
-}
-
-/// Returns true if the trailer in the `.meta` file matches the term, the index and the data in `pieces`, or if the file has no
-/// trailer.
-///
-/// # Safety
-/// `pieces` points to `count` valid buffers, and both strings are NUL-terminated.
-// SAFETY: as above.
-#[unsafe(no_mangle)]
-unsafe extern "C" fn glue_trailer_matches(
-    dir: *const c_char,
-    meta: *const c_char,
-    term: u64,
-    index: u64,
-    pieces: *const Piece,
-    count: usize,
-) -> bool {
-    // SAFETY: the caller's promise.
-    let [dir, meta] = [dir, meta].map(|text| Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(text) }.to_bytes())));
-    let matches = |meta: Vec<u8>| match read(&meta, term, index) {
-        Trailer::Absent => true,
-        // SAFETY: the caller's promise.
-        Trailer::Whole(content) => content == unsafe { content_of(pieces, count) },
-        Trailer::Damaged => false,
-    };
-    or_default(|| {
-        let path = dir.join(meta);
-        // The engine has read the file already, and only a regular file can be read twice.
-        fs::metadata(&path).is_ok_and(|found| !found.is_file()) || fs::read(path).is_ok_and(matches)
-    })
 }

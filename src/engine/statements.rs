@@ -451,7 +451,7 @@ unsafe extern "C" fn glue_judge_action(action: c_int, third: *const c_char, four
             ffi::SQLITE_FUNCTION => Action::Function { name: bytes(fourth) },
             ffi::SQLITE_READ => Action::Read { table: bytes(third) },
             ffi::SQLITE_ATTACH => Action::Attach {
-                is_literal: !third.is_null(),
+                is_temporary: !third.is_null() && bytes(third).is_empty(),
             },
             _ => return Verdict::Allowed,
         })

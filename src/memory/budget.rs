@@ -28,6 +28,8 @@ pub(crate) struct Budget {
     /// The cgroup's limit, and when it was read.
     cgroup: Mutex<(Option<u64>, Instant)>,
     data: AtomicU64,
+    /// In file mode, the bytes of memory that the databases take at most, whatever their size.
+    resident: Option<u64>,
     all_data: &'static AtomicU64,
     /// The last log index found on disk at startup. It is `u64::MAX` while the node is loading, so that every entry counts as
     /// coming from disk.
@@ -56,11 +58,22 @@ impl Budget {
             group,
             cgroup: Mutex::new((limit, Instant::now())),
             data: AtomicU64::new(0),
+            resident: None,
             all_data: ALL_DATA.get(),
             last_stored: AtomicU64::new(u64::MAX),
             warned: AtomicBool::new(false),
             refused_writes: AtomicU64::new(0),
         }
+    }
+
+    /// Switches to file mode, in which the databases take at most `resident` bytes of memory and may have any size.
+    pub(crate) fn keep_data_in_files(&mut self, resident: u64) {
+        self.resident = Some(resident);
+        self.all_data.fetch_add(resident, Relaxed);
+    }
+
+    fn memory_of_data(&self) -> u64 {
+        self.resident.unwrap_or_else(|| self.data())
     }
 
     fn usage(&self) -> Usage {
@@ -70,7 +83,7 @@ impl Budget {
         {
             *cgroup = (group.limit().unwrap_or(cgroup.0), Instant::now());
         }
-        let data = self.data();
+        let data = self.memory_of_data();
         Usage {
             set: self.set,
             cgroup: cgroup.0,
@@ -86,9 +99,9 @@ impl Budget {
     pub(crate) fn figures(&self) -> Figures {
         let usage = self.usage();
         Figures {
-            data: usage.data,
+            data: self.data(),
             limit: usage.limit(),
-            capacity: usage.capacity(),
+            capacity: usage.capacity().filter(|_| self.resident.is_none()),
             refused_writes: self.refused_writes.load(Relaxed),
         }
     }
@@ -99,11 +112,13 @@ impl Budget {
         self.set.or(cgroup).map(|limit| limit / 16)
     }
 
-    /// Records that a database's size has changed from `before` to `after` bytes.
-    pub(crate) fn resized(&self, before: u64, after: u64) {
-        for sum in [&self.data, self.all_data] {
-            sum.fetch_add(after.wrapping_sub(before), Relaxed);
+    /// Records the size of all databases in bytes.
+    pub(crate) fn set_data(&self, bytes: u64) {
+        let before = self.data.swap(bytes, Relaxed);
+        if before == bytes || self.resident.is_some() {
+            return;
         }
+        self.all_data.fetch_add(bytes.wrapping_sub(before), Relaxed);
         let usage = self.usage();
         let (Some(limit), Some(capacity)) = (usage.limit(), usage.capacity()) else {
             return;
@@ -113,7 +128,7 @@ impl Budget {
         } else if usage.data >= capacity / 100 * NEAR && !self.warned.swap(true, Relaxed) {
             log::warn(format_args!(
                 "the node at {} is near its memory limit of {} MiB: its databases have {} MiB, and writes cannot grow them beyond \
-                 {} MiB. Delete data, or raise the limit",
+                 {} MiB. Delete data, raise the limit, or use file mode (--storage file)",
                 self.address,
                 limit >> 20,
                 usage.data >> 20,
@@ -130,6 +145,7 @@ impl Budget {
     /// Checks on the leader whether a transaction fits into the memory limit. It writes `written` bytes and grows its database by
     /// `growth` bytes.
     pub(crate) fn admit_write(&self, written: u64, growth: u64) -> Result<(), Refusal> {
+        let growth = if self.resident.is_some() { 0 } else { growth };
         if growth == 0 && written <= SMALL_TRANSACTION {
             return Ok(());
         }
@@ -170,6 +186,9 @@ impl Budget {
     /// Checks whether applying log entry `index`, which grows a database by `growth` bytes, fits into memory. This is for entries
     /// that this node did not check as leader: those received from a leader or loaded at startup.
     pub(crate) fn admit_entry(&self, index: u64, growth: u64) -> Result<(), Refusal> {
+        if self.resident.is_some() {
+            return Ok(());
+        }
         let usage = self.usage();
         let after = usage.data + growth;
         if index <= self.last_stored.load(Relaxed) {
@@ -183,7 +202,16 @@ impl Budget {
     /// it has arrived.
     pub(crate) fn admit_snapshot(&self, size: u64) -> Result<(), Refusal> {
         let usage = self.usage();
-        usage.admit_received(size, usage.data.saturating_add(size))
+        let after = self.resident.unwrap_or(size);
+        usage.admit_received(after, usage.data.saturating_add(size))
+    }
+
+    /// Checks whether databases of `size` bytes fit into memory, while `replaced` bytes of the old ones are still there.
+    pub(crate) fn admit_fetched(&self, size: u64, replaced: u64) -> Result<(), Refusal> {
+        match self.resident {
+            Some(_) => Ok(()),
+            None => self.usage().admit_received(size, size.saturating_add(replaced)),
+        }
     }
 
     /// Returns the memory budget, in bytes, for data that is kept only temporarily, or None if it is unlimited. It applies
@@ -195,7 +223,7 @@ impl Budget {
     /// Checks whether a snapshot of `size` bytes from the data directory fits into memory. Always succeeds once startup has
     /// finished.
     pub(crate) fn admit_stored_snapshot(&self, size: u64) -> Result<(), Refusal> {
-        if self.last_stored.load(Relaxed) != u64::MAX {
+        if self.last_stored.load(Relaxed) != u64::MAX || self.resident.is_some() {
             return Ok(());
         }
         self.usage().admit_stored(size)
@@ -204,6 +232,6 @@ impl Budget {
 
 impl Drop for Budget {
     fn drop(&mut self) {
-        self.all_data.fetch_sub(self.data(), Relaxed);
+        self.all_data.fetch_sub(self.memory_of_data(), Relaxed);
     }
 }

@@ -164,6 +164,13 @@ impl Usage {
     }
 }
 
+impl Refusal {
+    /// Returns true if one transaction is too large, rather than the databases.
+    pub(crate) fn is_about_transaction(&self) -> bool {
+        matches!(self.what, Excess::Transaction(_))
+    }
+}
+
 impl fmt::Display for Refusal {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let whose = if self.is_set { "node's" } else { "cgroup's" };
@@ -172,7 +179,7 @@ impl fmt::Display for Refusal {
             Excess::Growth => write!(
                 out,
                 "database or disk is full: {limit} allows {} MiB of databases. Delete rows or tables of this database to make \
-                 room in it, or raise the limit",
+                 room in it, raise the limit, or use file mode (--storage file)",
                 capacity(self.limit) / MIB
             ),
             Excess::Transaction(data) => write!(
@@ -184,7 +191,7 @@ impl fmt::Display for Refusal {
             Excess::Received(bytes) => write!(
                 out,
                 "the data that the leader sends needs {} MiB, which does not fit into {limit}. Raise the limit, and start the \
-                 node again",
+                 node again; or start it in file mode (--storage file)",
                 bytes.div_ceil(MIB)
             ),
             Excess::Statement(allowance) => write!(
@@ -202,7 +209,7 @@ impl fmt::Display for Refusal {
             Excess::Stored => write!(
                 out,
                 "the data in the directory does not fit into {limit}, which allows a start with {} MiB of databases. Raise the \
-                 limit, and start again with the same files",
+                 limit, and start again with the same files; or start in file mode (--storage file)",
                 ceiling(self.limit) / MIB
             ),
         }

@@ -2,9 +2,11 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::client::{ClusterId, Targets};
 use crate::engine::Snapshots;
+use crate::engine::store::StorageMode;
 use crate::limits::{self, Timeout};
 use crate::listener::Hold;
 use crate::net::Address;
@@ -45,6 +47,10 @@ pub(crate) struct Options {
     pub(crate) weight: u64,
     /// The memory limit in bytes. None selects the cgroup's limit.
     pub(crate) memory_limit: Option<u64>,
+    /// None keeps the mode that the directory has. A new directory gets memory mode.
+    pub(crate) storage: Option<StorageMode>,
+    /// The time between two checks of all pages. None selects the mode's default, and zero turns them off.
+    pub(crate) scrub_interval: Option<Duration>,
     pub(crate) snapshots: Option<Snapshots>,
     pub(crate) block_size: Option<u32>,
     /// Whether SQL statements from this process may run on the caller's thread instead of an engine thread.
@@ -67,6 +73,8 @@ impl Default for Options {
             failure_domain: 0,
             weight: 0,
             memory_limit: None,
+            storage: None,
+            scrub_interval: None,
             snapshots: None,
             block_size: None,
             caller_threads: true,

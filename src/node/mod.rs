@@ -11,6 +11,7 @@ mod handle;
 mod instance;
 mod launch;
 mod membership;
+mod replica;
 mod start;
 #[cfg(test)]
 pub(crate) mod tests;

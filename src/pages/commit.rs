@@ -25,9 +25,9 @@ type Checked = Result<(), &'static CStr>;
 const MISSING: &CStr = c"the commit enlarges the database but lacks one of the new pages";
 
 impl Commit {
-    /// Validates and counts consecutive pages starting at page number `first`. The engine relies on these checks: it reads the
-    /// database size from page 1, and its WAL checkpoints allow no missing pages.
-    pub(crate) fn add(&mut self, first: u64, bytes: &[u8]) -> Checked {
+    /// Validates and counts consecutive pages starting at page number `first`. Members rely on these checks: they read the
+    /// database size from page 1, and allow no missing pages. `may_be_large` tells whether `LARGEST_COMMIT` may be exceeded.
+    pub(crate) fn add(&mut self, first: u64, bytes: &[u8], may_be_large: impl FnOnce() -> bool) -> Checked {
         let (pages, rest) = bytes.as_chunks::<PAGE_SIZE>();
         if pages.is_empty() || !rest.is_empty() {
             return Err(c"a page has 4096 bytes");
@@ -50,8 +50,10 @@ impl Commit {
         if first > self.next_new_page() {
             return Err(MISSING);
         }
-        if pages.len() > (LARGEST_COMMIT - self.count) as usize {
-            return Err(c"a commit holds at most 480 MiB of pages");
+        if pages.len() > LARGEST_COMMIT.saturating_sub(self.count) as usize && !may_be_large() {
+            return Err(
+                c"a commit holds at most 480 MiB of pages, unless every member uses file mode (--storage file)",
+            );
         }
         self.last = last;
         self.count += pages.len() as u32;
@@ -95,10 +97,10 @@ mod tests {
             count: 0,
         };
         if let Some(size) = size {
-            commit.add(1, &header(size))?;
+            commit.add(1, &header(size), || false)?;
         }
         for (first, count) in runs {
-            commit.add(*first, &vec![0; count * PAGE_SIZE])?;
+            commit.add(*first, &vec![0; count * PAGE_SIZE], || false)?;
         }
         commit.finish()
     }
@@ -145,7 +147,8 @@ mod tests {
             last: 130_000,
             count: LARGEST_COMMIT - 1,
         };
-        assert!(commit.add(130_001, &[0; 2 * PAGE_SIZE]).is_err());
-        assert_eq!(commit.add(130_001, &[0; PAGE_SIZE]), Ok(()));
+        assert!(commit.add(130_001, &[0; 2 * PAGE_SIZE], || false).is_err());
+        assert_eq!(commit.add(130_001, &[0; PAGE_SIZE], || false), Ok(()));
+        assert_eq!(commit.add(130_002, &[0; PAGE_SIZE], || true), Ok(()));
     }
 }

@@ -9,6 +9,30 @@ use super::{LOCK_PAGE, PAGE_SIZE, Page};
 /// The number of leaf pages per free-list trunk page. Like SQLite, this leaves the last six slots unused.
 const LEAVES: usize = PAGE_SIZE / 4 - 8;
 
+/// The b-tree header of an empty schema table: a leaf page with no cells.
+const NO_TABLES: [u8; 8] = [0x0d, 0, 0, 0, 0, 0x10, 0, 0];
+
+/// Returns page 1 of a database that was never written, as SQLite creates it in WAL mode.
+pub(crate) fn unwritten_page() -> Page {
+    let mut page = EmptyDatabase::new(1).first_page(0);
+    Field::ChangeCounter.set(&mut page, 1);
+    Field::ValidFor.set(&mut page, 1);
+    page
+}
+
+/// Changes page 1 into the page whose commit deletes the database. Every engine recognises it by the size 0. Open connections see
+/// a database without tables.
+pub(crate) fn mark_deleted(page: &mut Page) {
+    let schema_version = Field::SchemaVersion.get(page).wrapping_add(1);
+    for range in [28..40, 48..56, 60..72, 100..PAGE_SIZE] {
+        page[range].fill(0);
+    }
+    page[100..108].copy_from_slice(&NO_TABLES);
+    Field::SchemaVersion.set(page, schema_version);
+    // With another value than the change counter, SQLite ignores the size in the header.
+    Field::ValidFor.set(page, 1 << 24);
+}
+
 pub(crate) struct EmptyDatabase {
     /// The number of the last free-list leaf page. The leaves start at page 2, and the trunk pages come after them.
     filled: u32,
@@ -33,8 +57,6 @@ impl EmptyDatabase {
     }
 
     pub(crate) fn first_page(&self, schema_version: u32) -> Page {
-        /// The b-tree header of an empty schema table: a leaf page with no cells.
-        const NO_TABLES: [u8; 8] = [0x0d, 0, 0, 0, 0, 0x10, 0, 0];
         let mut page = [0; PAGE_SIZE];
         page[..BEGINNING.len()].copy_from_slice(BEGINNING);
         page[FRACTIONS.0].copy_from_slice(&FRACTIONS.1);

@@ -1,22 +1,20 @@
-//! Implements page-level database logic without I/O: commit validation, change tracking and old page versions.
+//! Defines pages and the formats around them, without I/O: the database header, commit validation and log positions.
 
-mod answers;
 mod commit;
 mod empty;
+mod formats;
 mod header;
-mod history;
 mod shared;
-mod undo;
 
-pub(crate) use answers::{MOST_FETCHED, UNKNOWN, describe, fetch};
 pub(crate) use commit::{Commit, LARGEST_COMMIT};
-pub(crate) use empty::EmptyDatabase;
+pub(crate) use empty::{EmptyDatabase, mark_deleted, unwritten_page};
+pub(crate) use formats::{
+    FRAMES, LAST_PART, MOST_FETCHED, OFFER_FORMAT, PART, StoreFigures, UNKNOWN, Version, offer_in,
+};
 pub(crate) use header::{
     Field, HEADER_SIZE, for_file, for_replication, is_in_wal_mode, is_unused, show_as_file, to_commit,
 };
-pub(crate) use history::{Histories, Version};
 pub(crate) use shared::{Seen, SharedState};
-pub(crate) use undo::{Current, Undo};
 
 /// The page size in bytes. The engine supports no other size.
 pub(crate) const PAGE_SIZE: usize = 4096;
@@ -32,7 +30,7 @@ pub(crate) struct Position {
     /// The short id of the cluster that owns the log, or 0 if the node did not know it. It is not part of a position on the wire:
     /// a client requests it once per connection.
     pub(crate) cluster: u64,
-    /// The random id of the page change history (`undo::Record`) that issued this position. It is valid only on the issuing node;
+    /// The random id of the page change history that issued this position. It is valid only on the issuing node;
     /// other members identify the position by its index and term.
     pub(crate) lineage: u64,
     pub(crate) index: u64,

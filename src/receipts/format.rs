@@ -102,9 +102,10 @@ pub(super) fn read_command<'a>(command: &'a [u8], mut take: impl FnMut(Receipt<'
 /// Returns the bytes after the last database page in a log entry's payload, or None if the payload is malformed. It parses from
 /// the start, because page content could imitate a trailer.
 fn trailer(command: &[u8]) -> Option<&[u8]> {
-    const FRAMES: u8 = 2;
+    /// A whole transaction, and the last part of a large one.
+    const COMMITS: [u8; 2] = [2, 6];
     let (header, rest) = command.split_first_chunk::<WORD>()?;
-    if header[1] != FRAMES {
+    if !COMMITS.contains(&header[1]) {
         return Some(&[]);
     }
     let name = rest.iter().position(|byte| *byte == 0)?;

@@ -5,12 +5,14 @@
 //! function `optimize` write from inside a SELECT, and are refused. FTS3 offers an INSERT command that does the same.
 //!
 //! PRAGMAs that change SQLite for the whole process are refused, because one client could starve all nodes by setting a heap
-//! limit. ATTACH with an expression as its file name is refused too. The engine checks only literal names, so an expression could
-//! open any file on the machine, or a node's database while bypassing the raft log.
+//! limit. So are those that change the journal or the locks, on which the page store relies. ATTACH may open only a temporary
+//! database: any other name could be a file on the machine, or a node's database while bypassing the raft log.
 
 use super::text;
 
 const PROCESS_WIDE: [&str; 3] = ["hard_heap_limit", "soft_heap_limit", "temp_store_directory"];
+const FIXED: [&str; 4] = ["journal_mode", "page_size", "wal_autocheckpoint", "synchronous"];
+const FORBIDDEN: [&str; 4] = ["wal_checkpoint", "busy_timeout", "read_uncommitted", "locking_mode"];
 const OF_THE_CONNECTION: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
 
 /// An action that SQLite asks the authorizer to approve.
@@ -19,7 +21,7 @@ pub(crate) enum Action<'a> {
     Pragma { name: &'a [u8], has_argument: bool },
     Function { name: &'a [u8] },
     Read { table: &'a [u8] },
-    Attach { is_literal: bool },
+    Attach { is_temporary: bool },
 }
 
 /// The authorizer's decision about an `Action`. The values match C's `enum glue_verdict`.
@@ -45,7 +47,8 @@ pub(crate) fn judge(action: Action<'_>) -> Verdict {
         Action::Pragma { name, has_argument } => match name {
             _ if is_in(name, &["optimize"]) => Verdict::RefusedWithinStatement,
             _ if is_in(name, &["dqlitepy_spare"]) => Verdict::MarksSpare,
-            _ if has_argument && is_in(name, &PROCESS_WIDE) => Verdict::Refused,
+            _ if is_in(name, &FORBIDDEN) => Verdict::Refused,
+            _ if has_argument && (is_in(name, &PROCESS_WIDE) || is_in(name, &FIXED)) => Verdict::Refused,
             _ if has_argument && is_in(name, &["dqlitepy_busy_timeout"]) => Verdict::SetsBusyLimit,
             _ => Verdict::Allowed,
         },
@@ -55,7 +58,7 @@ pub(crate) fn judge(action: Action<'_>) -> Verdict {
         {
             Verdict::RefusedOnSpare
         }
-        Action::Attach { is_literal: false } => Verdict::Refused,
+        Action::Attach { is_temporary: false } => Verdict::Refused,
         _ => Verdict::Allowed,
     }
 }

@@ -264,8 +264,8 @@ fn the_authorizer_refuses_what_reaches_beyond_the_database() {
         Verdict::RefusedOnSpare
     );
     assert_eq!(judge(Action::Read { table: b"optimize" }), Verdict::Allowed);
-    assert_eq!(judge(Action::Attach { is_literal: false }), Verdict::Refused);
-    assert_eq!(judge(Action::Attach { is_literal: true }), Verdict::Allowed);
+    assert_eq!(judge(Action::Attach { is_temporary: false }), Verdict::Refused);
+    assert_eq!(judge(Action::Attach { is_temporary: true }), Verdict::Allowed);
 }
 
 /// `trim` takes linear time on invalid UTF-8 that forms one very long character. A quadratic implementation would take hours.

@@ -6,6 +6,7 @@
 
 use super::cursor::{Cursor, Malformed};
 use super::fields::ENDINGS;
+use crate::pages::{FRAMES, LAST_PART, PART, offer_in};
 
 type Result<T = ()> = std::result::Result<T, Malformed>;
 
@@ -167,15 +168,14 @@ fn byte(from: &mut Cursor<'_>) -> Result<u8> {
 fn check_command(bytes: &[u8]) -> Result {
     const FORMAT: u8 = 1;
     const OPEN: u8 = 1;
-    const FRAMES: u8 = 2;
     const CHECKPOINT: u8 = 4;
     let from = &mut Cursor::new(bytes);
     let [format, kind, ..] = from.u64("the command's type")?.to_le_bytes();
-    if format != FORMAT || !(OPEN..=CHECKPOINT).contains(&kind) {
+    if format != FORMAT || !(OPEN..=LAST_PART).contains(&kind) {
         return from.malformed("the command's type");
     }
     match kind {
-        FRAMES => check_frames(from),
+        FRAMES | PART | LAST_PART => check_frames(from),
         // They do nothing.
         OPEN | CHECKPOINT => from.text("a database's name").map(drop),
         _ => from.u64("the transaction's number").map(drop),
@@ -220,9 +220,12 @@ fn database(from: &mut Cursor<'_>) -> Result {
 }
 
 /// Checks an uncompressed snapshot: a format number and the number of databases, then each database's name, file length, WAL
-/// length, pages and WAL. [C src/fsm.c]
+/// length, pages and WAL. [C src/fsm.c] The id of an offer passes too.
 pub(crate) fn check_snapshot(bytes: &[u8]) -> Result {
     const FORMAT: u64 = 1;
+    if offer_in(bytes).is_some() {
+        return Ok(());
+    }
     let from = &mut Cursor::new(bytes);
     if from.u64("the snapshot's format")? != FORMAT {
         return from.malformed("the snapshot's format");

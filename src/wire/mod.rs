@@ -37,6 +37,7 @@ mod request;
 mod response;
 mod rows;
 mod sessions;
+mod store;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,7 @@ use super::Header;
 use super::cursor::{Cursor, Malformed};
 use super::rows::Rows;
 use super::sessions::{self, Follower, SessionInfo};
+use super::store::{self, StoreReport};
 use crate::pages::{PAGE_SIZE, Page, Position, UNKNOWN, Version};
 use crate::receipts::{Outcome, Receipt};
 
@@ -29,6 +30,8 @@ mod kind {
     pub(super) const VERSION: u8 = 210;
     pub(super) const SESSIONS: u8 = 220;
     pub(super) const PROGRESS: u8 = 222;
+    pub(super) const REPLICA: u8 = 223;
+    pub(super) const STORE: u8 = 224;
 }
 
 pub(super) const EMPTY: u8 = kind::EMPTY;
@@ -203,6 +206,9 @@ pub(crate) enum Response<'a> {
     Version(Update<'a>),
     Sessions(Vec<SessionInfo>),
     Progress(Vec<Follower>),
+    /// Another member's answer about its pages, which the page store decodes.
+    Replica(&'a [u8]),
+    Store(StoreReport),
 }
 
 /// The body of a VERSION response: a database's latest log position, and the pages changed since the position that the client
@@ -260,6 +266,8 @@ impl<'a> Response<'a> {
             kind::STATUS => status(&mut from),
             kind::SESSIONS => sessions::sessions(&mut from).map(Self::Sessions),
             kind::PROGRESS => sessions::followers(&mut from).map(Self::Progress),
+            kind::REPLICA => Ok(Self::Replica(body)),
+            kind::STORE => store::report(&mut from).map(Self::Store),
             _ => fixed(header.kind, &mut from),
         }
     }
@@ -297,6 +305,8 @@ impl<'a> Response<'a> {
             Self::Version(_) => "VERSION",
             Self::Sessions(_) => "SESSIONS",
             Self::Progress(_) => "PROGRESS",
+            Self::Replica(_) => "REPLICA",
+            Self::Store(_) => "STORE",
         }
     }
 }

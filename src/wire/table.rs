@@ -214,5 +214,9 @@ requests! {
         => Stop { id: u64 as Word, what: u64 as Word };
     222 PROGRESS, schemas 0..=0 else 1005, served by any, sent by client
         => Progress;
+    223 REPLICA, schemas 0..=0 else 1005, served by any, sent by client
+        => Replica { question: &'a [u8] as Blob };
+    224 STORE, schemas 0..=0 else 1005, served by any, sent by client
+        => Store;
     never 2 HEARTBEAT;
 }

@@ -81,6 +81,8 @@ impl Live {
             weight: 0,
             memory_limit: None,
             sessions: crate::sessions::Limits::default(),
+            storage: None,
+            fetches_pages: false,
             strangers: visit::Limits {
                 arriving: limits.arriving,
                 pause: limits.pause,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::client::{self, Conn};
+use crate::engine::store::files::PAGES;
 use crate::error::Result;
 use crate::limits;
 use crate::metrics::{Families, Snapshot, nodes};
@@ -304,7 +305,7 @@ fn sizes(dir: &Path) -> Option<Sizes> {
     let mut sizes = [("segments", 0, 0), ("snapshots", 0, 0), ("other", 0, 0)];
     for name in files::list(dir).ok()? {
         let kind = match name.as_str() {
-            name if name.starts_with("snapshot-") => 1,
+            name if name.starts_with("snapshot-") || name == PAGES => 1,
             name if files::is_segment(name) => 0,
             _ => 2,
         };

@@ -1,4 +1,4 @@
-//! Starts, wakes and stops a node's background thread, and lets callers wait until the node has joined.
+//! Starts, wakes and stops a node's background threads, and lets callers wait until the node has joined.
 
 use std::os::unix::thread::{JoinHandleExt, RawPthread};
 use std::sync::{Arc, Weak};
@@ -21,6 +21,8 @@ const AFTER_NEWS: Duration = Duration::from_millis(500);
 /// The timeout for finding the leader, and for fetching its member list.
 const ASK: Duration = Duration::from_secs(1);
 
+type Run = fn(&Background, &Weak<Instance>);
+
 /// The state of a node's background thread, which joins the cluster and maintains the roles.
 pub(crate) struct Background {
     state: Mutex<State>,
@@ -33,8 +35,8 @@ pub(crate) struct Background {
 }
 
 struct State {
-    /// The thread, or None after it has ended.
-    thread: Option<RawPthread>,
+    /// The threads that have not ended.
+    threads: Vec<RawPthread>,
     stopping: bool,
     /// Whether the thread must wake up now.
     hurry: bool,
@@ -50,7 +52,7 @@ impl Background {
     pub(crate) fn new(joins: bool) -> Self {
         Self {
             state: Mutex::new(State {
-                thread: None,
+                threads: Vec::new(),
                 stopping: false,
                 wakeups: 0,
                 hurry: false,
@@ -63,20 +65,23 @@ impl Background {
         }
     }
 
-    /// Starts the thread, which calls `run`.
-    pub(crate) fn begin(self: &Arc<Self>, instance: &Arc<Instance>, run: fn(&Self, &Weak<Instance>)) {
+    /// Starts the thread that joins and maintains the roles, and the one that looks after the pages.
+    pub(crate) fn begin(self: &Arc<Self>, instance: &Arc<Instance>, duties: Run, pages: Run) {
         *self.returns.lock() = files::has_handed_over(instance.dir());
-        let (background, instance) = (Arc::clone(self), Arc::downgrade(instance));
-        // Until it is set the thread waits, so that it is not set after its end.
+        // A thread waits until it is listed, so that it is not listed after its end.
         let mut state = self.state.lock();
-        let thread = net::sys::spawn("dqlite-duties", move || {
-            drop(background.state.lock());
-            run(&background, &instance);
-            background.state.lock().thread = None;
-            background.changed.notify_all();
-        });
-        // Without the thread the node serves all the same; it only does not look after itself.
-        state.thread = thread.ok().map(|thread| thread.as_pthread_t());
+        for (name, run) in [("dqlite-duties", duties), ("dqlite-pages", pages)] {
+            let (background, instance) = (Arc::clone(self), Arc::downgrade(instance));
+            let thread = net::sys::spawn(name, move || {
+                drop(background.state.lock());
+                run(&background, &instance);
+                let me = net::sys::this_thread();
+                background.state.lock().threads.retain(|thread| *thread != me);
+                background.changed.notify_all();
+            });
+            // Without the thread the node serves all the same; it only does not look after itself.
+            state.threads.extend(thread.map(|thread| thread.as_pthread_t()));
+        }
     }
 
     /// Marks the node as not joined, because it was told to leave its one-node cluster for another.
@@ -130,14 +135,14 @@ impl Background {
         }
     }
 
-    /// Stops the thread and waits for it. The wait ends at the deadline, because a hanging disk may block the thread.
+    /// Stops the threads and waits for them. The wait ends at the deadline, because a hanging disk may block them.
     pub(crate) fn end(&self, deadline: Instant) {
         self.calls
             .close(Error::new(Kind::Shutdown, "the node is being stopped"));
         let mut state = self.state.lock();
         state.stopping = true;
         self.changed.notify_all();
-        while state.thread.is_some_and(|thread| thread != net::sys::this_thread())
+        while state.threads.iter().any(|thread| *thread != net::sys::this_thread())
             && !self.changed.wait_until(&mut state, deadline).timed_out()
         {}
     }

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use crate::node::instance::local_node::{DirectPath, LocalNode};
 
 use crate::client::{Conn, Connector, Member, WakeSlot, members};
+use crate::engine::store::Storage;
 use crate::engine::{self, Engine, Status};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
@@ -152,6 +153,8 @@ impl Instance {
             failure_domain: set.failure_domain,
             weight: set.weight,
             memory_limit: set.memory_limit,
+            storage: set.storage,
+            fetches_pages: true,
             sessions: set.sessions,
             strangers: strangers(&listener::Limits::default()),
         };
@@ -332,6 +335,11 @@ impl Instance {
     /// Returns the measurements of the node's work, or None if it has no engine.
     pub(crate) fn monitor(&self) -> Option<Arc<Monitor>> {
         self.core().ok()?.engine.monitor()
+    }
+
+    /// Returns the node's page store, or None if it has no engine.
+    pub(crate) fn storage(&self) -> Option<Arc<Storage>> {
+        self.core().ok()?.engine.storage()
     }
 
     /// Fails if the engine's event loop does not answer within `timeout`. Succeeds if there is no engine, as while the node

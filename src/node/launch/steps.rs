@@ -8,12 +8,14 @@ use crate::log;
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Entry};
 use crate::node::directory::node_id;
+use crate::node::directory::storage_settings;
 use crate::node::directory::tls_settings;
 use crate::node::instance::Instance;
 use crate::node::membership::join;
 use crate::node::membership::maintenance;
 use crate::node::membership::member_checks;
 use crate::node::membership::split_cluster;
+use crate::node::replica;
 use crate::node::start::healing;
 use crate::node::start::new_files::{NewFiles, listen};
 use crate::node::start::occupied;
@@ -28,7 +30,7 @@ pub(crate) fn start_or_attach(config: &Config) -> Result<Arc<Instance>> {
 /// Starts a node, repairing damaged files if possible. If the engine fails to start in a new directory, the files created so far
 /// are removed.
 fn start(config: &Config) -> Result<Arc<Instance>> {
-    let config = &tls_settings::decide(config)?;
+    let config = &storage_settings::decide(tls_settings::decide(config)?)?;
     let mut warnings = Vec::from_iter(healing::restore_own_files(&config.dir)?);
     let known = files::load_info(&config.dir)?;
     occupied::check(config, known.as_ref())?;
@@ -52,7 +54,7 @@ fn start(config: &Config) -> Result<Arc<Instance>> {
         instance.me().address,
         config.dir.display()
     ));
-    instance.background().begin(&instance, maintenance::run);
+    instance.background().begin(&instance, maintenance::run, replica::run);
     Ok(instance)
 }
 

@@ -6,9 +6,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use crate::engine::manifest::{MANIFEST, VOTE_FILES};
+use crate::engine::store::files::PAGES;
 use crate::error::{Error, Result};
 use crate::log;
 use crate::node::config::Config;
@@ -134,6 +136,15 @@ fn repair(damage: &Damage, aside: &mut Aside<'_>) -> io::Result<()> {
     // From the end of the log, so that a crash leaves no gap.
     for name in salvage.aside.iter().rev().filter(|name| !is_prefix(name)) {
         aside.rename(name)?;
+    }
+    // The node would overwrite the pages of the snapshots that were set aside. The empty file keeps the storage mode.
+    if salvage.drops_all_snapshots && fs::metadata(dir.join(PAGES)).is_ok_and(|pages| pages.len() > 0) {
+        aside.rename(PAGES)?;
+        File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(dir.join(PAGES))?;
     }
     if damage.of_votes {
         VOTE_FILES.iter().try_for_each(|name| aside.rename(name))?;

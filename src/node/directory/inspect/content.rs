@@ -1,50 +1,45 @@
 //! Verifies the databases of a snapshot without holding them in memory. [C src/fsm.c]
 
 use std::collections::HashSet;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-use crate::engine::lz4::Decompressor;
-use crate::engine::snapshot_trailer::Content;
+use crate::engine::snapshot_trailer::{Content, Summed};
+use crate::engine::store::files::{PageFile, open_snapshot};
+use crate::store::{CHECKPOINT_FORMAT, check_checkpoint};
 
-/// The LZ4 magic number, with which a compressed snapshot begins.
-const LZ4: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
 const FORMAT: u64 = 1;
 const PAGE: u64 = 4096;
-const BUFFER: usize = 1 << 18;
 
 /// Returns true if the snapshot file is intact. `expected` holds the checksum from its .meta file, if one is stored there.
 /// Without a checksum or compression, only the file's structure can be verified.
 pub(super) fn is_whole(path: &Path, expected: Option<Content>) -> io::Result<bool> {
-    let mut file = BufReader::with_capacity(BUFFER, File::open(path)?);
-    let checked = match file.fill_buf()?.starts_with(&LZ4) {
-        true => verify(Decompressor::new(file)?, expected),
-        false => verify(file, expected),
-    };
+    let checked = verify(path, expected);
     match checked {
         Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => Ok(false),
         other => other.map(|()| true),
     }
 }
 
-fn verify(from: impl Read, expected: Option<Content>) -> io::Result<()> {
-    let mut from = BufReader::with_capacity(BUFFER, Summed(from, Content::default()));
-    databases(&mut from)?;
-    require(expected.is_none_or(|expected| expected == from.get_ref().1))
+fn verify(path: &Path, expected: Option<Content>) -> io::Result<()> {
+    let mut from = Summed::buffered(open_snapshot(path)?.0);
+    match number(&mut from)? {
+        FORMAT => databases(&mut from)?,
+        CHECKPOINT_FORMAT => checkpoint(path.parent().unwrap_or(path), &mut from)?,
+        _ => require(false)?,
+    }
+    require(expected.is_none_or(|expected| expected == from.get_ref().content()))
 }
 
-/// A reader that computes the checksum of all bytes read through it.
-struct Summed<R>(R, Content);
-
-impl<R: Read> Read for Summed<R> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.0.read(into).inspect(|size| self.1.add(&into[..*size]))
+/// Verifies a snapshot of file mode, and that the page file belongs to it. A running node finds single damaged pages.
+fn checkpoint(dir: &Path, from: &mut impl Read) -> io::Result<()> {
+    match PageFile::for_reading(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => require(false),
+        pages => require(check_checkpoint(pages?, from).is_ok()),
     }
 }
 
 fn databases(from: &mut impl Read) -> io::Result<()> {
-    require(number(from)? == FORMAT)?;
     for _ in 0..number(from)? {
         // The name ends in the first word with a NUL.
         while !bytes::<8>(from)?.contains(&0) {}

@@ -136,7 +136,7 @@ impl<'a> Repair<'a> {
                 .to_owned();
         }
         if salvage.reach == 0 {
-            self.set_aside(&[&RAFT_FILES[..], &["info.yaml*", "cluster.yaml*"]].concat());
+            self.set_aside(&[&RAFT_FILES[..], &["info.yaml*", "cluster.yaml*", "pages"]].concat());
             return format!(
                 "No other member has the data, and none of it can be read. Restore the directory from a copy. Or run the \
                  commands below, start the node with --address {} --id {}, and restore a backup of each database",

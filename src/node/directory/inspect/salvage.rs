@@ -19,6 +19,8 @@ pub(crate) struct Salvage {
     pub(crate) is_lossy: bool,
     /// Whether the repair drops the last write, which a crash has probably interrupted.
     pub(crate) drops_unclear_write: bool,
+    /// Whether there are snapshots and none of them is kept.
+    pub(crate) drops_all_snapshots: bool,
     /// Whether segments hold different entries at the same index. None of the conflicting segments is kept.
     pub(crate) has_two_histories: bool,
 }
@@ -50,6 +52,7 @@ pub(super) fn plan(snapshots: &[Snapshot], segments: &[Segment], manifest: &Mani
         .aside
         .extend(broken.flat_map(|snapshot| [snapshot.name.clone(), snapshot.meta()]));
     let base = snapshots.iter().rposition(|snapshot| snapshot.state == State::Whole);
+    salvage.drops_all_snapshots = base.is_none() && !snapshots.is_empty();
     salvage.reach = base.map_or(0, |base| snapshots[base].index);
     if has_two_histories(salvage.reach, &segments) {
         salvage

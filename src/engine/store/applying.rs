@@ -1,0 +1,160 @@
+//! Lets the engine open the store, apply log entries to it, and list its databases.
+
+use std::ffi::{CString, c_char, c_void};
+use std::path::Path;
+use std::ptr::NonNull;
+use std::slice;
+use std::sync::Arc;
+
+use super::outcome::{Outcome, Reason, reported};
+use super::{Storage, StorageMode};
+use crate::engine::Callbacks;
+use crate::engine::boundary::{or_default, or_fail_node};
+use crate::pages::PAGE_SIZE;
+use crate::store::{Answer, Committed, Fault, Limit, Result, Wait};
+
+impl Limit for Storage {
+    fn admit_growth(&self, index: u64, pages: u32) -> Result<()> {
+        let admitted = self.budget.admit_entry(index, u64::from(pages) * PAGE_SIZE as u64);
+        admitted.map_err(|refusal| Fault::Refused(refusal.to_string()))
+    }
+
+    fn history_allowance(&self) -> Option<u64> {
+        self.budget.undo_allowance()
+    }
+}
+
+/// `struct glue_entry_to_apply` of store_glue.h.
+#[repr(C)]
+struct Entry {
+    index: u64,
+    term: u64,
+    bytes: NonNull<u8>,
+    size: usize,
+    own: u32,
+    may_block: bool,
+}
+
+impl Entry {
+    fn bytes(&self) -> &[u8] {
+        // SAFETY: the glue passes so many bytes.
+        unsafe { slice::from_raw_parts(self.bytes.as_ptr(), self.size) }
+    }
+}
+
+/// `struct glue_effect` of store_glue.h.
+#[repr(C)]
+struct Effect {
+    is_applied: bool,
+    has_deleted: bool,
+    has_first_page: bool,
+    schema_version: u32,
+    pages: u32,
+}
+
+/// Without `node` it returns a store in memory without a limit, for a bare engine (benches/engine.rs).
+// SAFETY: the C code defines no function whose name begins with glue_store_.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_open(node: Option<&Callbacks>) -> *const Storage {
+    or_default(|| {
+        let bare = || Storage::new("", Path::new(""), Some(StorageMode::Memory), Some(u64::MAX)).ok();
+        let storage = node.map(|node| Arc::clone(&node.storage)).or_else(bare);
+        storage.map_or(std::ptr::null(), Arc::into_raw)
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_close(storage: Option<NonNull<Storage>>) {
+    // SAFETY: the pointer comes from `glue_store_open`, and the glue closes it once.
+    or_default(|| drop(storage.map(|storage| unsafe { Arc::from_raw(storage.as_ptr()) })));
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_apply(storage: &Storage, entry: &Entry, effect: &mut Effect, reason: Reason) -> Outcome {
+    reported(reason, || {
+        let committed = Committed {
+            index: entry.index,
+            bytes: entry.bytes(),
+            own: entry.own as usize,
+            wait: if entry.may_block { Wait::Disk } else { Wait::No },
+        };
+        let applied = storage.store.apply(&committed, entry.term, storage)?;
+        let done = applied.unwrap_or_default();
+        // Only page 1 changes the size.
+        if done.schema_version.is_some() || done.is_part {
+            storage.count_data();
+        }
+        *effect = Effect {
+            is_applied: applied.is_some(),
+            has_deleted: done.has_deleted,
+            has_first_page: done.schema_version.is_some(),
+            schema_version: done.schema_version.unwrap_or(0),
+            pages: done.pages as u32,
+        };
+        Ok(())
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_load_for(storage: &Storage, entry: &Entry) -> Option<Box<Answer>> {
+    or_default(|| storage.store.load_for(entry.bytes()).map(Box::new))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_advance(storage: &Storage, index: u64, term: u64) {
+    or_fail_node(|| storage.store.advance(index, term));
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_set_members(storage: &Storage, others: NonNull<u64>, count: usize) {
+    // SAFETY: the glue passes `count` ids.
+    or_fail_node(|| {
+        storage
+            .store
+            .set_members(unsafe { slice::from_raw_parts(others.as_ptr(), count) })
+    });
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_count(storage: &Storage) -> u64 {
+    or_fail_node(|| storage.store.count() as u64)
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_list(
+    storage: &Storage,
+    visit: extern "C" fn(*mut c_void, *const c_char, u64),
+    data: *mut c_void,
+) {
+    or_fail_node(|| {
+        for database in storage.store.list() {
+            let name = CString::new(&*database.name).unwrap_or_default();
+            visit(data, name.as_ptr(), database.bytes);
+        }
+    });
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_is_in_files(storage: &Storage) -> bool {
+    or_default(|| storage.store.is_in_files())
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_surplus(storage: &Storage) -> u64 {
+    or_default(|| storage.store.surplus())
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_trim(storage: &Storage) -> bool {
+    or_default(|| storage.store.trim())
+}

@@ -1,0 +1,95 @@
+//! Hands a leader's offer from the event loop to the thread that fetches its pages, and the result back.
+
+use std::ptr::NonNull;
+use std::slice;
+
+use super::Storage;
+use super::outcome::{Outcome, Reason, reported};
+use super::requests::Text;
+use crate::engine::sys;
+use crate::pages::offer_in;
+use crate::store::{Fault, Image, Result};
+
+#[derive(Default)]
+pub(super) struct CatchUp {
+    /// The id of the newest offer, and its leader's address.
+    offer: u64,
+    leader: String,
+    is_taken: bool,
+    result: Option<Result<Image>>,
+}
+
+impl Storage {
+    /// Returns the id and the leader's address of an offer that waits to be fetched.
+    pub(crate) fn take_offer(&self) -> Option<(u64, String)> {
+        let mut catch_up = self.catch_up.lock();
+        let waits = catch_up.offer != 0 && !std::mem::replace(&mut catch_up.is_taken, true);
+        waits.then(|| (catch_up.offer, catch_up.leader.clone()))
+    }
+
+    /// Returns false once the engine has stopped, or another offer has replaced this one.
+    pub(crate) fn wants_offer(&self, offer: u64) -> bool {
+        self.catch_up.lock().offer == offer && !self.is_closed()
+    }
+
+    /// Ends the fetching of an offer. `Fault::Refused` fails the node, and after other faults the leader offers again.
+    pub(crate) fn finish_offer(&self, offer: u64, result: Result<Image>) {
+        let mut catch_up = self.catch_up.lock();
+        if catch_up.offer == offer {
+            catch_up.result = Some(result);
+        }
+    }
+
+    /// Replaces the databases outside of the log (`Store::replace`).
+    pub(crate) fn replace(&self, image: Image, index: u64) -> bool {
+        let is_replaced = self.store.replace(image, index);
+        // SAFETY: it only increments an atomic counter.
+        unsafe { sys::glue_schema_replaced() };
+        self.count_data();
+        is_replaced
+    }
+
+    pub(super) fn take_fetched(&self, offer: u64) -> Option<Image> {
+        let catch_up = std::mem::take(&mut *self.catch_up.lock());
+        catch_up.result.filter(|_| catch_up.offer == offer)?.ok()
+    }
+}
+
+// SAFETY: the C code defines no function whose name begins with glue_store_.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_catch_up(
+    storage: &Storage,
+    snapshot: NonNull<u8>,
+    size: usize,
+    leader: Text,
+    reason: Reason,
+) -> Outcome {
+    reported(reason, || {
+        // SAFETY: the glue passes so many bytes.
+        let Some(offer) = offer_in(unsafe { slice::from_raw_parts(snapshot.as_ptr(), size) }) else {
+            return Ok(());
+        };
+        let mut catch_up = storage.catch_up.lock();
+        if catch_up.offer != offer {
+            *catch_up = CatchUp {
+                offer,
+                leader: String::from_utf8_lossy(leader.bytes()).into_owned(),
+                ..CatchUp::default()
+            };
+            storage.store.wake();
+        }
+        match &catch_up.result {
+            None => Err(Fault::WouldBlock),
+            Some(result) => result.as_ref().map(drop).map_err(Fault::clone),
+        }
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_cancel_catch_up(storage: &Storage) {
+    reported(None, || {
+        *storage.catch_up.lock() = CatchUp::default();
+        Ok(())
+    });
+}

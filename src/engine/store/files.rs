@@ -1,0 +1,208 @@
+//! Reads and writes the page file `pages` and its temporary files, and finds the snapshots beside it.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+
+use crate::engine::lz4::Decompressor;
+use crate::net::fork;
+use crate::pages::{PAGE_SIZE, Page};
+use crate::store::Disk;
+
+/// The name of the page file.
+pub(crate) const PAGES: &str = "pages";
+
+/// The LZ4 magic number, with which a compressed snapshot begins.
+const LZ4: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
+
+pub(crate) struct PageFile {
+    dir: PathBuf,
+    /// None until `open` and after `close`. Only changing the file's length takes the write lock.
+    file: RwLock<Option<File>>,
+}
+
+fn offset(slot: u32) -> u64 {
+    u64::from(slot) * PAGE_SIZE as u64
+}
+
+impl PageFile {
+    pub(super) fn new(dir: &Path) -> Self {
+        Self {
+            dir: dir.to_owned(),
+            file: RwLock::new(None),
+        }
+    }
+
+    /// Opens the page file of a directory for reading.
+    pub(crate) fn for_reading(dir: &Path) -> io::Result<Arc<dyn Disk>> {
+        let file = Self::new(dir);
+        file.open(false)?;
+        Ok(Arc::new(file))
+    }
+
+    /// Opens the file. If it `is_written`, it is created if necessary.
+    pub(super) fn open(&self, is_written: bool) -> io::Result<()> {
+        let (path, mut options) = (self.dir.join(PAGES), File::options());
+        let is_new = !path.exists();
+        let file = options
+            .read(true)
+            .write(is_written)
+            .create(is_written)
+            .mode(0o600)
+            .open(path)?;
+        if is_new {
+            File::open(&self.dir)?.sync_all()?;
+        }
+        *self.file.write() = Some(file);
+        Ok(())
+    }
+
+    /// Makes all further access fail, so that no thread writes to a directory that another node may have taken over. Does not
+    /// wait for a disk that hangs.
+    pub(super) fn close(&self) {
+        if let Some(mut file) = self.file.try_write_for(std::time::Duration::from_secs(1)) {
+            *file = None;
+        }
+    }
+
+    fn with<T>(&self, operation: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
+        operation(self.file.read_recursive().as_ref().ok_or(ErrorKind::NotConnected)?)
+    }
+}
+
+/// Reads a block only if the kernel has cached it.
+fn read_cached(file: &File, into: &mut Page, offset: u64) -> io::Result<()> {
+    let part = libc::iovec {
+        iov_base: into.as_mut_ptr().cast(),
+        iov_len: PAGE_SIZE,
+    };
+    // The system call has no wrapper in every C library. It takes the offset in two halves, of which 64-bit systems ignore one.
+    // SAFETY: the kernel writes at most `iov_len` bytes to the buffer.
+    let read = unsafe {
+        let (fd, low, high) = (file.as_raw_fd(), offset as usize, (offset >> 32) as usize);
+        libc::syscall(libc::SYS_preadv2, fd, &raw const part, 1, low, high, libc::RWF_NOWAIT)
+    };
+    // A file system without this flag, or a fault of the disk, is left to a read that may block.
+    match read == PAGE_SIZE as libc::c_long {
+        true => Ok(()),
+        false => Err(ErrorKind::WouldBlock.into()),
+    }
+}
+
+impl Disk for PageFile {
+    fn read(&self, slot: u32, into: &mut Page, may_block: bool) -> io::Result<()> {
+        self.with(|file| match may_block {
+            true => file.read_exact_at(into, offset(slot)),
+            false => read_cached(file, into, offset(slot)),
+        })
+    }
+
+    fn write(&self, slot: u32, blocks: &[u8]) -> io::Result<()> {
+        self.with(|file| file.write_all_at(blocks, offset(slot)))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.with(File::sync_data)
+    }
+
+    fn discard(&self, slot: u32, count: u32) {
+        let (start, length) = (offset(slot), offset(count));
+        // After a failure the space stays in the file, where later pages use it.
+        let _ = self.with(|file| {
+            let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
+            // SAFETY: the call takes only numbers.
+            Ok(unsafe { libc::fallocate(file.as_raw_fd(), mode, start as libc::off_t, length as libc::off_t) })
+        });
+        let is_last = |file: &File| {
+            file.metadata()
+                .map(|found| (start..=start + length).contains(&found.len()))
+        };
+        if self.with(is_last).unwrap_or(false)
+            && let Some(file) = self.file.write().as_ref()
+            && is_last(file).unwrap_or(false)
+        {
+            let _ = file.set_len(start);
+        }
+    }
+
+    fn slots(&self) -> io::Result<u32> {
+        let slots = fs::metadata(self.dir.join(PAGES))?.len() / PAGE_SIZE as u64;
+        Ok(slots.try_into().unwrap_or(u32::MAX))
+    }
+
+    fn snapshots(&self) -> io::Result<Vec<u64>> {
+        Ok(snapshots_in(&self.dir)?.iter().map(|snapshot| snapshot.id).collect())
+    }
+
+    fn scratch(&self) -> io::Result<Arc<dyn Disk>> {
+        // If the process dies before the removal, the next start removes files with this prefix.
+        let path = self.dir.join(format!("tmp-transaction-{:016x}", fork::random()));
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)?;
+        fs::remove_file(path)?;
+        Ok(Arc::new(Self {
+            dir: self.dir.clone(),
+            file: RwLock::new(Some(file)),
+        }))
+    }
+}
+
+/// The file "snapshot-TERM-INDEX-ID" of a data directory.
+pub(crate) struct SnapshotFile {
+    pub(super) path: PathBuf,
+    pub(super) term: u64,
+    pub(super) index: u64,
+    /// Orders snapshots of the same index. The engine takes it from a clock.
+    pub(super) id: u64,
+}
+
+impl SnapshotFile {
+    pub(super) fn named(dir: &Path, name: &str) -> Option<Self> {
+        let mut numbers = name.strip_prefix("snapshot-")?.split('-').map(str::parse::<u64>);
+        let (term, index, id) = (numbers.next()?.ok()?, numbers.next()?.ok()?, numbers.next()?.ok()?);
+        let path = dir.join(name);
+        numbers.next().is_none().then_some(Self { path, term, index, id })
+    }
+
+    /// Opens the file, unless that could block.
+    pub(super) fn open_if_regular(&self) -> io::Result<Box<dyn Read>> {
+        match fs::metadata(&self.path)?.is_file() {
+            true => Ok(open_snapshot(&self.path)?.0),
+            false => Err(ErrorKind::InvalidInput.into()),
+        }
+    }
+}
+
+pub(super) fn snapshots_in(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
+    let names: io::Result<Vec<_>> = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect();
+    let names = names?.into_iter();
+    Ok(names
+        .filter_map(|name| SnapshotFile::named(dir, name.to_str()?))
+        .collect())
+}
+
+/// Opens a snapshot, compressed or not. Also returns the size of its content, as far as the file states it.
+pub(crate) fn open_snapshot(path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
+    const BUFFER: usize = 1 << 18;
+    /// The flag of an LZ4 frame that states its content's size.
+    const HAS_SIZE: u8 = 8;
+    let mut file = BufReader::with_capacity(BUFFER, File::open(path)?);
+    let Some(header) = file.fill_buf()?.strip_prefix(&LZ4) else {
+        let size = file.get_ref().metadata()?.len();
+        return Ok((Box::new(file), size));
+    };
+    let stated = header
+        .split_first_chunk::<2>()
+        .filter(|([flags, _], _)| flags & HAS_SIZE != 0);
+    let size = stated.and_then(|(_, rest)| rest.first_chunk().copied());
+    Ok((Box::new(Decompressor::new(file)?), size.map_or(0, u64::from_le_bytes)))
+}

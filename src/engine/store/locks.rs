@@ -1,0 +1,145 @@
+//! Implements SQLite's WAL index and its locks for a connection that has a WAL of its own.
+//!
+//! The read lock takes a view of the store, which the connection sees as the database file. The write lock is the database's. When
+//! it is released, the frames that SQLite has committed become a transaction. This relies on the order of the lock calls in
+//! SQLite's wal.c, which tests-c/vfs.c checks after an update of SQLite.
+
+use std::ffi::c_int;
+use std::ptr::NonNull;
+
+use libsqlite3_sys as ffi;
+
+use crate::pages::PAGE_SIZE;
+use crate::store::{Busy, Connection};
+
+const WRITE_LOCK: c_int = 0;
+
+const REGION_WORDS: usize = (32 << 10) / 4;
+
+/// The words of the index's header, which exists twice (sqlite.org/walformat.html, 2.1).
+mod word {
+    pub(super) const VERSION: usize = 0;
+    pub(super) const CHANGE: usize = 2;
+    pub(super) const FLAGS: usize = 3;
+    pub(super) const LAST_FRAME: usize = 4;
+    pub(super) const PAGES: usize = 5;
+    pub(super) const CHECKSUM: usize = 10;
+    pub(super) const HEADER: usize = 12;
+    /// The number of frames that count as copied to the database.
+    pub(super) const BACKFILLED: usize = 2 * HEADER;
+}
+
+/// SQLite clears 32 KiB of the index whenever the WAL begins again. But until then each frame makes the next one slower to add.
+const FRAMES_BEFORE_RESTART: u32 = 64;
+
+#[derive(Default)]
+pub(super) struct WalIndex {
+    /// From `Box::into_raw`. SQLite has pointers to them.
+    regions: Vec<NonNull<[u32; REGION_WORDS]>>,
+    /// The number of frames, in SQLite's count, before the connection's first one. SQLite no longer reads those.
+    pub(super) backfilled: u32,
+    /// Whether SQLite is about to release and retake its read lock, because the header has changed.
+    retries: bool,
+}
+
+impl WalIndex {
+    /// Returns a region, and adds it if necessary. Returns None if memory is short.
+    pub(super) fn map(&mut self, region: usize) -> Option<NonNull<[u32; REGION_WORDS]>> {
+        while self.regions.len() <= region {
+            let mut words = Vec::new();
+            words.try_reserve_exact(REGION_WORDS).ok()?;
+            words.resize(REGION_WORDS, 0);
+            let words: Box<[u32; REGION_WORDS]> = words.into_boxed_slice().try_into().ok()?;
+            self.regions.push(NonNull::from(Box::leak(words)));
+            if self.regions.len() == 1 {
+                let [low, high] = (PAGE_SIZE as u16).to_ne_bytes();
+                let first = self.first()?;
+                (first[word::VERSION], first[word::FLAGS]) = (3_007_000, u32::from_ne_bytes([1, 0, low, high]));
+                seal(first);
+            }
+        }
+        Some(self.regions[region])
+    }
+
+    fn first(&mut self) -> Option<&mut [u32; REGION_WORDS]> {
+        // SAFETY: only this connection uses the region, and it is inside a call of the VFS.
+        self.regions.first_mut().map(|region| unsafe { region.as_mut() })
+    }
+
+    /// SQLite's `xShmLock`. `deletes` tells whether the transaction that ends is to delete the database.
+    pub(super) fn lock(
+        &mut self,
+        connection: &mut Connection,
+        (slot, count, flags): (c_int, c_int, c_int),
+        deletes: impl FnOnce() -> bool,
+    ) -> c_int {
+        let (takes, is_exclusive) = (
+            flags & ffi::SQLITE_SHM_LOCK != 0,
+            flags & ffi::SQLITE_SHM_EXCLUSIVE != 0,
+        );
+        let Some((last_frame, pages)) = self.first().map(|first| (first[word::LAST_FRAME], first[word::PAGES])) else {
+            return ffi::SQLITE_IOERR_SHMLOCK;
+        };
+        match (slot, takes) {
+            (WRITE_LOCK, true) => match connection.lock() {
+                Ok(()) => {}
+                Err(Busy::Locked) => return ffi::SQLITE_BUSY,
+                Err(Busy::Outdated) => return ffi::SQLITE_BUSY_SNAPSHOT,
+            },
+            (WRITE_LOCK, false) => {
+                connection.unlock(last_frame.saturating_sub(self.backfilled) as usize, pages, deletes())
+            }
+            // All read locks at once: SQLite wants to begin the WAL again.
+            (_, true) if is_exclusive && count > 1 => match last_frame < FRAMES_BEFORE_RESTART {
+                true => return ffi::SQLITE_BUSY,
+                false => self.backfilled = 0,
+            },
+            // SQLite sets a read mark, or changes its read lock within a write.
+            _ if is_exclusive || connection.has_write_lock() => {}
+            (_, true) => self.begin_read(connection),
+            (_, false) if self.retries => {}
+            (_, false) => self.end_read(connection, last_frame),
+        }
+        ffi::SQLITE_OK
+    }
+
+    fn begin_read(&mut self, connection: &mut Connection) {
+        self.retries = !self.retries && connection.begin_read();
+        // A changed header makes SQLite drop its cache.
+        if self.retries
+            && let Some(first) = self.first()
+        {
+            (first[word::CHANGE], first[word::PAGES]) = (first[word::CHANGE].wrapping_add(1), connection.size());
+            seal(first);
+        }
+    }
+
+    fn end_read(&mut self, connection: &mut Connection, last_frame: u32) {
+        connection.end_read();
+        self.backfilled = last_frame;
+        // SQLite ignores a WAL whose frames are all in the database.
+        if let Some(first) = self.first() {
+            first[word::BACKFILLED] = last_frame;
+        }
+    }
+}
+
+/// Computes the header's checksum, and copies the header to its second place.
+fn seal(first: &mut [u32; REGION_WORDS]) {
+    let (mut one, mut two) = (0_u32, 0_u32);
+    for [left, right] in first[..word::CHECKSUM].as_chunks().0 {
+        one = one.wrapping_add(*left).wrapping_add(two);
+        two = two.wrapping_add(*right).wrapping_add(one);
+    }
+    (first[word::CHECKSUM], first[word::CHECKSUM + 1]) = (one, two);
+    first.copy_within(..word::HEADER, word::HEADER);
+}
+
+impl Drop for WalIndex {
+    fn drop(&mut self) {
+        for region in &self.regions {
+            // SAFETY: the region was leaked by `map`, and SQLite has unmapped it.
+            drop(unsafe { Box::from_raw(region.as_ptr()) });
+        }
+    }
+}

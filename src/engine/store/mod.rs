@@ -1,0 +1,114 @@
+//! Connects the page store (`crate::store`) to the engine, to SQLite and to the data directory.
+//!
+//! vendor/glue/store/store_glue.h declares and documents the C functions of these files. It declares them as hidden, so the library
+//! does not export them. The glue passes only pointers that are valid for the call, which makes the references in their signatures
+//! sound.
+
+mod applying;
+mod catch_up;
+pub(crate) mod files;
+mod locks;
+mod outcome;
+mod requests;
+mod snapshots;
+mod transactions;
+mod vfs;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use parking_lot::Mutex;
+
+use crate::error::{Error, Result};
+use crate::memory::Budget;
+use crate::store::{FileMode, Store};
+use files::PageFile;
+
+/// Where a node keeps the pages of its databases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StorageMode {
+    Memory,
+    File,
+}
+
+impl StorageMode {
+    /// Parses "memory" or "file". `setting` names the value's origin in the error message.
+    pub(crate) fn parse(text: &str, setting: &str) -> Result<Self> {
+        match text {
+            "memory" => Ok(Self::Memory),
+            "file" => Ok(Self::File),
+            _ => Err(Error::invalid(format!(
+                "{setting} is {text:?}; it must be memory or file"
+            ))),
+        }
+    }
+}
+
+/// A node's page store, with its memory budget and its directory.
+pub(crate) struct Storage {
+    pub(crate) store: Arc<Store>,
+    pub(crate) budget: Budget,
+    dir: PathBuf,
+    /// None in memory mode.
+    file: Option<Arc<PageFile>>,
+    /// The index and the term of the snapshot that the store has prepared.
+    prepared: Mutex<(u64, u64)>,
+    catch_up: Mutex<catch_up::CatchUp>,
+    /// When a statement last had to wait for the disk, in seconds since the machine's boot. 0: never.
+    last_miss: AtomicU64,
+    /// Whether the engine has stopped, so that the directory may belong to another node.
+    is_closed: AtomicBool,
+}
+
+impl Storage {
+    /// Creates an empty store. Without a `mode` the directory keeps the one that it has. Changes no file.
+    pub(super) fn new(address: &str, dir: &Path, mode: Option<StorageMode>, limit: Option<u64>) -> Result<Arc<Self>> {
+        const MOST_CACHED: u64 = 64 << 20;
+        const MOST_UNSAVED: u64 = 32 << 20;
+        let mut budget = Budget::new(address, limit);
+        let is_in_files = mode.map_or_else(|| dir.join(files::PAGES).exists(), |mode| mode == StorageMode::File);
+        let file = is_in_files.then(|| Arc::new(PageFile::new(dir)));
+        let files = file.clone().map(|disk| {
+            let limit = budget.figures().limit.unwrap_or(u64::MAX);
+            let (cache, most_unsaved) = (MOST_CACHED.min(limit / 16), MOST_UNSAVED.min(limit / 10));
+            // The pages of a checkpoint stay in memory until it ends.
+            budget.keep_data_in_files(2 * cache + most_unsaved * 3 / 2);
+            FileMode {
+                disk,
+                cache: cache as usize,
+                most_unsaved: most_unsaved as usize,
+            }
+        });
+        let store = Store::new(files).map_err(|_| crate::memory::none_for(4 << 20, "the first pages"))?;
+        Ok(Arc::new(Self {
+            store,
+            budget,
+            dir: dir.to_owned(),
+            file,
+            prepared: Mutex::default(),
+            catch_up: Mutex::default(),
+            last_miss: AtomicU64::new(0),
+            is_closed: AtomicBool::new(false),
+        }))
+    }
+
+    /// Opens the page file in file mode, and protects the blocks of all snapshots. Call it with the directory's lock.
+    pub(super) fn open_files(&self) -> Result<()> {
+        let Some(file) = &self.file else { return Ok(()) };
+        let failed = |error| Error::internal(format!("opening {}: {error}", self.dir.join(files::PAGES).display()));
+        file.open(true).map_err(failed)?;
+        for snapshot in files::snapshots_in(&self.dir).map_err(failed)? {
+            // A snapshot that cannot be read now cannot be loaded either.
+            if let Ok(mut content) = snapshot.open_if_regular() {
+                self.store.retain(snapshot.id, &mut content);
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells the budget the size of the databases.
+    pub(crate) fn count_data(&self) {
+        self.budget.set_data(self.store.bytes());
+    }
+}

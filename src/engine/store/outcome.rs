@@ -1,0 +1,74 @@
+//! Turns the results of the page store into codes and messages for C.
+
+use std::ffi::{c_char, c_int};
+use std::ptr::NonNull;
+
+use crate::engine::boundary::caught;
+use crate::engine::{sys, write_text};
+use crate::store::{Fault, Result};
+
+/// A C buffer of `GLUE_ERRMSG_SIZE` bytes for the message of a failure.
+pub(super) type Reason = Option<NonNull<c_char>>;
+
+/// `enum glue_fault` of store_glue.h.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(C)]
+pub(super) enum Outcome {
+    Done,
+    WouldBlock,
+    NoMemory,
+    Damaged,
+    DiskFull,
+    WriteFailed,
+    /// The node must not continue.
+    Fatal,
+    Malformed,
+    Refused,
+}
+
+impl Outcome {
+    fn of(fault: &Fault) -> Self {
+        match fault {
+            Fault::WouldBlock => Self::WouldBlock,
+            Fault::NoMemory => Self::NoMemory,
+            Fault::DamagedPage(_) | Fault::DamagedNode => Self::Damaged,
+            Fault::DiskFull => Self::DiskFull,
+            Fault::Write(_) | Fault::Peer(_) => Self::WriteFailed,
+            Fault::Sync(_) => Self::Fatal,
+            Fault::Malformed(_) => Self::Malformed,
+            Fault::Refused(_) => Self::Refused,
+        }
+    }
+}
+
+/// Returns SQLite's result code for a fault. It avoids SQLITE_IOERR, which tells clients that a write's outcome is unknown.
+pub(super) fn sqlite_code(fault: &Fault) -> c_int {
+    const NOMEM: c_int = 7;
+    const CORRUPT: c_int = 11;
+    const FULL: c_int = 13;
+    match fault {
+        Fault::NoMemory => NOMEM,
+        Fault::DiskFull | Fault::Write(_) | Fault::Sync(_) | Fault::Refused(_) => FULL,
+        Fault::WouldBlock | Fault::DamagedPage(_) | Fault::DamagedNode | Fault::Malformed(_) | Fault::Peer(_) => {
+            CORRUPT
+        }
+    }
+}
+
+/// Runs `body` for C. Writes the message of a fault or a panic to `reason`.
+#[inline]
+pub(super) fn reported(reason: Reason, body: impl FnOnce() -> Result<()>) -> Outcome {
+    let (outcome, message) = match caught(body) {
+        Some(Ok(())) => return Outcome::Done,
+        Some(Err(Fault::WouldBlock)) => return Outcome::WouldBlock,
+        Some(Err(fault)) => (Outcome::of(&fault), fault.to_string()),
+        None => (
+            Outcome::Fatal,
+            "a bug in libdqlitepy caused a panic; please report it".into(),
+        ),
+    };
+    if let Some(reason) = reason {
+        write_text(&message, reason.as_ptr(), sys::GLUE_ERRMSG_SIZE as usize);
+    }
+    outcome
+}

@@ -1,0 +1,195 @@
+//! Gives the glue the store's answers to requests for pages, and checks the pages that a client commits.
+
+use std::ffi::{CStr, c_char};
+use std::ptr::{self, NonNull};
+use std::slice;
+
+use super::Storage;
+use super::outcome::{Outcome, Reason, reported};
+use crate::engine::boundary::{caught, or_default, or_fail_node};
+use crate::engine::sys;
+use crate::pages::{Commit, MOST_FETCHED, PAGE_SIZE, Page, Position, Version};
+use crate::store::{Answer, LARGEST_VERSION, Pin, Wait};
+
+const _: () = assert!(sys::GLUE_MOST_FETCHED == MOST_FETCHED && sys::GLUE_LARGEST_VERSION as usize == LARGEST_VERSION);
+
+/// A NUL-terminated string from the glue.
+#[derive(Clone, Copy)]
+#[repr(transparent)]
+pub(super) struct Text(pub(super) NonNull<c_char>);
+
+impl Text {
+    pub(super) fn bytes(&self) -> &[u8] {
+        // SAFETY: only the glue makes values of this type, and they last for one call.
+        unsafe { CStr::from_ptr(self.0.as_ptr()) }.to_bytes()
+    }
+}
+
+// SAFETY: the C code defines no function whose name begins with glue_store_, glue_job_ or glue_pin_.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_size(storage: &Storage, name: Text) -> u32 {
+    or_fail_node(|| storage.store.size_of(name.bytes()).unwrap_or(0))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_is_sound(storage: &Storage) -> bool {
+    or_default(|| storage.store.is_sound())
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_open_history(storage: &Storage, name: Text, record: &mut sys::glue_record) -> bool {
+    or_default(|| {
+        let opened = storage.store.open_history(name.bytes());
+        (record.lineage, record.oldest) = opened.unwrap_or_default();
+        opened.is_some()
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_describe(
+    storage: &Storage,
+    name: Text,
+    since: u64,
+    now: &sys::glue_version,
+    room: &mut [u8; LARGEST_VERSION],
+) -> usize {
+    or_default(|| {
+        let now = Position {
+            lineage: now.lineage,
+            index: now.index,
+            term: now.term,
+            ..Position::default()
+        };
+        storage.store.describe(name.bytes(), since, now, room).unwrap_or(0)
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_fetch(
+    storage: &Storage,
+    name: Text,
+    index: u64,
+    first: u32,
+    count: u32,
+) -> Option<Box<Answer>> {
+    or_default(|| storage.store.fetch(name.bytes(), index, first, count).map(Box::new))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_dump(storage: &Storage, name: Text) -> Option<Box<Answer>> {
+    or_default(|| storage.store.dump(name.bytes()).map(Box::new))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_report(storage: &Storage) -> Option<Box<Answer>> {
+    or_default(|| Some(Box::new(storage.store.report())))
+}
+
+/// Returns the answer to another member's question, which has `size` bytes.
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_answer(
+    storage: &Storage,
+    question: NonNull<u8>,
+    size: usize,
+    reason: Reason,
+) -> Option<Box<Answer>> {
+    let mut answer = None;
+    reported(reason, || {
+        // SAFETY: the glue passes so many bytes.
+        let question = unsafe { slice::from_raw_parts(question.as_ptr(), size) };
+        answer = Some(Box::new(storage.store.answer(question)?));
+        Ok(())
+    });
+    answer
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_pin(storage: &Storage, name: Text, lineage: u64, index: u64) -> Option<Box<Pin>> {
+    or_default(|| {
+        storage
+            .store
+            .pin(name.bytes(), Version { lineage, index })
+            .map(Box::new)
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_pin_answer(pin: &Pin, is_first: bool) -> Option<Box<Answer>> {
+    or_default(|| Some(Box::new(if is_first { pin.describe() } else { pin.next_pages() })))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_pin_is_done(pin: &Pin) -> bool {
+    or_default(|| pin.is_done())
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_pin_free(pin: Option<Box<Pin>>) {
+    or_default(|| drop(pin));
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_job_room(job: &Answer) -> usize {
+    or_default(|| job.most)
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_job_run(
+    job: &Answer,
+    storage: &Storage,
+    may_wait: bool,
+    room: NonNull<u8>,
+    size: &mut usize,
+    reason: Reason,
+) -> Outcome {
+    reported(reason, || {
+        // SAFETY: the glue passes as much room as `glue_job_room` has returned.
+        let room = unsafe { slice::from_raw_parts_mut(room.as_ptr(), job.most) };
+        *size = job.write(&storage.store, room, if may_wait { Wait::Repair } else { Wait::No })?;
+        Ok(())
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_job_free(job: Option<Box<Answer>>) {
+    or_default(|| drop(job));
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_check_page(
+    storage: &Storage,
+    raw: &mut sys::glue_page_commit,
+    number: u64,
+    page: Option<&Page>,
+) -> *const c_char {
+    let mut commit = Commit {
+        old_size: raw.old_size,
+        size: raw.size,
+        last: raw.last,
+        count: raw.count,
+    };
+    let checked = caught(|| match page {
+        Some(page) => commit.add(number, &page[..PAGE_SIZE], || {
+            storage.store.check_large_transactions().is_ok()
+        }),
+        None => commit.finish(),
+    });
+    (raw.size, raw.last, raw.count) = (commit.size, commit.last, commit.count);
+    let refusal = checked.unwrap_or(Err(c"the check of the pages failed")).err();
+    refusal.map_or(ptr::null(), CStr::as_ptr)
+}

@@ -1,0 +1,306 @@
+//! Holds the state of a database file that SQLite has open, and lets the engine fetch, check and abort its transactions.
+
+use std::ffi::{c_int, c_void};
+use std::ptr::NonNull;
+use std::slice;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+
+use libsqlite3_sys as ffi;
+
+use super::Storage;
+use super::locks::WalIndex;
+use super::outcome::{Outcome, Reason, reported, sqlite_code};
+use crate::engine::boundary::{caught, or_default, or_fail_node};
+use crate::net::sys::since_boot;
+use crate::pages::{PAGE_SIZE, Page};
+use crate::store::{self, Connection, Fault, Result, Transaction, Wait};
+
+/// The number of pages between two checks of a growing transaction. A small one is checked only when it is complete.
+const PAGES_PER_CHECK: usize = 64;
+
+/// For so many seconds after a read from the disk, statements that cannot start again stay off the event loop.
+const COLD_SECONDS: u64 = 10;
+
+/// The values of `enum glue_patience` in store_glue.h, except that of a statement that blocks its thread.
+const RESTARTS: c_int = 0;
+const MAY_WAIT: c_int = 1;
+
+unsafe extern "C" {
+    /// Defined in vendor/glue/leader/interrupt.c.
+    fn glue_statement_must_wait(connection: *mut c_void) -> c_int;
+}
+
+/// `struct glue_file` of store_glue.h.
+pub(super) struct File {
+    pub(super) connection: Connection,
+    pub(super) index: WalIndex,
+    storage: Arc<Storage>,
+    /// The glue's `struct glue_connection`, or NULL while SQLite opens or closes the database.
+    owner: *mut c_void,
+    /// The page number in the frame header that SQLite wrote last.
+    pub(super) next_number: u32,
+    /// Whether the write transaction has compiled PRAGMA delete_database.
+    pub(super) asks_for_deletion: bool,
+    /// The cause of the last failure, which SQLite reports only as a code.
+    fault: Option<Fault>,
+    submitted: Weak<Transaction>,
+}
+
+impl File {
+    pub(super) fn open(storage: Arc<Storage>, name: &[u8]) -> Self {
+        Self {
+            connection: Connection::open(&storage.store, name),
+            index: WalIndex::default(),
+            storage,
+            owner: std::ptr::null_mut(),
+            next_number: 0,
+            asks_for_deletion: false,
+            fault: None,
+            submitted: Weak::new(),
+        }
+    }
+
+    /// Returns SQLite's code, and keeps the cause of a failure.
+    pub(super) fn code(&mut self, result: Result<()>) -> c_int {
+        result.map_or_else(|fault| sqlite_code(self.fault.insert(fault)), |()| ffi::SQLITE_OK)
+    }
+
+    pub(super) fn read_page(&mut self, number: u32, into: &mut Page) -> c_int {
+        let mut read = self.connection.read(number, into, Wait::No);
+        if matches!(read, Err(Fault::WouldBlock)) {
+            self.storage.last_miss.store(since_boot().as_secs().max(1), Relaxed);
+            // SAFETY: the pointer is NULL, or the glue keeps it valid until it resets it.
+            let wait = match unsafe { glue_statement_must_wait(self.owner) } {
+                RESTARTS => return ffi::SQLITE_INTERRUPT,
+                MAY_WAIT => Wait::Repair,
+                _ => Wait::Disk,
+            };
+            read = self.connection.read(number, into, wait);
+        }
+        self.code(read)
+    }
+
+    pub(super) fn write_frame(&mut self, at: usize, page: &Page) -> Result<()> {
+        let number = self.connection.frame_number(at).filter(|_| self.next_number == 0);
+        let number = number.unwrap_or(std::mem::take(&mut self.next_number));
+        self.admit_growing(self.connection.frames_written() + 1, number)?;
+        self.connection.write_frame(at, number, page)
+    }
+
+    /// Checks from time to time a transaction that has reached `pages` pages, the last of which is page `number`.
+    fn admit_growing(&self, pages: usize, number: u32) -> Result<()> {
+        match pages.is_multiple_of(PAGES_PER_CHECK) {
+            true => self.admit(pages, number.saturating_sub(self.connection.applied_size())),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks a transaction of so many pages, which adds `growth` pages to its database.
+    fn admit(&self, pages: usize, growth: u32) -> Result<()> {
+        let store = &self.storage.store;
+        store.check_room()?;
+        if self.connection.spills(pages) {
+            return Ok(());
+        }
+        let [written, growth] = [pages as u64, growth.into()].map(|pages| pages * PAGE_SIZE as u64);
+        self.storage.budget.admit_write(written, growth).map_err(|refusal| {
+            Fault::Refused(match store.check_large_transactions() {
+                Err(why) if refusal.is_about_transaction() => format!("{refusal}. {why}"),
+                _ => refusal.to_string(),
+            })
+        })
+    }
+
+    fn admit_submitted(&self, transaction: &Transaction) -> Result<()> {
+        if transaction.has_spilled() {
+            self.storage.store.check_large_transactions()?;
+        }
+        // What the transactions before this one have added was admitted already.
+        let growth = match transaction.sizes() {
+            (before, after) if after > before => after.saturating_sub(self.connection.applied_size()),
+            _ => 0,
+        };
+        self.admit(transaction.count(), growth)
+    }
+}
+
+// SAFETY: the C code defines no function whose name begins with glue_file_ or glue_parts_.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_set_owner(file: &mut File, owner: *mut c_void) {
+    or_default(|| file.owner = owner);
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_is_cached(file: &File) -> bool {
+    or_default(|| match file.storage.last_miss.load(Relaxed) {
+        0 => true,
+        missed => since_boot().as_secs() >= missed + COLD_SECONDS,
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_write_behind(file: &mut File, begins: bool) -> bool {
+    or_fail_node(|| {
+        file.connection.stop_writing_behind();
+        begins && file.connection.write_behind()
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_has_committed(file: &File) -> bool {
+    or_fail_node(|| file.connection.has_committed())
+}
+
+/// `struct vfsTransaction` of the engine.
+#[repr(C)]
+struct Polled {
+    count: u32,
+    numbers: *mut u64,
+    pages: *mut *const Page,
+}
+
+/// Allocates the lists of a transaction with SQLite's allocator, because the engine frees them. Returns false if memory is short.
+fn list(transaction: &Transaction, polled: &mut Polled) -> bool {
+    let count = transaction.resident_pages().count().max(1);
+    // SAFETY: both lists get room for `count` items, and are filled within it.
+    unsafe {
+        let [numbers, pages] = [(); 2].map(|()| ffi::sqlite3_malloc64(count as u64 * 8));
+        if numbers.is_null() || pages.is_null() {
+            ffi::sqlite3_free(numbers);
+            ffi::sqlite3_free(pages);
+            return false;
+        }
+        (polled.numbers, polled.pages) = (numbers.cast(), pages.cast());
+        for (at, (number, page)) in transaction.resident_pages().enumerate() {
+            polled.numbers.add(at).write(number.into());
+            polled.pages.add(at).write(page);
+        }
+    }
+    polled.count = transaction.count() as u32;
+    true
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_poll(file: &mut File, polled: &mut Polled) -> c_int {
+    let submitted = caught(|| {
+        let Some(transaction) = file.connection.submit()? else {
+            return Ok(());
+        };
+        file.submitted = Arc::downgrade(&transaction);
+        if list(&transaction, polled) {
+            return Ok(());
+        }
+        file.connection.abort();
+        Err(Fault::NoMemory)
+    });
+    submitted.map_or(ffi::SQLITE_INTERNAL, |submitted| file.code(submitted))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_abort(file: &mut File) {
+    or_fail_node(|| file.connection.abort());
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_admits_polled(file: &mut File) -> bool {
+    or_fail_node(|| {
+        let admitted = file.submitted.upgrade().map_or(Ok(()), |it| file.admit_submitted(&it));
+        file.code(admitted) == ffi::SQLITE_OK
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_take_fault(file: &mut File, reason: Reason) -> c_int {
+    let code = file.fault.as_ref().map_or(ffi::SQLITE_OK, sqlite_code);
+    reported(reason, || file.fault.take().map_or(Ok(()), Err));
+    code
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_stage(file: &mut File, number: u32, page: &Page) -> c_int {
+    let staged = caught(|| {
+        file.admit_growing(file.connection.pages_staged() + 1, number)?;
+        file.connection.stage(number, page)
+    });
+    staged.map_or(ffi::SQLITE_INTERNAL, |staged| file.code(staged))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_has_staged(file: &File) -> bool {
+    or_fail_node(|| file.connection.pages_staged() > 0)
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_seal(file: &mut File, size: u32, replaces: bool) {
+    or_fail_node(|| file.connection.seal(size, replaces));
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_unstage(file: &mut File) {
+    or_fail_node(|| file.connection.unstage());
+}
+
+/// A large transaction on its way to the log.
+struct Parts {
+    transaction: Arc<Transaction>,
+    database: Vec<u8>,
+    next: usize,
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_parts(file: &File) -> Option<Box<Parts>> {
+    or_fail_node(|| {
+        let transaction = file.submitted.upgrade().filter(|it| store::is_large(it.count()))?;
+        (transaction.has_spilled() || file.connection.spills(transaction.count())).then(|| {
+            let database = file.connection.name().to_vec();
+            Box::new(Parts {
+                transaction,
+                database,
+                next: 0,
+            })
+        })
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_parts_room(parts: &Parts) -> usize {
+    or_default(|| Transaction::part_size(&parts.database))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_parts_next(parts: &mut Parts, room: NonNull<u8>, size: &mut usize, reason: Reason) -> Outcome {
+    reported(reason, || {
+        // SAFETY: the glue passes as much room as `glue_parts_room` has returned.
+        let room = unsafe { slice::from_raw_parts_mut(room.as_ptr(), Transaction::part_size(&parts.database)) };
+        *size = parts.transaction.encode_part(&parts.database, parts.next, room)?;
+        parts.next += 1;
+        Ok(())
+    })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_parts_have_ended(parts: &Parts) -> bool {
+    or_default(|| parts.next == parts.transaction.parts())
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_parts_free(parts: Option<Box<Parts>>) {
+    or_default(|| drop(parts));
+}

@@ -1,0 +1,33 @@
+//! Completes a node's storage settings from the environment, for programs that cannot set them.
+
+use std::env;
+use std::time::Duration;
+
+use crate::engine::store::StorageMode;
+use crate::error::{Error, Result};
+use crate::node::config::Config;
+
+const MODE: &str = "DQLITEPY_STORAGE";
+const SCRUB: &str = "DQLITEPY_SCRUB_SECONDS";
+
+fn variable(name: &str) -> Option<String> {
+    let value = env::var_os(name).filter(|value| !value.is_empty());
+    value.map(|value| value.to_string_lossy().into_owned())
+}
+
+/// A setting of the program overrides its variable.
+pub(crate) fn decide(mut config: Config) -> Result<Config> {
+    let options = &mut config.options;
+    if let (None, Some(mode)) = (options.storage, variable(MODE)) {
+        options.storage = Some(StorageMode::parse(&mode, MODE)?);
+    }
+    if let Some(seconds) = variable(SCRUB) {
+        let invalid = |_| {
+            Error::invalid(format!(
+                "{SCRUB} is {seconds:?}; it must be a whole number of seconds, or 0 for never"
+            ))
+        };
+        options.scrub_interval = Some(Duration::from_secs(seconds.parse().map_err(invalid)?));
+    }
+    Ok(config)
+}

@@ -1,0 +1,91 @@
+//! Fetches the pages that a leader offers in place of the log entries that it has discarded.
+
+use std::time::{Duration, Instant};
+
+use super::peers::{PATIENT, Peers};
+use crate::engine::store::Storage;
+use crate::engine::{Owner, Progress, Stage};
+use crate::store::{Fault, Image, Listing, Peer, Result};
+
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+/// How long the pages of a broken transfer wait for another offer.
+const KEPT: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct CatchUp {
+    /// The databases after the last attempt, which has failed, and when that was.
+    unfinished: Option<(Image, Instant)>,
+}
+
+impl CatchUp {
+    pub(super) fn run(&mut self, peers: &Peers<'_>, storage: &Storage) {
+        self.unfinished.take_if(|(_, since)| since.elapsed() >= KEPT);
+        let Some((offer, leader)) = storage.take_offer() else {
+            return;
+        };
+        let unfinished = self.unfinished.take();
+        let mut image = unfinished.map_or_else(|| storage.store.image(), |(image, _)| image);
+        let fetched = peers.link(&leader, PATIENT).and_then(|mut link| {
+            let listing = Listing::of(&mut link, Some(offer))?;
+            let is_wanted = || storage.wants_offer(offer);
+            let fetched = fetch(peers, storage, &mut image, (&listing, &mut link), &is_wanted)?;
+            listing.close(&mut link);
+            Ok(fetched)
+        });
+        match fetched {
+            Ok(progress) => {
+                storage.finish_offer(offer, Ok(image));
+                let stage = Stage::Installed;
+                peers.node.callbacks().progress(&Progress { stage, ..progress });
+            }
+            Err(fault) => {
+                if storage.wants_offer(offer) {
+                    peers.warn(format_args!(
+                        "fetching pages from {leader} failed and will be repeated: {fault}"
+                    ));
+                }
+                storage.finish_offer(offer, Err(fault));
+                self.unfinished = Some((image, Instant::now()));
+            }
+        }
+    }
+}
+
+/// Changes `image` into the databases that a member has offered, within the memory limit, for as long as that `is_wanted`.
+pub(super) fn fetch(
+    peers: &Peers<'_>,
+    storage: &Storage,
+    image: &mut Image,
+    (listing, peer): (&Listing, &mut dyn Peer),
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<Progress> {
+    let (own, total) = (storage.store.bytes(), listing.bytes());
+    let mut progress = Progress {
+        stage: Stage::Receiving,
+        done: 0,
+        total,
+    };
+    let mut reported: Option<Instant> = None;
+    let mut count = |bytes| {
+        let admitted = storage
+            .budget
+            .admit_fetched(total, (own + progress.done).saturating_sub(total));
+        admitted.map_err(|refusal| Fault::Refused(refusal.to_string()))?;
+        if reported.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
+            reported = Some(Instant::now());
+            peers.node.callbacks().progress(&progress);
+        }
+        progress.done = total.min(progress.done + bytes);
+        match is_wanted() {
+            true => Ok(()),
+            false => Err(Fault::Peer("the pages are no longer needed".into())),
+        }
+    };
+    count(0)?;
+    let mut copied = storage.store.copy_offer(image, listing, peer, &mut count);
+    if copied == Err(Fault::DamagedNode) {
+        *image = storage.store.readable_image();
+        copied = storage.store.copy_offer(image, listing, peer, &mut count);
+    }
+    copied.map(|()| progress)
+}

@@ -1,0 +1,104 @@
+//! Compares the checksum of the databases with the other members', and learns their storage modes.
+
+use std::time::{Duration, Instant};
+
+use super::peers::{Peers, QUICK};
+use super::repair;
+use crate::client::{Member, Role};
+use crate::engine::store::Storage;
+use crate::store::{Report, report_of};
+
+const EVERY: Duration = Duration::from_secs(5);
+/// The interval while a node in file mode waits for the other members to use it too.
+const WHILE_SWITCHING: Duration = Duration::from_secs(1);
+/// The pause before a member is asked again that has not applied this node's last change yet.
+const LAG: Duration = Duration::from_millis(50);
+
+#[derive(Default)]
+pub(super) struct Comparison {
+    last: Option<Instant>,
+    /// The last change, and the checksum after it, that all members have confirmed.
+    confirmed: (u64, u64),
+}
+
+impl Comparison {
+    /// Returns when it is due again.
+    pub(super) fn run(&mut self, peers: &Peers<'_>, storage: &Storage) -> Option<Instant> {
+        let store = &storage.store;
+        if !store.has_peers() {
+            store.note_comparison(false);
+            return None;
+        }
+        let is_switching = store.is_in_files() && store.check_large_transactions().is_err();
+        let interval = if is_switching { WHILE_SWITCHING } else { EVERY };
+        if self.last.is_none_or(|last| last.elapsed() >= interval) {
+            // Any member may come back in the other mode.
+            if store.is_in_files() || store.checksum() != self.confirmed {
+                self.compare(peers, storage);
+            }
+            self.last = Some(Instant::now());
+        }
+        self.last.map(|last| last + interval)
+    }
+
+    fn compare(&mut self, peers: &Peers<'_>, storage: &Storage) {
+        let store = &storage.store;
+        let own @ (index, checksum) = store.checksum();
+        let (mut holders, mut answers, mut is_complete) = (1, Vec::new(), true);
+        for member in peers.others() {
+            let report = ask(peers, &member, index);
+            if let Some((report, _)) = report {
+                store.note_mode(member.id, report.is_in_files);
+            }
+            holders += usize::from(member.role != Role::Spare);
+            match report {
+                _ if member.role == Role::Spare => {}
+                Some((
+                    Report {
+                        checksum: Some(theirs), ..
+                    },
+                    _,
+                )) => answers.push((theirs, member)),
+                Some((_, is_old)) => is_complete &= is_old,
+                None => is_complete = false,
+            }
+        }
+        let has_answers = !answers.is_empty();
+        answers.retain(|(theirs, _)| *theirs != checksum);
+        let Some((_, differing)) = answers.first() else {
+            if has_answers || is_complete {
+                store.note_comparison(false);
+            }
+            self.confirmed = if is_complete { own } else { self.confirmed };
+            return;
+        };
+        if store.note_comparison(true) {
+            peers.warn(format_args!(
+                "its databases differ from those of node {} at {} after log entry {index}. A member that differs from the \
+                 majority replaces its databases by itself; without a majority see docs/operating/faults.md",
+                differing.id, differing.address
+            ));
+        }
+        let agreeing = |checksum: u64| answers.iter().filter(move |(other, _)| *other == checksum);
+        if let Some((right, _)) = answers
+            .iter()
+            .find(|(theirs, _)| 2 * agreeing(*theirs).count() > holders)
+        {
+            store.mark_unsound();
+            let sources: Vec<Member> = agreeing(*right).map(|(_, member)| member.clone()).collect();
+            repair::replace_databases(peers, storage, &sources);
+        }
+    }
+}
+
+/// Returns the member's report on the log index, and whether it runs a version without checksums. None: it has not answered.
+fn ask(peers: &Peers<'_>, member: &Member, index: u64) -> Option<(Report, bool)> {
+    let mut link = peers.link(&member.address, QUICK).ok()?;
+    let mut report = report_of(&mut link, index);
+    if member.role != Role::Spare && report.as_ref().is_ok_and(|report| report.checksum.is_none()) {
+        peers.connector.pause(LAG).ok()?;
+        report = report_of(&mut link, index);
+    }
+    let report = report.ok().or(link.is_old.then(Report::default))?;
+    Some((report, link.is_old))
+}

@@ -1,0 +1,89 @@
+//! Runs the thread that keeps this node's copy of the databases right: it fetches what a leader offers, repairs damaged pages,
+//! compares checksums with the other members, and reads all pages from time to time.
+
+mod catch_up;
+mod comparison;
+mod peers;
+mod repair;
+mod scrub;
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use crate::client::{Wake, WakeSlot};
+use crate::engine::store::Storage;
+use crate::error::Result;
+use crate::node::instance::Instance;
+use crate::node::instance::background::Background;
+use crate::store::Store;
+use peers::Peers;
+
+/// The longest sleep. Offers that nobody uses expire in this time.
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// The pause while the node has no engine, because it is joining another cluster.
+const WITHOUT_ENGINE: Duration = Duration::from_millis(100);
+
+/// The main loop of the thread. Returns when the node stops.
+pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
+    while !background.is_ending() {
+        let Some(node) = instance.upgrade() else { return };
+        let (storage, scrub) = (node.storage(), node.config().options.scrub_interval);
+        drop(node);
+        let Some(storage) = storage.filter(|storage| !storage.is_closed()) else {
+            let _ = background.call(|slot| slot.pause(WITHOUT_ENGINE));
+            continue;
+        };
+        let mut tasks = Tasks {
+            catch_up: catch_up::CatchUp::default(),
+            comparison: comparison::Comparison::default(),
+            repair: repair::Repair::default(),
+            scrub: scrub::Scrub::new(scrub, &storage.store),
+        };
+        while !storage.is_closed() && background.call(|slot| tasks.round(instance, &storage, slot)).is_ok() {}
+        if instance.strong_count() == 0 {
+            return;
+        }
+    }
+}
+
+struct Tasks {
+    catch_up: catch_up::CatchUp,
+    comparison: comparison::Comparison,
+    repair: repair::Repair,
+    scrub: scrub::Scrub,
+}
+
+struct StoreWaker(Arc<Store>);
+
+impl Wake for StoreWaker {
+    fn wake(&self) {
+        self.0.wake();
+    }
+
+    fn is_alive(&self) -> bool {
+        true
+    }
+}
+
+impl Tasks {
+    /// Does the work that is due, and sleeps until there is more. Fails when the node stops.
+    fn round(&mut self, instance: &Weak<Instance>, storage: &Storage, slot: &Arc<WakeSlot>) -> Result<()> {
+        let mut wake_at = Instant::now() + LONGEST_PAUSE;
+        // The node must be able to end while this thread sleeps.
+        if let Some(node) = instance.upgrade().filter(|node| node.callbacks().check().is_ok()) {
+            let peers = Peers::new(&node, slot);
+            self.catch_up.run(&peers, storage);
+            let next = [
+                self.comparison.run(&peers, storage),
+                self.scrub.run(&storage.store),
+                self.repair.run(&peers, storage),
+            ];
+            wake_at = next.into_iter().flatten().fold(wake_at, Instant::min);
+            storage.store.withdraw_expired();
+            storage.release_space();
+        }
+        slot.watch(Box::new(StoreWaker(Arc::clone(&storage.store))))?;
+        storage.store.wait_for_work(wake_at);
+        slot.check()
+    }
+}

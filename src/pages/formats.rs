@@ -1,0 +1,69 @@
+//! Defines the numbers that the page store and the protocol share (docs/reference/protocol.md, 5.8 and 5.12).
+
+/// The types of the log entries that carry pages: a whole transaction, and the parts of a large one.
+pub(crate) const FRAMES: u8 = 2;
+pub(crate) const PART: u8 = 5;
+pub(crate) const LAST_PART: u8 = 6;
+
+/// The maximum number of pages in one FETCH response.
+pub(crate) const MOST_FETCHED: u32 = 64;
+
+/// The value sent as the number of changed pages if the node does not know which pages have changed.
+pub(crate) const UNKNOWN: u64 = u64::MAX;
+
+/// The first word of a snapshot that holds only the id of an offer, whose pages the member has to fetch.
+pub(crate) const OFFER_FORMAT: u64 = 3;
+
+/// Returns the id of the offer that a snapshot names, or None for any other snapshot.
+pub(crate) fn offer_in(snapshot: &[u8]) -> Option<u64> {
+    let id = snapshot.strip_prefix(&OFFER_FORMAT.to_le_bytes())?.try_into().ok()?;
+    Some(u64::from_le_bytes(id)).filter(|id| *id != 0)
+}
+
+/// Identifies a version of a database, as the base of an incremental backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Version {
+    /// The random id of the change history that this version came from, or 0 for none. A log index alone is ambiguous: it could be
+    /// from another cluster or from before a recovery.
+    pub(crate) lineage: u64,
+    /// The index of the last applied Raft log entry.
+    pub(crate) index: u64,
+}
+
+/// The state and the counters of a node's page store, for STORE and the metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StoreFigures {
+    pub(crate) is_in_files: bool,
+    /// Whether the node does not serve, because its databases are being replaced by another member's.
+    pub(crate) is_unsound: bool,
+    /// Whether the last comparison found a member with another checksum.
+    pub(crate) differs: bool,
+    /// The number of damaged pages found since the start, and of those that were repaired one by one.
+    pub(crate) damaged: u64,
+    pub(crate) repaired: u64,
+    /// The number of pages that are known to be damaged now.
+    pub(crate) unrepaired: u64,
+    /// The number of times since the start that the node's checksum has begun to differ from another member's.
+    pub(crate) mismatches: u64,
+}
+
+impl StoreFigures {
+    pub(crate) const WORDS: usize = 5;
+
+    pub(crate) fn words(&self) -> [u64; Self::WORDS] {
+        let flags = u64::from(self.is_in_files) | u64::from(self.is_unsound) << 1 | u64::from(self.differs) << 2;
+        [flags, self.damaged, self.repaired, self.unrepaired, self.mismatches]
+    }
+
+    pub(crate) fn from_words([flags, damaged, repaired, unrepaired, mismatches]: [u64; Self::WORDS]) -> Self {
+        Self {
+            is_in_files: flags & 1 != 0,
+            is_unsound: flags & 2 != 0,
+            differs: flags & 4 != 0,
+            damaged,
+            repaired,
+            unrepaired,
+            mismatches,
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Answers the requests of clients that read pages: SNAPSHOT and PAGES for backups, VERSION and FETCH for the SQLite extension,
+//! and DUMP (docs/reference/protocol.md, 5.5 and 5.8).
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::Store;
+use super::blocks::{Access, Blocks};
+use super::catalog::Catalog;
+use super::fault::{Fault, Result, Wait};
+use super::history::{MOST_LISTED, Record};
+use super::node::Entry;
+use super::tree::Tree;
+use super::words::Room;
+use crate::limits::tunable;
+use crate::net::fork;
+use crate::pages::{PAGE_SIZE, Position, StoreFigures, UNKNOWN, Version};
+
+/// The maximum number of changed pages for which a VERSION response also carries the content. This saves the client a FETCH for
+/// each.
+const MOST_SENT: usize = 8;
+
+/// The number of pages in a PAGES response, which stays below the megabyte of buffer that a client keeps.
+pub(super) const PAGES_OF_ANSWER: usize = 240;
+
+/// The maximum size of a VERSION response.
+pub(crate) const LARGEST_VERSION: usize = (6 + MOST_LISTED) * 8 + MOST_SENT * PAGE_SIZE;
+
+type Write = dyn Fn(&Blocks, &mut Room<'_>, Wait) -> Result<()> + Send;
+
+/// A response that may need the disk. It holds its own trees, so any thread can write it, and again after `Fault::WouldBlock`.
+pub(crate) struct Answer {
+    /// The maximum size of the response in bytes.
+    pub(crate) most: usize,
+    write: Box<Write>,
+}
+
+impl Answer {
+    pub(super) fn new(
+        most: usize,
+        write: impl Fn(&Blocks, &mut Room<'_>, Wait) -> Result<()> + Send + 'static,
+    ) -> Self {
+        let write = Box::new(write);
+        Self { most, write }
+    }
+
+    /// Writes the response into `room`, which must have `most` bytes. Returns its size.
+    pub(crate) fn write(&self, store: &Store, room: &mut [u8], wait: Wait) -> Result<usize> {
+        let mut out = Room::new(room);
+        (self.write)(&store.blocks, &mut out, wait).map(|()| out.size)
+    }
+}
+
+/// A state of a database that a backup is reading.
+#[derive(Clone)]
+pub(crate) struct Pin {
+    tree: Tree,
+    version: Version,
+    /// Only pages that have changed after this log index are sent. None: all are.
+    since: Option<u64>,
+    /// The number of the next page to look at, and how many pages are left to send.
+    progress: Arc<Mutex<(u32, usize)>>,
+}
+
+impl Pin {
+    pub(crate) fn is_done(&self) -> bool {
+        self.progress.lock().1 == 0
+    }
+
+    fn walk(
+        &self,
+        from: (&Blocks, Wait),
+        first: u32,
+        visit: &mut dyn FnMut(u32, &Entry) -> Result<bool>,
+    ) -> Result<()> {
+        let is_wanted = |entry: &Entry| self.since.is_none_or(|since| entry.changed > since);
+        self.tree
+            .walk((from.0, Access::cached(from.1)), first, &is_wanted, visit)
+    }
+
+    /// Returns the response to SNAPSHOT: the version, the database's size, and the number of pages that follow.
+    pub(crate) fn describe(&self) -> Answer {
+        let pin = self.clone();
+        Answer::new(4 * 8, move |blocks, out, wait| {
+            let mut count = if pin.since.is_some() { 0 } else { pin.tree.size as usize };
+            if pin.since.is_some() {
+                pin.walk((blocks, wait), 1, &mut |_, _| {
+                    count += 1;
+                    Ok(true)
+                })?;
+            }
+            *pin.progress.lock() = (1, count);
+            let Version { lineage, index } = pin.version;
+            out.words([lineage, index, pin.tree.size.into(), count as u64]);
+            Ok(())
+        })
+    }
+
+    /// Returns the response to PAGES: the number of pages, their page numbers, and their contents.
+    pub(crate) fn next_pages(&self) -> Answer {
+        let pin = self.clone();
+        Answer::new(8 + PAGES_OF_ANSWER * (8 + PAGE_SIZE), move |blocks, out, wait| {
+            let (first, left) = *pin.progress.lock();
+            let mut pages = Vec::new();
+            pin.walk((blocks, wait), first, &mut |number, entry| {
+                pages.push((number, entry.clone()));
+                Ok(pages.len() < PAGES_OF_ANSWER)
+            })?;
+            out.words([pages.len() as u64]);
+            out.words(pages.iter().map(|(number, _)| u64::from(*number)));
+            for (number, entry) in &pages {
+                blocks.read(entry, *number, out.next(), Access::once(wait))?;
+            }
+            let next = pages.last().map_or(first, |(number, _)| number.saturating_add(1));
+            *pin.progress.lock() = (next, left.saturating_sub(pages.len()));
+            Ok(())
+        })
+    }
+}
+
+impl Catalog {
+    fn tree_of(&self, name: &[u8]) -> Option<Tree> {
+        Some(self.databases.get(name)?.inner.lock().state.tree.clone())
+    }
+}
+
+impl Store {
+    /// Holds the applied state of a database for a backup that already has the version `since`.
+    pub(crate) fn pin(&self, name: &[u8], since: Version) -> Option<Pin> {
+        let catalog = self.catalog.lock();
+        let mut inner = catalog.databases.get(name)?.inner.lock();
+        if inner.lineage == 0 {
+            inner.lineage = fork::random().max(1);
+        }
+        Some(Pin {
+            tree: inner.state.tree.clone(),
+            version: Version {
+                lineage: inner.lineage,
+                index: catalog.applied.0,
+            },
+            since: (since.lineage == inner.lineage).then_some(since.index),
+            progress: Arc::new(Mutex::new((1, usize::MAX))),
+        })
+    }
+
+    /// Returns the response to STORE: the figures, the last change and the checksum after it, and each database's checksum.
+    pub(crate) fn report(&self) -> Answer {
+        let figures = self.figures();
+        let catalog = self.catalog.lock();
+        let ((changed, checksum), databases) = (catalog.newest_checksum(), catalog.summaries());
+        let names: usize = databases.iter().map(|database| database.name.len() + 2 * 8).sum();
+        Answer::new((StoreFigures::WORDS + 3) * 8 + names, move |_, out, _| {
+            out.words(figures.words());
+            out.words([changed, checksum, databases.len() as u64]);
+            for database in &databases {
+                out.text(&database.name);
+                out.words([database.checksum]);
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns the response to DUMP: the database and an empty WAL, each with its name and its length.
+    pub(crate) fn dump(&self, name: &[u8]) -> Option<Answer> {
+        let (tree, name) = (self.catalog.lock().tree_of(name)?, name.to_vec());
+        let bytes = tree.size as usize * PAGE_SIZE;
+        Some(Answer::new(bytes + 2 * name.len() + 6 * 8, move |blocks, out, wait| {
+            // Copying a large database would stall the event loop.
+            if wait == Wait::No && tree.size as usize > PAGES_OF_ANSWER {
+                return Err(Fault::WouldBlock);
+            }
+            out.words([2]);
+            out.text(&name);
+            out.words([bytes as u64]);
+            (1..=tree.size).try_for_each(|number| tree.read(blocks, number, out.next(), Access::once(wait)))?;
+            out.text(&[&name[..], b"-wal"].concat());
+            out.words([0]);
+            Ok(())
+        }))
+    }
+
+    /// Starts to keep a database's earlier states, if necessary. Returns the id of that record and its earliest log index.
+    pub(crate) fn open_history(&self, name: &[u8]) -> Option<(u64, u64)> {
+        let catalog = &mut *self.catalog.lock();
+        if catalog.history.get(name).is_none() {
+            catalog
+                .history
+                .open(&catalog.databases.get(name)?.name, catalog.applied.0);
+        }
+        catalog.history.get(name).map(|record| (record.lineage, record.oldest))
+    }
+
+    /// Writes the response to VERSION into `LARGEST_VERSION` bytes: the position `now` and the pages changed after the log index
+    /// `since`, which is 0 if unknown. Never waits for the disk. Returns the response's size.
+    pub(crate) fn describe(&self, name: &[u8], since: u64, now: Position, room: &mut [u8]) -> Option<usize> {
+        let catalog = self.catalog.lock();
+        let record: &Record = catalog.history.get(name)?;
+        let changed = (since != 0).then(|| record.changed(since)).flatten();
+        let count = changed.as_ref().map_or(UNKNOWN, |numbers| numbers.len() as u64);
+        let numbers = changed.unwrap_or_default();
+        let (head, rest) = room.split_at_mut(6 * 8);
+        let mut out = Room::new(rest);
+        out.words(numbers.iter().copied().map(u64::from));
+        let (listed, mut sent) = (out.size, 0);
+        if (1..=tunable(MOST_SENT)).contains(&numbers.len()) {
+            let tree = catalog.tree_of(name)?;
+            // A client of 0.2 would cache a page beyond the end, and would not be told to drop it when the database grows again.
+            let within = numbers.iter().take_while(|number| **number <= tree.size);
+            let mut read = |number| tree.read(&self.blocks, number, out.next(), Access::cached(Wait::No));
+            sent = within.take_while(|number| read(**number).is_ok()).count();
+        }
+        let words = [
+            now.lineage,
+            now.index,
+            now.term,
+            record.last_change(),
+            count,
+            sent as u64,
+        ];
+        Room::new(head).words(words);
+        Some(head.len() + listed + sent * PAGE_SIZE)
+    }
+
+    /// Returns the response to FETCH: `count` pages starting at `first`, as of a log index that the history reaches.
+    pub(crate) fn fetch(&self, name: &[u8], index: u64, first: u32, count: u32) -> Option<Answer> {
+        let catalog = self.catalog.lock();
+        let earlier = catalog.history.get(name)?.tree_at(index).cloned();
+        let tree = earlier.or_else(|| catalog.tree_of(name))?;
+        Some(Answer::new(
+            8 + count as usize * (8 + PAGE_SIZE),
+            move |blocks, out, wait| {
+                let mut numbers = (0..count).map(|offset| first + offset);
+                out.words([count.into()]);
+                out.words(numbers.clone().map(u64::from));
+                numbers.try_for_each(|number| tree.read(blocks, number, out.next(), Access::cached(wait)))
+            },
+        ))
+    }
+}

@@ -1,0 +1,292 @@
+//! Applies committed log entries to the databases.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::Store;
+use super::answers::Answer;
+use super::blocks::Access;
+use super::catalog::Catalog;
+use super::command::{Command, Part};
+use super::database::{Database, Inner, Staged, State};
+use super::fault::{Fault, Result, Wait};
+use super::history::{MOST_LISTED, Step};
+use super::node::{self, Entry, FANOUT};
+use super::tree::Tree;
+use super::written::size_in;
+use crate::limits::tunable;
+use crate::pages::{Field, Page};
+
+/// A committed log entry.
+pub(crate) struct Committed<'a> {
+    pub(crate) index: u64,
+    pub(crate) bytes: &'a [u8],
+    /// The number of this node's pending transactions that the entry holds. Their pages need no copy.
+    pub(crate) own: usize,
+    pub(crate) wait: Wait,
+}
+
+/// The memory limit's say in applying an entry.
+pub(crate) trait Limit {
+    /// Checks an entry from another leader that grows a database by so many pages.
+    fn admit_growth(&self, index: u64, pages: u32) -> Result<()>;
+    /// Returns the bytes that earlier trees may keep, or None without a limit.
+    fn history_allowance(&self) -> Option<u64>;
+}
+
+/// What an entry has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Applied {
+    pub(crate) pages: usize,
+    /// The new schema version, if the entry has written page 1.
+    pub(crate) schema_version: Option<u32>,
+    pub(crate) has_deleted: bool,
+    /// Whether the entry is a part of a large transaction.
+    pub(crate) is_part: bool,
+}
+
+/// The pages of an entry, ready to go into a tree.
+struct Change {
+    pages: Vec<(u32, Entry)>,
+    /// The size and the schema version in page 1, if that is among the pages.
+    header: Option<(u32, u32)>,
+    deletes: bool,
+}
+
+impl Change {
+    fn new(capacity: usize) -> Result<Self> {
+        let mut pages = Vec::new();
+        pages.try_reserve_exact(capacity)?;
+        Ok(Self {
+            pages,
+            header: None,
+            deletes: false,
+        })
+    }
+
+    fn note_first_page(&mut self, page: &Page) {
+        self.header = Some((size_in(page), Field::SchemaVersion.get(page)));
+        self.deletes = Field::Size.get(page) == 0;
+    }
+}
+
+impl Store {
+    /// Notes that an entry is applied; call it for every kind of entry. A new term ends the large transactions in progress.
+    pub(crate) fn advance(&self, index: u64, term: u64) {
+        let mut catalog = self.catalog.lock();
+        catalog.applied.0 = index;
+        if (1..=index).contains(&self.serves_from.load(Relaxed)) {
+            self.serves_from.store(0, Relaxed);
+        }
+        self.enter_term(&mut catalog, index, term);
+    }
+
+    fn enter_term(&self, catalog: &mut Catalog, index: u64, term: u64) {
+        if std::mem::replace(&mut catalog.applied.1, term) != term && index > catalog.contains {
+            let is_cancelled = |database: &&Arc<Database>| database.inner.lock().staged.take().is_some();
+            let cancelled: Vec<_> = catalog.databases.values().filter(is_cancelled).cloned().collect();
+            cancelled
+                .iter()
+                .for_each(|database| catalog.drop_if_unused(&database.name));
+        }
+    }
+
+    /// Applies an entry of this term. Returns None if it has to wait. After that or an error nothing has changed.
+    pub(crate) fn apply(&self, entry: &Committed<'_>, term: u64, limit: &dyn Limit) -> Result<Option<Applied>> {
+        let catalog = &mut *self.catalog.lock();
+        let command = match Command::decode(entry.bytes)? {
+            Some(command) if entry.index > catalog.contains => command,
+            _ => return Ok(Some(Applied::default())),
+        };
+        if catalog.is_held || self.waits_for_checkpoint(catalog.unsaved) {
+            return Ok(None);
+        }
+        self.enter_term(catalog, entry.index, term);
+        let database = self.database(catalog, command.database);
+        let applied = self.apply_to(catalog, &database, entry, &command, limit);
+        if !matches!(applied, Ok(Applied { has_deleted: false, .. })) {
+            catalog.drop_if_unused(&database.name);
+        }
+        applied.map(Some)
+    }
+
+    fn apply_to(
+        &self,
+        catalog: &mut Catalog,
+        database: &Database,
+        entry: &Committed<'_>,
+        command: &Command<'_>,
+        limit: &dyn Limit,
+    ) -> Result<Applied> {
+        let inner = &mut *database.inner.lock();
+        let is_own = !inner.is_broken && (1..=inner.pending.len()).contains(&entry.own);
+        let change = match is_own && command.part.is_none() {
+            true => own_change(inner, entry)?,
+            false => self.copied_change(command, entry.index)?,
+        };
+        let old_size = inner.state.tree.size;
+        let stated = command.part.map(|part| part.size);
+        let size = stated.or(change.header.map(|(size, _)| size)).unwrap_or(old_size);
+        if !is_own && size > old_size {
+            limit.admit_growth(entry.index, size - old_size)?;
+        }
+        let applied = Applied {
+            pages: change.pages.len(),
+            schema_version: change.header.map(|(_, version)| version),
+            has_deleted: change.deletes,
+            is_part: command.part.is_some(),
+        };
+        let is_recorded = catalog.history.get(&database.name).is_some() && !change.deletes;
+        let mut step = is_recorded.then(|| self.step(inner, entry.index, &change, size));
+        let before = inner.state.share();
+        match command.part {
+            Some(part) => {
+                let staged = self.stage(inner, part, change, entry)?;
+                if !part.is_last {
+                    inner.staged = Some(staged);
+                    catalog.unsaved += applied.pages;
+                    return Ok(applied);
+                }
+                if let Some(step) = &mut step {
+                    step.numbers = None;
+                    step.cost = step.cost.max(staged.written.min(self.most_resident(old_size)));
+                }
+                Arc::make_mut(&mut inner.state).tree = staged.tree;
+            }
+            None => self.change_state(Arc::make_mut(&mut inner.state), change, size, entry)?,
+        }
+        self.finish(inner, if is_own { entry.own } else { 0 }, applied.has_deleted);
+        catalog.unsaved += applied.pages;
+        catalog.account(&database.name, entry.index, before, inner.state.share());
+        match step {
+            Some(step) => catalog.history.add(&database.name, step, limit.history_allowance()),
+            None if applied.has_deleted => catalog.history.forget(&database.name),
+            None => {}
+        }
+        Ok(applied)
+    }
+
+    /// Names the new state, and ends the `own` pending transactions that have produced it.
+    fn finish(&self, inner: &mut Inner, own: usize, has_deleted: bool) {
+        let last = inner.pending.drain(..own).next_back();
+        let state = Arc::make_mut(&mut inner.state);
+        state.id = last.as_ref().map_or_else(|| self.new_id(), |last| last.id);
+        state.exists = !has_deleted;
+        inner.is_broken = last.is_none() && !inner.pending.is_empty();
+        inner.staged = None;
+        if has_deleted || last.is_some_and(|last| last.replaces) {
+            inner.lineage = 0;
+        }
+    }
+
+    fn copied_change(&self, command: &Command<'_>, index: u64) -> Result<Change> {
+        let mut change = Change::new(command.pages().len())?;
+        for (number, page) in command.pages() {
+            let frame = self.blocks.frame(page)?;
+            let entry = Entry::of_page(number, node::hash(number, page), frame, index);
+            change.pages.push((number, entry));
+            if number == 1 {
+                change.note_first_page(page);
+            }
+        }
+        Ok(change)
+    }
+
+    fn change_state(&self, state: &mut State, change: Change, size: u32, entry: &Committed<'_>) -> Result<()> {
+        if change.deletes {
+            let mut tree = Tree::default();
+            self.change_tree(&mut tree, change, size, entry)?;
+            state.tree = tree;
+        } else if self.is_in_files() {
+            // Loading a node can fail halfway.
+            let mut tree = state.tree.clone();
+            self.change_tree(&mut tree, change, size, entry)?;
+            state.tree = tree;
+        } else {
+            self.change_tree(&mut state.tree, change, size, entry)?;
+        }
+        Ok(())
+    }
+
+    fn change_tree(&self, tree: &mut Tree, change: Change, size: u32, entry: &Committed<'_>) -> Result<()> {
+        let access = Access::cached(entry.wait);
+        tree.resize(&self.blocks, size, entry.index, access)?;
+        let mut pages = change.pages.into_iter();
+        pages.try_for_each(|(number, page)| tree.put(&self.blocks, u64::from(number).wrapping_sub(1), 0, page, access))
+    }
+
+    /// Returns the staged tree with one more part.
+    fn stage(&self, inner: &Inner, part: Part, change: Change, entry: &Committed<'_>) -> Result<Staged> {
+        let mut staged = match (part.number, &inner.staged) {
+            (0, _) => Staged {
+                tree: inner.state.tree.clone(),
+                written: 0,
+            },
+            (_, Some(staged)) => staged.clone(),
+            (_, None) => return Err(Fault::Malformed("a large transaction without its beginning")),
+        };
+        staged.written += change.pages.len();
+        self.change_tree(&mut staged.tree, change, part.size, entry)?;
+        Ok(staged)
+    }
+
+    /// Describes for the history how `change` is about to change the database.
+    fn step(&self, inner: &Inner, index: u64, change: &Change, size: u32) -> Step {
+        let before = inner.state.tree.clone();
+        let written = || change.pages.iter().map(|(number, _)| *number);
+        let cut = before.size.saturating_sub(size) as usize;
+        let overwritten = || written().filter(|number| *number <= before.size);
+        let replaced = overwritten().count() + cut;
+        // In file mode, the tree also keeps new pages in memory after a checkpoint has freed them.
+        let pages = match self.is_in_files() {
+            true => change.pages.len(),
+            false => replaced,
+        };
+        let leaves = change
+            .pages
+            .chunk_by(|a, b| a.0 as usize / FANOUT == b.0 as usize / FANOUT);
+        let nodes = leaves.count() + before.height() as usize;
+        let numbers = || overwritten().chain((size..before.size).map(|at| at + 1)).collect();
+        Step {
+            index,
+            numbers: (replaced <= tunable(MOST_LISTED)).then(numbers),
+            // A node takes half a page.
+            cost: pages + nodes / 2,
+            before,
+        }
+    }
+
+    /// Returns a job that loads the nodes which applying an entry needs, after that has failed with `Fault::WouldBlock`.
+    pub(crate) fn load_for(&self, bytes: &[u8]) -> Option<Answer> {
+        let command = Command::decode(bytes).ok()??;
+        let database = Arc::clone(self.catalog.lock().databases.get(command.database)?);
+        let inner = database.inner.lock();
+        let staged = inner.staged.as_ref().filter(|_| command.part.is_some());
+        let tree = staged.map_or(&inner.state.tree, |staged| &staged.tree).clone();
+        let size = command
+            .pages()
+            .rfind(|(number, _)| *number == 1)
+            .map(|(_, page)| size_in(page));
+        let last = command.part.map(|part| part.size).or(size);
+        let numbers: Vec<u32> = command.pages().map(|(number, _)| number).chain(last).collect();
+        Some(Answer::new(0, move |blocks, _, wait| {
+            let mut positions = numbers.iter().map(|number| u64::from(*number).wrapping_sub(1));
+            positions.try_for_each(|position| tree.find(blocks, position, 0, Access::cached(wait)).map(drop))
+        }))
+    }
+}
+
+/// Collects the pages of the pending transactions that an entry holds.
+fn own_change(inner: &Inner, entry: &Committed<'_>) -> Result<Change> {
+    let transactions = || inner.pending.range(..entry.own);
+    let mut change = Change::new(transactions().map(|pending| pending.count()).sum())?;
+    for item in transactions().flat_map(|pending| &pending.pages.items) {
+        let frame = item.frame.clone().ok_or(Fault::Malformed("a pending transaction"))?;
+        if item.number == 1 {
+            change.note_first_page(&frame);
+        }
+        let page = Entry::of_page(item.number, item.hash, frame, entry.index);
+        change.pages.push((item.number, page));
+    }
+    Ok(change)
+}

@@ -1,0 +1,170 @@
+//! Reads pages and nodes from wherever they are, and verifies each before anybody sees it.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use parking_lot::Mutex;
+
+use super::cache::Cache;
+use super::damage::Damage;
+use super::disk::Disk;
+use super::fault::{Fault, Result, Wait};
+use super::node::{self, Entry, Node, Place};
+use super::slots::Slots;
+use crate::memory::{Frame, Pool};
+use crate::pages::{PAGE_SIZE, Page, new_page};
+
+/// How a reader gets blocks.
+#[derive(Clone, Copy)]
+pub(crate) struct Access {
+    pub(super) wait: Wait,
+    /// Whether the caches are used and filled. Readers of whole databases bypass them.
+    pub(super) is_cached: bool,
+}
+
+impl Access {
+    pub(crate) fn cached(wait: Wait) -> Self {
+        Self { wait, is_cached: true }
+    }
+
+    pub(crate) fn once(wait: Wait) -> Self {
+        Self { wait, is_cached: false }
+    }
+}
+
+/// The page file of a node in file mode.
+pub(super) struct PageFile {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) slots: Slots,
+    pages: Cache<Box<Page>>,
+    nodes: Cache<Node>,
+    /// The error of the sync that has failed, if one has.
+    sync_failure: Mutex<Option<Fault>>,
+}
+
+impl PageFile {
+    /// `cache` is the number of bytes for cached pages. Nodes may take as much again.
+    pub(super) fn new(disk: Arc<dyn Disk>, cache: usize) -> Self {
+        Self {
+            disk,
+            slots: Slots::default(),
+            pages: Cache::new(cache / PAGE_SIZE),
+            nodes: Cache::new(cache / (node::FANOUT * size_of::<Entry>())),
+            sync_failure: Mutex::default(),
+        }
+    }
+
+    /// Returns false if the block cannot be read.
+    fn read(&self, slot: u32, into: &mut Page, wait: Wait) -> Result<bool> {
+        match self.disk.read(slot, into, wait != Wait::No) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Fault::WouldBlock),
+            read => Ok(read.is_ok()),
+        }
+    }
+
+    pub(super) fn keep_node(&self, slot: u32, check: u32, sum: u64, node: &Node) {
+        let key = (slot, sum ^ u64::from(check));
+        self.nodes.put(key, |_| Some(Arc::clone(node)));
+    }
+
+    /// Syncs the file. After one failure it always fails, because a second sync would report success for data that is lost.
+    pub(super) fn sync(&self) -> Result<()> {
+        let mut failure = self.sync_failure.lock();
+        if failure.is_none() {
+            *failure = self.disk.sync().err().map(|error| Fault::Sync(error.to_string()));
+        }
+        failure.clone().map_or(Ok(()), Err)
+    }
+}
+
+/// The places that hold the blocks of a node's trees.
+#[derive(Default)]
+pub(super) struct Blocks {
+    pub(super) pool: Arc<Pool>,
+    /// None in memory mode.
+    pub(super) file: Option<PageFile>,
+    pub(super) damage: Damage,
+    /// Roughly the number of pages in `pool` that belong to transactions which are not applied.
+    pub(super) uncommitted: Arc<AtomicUsize>,
+}
+
+impl Blocks {
+    pub(super) fn frame(&self, page: &Page) -> Result<Frame> {
+        self.pool.copy(page).ok_or(Fault::NoMemory)
+    }
+
+    /// Returns the children of a node.
+    pub(super) fn children(&self, entry: &Entry, access: Access) -> Result<Node> {
+        let (slot, check, file) = match (&entry.place, &self.file) {
+            (Place::Node(node), _) => return Ok(Arc::clone(node)),
+            (Place::Hole, _) => return Ok(Node::default()),
+            (Place::Stored { slot, check }, Some(file)) => (*slot, *check, file),
+            _ => return Err(Fault::DamagedNode),
+        };
+        let key = (slot, entry.sum ^ u64::from(check));
+        if let Some(node) = access.is_cached.then(|| file.nodes.get(key, Arc::clone)).flatten() {
+            return Ok(node);
+        }
+        let mut block = [0; PAGE_SIZE];
+        let is_read = file.read(slot, &mut block, access.wait)?;
+        let Some(node) = is_read.then(|| node::decode(&block, check, entry.sum)).flatten() else {
+            self.damage.note_lost_node();
+            return Err(Fault::DamagedNode);
+        };
+        if access.is_cached {
+            file.keep_node(slot, check, entry.sum, &node);
+        }
+        Ok(node)
+    }
+
+    /// Copies page `number` into `into`. The copy is verified, so a bit that flips meanwhile is noticed too.
+    pub(super) fn read(&self, entry: &Entry, number: u32, into: &mut Page, access: Access) -> Result<()> {
+        if self.read_original(entry, number, into, access)? {
+            return Ok(());
+        }
+        let id = (number, entry.sum);
+        if let Some(copy) = self.damage.copy_of(id, access.wait) {
+            *into = *copy;
+            if node::hash(number, into) == entry.sum {
+                return Ok(());
+            }
+            self.damage.drop_copy(id);
+        }
+        into.fill(0);
+        // A thread that may wait gets the repaired page.
+        match access.wait {
+            Wait::No if self.damage.has_peers.load(Relaxed) => Err(Fault::WouldBlock),
+            _ => Err(Fault::DamagedPage(number)),
+        }
+    }
+
+    /// Like `read`, but returns false for a damaged page, and neither reports it nor uses a repaired copy.
+    pub(super) fn read_original(&self, entry: &Entry, number: u32, into: &mut Page, access: Access) -> Result<bool> {
+        let is_right = |page: &Page| node::hash(number, page) == entry.sum;
+        let (slot, file) = match (&entry.place, &self.file) {
+            (Place::Page(frame), _) => {
+                *into = **frame;
+                return Ok(is_right(into));
+            }
+            (Place::Stored { slot, .. }, Some(file)) => (*slot, file),
+            _ => {
+                into.fill(0);
+                return Ok(entry.sum == 0);
+            }
+        };
+        let key = (slot, entry.sum);
+        if access.is_cached && file.pages.get(key, |page| *into = **page).is_some() && is_right(into) {
+            return Ok(true);
+        }
+        let is_intact = file.read(slot, into, access.wait)? && is_right(into);
+        if is_intact && access.is_cached {
+            file.pages.put(key, |evicted| {
+                let mut copy = evicted.or_else(new_page)?;
+                *copy = *into;
+                Some(copy)
+            });
+        }
+        Ok(is_intact)
+    }
+}

@@ -1,0 +1,43 @@
+//! Keeps a bounded number of recently used blocks in memory.
+
+use parking_lot::Mutex;
+
+const WAYS: usize = 4;
+
+/// A block's slot and the hash of its content. A slot that was reused therefore never matches an outdated item.
+pub(super) type Key = (u32, u64);
+
+/// The items of one set, the most recently used first.
+type Set<T> = [Option<(Key, T)>; WAYS];
+
+/// A set-associative cache. Each set has its own lock, so threads rarely wait for each other.
+pub(super) struct Cache<T>(Box<[Mutex<Set<T>>]>);
+
+impl<T> Cache<T> {
+    pub(super) fn new(items: usize) -> Self {
+        let sets = 0..items.div_ceil(WAYS).max(1);
+        Self(sets.map(|_| Mutex::new([const { None }; WAYS])).collect())
+    }
+
+    fn set_of(&self, (slot, _): Key) -> &Mutex<Set<T>> {
+        let spread = u64::from(slot.wrapping_mul(0x9e37_79b9));
+        &self.0[((spread * self.0.len() as u64) >> 32) as usize]
+    }
+
+    /// Calls `take` with the item, if it is cached.
+    pub(super) fn get<R>(&self, key: Key, take: impl FnOnce(&T) -> R) -> Option<R> {
+        let mut set = self.set_of(key).lock();
+        let is_wanted = |item: &Option<(Key, T)>| item.as_ref().is_some_and(|(other, _)| *other == key);
+        let at = set.iter().position(is_wanted)?;
+        set[..=at].rotate_right(1);
+        set[0].as_ref().map(|(_, item)| take(item))
+    }
+
+    /// Adds the item that `make` returns. `make` gets the item that has to leave, so that it can reuse its memory.
+    pub(super) fn put(&self, key: Key, make: impl FnOnce(Option<T>) -> Option<T>) {
+        let mut set = self.set_of(key).lock();
+        set.rotate_right(1);
+        let evicted = set[0].take().map(|(_, item)| item);
+        set[0] = make(evicted).map(|item| (key, item));
+    }
+}

@@ -1,0 +1,148 @@
+//! Lists a node's databases, and keeps their running checksum.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use super::database::{Database, Staged, State};
+use super::history::History;
+use super::image::{Image, Name, STAGED};
+use super::node;
+use super::tree::Tree;
+use crate::pages::PAGE_SIZE;
+
+/// The number of earlier checksums that other members can compare theirs with.
+const CHECKSUMS_KEPT: usize = 16 << 10;
+
+#[derive(Default)]
+pub(super) struct Catalog {
+    /// The databases that exist or that a connection has open.
+    pub(super) databases: BTreeMap<Name, Arc<Database>>,
+    /// The index and the term of the last applied log entry.
+    pub(super) applied: (u64, u64),
+    /// The databases already contain the entries up to this index, because they came from another member.
+    pub(super) contains: u64,
+    /// Whether entries have to wait, because the databases are about to be replaced.
+    pub(super) is_held: bool,
+    pub(super) history: History,
+    /// The number of pages of all databases that exist.
+    pub(super) pages: u64,
+    /// The number of pages written since the last snapshot began.
+    pub(super) unsaved: usize,
+    checksum: u64,
+    /// The log index of each recent change, and the checksum after it.
+    checksums: VecDeque<(u64, u64)>,
+}
+
+/// A database as STATUS and STORE list it.
+pub(crate) struct Summary {
+    pub(crate) name: Name,
+    pub(crate) bytes: u64,
+    pub(crate) checksum: u64,
+}
+
+/// What one database adds to the catalog's checksum and size.
+#[derive(Clone, Copy)]
+pub(super) struct Share {
+    checksum: u64,
+    pages: u64,
+}
+
+impl State {
+    /// Returns the database's checksum. It depends only on the log, and is 0 unless the database exists.
+    pub(super) fn checksum(&self) -> u64 {
+        if self.exists { self.tree.root.sum } else { 0 }
+    }
+
+    pub(super) fn share(&self) -> Share {
+        Share {
+            checksum: self.checksum(),
+            pages: if self.exists { self.tree.size.into() } else { 0 },
+        }
+    }
+}
+
+impl Catalog {
+    /// Updates the totals after the entry `index` has changed a database.
+    pub(super) fn account(&mut self, name: &[u8], index: u64, before: Share, after: Share) {
+        let weight = node::checksum(0, name) | 1;
+        let added = after.checksum.wrapping_sub(before.checksum).wrapping_mul(weight);
+        self.checksum = self.checksum.wrapping_add(added);
+        self.pages = self.pages + after.pages - before.pages;
+        if self.checksums.len() == CHECKSUMS_KEPT {
+            self.checksums.pop_front();
+        }
+        self.checksums.push_back((index, self.checksum));
+    }
+
+    /// Returns the log index of the last change, and the checksum of all databases.
+    pub(super) fn newest_checksum(&self) -> (u64, u64) {
+        self.checksums.back().copied().unwrap_or_default()
+    }
+
+    /// Returns the checksum of all databases as of a log index, if that is applied and recent.
+    pub(super) fn checksum_at(&self, index: u64) -> Option<u64> {
+        let after = self.checksums.partition_point(|(changed, _)| *changed <= index);
+        let (_, checksum) = self.checksums.get(after.checked_sub(1)?)?;
+        (index <= self.applied.0.max(self.contains)).then_some(*checksum)
+    }
+
+    pub(super) fn summaries(&self) -> Vec<Summary> {
+        let summary = |database: &Arc<Database>| {
+            let state = &database.inner.lock().state;
+            Summary {
+                name: Arc::clone(&database.name),
+                bytes: u64::from(state.tree.size) * PAGE_SIZE as u64,
+                checksum: state.checksum(),
+            }
+        };
+        self.databases.values().map(summary).collect()
+    }
+
+    pub(super) fn image(&self) -> Image {
+        let mut image = Image::new();
+        for (name, database) in &self.databases {
+            let inner = database.inner.lock();
+            if inner.state.exists {
+                image.insert(Arc::clone(name), inner.state.tree.clone());
+            }
+            if let Some(staged) = &inner.staged {
+                image.insert([name, STAGED].concat().into(), staged.tree.clone());
+            }
+        }
+        image
+    }
+
+    /// Replaces all databases by those of `image`, which contains the entries up to `index`. `state` turns a tree into a state, or
+    /// makes an empty one. Readers keep their views.
+    pub(super) fn replace(&mut self, mut image: Image, index: u64, state: impl Fn(Option<Tree>) -> State) {
+        for name in image.keys() {
+            let name: Name = name.strip_suffix(STAGED).unwrap_or(name).into();
+            let new = || Database::new(Arc::clone(&name), state(None));
+            self.databases.entry(Arc::clone(&name)).or_insert_with(new);
+        }
+        (self.pages, self.checksum, self.history) = (0, 0, History::default());
+        for (name, database) in self.databases.clone() {
+            let mut inner = database.inner.lock();
+            inner.replace(state(image.remove(&name)));
+            let staged = image.remove([&name, STAGED].concat().as_slice());
+            inner.staged = staged.map(|tree| Staged { tree, written: 0 });
+            self.account(&name, index, state(None).share(), inner.state.share());
+            drop(inner);
+            self.drop_if_unused(&name);
+        }
+        self.checksums = VecDeque::from([(index, self.checksum)]);
+        self.contains = index;
+    }
+
+    /// Forgets a database that does not exist, unless it is in use.
+    pub(super) fn drop_if_unused(&mut self, name: &[u8]) {
+        let is_unused = |database: &Arc<Database>| {
+            let inner = database.inner.lock();
+            !inner.state.exists && inner.connections == 0 && inner.staged.is_none()
+        };
+        if self.databases.get(name).is_some_and(is_unused) {
+            self.databases.remove(name);
+            self.history.forget(name);
+        }
+    }
+}

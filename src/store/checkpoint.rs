@@ -1,0 +1,191 @@
+//! Makes an image durable in the page file, and encodes the *record* that finds it again (storage format 2).
+//!
+//! The record is the content of raft's snapshot file. A checkpoint writes only to free slots and syncs them before the record
+//! exists, so a crash at any point leaves the earlier checkpoints intact.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use super::blocks::{Access, Blocks};
+use super::fault::{Fault, Result, Wait};
+use super::image::{Image, STAGED};
+use super::node::{self, Entry, FANOUT, Node};
+use super::slots::{Bitmap, Claim};
+use super::tree::Tree;
+use super::words::{Reader, Words};
+use super::writer::Writer;
+use crate::pages::PAGE_SIZE;
+
+/// The first word of a snapshot whose pages are in the page file.
+pub(crate) const FORMAT: u64 = 2;
+
+#[derive(Clone)]
+pub(super) struct Checkpoint {
+    /// The trees, with nothing in memory.
+    pub(super) image: Image,
+    /// Covers the slots of the trees.
+    pub(super) claim: Arc<Claim>,
+}
+
+impl Checkpoint {
+    fn new(mut image: Image, claim: Arc<Claim>) -> Self {
+        for tree in image.values_mut() {
+            tree.claims = vec![Arc::clone(&claim)];
+        }
+        Self { image, claim }
+    }
+
+    /// Writes and syncs what `image` has only in memory. Also returns the nodes that were written, by slot.
+    pub(super) fn write(blocks: &Blocks, image: &Image, previous: Option<&Self>) -> Result<(Self, HashMap<u32, Node>)> {
+        let (Some(file), Some(mut writer)) = (&blocks.file, Writer::new(blocks)) else {
+            return Err(Fault::Malformed("the storage mode"));
+        };
+        let trees = image
+            .iter()
+            .map(|(name, tree)| Ok((Arc::clone(name), writer.write(tree)?)));
+        let written: Image = trees.collect::<Result<_>>()?;
+        writer.flush()?;
+        file.sync()?;
+        let claim = file.slots.claim(slots_of(blocks, &written, previous)?);
+        Ok((Self::new(written, claim), std::mem::take(&mut writer.nodes)))
+    }
+
+    /// Encodes the format, the trees' names, sizes and roots, the ranges of their slots, and a checksum of all that.
+    pub(super) fn record(&self) -> Vec<u8> {
+        let mut out = Words::default();
+        out.words([FORMAT, self.image.len() as u64]);
+        for (name, tree) in &self.image {
+            out.blob(name);
+            out.words([tree.size.into()]);
+            out.words(tree.root.words());
+        }
+        let runs: Vec<_> = self.claim.0.lock().runs().collect();
+        out.words([runs.len() as u64]);
+        out.words(runs.iter().map(|run| u64::from(run.start) | u64::from(run.end) << 32));
+        out.words([node::checksum(0, &out.0)]);
+        out.0
+    }
+
+    /// Decodes a record, and claims its slots.
+    pub(super) fn read(blocks: &Blocks, record: &[u8]) -> Result<Self> {
+        let (image, slots) = decode(record).ok_or(Fault::Malformed("the snapshot"))?;
+        let file = blocks.file.as_ref().ok_or(Fault::Malformed("the storage mode"))?;
+        Ok(Self::new(image, file.slots.claim(slots)))
+    }
+
+    /// Fails if the page file is too short or older than this checkpoint. Other damage is found when a block is read.
+    pub(super) fn check_file(&self, blocks: &Blocks) -> Result<()> {
+        let end = self.claim.0.lock().runs().last().map_or(0, |run| run.end);
+        let slots = blocks.file.as_ref().and_then(|file| file.disk.slots().ok());
+        let is_readable = |tree: &Tree| {
+            let access = Access::once(Wait::Disk);
+            match tree.height() {
+                0 => blocks.read_original(&tree.root, 1, &mut [0; PAGE_SIZE], access) == Ok(true),
+                _ => blocks.children(&tree.root, access).is_ok(),
+            }
+        };
+        let newest = self.image.values().max_by_key(|tree| tree.root.changed);
+        match slots.is_some_and(|slots| slots >= end) && newest.is_none_or(is_readable) {
+            true => Ok(()),
+            false => Err(Fault::DamagedNode),
+        }
+    }
+}
+
+fn decode(record: &[u8]) -> Option<(Image, Bitmap)> {
+    let (content, sum) = record.split_last_chunk()?;
+    let mut from = Reader(content);
+    if u64::from_le_bytes(*sum) != node::checksum(0, content) || from.word()? != FORMAT {
+        return None;
+    }
+    let (mut image, mut slots) = (Image::new(), Bitmap::default());
+    for _ in 0..from.word()? {
+        let (name, size) = (from.blob()?, from.half()?);
+        let (root, claims) = (Entry::from_words(from.words()?), Vec::new());
+        image.insert(name.into(), Tree { root, size, claims });
+    }
+    for _ in 0..from.word()? {
+        let run = from.word()?;
+        slots.insert_run(run as u32..(run >> 32) as u32);
+    }
+    Some((image, slots))
+}
+
+/// An entry of the previous or the new checkpoint during their comparison.
+#[derive(Clone)]
+struct Cursor {
+    entry: Entry,
+    height: u32,
+    is_new: bool,
+}
+
+/// Returns the slots of `image`. Only the nodes that differ from those of `previous` are read.
+fn slots_of(blocks: &Blocks, image: &Image, previous: Option<&Checkpoint>) -> Result<Bitmap> {
+    let mut slots = previous.map_or_else(Bitmap::default, |previous| previous.claim.0.lock().clone());
+    let empty = Image::new();
+    let images = [
+        (previous.map_or(&empty, |previous| &previous.image), false),
+        (image, true),
+    ];
+    let names = images.iter().flat_map(|(image, _)| image.keys());
+    let databases: BTreeSet<&[u8]> = names.map(|name| name.strip_suffix(STAGED).unwrap_or(name)).collect();
+    // A slot that two trees share belongs to one database, and lies at the same position in both.
+    for name in databases {
+        let mut roots = Vec::new();
+        for (image, is_new) in images {
+            let trees = [image.get(name), image.get([name, STAGED].concat().as_slice())];
+            roots.extend(trees.into_iter().flatten().map(|tree| Cursor {
+                entry: tree.root.clone(),
+                height: tree.height(),
+                is_new,
+            }));
+        }
+        compare(blocks, roots, &mut slots)?;
+    }
+    Ok(slots)
+}
+
+/// Adds the slots that only new entries reach to `slots`, and removes those that only previous entries reach. All `cursors` begin
+/// at the same page.
+fn compare(blocks: &Blocks, mut cursors: Vec<Cursor>, slots: &mut Bitmap) -> Result<()> {
+    cursors.retain(|cursor| cursor.entry.slot().is_some());
+    let is_among = |cursor: &Cursor, is_new: bool| {
+        let is_same = |other: &Cursor| other.is_new == is_new && other.entry.slot() == cursor.entry.slot();
+        cursors.iter().any(is_same)
+    };
+    if cursors.iter().all(|cursor| is_among(cursor, !cursor.is_new)) {
+        return Ok(());
+    }
+    let top = cursors.iter().map(|cursor| cursor.height).max().unwrap_or(0);
+    let mut below = vec![Vec::new(); if top > 0 { FANOUT } else { 0 }];
+    for cursor in &cursors {
+        if cursor.height < top {
+            below[0].push(cursor.clone());
+            continue;
+        }
+        match cursor.entry.slot() {
+            Some(slot) if is_among(cursor, true) => slots.insert(slot),
+            Some(slot) => slots.remove(slot),
+            None => {}
+        }
+        let children = match top {
+            0 => continue,
+            _ => blocks.children(&cursor.entry, Access::cached(Wait::Disk)),
+        };
+        let children = match children {
+            // The slots below a previous node that is unreadable stay claimed, which only wastes their space.
+            Err(_) if !cursor.is_new => continue,
+            children => children?,
+        };
+        for (cursors, entry) in below.iter_mut().zip(children.iter()) {
+            cursors.push(Cursor {
+                entry: entry.clone(),
+                height: top - 1,
+                is_new: cursor.is_new,
+            });
+        }
+    }
+    below
+        .into_iter()
+        .try_for_each(|cursors| compare(blocks, cursors, slots))
+}

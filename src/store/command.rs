@@ -1,0 +1,106 @@
+//! Decodes the log entries that change pages, and encodes the parts of a large transaction (docs/reference/protocol.md, 5.12).
+
+use super::fault::{Fault, Result};
+use super::image::plain_name;
+use super::words::{Reader, Room};
+use super::written::Transaction;
+use crate::limits::tunable;
+use crate::pages::{FRAMES, LAST_PART, PAGE_SIZE, PART, Page};
+
+const FORMAT: u8 = 1;
+/// The types OPEN, UNDO and CHECKPOINT, which old engines wrote and which change nothing.
+const UNUSED: [u8; 3] = [1, 3, 4];
+
+/// The number of pages in one part (2 MiB). Writes to other databases wait for one part at most.
+const PART_PAGES: usize = 512;
+
+pub(super) struct Command<'a> {
+    pub(super) database: &'a [u8],
+    /// None for a whole transaction.
+    pub(super) part: Option<Part>,
+    numbers: &'a [[u8; 8]],
+    pages: &'a [Page],
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Part {
+    /// The position among the transaction's parts, from 0.
+    pub(super) number: u64,
+    pub(super) is_last: bool,
+    /// The number of pages of the database after the transaction.
+    pub(super) size: u32,
+}
+
+impl<'a> Command<'a> {
+    /// Returns None for an entry that changes nothing.
+    pub(super) fn decode(bytes: &'a [u8]) -> Result<Option<Self>> {
+        match bytes {
+            [FORMAT, kind, ..] if UNUSED.contains(kind) => Some(None),
+            [FORMAT, kind @ (FRAMES | PART | LAST_PART), ..] => Self::decode_pages(*kind, bytes).map(Some),
+            _ => None,
+        }
+        .ok_or(Fault::Malformed("a log entry"))
+    }
+
+    fn decode_pages(kind: u8, bytes: &'a [u8]) -> Option<Self> {
+        let mut from = Reader(bytes.get(8..)?);
+        let length = from.0.iter().position(|byte| *byte == 0)?;
+        let database = plain_name(&from.bytes((length + 1).next_multiple_of(8))?[..length]);
+        let [number, end, sizes] = from.words()?;
+        let (count, page_size) = (sizes as u32 as usize, usize::from((sizes >> 32) as u16));
+        let numbers = from.bytes(count * 8)?.as_chunks().0;
+        let pages = from.bytes(count * PAGE_SIZE)?.as_chunks().0;
+        let part = (kind != FRAMES).then_some(Part {
+            number,
+            is_last: kind == LAST_PART,
+            size: end as u32,
+        });
+        let is_commit = (end >> 32) as u8 != 0;
+        (is_commit && page_size == PAGE_SIZE).then_some(Self {
+            database,
+            part,
+            numbers,
+            pages,
+        })
+    }
+
+    pub(super) fn pages(&self) -> impl DoubleEndedIterator<Item = (u32, &'a Page)> + ExactSizeIterator + use<'a> {
+        let numbers = self.numbers.iter().map(|word| u64::from_le_bytes(*word) as u32);
+        numbers.zip(self.pages)
+    }
+}
+
+impl Transaction {
+    pub(crate) fn parts(&self) -> usize {
+        self.count().div_ceil(tunable(PART_PAGES))
+    }
+
+    /// Returns the maximum number of bytes that `encode_part` writes.
+    pub(crate) fn part_size(database: &[u8]) -> usize {
+        5 * 8 + database.len() + tunable(PART_PAGES) * (8 + PAGE_SIZE)
+    }
+
+    /// Writes one part as a log entry, and returns its size. Reads the temporary file, so it may block.
+    pub(crate) fn encode_part(&self, database: &[u8], number: usize, into: &mut [u8]) -> Result<usize> {
+        let items = self
+            .pages
+            .items
+            .chunks(tunable(PART_PAGES))
+            .nth(number)
+            .unwrap_or_default();
+        let kind = if number + 1 == self.parts() { LAST_PART } else { PART };
+        let mut out = Room::new(into);
+        out.bytes(&[FORMAT, kind, 0, 0, 0, 0, 0, 0]);
+        out.text(database);
+        out.words([
+            number as u64,
+            u64::from(self.sizes.1) | 1 << 32,
+            items.len() as u64 | (PAGE_SIZE as u64) << 32,
+        ]);
+        out.words(items.iter().map(|item| item.number.into()));
+        for item in items {
+            self.pages.read(item, out.next())?;
+        }
+        Ok(out.size)
+    }
+}

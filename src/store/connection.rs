@@ -1,0 +1,248 @@
+//! Gives one SQLite connection its view of a database and a private WAL, and turns its commits into pending transactions.
+
+use std::sync::Arc;
+
+use super::Store;
+use super::blocks::Access;
+use super::database::{Busy, Database, View};
+use super::fault::{Fault, Result, Wait};
+use super::written::{self, Transaction, Written};
+use crate::pages::{self, PAGE_SIZE, Page};
+
+pub(crate) struct Connection {
+    store: Arc<Store>,
+    database: Arc<Database>,
+    /// None unless SQLite holds its read lock.
+    view: Option<View>,
+    /// The id and the size of the state that SQLite has cached: that of the view, or of the connection's own last commit.
+    cached: (u64, u32),
+    /// Whether the connection sees the pending transactions, to write on top of them.
+    is_behind: bool,
+    has_write_lock: bool,
+    /// The frames since the view began. An open cursor keeps the view across commits, and reads those commits from here.
+    wal: Written,
+    /// The number of frames in `wal` that belong to earlier commits.
+    committed_frames: usize,
+    /// Pages that a client has sent, to be committed instead of SQLite's.
+    staged: Written,
+    /// Set once `staged` is complete: the new size, and whether the pages are those of a restore.
+    seal: Option<(u32, bool)>,
+    /// The commit that the engine has not fetched yet, or why it could not be made. It keeps the write lock.
+    committed: Option<Result<Transaction>>,
+    /// The id of the last transaction that the engine has fetched.
+    submitted: u64,
+}
+
+impl Connection {
+    /// Opens a database. One that does not exist is empty.
+    pub(crate) fn open(store: &Arc<Store>, name: &[u8]) -> Self {
+        let mut catalog = store.catalog.lock();
+        let database = store.database(&mut catalog, name);
+        database.inner.lock().connections += 1;
+        Self {
+            store: Arc::clone(store),
+            database,
+            view: None,
+            cached: (0, 1),
+            is_behind: false,
+            has_write_lock: false,
+            wal: Written::default(),
+            committed_frames: 0,
+            staged: Written::default(),
+            seal: None,
+            committed: None,
+            submitted: 0,
+        }
+    }
+
+    pub(crate) fn name(&self) -> &[u8] {
+        &self.database.name
+    }
+
+    /// Returns the number of pages that the connection sees.
+    pub(crate) fn size(&self) -> u32 {
+        self.cached.1
+    }
+
+    /// Returns the number of pages after the last applied entry.
+    pub(crate) fn applied_size(&self) -> u32 {
+        self.database.inner.lock().state.tree.size
+    }
+
+    pub(crate) fn has_write_lock(&self) -> bool {
+        self.has_write_lock
+    }
+
+    /// Takes a view. Returns true if it differs from what SQLite has cached.
+    pub(crate) fn begin_read(&mut self) -> bool {
+        let view = self.view.insert(self.database.inner.lock().view(self.is_behind));
+        let seen = view.id_and_size();
+        std::mem::replace(&mut self.cached, seen) != seen
+    }
+
+    pub(crate) fn end_read(&mut self) {
+        self.view = None;
+        self.wal.clear();
+        self.committed_frames = 0;
+    }
+
+    /// Reads a page of the view. Without one SQLite reads only the page size, which is the same in every database.
+    pub(crate) fn read(&self, number: u32, into: &mut Page, wait: Wait) -> Result<()> {
+        match &self.view {
+            Some(view) => view.read(&self.store.blocks, number, into, Access::cached(wait)),
+            None => self
+                .store
+                .blank
+                .read(&self.store.blocks, number, into, Access::cached(wait)),
+        }
+    }
+
+    /// Lets the next transaction run on top of the pending ones. Returns false if it has to wait for them.
+    pub(crate) fn write_behind(&mut self) -> bool {
+        self.is_behind = self.view.is_none() && self.database.inner.lock().admits_behind();
+        self.is_behind
+    }
+
+    pub(crate) fn stop_writing_behind(&mut self) {
+        self.is_behind = false;
+    }
+
+    pub(crate) fn lock(&mut self) -> std::result::Result<(), Busy> {
+        self.database.inner.lock().lock(self.cached.0, self.is_behind)?;
+        self.has_write_lock = true;
+        Ok(())
+    }
+
+    /// Returns the number of frames that the open transaction has written to the WAL.
+    pub(crate) fn frames_written(&self) -> usize {
+        self.wal.items.len() - self.committed_frames
+    }
+
+    /// Returns the page number of the WAL's frame at position `at`.
+    pub(crate) fn frame_number(&self, at: usize) -> Option<u32> {
+        self.wal.items.get(at).map(|item| item.number)
+    }
+
+    /// Sets the WAL's frame at position `at`, which replaces an uncommitted frame or follows the last one.
+    pub(crate) fn write_frame(&mut self, at: usize, number: u32, page: &Page) -> Result<()> {
+        if !(self.committed_frames..=self.wal.items.len()).contains(&at) {
+            return Err(Fault::Malformed("a write to the WAL"));
+        }
+        let spills = self.spills(at - self.committed_frames + 1);
+        self.wal.set(&self.store.blocks, at, number, page, spills)
+    }
+
+    pub(crate) fn read_frame(&self, at: usize, into: &mut Page) -> Result<()> {
+        let item = self.wal.items.get(at).ok_or(Fault::Malformed("a read of the WAL"))?;
+        self.wal.read(item, into)
+    }
+
+    /// Returns true if a transaction of so many pages goes to a temporary file, and to the log in parts.
+    pub(crate) fn spills(&self, pages: usize) -> bool {
+        written::is_large(pages) && self.store.check_large_transactions().is_ok()
+    }
+
+    /// Adds a page to those that the connection commits instead of SQLite's changes.
+    pub(crate) fn stage(&mut self, number: u32, page: &Page) -> Result<()> {
+        let at = self.staged.items.len();
+        let spills = self.spills(at + 1);
+        self.staged.set(&self.store.blocks, at, number, page, spills)
+    }
+
+    pub(crate) fn pages_staged(&self) -> usize {
+        self.staged.items.len()
+    }
+
+    /// Makes the staged pages the transaction when the write lock is released. Without this call they are dropped then.
+    pub(crate) fn seal(&mut self, size: u32, replaces: bool) {
+        self.seal = Some((size, replaces));
+    }
+
+    pub(crate) fn unstage(&mut self) {
+        self.staged.clear();
+        self.seal = None;
+    }
+
+    /// Ends SQLite's write transaction. `frames` is the number of frames in the WAL that are committed, and `size` the number of
+    /// pages after them. If the transaction has written nothing, it commits the sealed pages, or a deletion if it `deletes`.
+    pub(crate) fn unlock(&mut self, frames: usize, size: u32, deletes: bool) {
+        self.has_write_lock = false;
+        self.wal.items.truncate(frames);
+        if frames > self.committed_frames {
+            let pages = self.wal.share_from(self.committed_frames);
+            let transaction = pages.map(|pages| self.transaction(pages, size, false));
+            // SQLite keeps its cache, which is right if this transaction is applied.
+            self.cached = (transaction.as_ref().map_or(0, |transaction| transaction.id), size);
+            (self.committed_frames, self.committed) = (frames, Some(transaction));
+        } else if deletes {
+            self.committed = Some(self.deletion());
+        } else if let Some((size, replaces)) = self.seal.filter(|_| self.pages_staged() > 0) {
+            let pages = std::mem::take(&mut self.staged);
+            self.committed = Some(Ok(self.transaction(pages, size, replaces)));
+        } else {
+            self.database.inner.lock().has_writer = false;
+        }
+        self.unstage();
+    }
+
+    fn transaction(&self, pages: Written, size: u32, replaces: bool) -> Transaction {
+        Transaction {
+            id: self.store.new_id(),
+            base: self.cached.0,
+            pages,
+            sizes: (self.cached.1, size),
+            replaces,
+        }
+    }
+
+    fn deletion(&self) -> Result<Transaction> {
+        let (mut page, mut pages) = ([0; PAGE_SIZE], Written::default());
+        match self.wal.items.iter().rfind(|item| item.number == 1) {
+            Some(item) => self.wal.read(item, &mut page)?,
+            None => self.read(1, &mut page, Wait::Disk)?,
+        }
+        pages::mark_deleted(&mut page);
+        pages.set(&self.store.blocks, 0, 1, &page, false)?;
+        Ok(self.transaction(pages, 1, false))
+    }
+
+    /// Returns true if the connection has committed a transaction that `submit` has not fetched.
+    pub(crate) fn has_committed(&self) -> bool {
+        self.committed.is_some()
+    }
+
+    /// Makes the committed transaction pending, if there is one, and releases the write lock. After an error it is dropped.
+    pub(crate) fn submit(&mut self) -> Result<Option<Arc<Transaction>>> {
+        let Some(committed) = self.committed.take() else {
+            return Ok(None);
+        };
+        self.is_behind = false;
+        let mut inner = self.database.inner.lock();
+        inner.has_writer = false;
+        let transaction = Arc::new(committed?);
+        if !inner.submit(&transaction) {
+            return Err(Fault::Refused(
+                "another leader has changed the database meanwhile".into(),
+            ));
+        }
+        self.submitted = transaction.id;
+        Ok(Some(transaction))
+    }
+
+    /// Drops the submitted transaction, unless it was applied.
+    pub(crate) fn abort(&mut self) {
+        self.database.inner.lock().abort(self.submitted);
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let mut catalog = self.store.catalog.lock();
+        let mut inner = self.database.inner.lock();
+        inner.abort(self.submitted);
+        inner.has_writer &= !self.has_write_lock && self.committed.is_none();
+        inner.connections -= 1;
+        drop(inner);
+        catalog.drop_if_unused(&self.database.name);
+    }
+}

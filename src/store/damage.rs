@@ -1,0 +1,120 @@
+//! Collects the damaged pages that readers find, and the copies that other members have supplied for them.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+use super::fault::Wait;
+use crate::memory::Frame;
+
+/// How long a reader waits for a repair before it fails.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The maximum number of pages that wait for a repair, and of copies that are kept. Further damage is noted when it is read again.
+const MOST: usize = 1024;
+
+/// Identifies the content of a page by its number and its hash.
+pub(crate) type PageId = (u32, u64);
+
+#[derive(Default)]
+pub(super) struct Damage {
+    lists: Mutex<Lists>,
+    /// Wakes the repair thread, and the readers that wait for it.
+    changed: Condvar,
+    /// Whether the cluster has other members, which can supply pages.
+    pub(super) has_peers: AtomicBool,
+    /// Whether a node of a tree is unreadable, so that it is unknown which pages to ask for.
+    pub(super) has_lost_node: AtomicBool,
+    pub(super) found: AtomicU64,
+    pub(super) repaired: AtomicU64,
+}
+
+#[derive(Default)]
+struct Lists {
+    wanted: Vec<PageId>,
+    /// Pages that no member could supply. Readers do not wait for them.
+    lost: Vec<PageId>,
+    /// Trees that readers hold still refer to the damaged pages, so the copies stay here.
+    copies: VecDeque<(PageId, Frame)>,
+    has_work: bool,
+}
+
+impl Damage {
+    /// Reports a damaged page, and returns its copy if there is one in time.
+    pub(super) fn copy_of(&self, id: PageId, wait: Wait) -> Option<Frame> {
+        let mut lists = self.lists.lock();
+        let copy = |lists: &Lists| {
+            let found = lists.copies.iter().rfind(|(other, _)| *other == id);
+            found.map(|(_, frame)| frame.clone())
+        };
+        if let Some(copy) = copy(&lists) {
+            return Some(copy);
+        }
+        if !lists.wanted.contains(&id) && !lists.lost.contains(&id) && lists.wanted.len() + lists.lost.len() < MOST {
+            self.found.fetch_add(1, Relaxed);
+            lists.wanted.push(id);
+            lists.has_work = true;
+            self.changed.notify_all();
+        }
+        let deadline = Instant::now() + PATIENCE;
+        while wait == Wait::Repair
+            && self.has_peers.load(Relaxed)
+            && lists.wanted.contains(&id)
+            && !self.changed.wait_until(&mut lists, deadline).timed_out()
+        {}
+        copy(&lists)
+    }
+
+    pub(super) fn note_lost_node(&self) {
+        if !self.has_lost_node.swap(true, Relaxed) {
+            self.found.fetch_add(1, Relaxed);
+            self.wake();
+        }
+    }
+
+    /// Returns the pages that wait for a repair, each with whether an attempt has already failed.
+    pub(super) fn unrepaired(&self) -> Vec<(PageId, bool)> {
+        let lists = self.lists.lock();
+        let (new, lost) = (lists.wanted.iter(), lists.lost.iter());
+        new.map(|id| (*id, false)).chain(lost.map(|id| (*id, true))).collect()
+    }
+
+    /// Ends an attempt to repair a page. Without a copy the page stays listed if it `is_needed`.
+    pub(super) fn settle(&self, id: PageId, copy: Option<Frame>, is_needed: bool) {
+        let mut lists = self.lists.lock();
+        lists.wanted.retain(|other| *other != id);
+        lists.lost.retain(|other| *other != id);
+        match copy {
+            Some(copy) => {
+                self.repaired.fetch_add(1, Relaxed);
+                if lists.copies.len() == MOST {
+                    lists.copies.pop_front();
+                }
+                lists.copies.push_back((id, copy));
+            }
+            None if is_needed => lists.lost.push(id),
+            None => {}
+        }
+        self.changed.notify_all();
+    }
+
+    /// Forgets a copy, because it is damaged too.
+    pub(super) fn drop_copy(&self, id: PageId) {
+        self.lists.lock().copies.retain(|(other, _)| *other != id);
+    }
+
+    /// Wakes the repair thread.
+    pub(super) fn wake(&self) {
+        self.lists.lock().has_work = true;
+        self.changed.notify_all();
+    }
+
+    /// Waits until there is new damage or `wake` is called, or until the deadline.
+    pub(super) fn wait_for_work(&self, deadline: Instant) {
+        let mut lists = self.lists.lock();
+        while !lists.has_work && !self.changed.wait_until(&mut lists, deadline).timed_out() {}
+        lists.has_work = false;
+    }
+}

@@ -1,0 +1,21 @@
+//! Defines the store's access to files. src/engine/store/files.rs implements it, and tests put a faulty disk in its place.
+
+use std::io;
+use std::sync::Arc;
+
+/// A file of blocks of 4096 bytes. A block's position is its *slot*.
+pub(crate) trait Disk: Send + Sync {
+    /// Reads one block. Unless `may_block`, fails with `ErrorKind::WouldBlock` if the kernel has not cached it.
+    fn read(&self, slot: u32, into: &mut [u8; 4096], may_block: bool) -> io::Result<()>;
+    /// Writes consecutive blocks.
+    fn write(&self, slot: u32, blocks: &[u8]) -> io::Result<()>;
+    fn sync(&self) -> io::Result<()>;
+    /// Gives the space of `count` unused slots back to the file system, if that is possible.
+    fn discard(&self, slot: u32, count: u32);
+    /// Returns the number of slots in the file.
+    fn slots(&self) -> io::Result<u32>;
+    /// Returns the ids of the snapshot files beside this file.
+    fn snapshots(&self) -> io::Result<Vec<u64>>;
+    /// Creates a temporary file on the same file system. It vanishes when it is dropped.
+    fn scratch(&self) -> io::Result<Arc<dyn Disk>>;
+}

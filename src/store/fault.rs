@@ -1,0 +1,83 @@
+//! Defines why an operation of the page store fails, and how long it may wait.
+
+use std::{fmt, io};
+
+/// How long an operation may wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Wait {
+    /// Not at all. The event loop uses this, and repeats the operation on another thread after `Fault::WouldBlock`.
+    No,
+    Disk,
+    /// For the disk, and for the repair of a damaged page.
+    Repair,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Fault {
+    WouldBlock,
+    NoMemory,
+    /// The page with this number does not match its hash.
+    DamagedPage(u32),
+    /// A block that lists pages does not match its checksum.
+    DamagedNode,
+    DiskFull,
+    /// A write failed for another reason than a full disk.
+    Write(String),
+    /// A sync failed. The kernel may have dropped the data, so the file is never written again.
+    Sync(String),
+    /// A snapshot, a log entry or another member's answer makes no sense. The text says which.
+    Malformed(&'static str),
+    /// A limit or the store's state forbids the operation. The text says why.
+    Refused(String),
+    /// Another member could not be reached, or has refused a question.
+    Peer(String),
+}
+
+pub(crate) type Result<T> = std::result::Result<T, Fault>;
+
+impl Fault {
+    pub(crate) fn of_write(error: &io::Error) -> Self {
+        use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
+        match error.kind() {
+            StorageFull | QuotaExceeded | FileTooLarge => Self::DiskFull,
+            _ => Self::Write(error.to_string()),
+        }
+    }
+}
+
+impl From<std::collections::TryReserveError> for Fault {
+    fn from(_: std::collections::TryReserveError) -> Self {
+        Self::NoMemory
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const REMEDY: &str = "A member of a cluster fetches it from the others, so try again. On a node that is alone, start the \
+                              node again, and restore a backup if the error stays (docs/operating/faults.md)";
+        match self {
+            Self::WouldBlock => write!(out, "the page is not in memory"),
+            Self::NoMemory => write!(out, "out of memory for pages"),
+            Self::DamagedPage(number) => write!(
+                out,
+                "page {number} of the database is damaged on this node: it does not match its checksum. {REMEDY}"
+            ),
+            Self::DamagedNode => write!(
+                out,
+                "a block of the file `pages` is damaged on this node: it does not match its checksum. {REMEDY}"
+            ),
+            Self::DiskFull => write!(
+                out,
+                "database or disk is full: the disk of the node's data directory has no room. Free some; the node then \
+                 continues by itself"
+            ),
+            Self::Write(error) => write!(out, "writing pages to the data directory failed: {error}"),
+            Self::Sync(error) => write!(
+                out,
+                "syncing the file `pages` failed: {error}. Check the disk, and start the node again"
+            ),
+            Self::Malformed(what) => write!(out, "{what} is malformed"),
+            Self::Refused(why) | Self::Peer(why) => out.write_str(why),
+        }
+    }
+}

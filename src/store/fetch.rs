@@ -1,0 +1,218 @@
+//! Asks another member about its pages, and builds a copy of its databases from the pages in which they differ from ours.
+
+use std::sync::Arc;
+
+use super::Store;
+use super::answers::PAGES_OF_ANSWER;
+use super::blocks::Access;
+use super::damage::PageId;
+use super::fault::{Fault, Result, Wait};
+use super::image::{Builder, Image, Name, STAGED};
+use super::node::{self, Entry, FANOUT};
+use super::offers::{HAS_CHECKSUM, IN_FILES, question};
+use super::tree::{Tree, span};
+use super::words::{Reader, Words};
+use crate::pages::{PAGE_SIZE, Page};
+
+const MALFORMED: Fault = Fault::Malformed("the other member's answer");
+
+/// A connection to another member.
+pub(crate) trait Peer {
+    /// Sends a question to the member's `Store::answer`, and returns the answer.
+    fn ask(&mut self, question: &[u8]) -> Result<&[u8]>;
+}
+
+fn ask(peer: &mut dyn Peer, words: impl IntoIterator<Item = u64>) -> Result<Reader<'_>> {
+    let mut question = Words::default();
+    question.words(words);
+    peer.ask(&question.0).map(Reader)
+}
+
+/// What a member says about its store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Report {
+    pub(crate) is_in_files: bool,
+    /// The checksum of all databases at the index that was asked for. None if the member has not applied it, or no longer knows.
+    pub(crate) checksum: Option<u64>,
+}
+
+pub(crate) fn report_of(peer: &mut dyn Peer, index: u64) -> Result<Report> {
+    let [flags, checksum] = ask(peer, [question::CHECKSUM, index])?.words().ok_or(MALFORMED)?;
+    Ok(Report {
+        is_in_files: flags & IN_FILES != 0,
+        checksum: (flags & HAS_CHECKSUM != 0).then_some(checksum),
+    })
+}
+
+/// Returns the member's copy of a page, or None if none of its databases has that page now.
+pub(crate) fn page_of(peer: &mut dyn Peer, (number, hash): PageId) -> Result<Option<Page>> {
+    let mut answer = ask(peer, [question::PAGE, number.into(), hash])?;
+    if answer.word().ok_or(MALFORMED)? == 0 {
+        return Ok(None);
+    }
+    let page = Page::try_from(answer.0)
+        .ok()
+        .filter(|page| node::hash(number, page) == hash);
+    page.map(Some).ok_or(MALFORMED)
+}
+
+/// The databases that a member has offered.
+pub(crate) struct Listing {
+    id: u64,
+    /// The log index of the offered state.
+    pub(crate) index: u64,
+    /// The name, the size and the checksum of each tree.
+    trees: Vec<(Name, u32, u64)>,
+}
+
+impl Listing {
+    /// Reads an offer of the member. With None it makes one of its applied state.
+    pub(crate) fn of(peer: &mut dyn Peer, offer: Option<u64>) -> Result<Self> {
+        let from = &mut ask(peer, [question::TREES].into_iter().chain(offer))?;
+        let [id, index, count] = from.words().ok_or(MALFORMED)?;
+        let trees = (0..count).map(|_| Some((from.blob()?.into(), from.half()?, from.word()?)));
+        let trees = trees.collect::<Option<_>>().ok_or(MALFORMED)?;
+        Ok(Self { id, index, trees })
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.trees.iter().map(|(_, size, _)| u64::from(*size)).sum::<u64>() * PAGE_SIZE as u64
+    }
+
+    /// Tells the member that the offer is no longer needed.
+    pub(crate) fn close(&self, peer: &mut dyn Peer) {
+        // The offer also expires by itself.
+        let _ = ask(peer, [question::DONE, self.id]);
+    }
+}
+
+struct Transfer<'a> {
+    store: &'a Store,
+    peer: &'a mut dyn Peer,
+    builder: Builder<'a>,
+    /// The offer's id, and the position of the present tree in it.
+    source: [u64; 2],
+    index: u64,
+    wanted: Vec<PageId>,
+    /// Is told the number of bytes of each answer, and may end the transfer.
+    progress: &'a mut dyn FnMut(u64) -> Result<()>,
+}
+
+impl Transfer<'_> {
+    /// Makes the nodes at `height` that begin at `positions` equal to the member's.
+    fn equalise(&mut self, tree: &mut Tree, height: u32, positions: &[u64]) -> Result<()> {
+        let (blocks, access) = (&self.store.blocks, Access::cached(Wait::Disk));
+        let head = [question::SUMS, self.source[0], self.source[1], height.into()];
+        let mut answer = ask(self.peer, head.iter().chain(positions).copied())?;
+        let sums: Option<Vec<[u64; FANOUT]>> = positions.iter().map(|_| answer.words()).collect();
+        (self.progress)((positions.len() * FANOUT * 8) as u64)?;
+        for (position, theirs) in positions.iter().zip(sums.ok_or(MALFORMED)?) {
+            let ours = blocks.children(&tree.find(blocks, *position, height, access)?, access)?;
+            let mut differing = Vec::new();
+            for (at, sum) in theirs.into_iter().enumerate() {
+                let start = position + at as u64 * span(height - 1);
+                match (sum, height) {
+                    _ if sum == ours.get(at).map_or(0, |child| child.sum) => {}
+                    _ if start >= tree.size.into() => return Err(MALFORMED),
+                    (0, _) => tree.put(blocks, start, height - 1, self.hole(), access)?,
+                    (_, 1) => self.want(tree, (start as u32 + 1, sum))?,
+                    _ => differing.push(start),
+                }
+            }
+            if !differing.is_empty() {
+                self.equalise(tree, height - 1, &differing)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn hole(&self) -> Entry {
+        Entry {
+            changed: self.index,
+            ..Entry::default()
+        }
+    }
+
+    fn want(&mut self, tree: &mut Tree, id: PageId) -> Result<()> {
+        self.wanted.push(id);
+        match self.wanted.len() {
+            PAGES_OF_ANSWER => self.fetch_wanted(tree),
+            _ => Ok(()),
+        }
+    }
+
+    fn fetch_wanted(&mut self, tree: &mut Tree) -> Result<()> {
+        let wanted = std::mem::take(&mut self.wanted);
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        (self.progress)((wanted.len() * PAGE_SIZE) as u64)?;
+        let numbers = wanted.iter().map(|(number, _)| u64::from(*number));
+        let answer = ask(
+            self.peer,
+            [question::PAGES].into_iter().chain(self.source).chain(numbers),
+        )?;
+        let (pages, _) = answer.0.as_chunks();
+        for (at, (number, hash)) in wanted.into_iter().enumerate() {
+            let page = pages.get(at).filter(|page| node::hash(number, page) == hash);
+            self.builder.put(tree, number, hash, page.ok_or(MALFORMED)?)?;
+        }
+        Ok(())
+    }
+
+    fn copy(&mut self, tree: &mut Tree, size: u32, sum: u64) -> Result<()> {
+        self.builder.resize(tree, size)?;
+        if tree.root.sum == sum {
+            return Ok(());
+        }
+        match tree.height() {
+            0 => self.want(tree, (1, sum))?,
+            height => self.equalise(tree, height, &[0])?,
+        }
+        self.fetch_wanted(tree)?;
+        self.builder.finish(tree)?;
+        if tree.root.sum == sum { Ok(()) } else { Err(MALFORMED) }
+    }
+}
+
+impl Store {
+    /// Returns the applied state, to start a `copy_offer` from.
+    pub(crate) fn image(&self) -> Image {
+        self.catalog.lock().image()
+    }
+
+    /// Changes `image` into the offered one, by fetching the pages that differ. Blocks.
+    ///
+    /// After an error `image` keeps what has arrived, so another attempt continues from there, with any offer of any member.
+    pub(crate) fn copy_offer(
+        &self,
+        image: &mut Image,
+        listing: &Listing,
+        peer: &mut dyn Peer,
+        progress: &mut dyn FnMut(u64) -> Result<()>,
+    ) -> Result<()> {
+        let mut transfer = Transfer {
+            store: self,
+            peer,
+            builder: Builder::new(&self.blocks, listing.index),
+            source: [listing.id, 0],
+            index: listing.index,
+            wanted: Vec::new(),
+            progress,
+        };
+        for (name, size, sum) in &listing.trees {
+            let similar = image.get(name).or_else(|| image.get(name.strip_suffix(STAGED)?));
+            let mut tree = similar.cloned().unwrap_or_default();
+            let copied = transfer.copy(&mut tree, *size, *sum);
+            // A tree whose node is unreadable may be half resized.
+            if copied != Err(Fault::DamagedNode) {
+                image.insert(Arc::clone(name), tree);
+            }
+            copied?;
+            transfer.source[1] += 1;
+        }
+        let offered: std::collections::BTreeSet<&Name> = listing.trees.iter().map(|(name, ..)| name).collect();
+        image.retain(|name, _| offered.contains(name));
+        Ok(())
+    }
+}

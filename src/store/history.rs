@@ -1,0 +1,128 @@
+//! Keeps earlier trees of the databases that the SQLite extension reads, so that a reader's snapshot is just a log index.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use super::image::Name;
+use super::tree::Tree;
+use crate::limits::tunable;
+use crate::net::fork;
+use crate::pages::PAGE_SIZE;
+
+/// The maximum memory, in pages (64 MiB), that earlier trees keep across all databases. A memory limit may lower it.
+const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
+
+/// The maximum number of page changes that are listed for a client. With more it drops its cache.
+pub(super) const MOST_LISTED: usize = 4096;
+
+/// The change that one log entry made to a database.
+pub(super) struct Step {
+    pub(super) index: u64,
+    pub(super) before: Tree,
+    /// The pages that were overwritten or cut off, or None if they are too many to list.
+    pub(super) numbers: Option<Vec<u32>>,
+    /// The memory, in pages, that `before` keeps.
+    pub(super) cost: usize,
+}
+
+/// The changes of one database after the log index `oldest`.
+pub(super) struct Record {
+    /// The random id of this record. Log indexes reported with the same id belong to the same log.
+    pub(super) lineage: u64,
+    /// The earliest log index at which the database can still be read.
+    pub(super) oldest: u64,
+    steps: VecDeque<Step>,
+}
+
+impl Record {
+    fn steps_after(&self, index: u64) -> impl Iterator<Item = &Step> {
+        self.steps
+            .range(self.steps.partition_point(|step| step.index <= index)..)
+    }
+
+    /// Returns the highest log index whose entry may have changed the database.
+    pub(super) fn last_change(&self) -> u64 {
+        self.steps.back().map_or(self.oldest, |step| step.index)
+    }
+
+    /// Returns the sorted numbers of the pages that were overwritten or cut off after `since`, or None if they are too many.
+    pub(super) fn changed(&self, since: u64) -> Option<Vec<u32>> {
+        let mut numbers = Vec::new();
+        for step in self.steps_after(since) {
+            numbers.extend(step.numbers.as_ref()?);
+            if numbers.len() > tunable(MOST_LISTED) {
+                return None;
+            }
+        }
+        numbers.sort_unstable();
+        numbers.dedup();
+        Some(numbers)
+    }
+
+    /// Returns the database as of a log index from `oldest` on, or None if it has not changed since.
+    pub(super) fn tree_at(&self, index: u64) -> Option<&Tree> {
+        self.steps_after(index).next().map(|step| &step.before)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct History {
+    records: HashMap<Name, Record>,
+    /// The database of each step, oldest first. Steps leave in this order, so that idle databases cannot crowd out a busy one.
+    order: VecDeque<Name>,
+    /// The sum of the steps' costs.
+    pub(super) kept: usize,
+}
+
+impl History {
+    /// Returns a database's record. If there is none, creates one that starts after index `applied`.
+    pub(super) fn open(&mut self, database: &Name, applied: u64) -> &Record {
+        self.records.entry(Arc::clone(database)).or_insert_with(|| Record {
+            lineage: fork::random().max(1),
+            oldest: applied,
+            steps: VecDeque::new(),
+        })
+    }
+
+    pub(super) fn get(&self, database: &[u8]) -> Option<&Record> {
+        self.records.get(database)
+    }
+
+    pub(super) fn forget(&mut self, database: &[u8]) {
+        self.drop_steps(database);
+        self.records.remove(database);
+    }
+
+    fn drop_steps(&mut self, database: &[u8]) {
+        if let Some(record) = self.records.get_mut(database) {
+            self.kept -= record.steps.drain(..).map(|step| step.cost).sum::<usize>();
+            self.order.retain(|other| **other != *database);
+        }
+    }
+
+    /// Adds a step, and drops the oldest ones beyond the limit. `allowance` is the limit in bytes that the memory limit sets.
+    pub(super) fn add(&mut self, database: &Name, step: Step, allowance: Option<u64>) {
+        let allowed = allowance.map_or(usize::MAX, |bytes| bytes as usize / PAGE_SIZE);
+        let most = tunable(MOST_KEPT).min(allowed);
+        if step.cost > most {
+            self.drop_steps(database);
+        }
+        let Some(record) = self.records.get_mut(database) else {
+            return;
+        };
+        if step.cost > most {
+            record.oldest = step.index;
+            return;
+        }
+        self.kept += step.cost;
+        record.steps.push_back(step);
+        self.order.push_back(Arc::clone(database));
+        while self.kept > most
+            && let Some(record) = self.order.pop_front().and_then(|name| self.records.get_mut(&name))
+            && let Some(step) = record.steps.pop_front()
+        {
+            record.oldest = step.index;
+            self.kept -= step.cost;
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Keeps what the store needs to know about the other members: whether there are any, and whether all use file mode.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::Store;
+use super::fault::{Fault, Result};
+
+#[derive(Default)]
+pub(super) struct Members {
+    /// The ids of the other members.
+    others: Vec<u64>,
+    /// The ids of the members whose last answer said that they use file mode.
+    in_files: BTreeSet<u64>,
+    /// Whether the last comparison found a member with another checksum, and how often that has begun.
+    pub(super) differs: bool,
+    pub(super) mismatches: u64,
+}
+
+impl Store {
+    /// Sets the ids of the other members.
+    pub(crate) fn set_members(&self, others: &[u64]) {
+        let mut members = self.members.lock();
+        if members.others != others {
+            members.others = others.to_vec();
+            self.blocks.damage.has_peers.store(!others.is_empty(), Relaxed);
+            self.wake();
+        }
+    }
+
+    pub(crate) fn has_peers(&self) -> bool {
+        self.blocks.damage.has_peers.load(Relaxed)
+    }
+
+    /// Records which mode a member has reported. It stays known while the member is down.
+    pub(crate) fn note_mode(&self, member: u64, is_in_files: bool) {
+        let in_files = &mut self.members.lock().in_files;
+        match is_in_files {
+            true => in_files.insert(member),
+            false => in_files.remove(&member),
+        };
+    }
+
+    /// Records the result of a comparison of checksums. Returns true if a difference is new.
+    pub(crate) fn note_comparison(&self, differs: bool) -> bool {
+        let mut members = self.members.lock();
+        let is_new = !std::mem::replace(&mut members.differs, differs) && differs;
+        members.mismatches += u64::from(is_new);
+        is_new
+    }
+
+    /// Fails unless every member can take a transaction in parts.
+    pub(crate) fn check_large_transactions(&self) -> Result<()> {
+        let members = self.members.lock();
+        let who = match members.others.iter().find(|id| !members.in_files.contains(id)) {
+            _ if !self.is_in_files() => "this node uses memory mode".to_owned(),
+            Some(id) => format!("node {id} uses memory mode, or has not answered since this node started"),
+            None => return Ok(()),
+        };
+        Err(Fault::Refused(format!(
+            "Larger transactions need file mode (--storage file) on every member, and {who}"
+        )))
+    }
+}

@@ -1,0 +1,235 @@
+//! Stores the pages of a node's databases, in memory or in a file (docs/internals/adr/0021).
+//!
+//! Every state of a database is a copy-on-write tree of hashed pages (`tree`). A reader, a snapshot, a backup or a transfer to
+//! another member holds a tree, which keeps exactly the pages that it needs. Files and other members are reached only through the
+//! traits `Disk` and `Peer`.
+//!
+//! | files | job |
+//! | --- | --- |
+//! | `node`, `tree`, `blocks`, `cache`, `damage` | trees, and verified reads of their pages |
+//! | `slots`, `writer`, `checkpoint` | the page file |
+//! | `written`, `database`, `connection` | transactions before they are committed |
+//! | `command`, `catalog`, `history`, `apply` | applying the log |
+//! | `image`, `snapshots` | snapshots |
+//! | `answers` | pages for clients |
+//! | `offers`, `fetch`, `repair`, `members` | pages for and from other members |
+
+mod answers;
+mod apply;
+mod blocks;
+mod cache;
+mod catalog;
+mod checkpoint;
+mod command;
+mod connection;
+mod damage;
+mod database;
+mod disk;
+mod fault;
+mod fetch;
+mod history;
+mod image;
+mod members;
+mod node;
+mod offers;
+mod repair;
+mod slots;
+mod snapshots;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod words;
+mod writer;
+mod written;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+pub(crate) use answers::{Answer, LARGEST_VERSION, Pin};
+pub(crate) use apply::{Committed, Limit};
+pub(crate) use catalog::Summary;
+pub(crate) use checkpoint::FORMAT as CHECKPOINT_FORMAT;
+pub(crate) use connection::Connection;
+pub(crate) use database::Busy;
+pub(crate) use disk::Disk;
+pub(crate) use fault::{Fault, Result, Wait};
+pub(crate) use fetch::{Listing, Peer, Report, page_of, report_of};
+pub(crate) use image::{Export, Image};
+pub(crate) use offers::Offer;
+pub(crate) use repair::ScrubPosition;
+pub(crate) use snapshots::check_checkpoint;
+pub(crate) use written::{Transaction, is_large};
+
+use crate::pages::{self, PAGE_SIZE, StoreFigures};
+use blocks::{Blocks, PageFile};
+use catalog::Catalog;
+use database::{Database, State};
+use node::Entry;
+use tree::Tree;
+
+/// The settings of file mode.
+pub(crate) struct FileMode {
+    pub(crate) disk: Arc<dyn Disk>,
+    /// The bytes for cached pages. Cached nodes may take as much again.
+    pub(crate) cache: usize,
+    /// The bytes of changed pages at which entries wait for a checkpoint. One begins at half of that.
+    pub(crate) most_unsaved: usize,
+}
+
+pub(crate) struct Store {
+    blocks: Blocks,
+    catalog: Mutex<Catalog>,
+    snapshots: snapshots::Snapshots,
+    offers: Mutex<Vec<Arc<Offer>>>,
+    members: Mutex<members::Members>,
+    /// The tree of a database that was never written.
+    blank: Tree,
+    /// `FileMode::most_unsaved` in pages.
+    most_unsaved: usize,
+    last_id: AtomicU64,
+    /// Whether the databases are known to differ from the other members'.
+    is_unsound: AtomicBool,
+    /// After a repair the databases are ahead of the log until this index is applied. 0 afterwards.
+    serves_from: AtomicU64,
+}
+
+impl Store {
+    /// Creates an empty store, in memory mode if `files` is None.
+    pub(crate) fn new(files: Option<FileMode>) -> Result<Arc<Self>> {
+        let most_unsaved = files
+            .as_ref()
+            .map_or(usize::MAX, |files| files.most_unsaved / PAGE_SIZE);
+        let blocks = Blocks {
+            file: files.map(|files| PageFile::new(files.disk, files.cache)),
+            ..Blocks::default()
+        };
+        if let Some(file) = &blocks.file {
+            file.slots.begin_with(file.disk.slots().unwrap_or(0));
+        }
+        let page = pages::unwritten_page();
+        let blank = Tree {
+            root: Entry::of_page(1, node::hash(1, &page), blocks.frame(&page)?, 0),
+            size: 1,
+            claims: Vec::new(),
+        };
+        Ok(Arc::new(Self {
+            blocks,
+            catalog: Mutex::default(),
+            snapshots: snapshots::Snapshots::default(),
+            offers: Mutex::default(),
+            members: Mutex::default(),
+            blank,
+            most_unsaved,
+            last_id: AtomicU64::new(0),
+            is_unsound: AtomicBool::new(false),
+            serves_from: AtomicU64::new(0),
+        }))
+    }
+
+    pub(crate) fn is_in_files(&self) -> bool {
+        self.blocks.file.is_some()
+    }
+
+    /// Returns false while the databases must not be read, because they are wrong or ahead of the log.
+    pub(crate) fn is_sound(&self) -> bool {
+        !self.is_unsound.load(Relaxed) && self.serves_from.load(Relaxed) == 0
+    }
+
+    fn new_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Relaxed) + 1
+    }
+
+    /// Makes a state of a tree. With None the database does not exist.
+    fn state_of(&self, tree: Option<Tree>) -> State {
+        State {
+            id: self.new_id(),
+            exists: tree.is_some(),
+            tree: tree.unwrap_or_else(|| self.blank.clone()),
+        }
+    }
+
+    /// Finds a database, or adds one that does not exist yet.
+    fn database(&self, catalog: &mut Catalog, name: &[u8]) -> Arc<Database> {
+        if let Some(database) = catalog.databases.get(name) {
+            return Arc::clone(database);
+        }
+        let database = Database::new(name.into(), self.state_of(None));
+        catalog
+            .databases
+            .insert(Arc::clone(&database.name), Arc::clone(&database));
+        database
+    }
+
+    /// Returns the number of pages that a tree of this size can have in memory.
+    fn most_resident(&self, size: u32) -> usize {
+        self.most_unsaved.min(size as usize)
+    }
+
+    /// Returns the size of a database in pages, or None if it neither exists nor is open.
+    pub(crate) fn size_of(&self, name: &[u8]) -> Option<u32> {
+        Some(self.catalog.lock().databases.get(name)?.inner.lock().state.tree.size)
+    }
+
+    /// Returns the number of databases that exist or are open.
+    pub(crate) fn count(&self) -> usize {
+        self.catalog.lock().databases.len()
+    }
+
+    /// Returns the databases that exist or are open, in the order of their names.
+    pub(crate) fn list(&self) -> Vec<Summary> {
+        self.catalog.lock().summaries()
+    }
+
+    /// Returns the size of all databases in bytes.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.catalog.lock().pages * PAGE_SIZE as u64
+    }
+
+    /// Returns the log index of the last change, and the checksum of all databases after it.
+    pub(crate) fn checksum(&self) -> (u64, u64) {
+        self.catalog.lock().newest_checksum()
+    }
+
+    /// Estimates the bytes of replaced pages that only readers, snapshots and offers keep in memory.
+    pub(crate) fn surplus(&self) -> u64 {
+        let catalog = self.catalog.lock();
+        let current = match self.is_in_files() {
+            true => catalog.unsaved + self.most_unsaved,
+            false => catalog.pages as usize,
+        };
+        let needed = current + catalog.history.kept + self.blocks.uncommitted.load(Relaxed);
+        (self.blocks.pool.frames().saturating_sub(needed) * PAGE_SIZE) as u64
+    }
+
+    /// Returns the memory of some free pages to the kernel. Returns true if there may be more.
+    pub(crate) fn trim(&self) -> bool {
+        self.blocks.pool.trim()
+    }
+
+    pub(crate) fn figures(&self) -> StoreFigures {
+        let damage = &self.blocks.damage;
+        let members = self.members.lock();
+        StoreFigures {
+            is_in_files: self.is_in_files(),
+            damaged: damage.found.load(Relaxed),
+            repaired: damage.repaired.load(Relaxed),
+            unrepaired: damage.unrepaired().len() as u64 + u64::from(self.has_lost_node()),
+            is_unsound: !self.is_sound(),
+            differs: members.differs,
+            mismatches: members.mismatches,
+        }
+    }
+
+    /// Wakes the thread in `wait_for_work`.
+    pub(crate) fn wake(&self) {
+        self.blocks.damage.wake();
+    }
+
+    /// Waits until there is damage to repair or `wake` is called, or until the deadline.
+    pub(crate) fn wait_for_work(&self, deadline: Instant) {
+        self.blocks.damage.wait_for_work(deadline);
+    }
+}

@@ -1,0 +1,120 @@
+//! Defines the nodes of a page tree, their encoding on the disk, and the hash of a page.
+
+use std::sync::Arc;
+
+use twox_hash::XxHash3_64;
+
+use crate::memory::Frame;
+use crate::pages::{LOCK_PAGE, PAGE_SIZE, Page};
+
+/// The number of children of a node. A commit copies a node of each level while a reader holds the former tree.
+pub(super) const FANOUT: usize = 64;
+
+const ENCODED_SIZE: usize = 24;
+const NO_SLOT: u32 = u32::MAX;
+
+pub(super) type Node = Arc<Vec<Entry>>;
+
+/// A reference to a page, or to a node and thus to all pages below it.
+#[derive(Clone, Default)]
+pub(super) struct Entry {
+    /// The wrapping sum of the pages' hashes. It is the same on every member.
+    pub(super) sum: u64,
+    /// The log index of the last change to any of the pages.
+    pub(super) changed: u64,
+    pub(super) place: Place,
+}
+
+#[derive(Clone, Default)]
+pub(super) enum Place {
+    /// The pages hold only zeros.
+    #[default]
+    Hole,
+    /// A block of the page file. `check` is a node's checksum; `sum` does not cover the slots of its children.
+    Stored {
+        slot: u32,
+        check: u32,
+    },
+    Page(Frame),
+    Node(Node),
+}
+
+/// Returns a page's hash. It is 0 for a page of zeros, so that a hole and a page that was written with zeros are equal.
+pub(super) fn hash(number: u32, page: &Page) -> u64 {
+    let (words, _) = page.as_chunks::<16>();
+    match words.iter().all(|word| *word == [0; 16]) {
+        true => 0,
+        false => checksum(number.into(), page).max(1),
+    }
+}
+
+/// Hashes any bytes. The seed is mixed in afterwards, because a seeded XXH3 first derives a key, which takes a tenth longer.
+pub(super) fn checksum(seed: u64, bytes: &[u8]) -> u64 {
+    let mixed = (XxHash3_64::oneshot(bytes) ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (mixed ^ mixed >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93)
+}
+
+impl Entry {
+    /// Returns the entry of a page. SQLite never uses the lock page, and other engines may hold any bytes there.
+    pub(super) fn of_page(number: u32, hash: u64, frame: Frame, changed: u64) -> Self {
+        let (sum, place) = match number {
+            LOCK_PAGE => (0, Place::Hole),
+            _ => (hash, Place::Page(frame)),
+        };
+        Self { sum, changed, place }
+    }
+
+    pub(super) fn slot(&self) -> Option<u32> {
+        match self.place {
+            Place::Stored { slot, .. } => Some(slot),
+            _ => None,
+        }
+    }
+
+    /// Encodes an entry that is stored or a hole.
+    pub(super) fn words(&self) -> [u64; 3] {
+        let (slot, check) = match self.place {
+            Place::Stored { slot, check } => (slot, check),
+            _ => (NO_SLOT, 0),
+        };
+        [self.sum, self.changed, u64::from(slot) | u64::from(check) << 32]
+    }
+
+    pub(super) fn from_words([sum, changed, place]: [u64; 3]) -> Self {
+        let place = match (place as u32, (place >> 32) as u32) {
+            (NO_SLOT, _) => Place::Hole,
+            (slot, check) => Place::Stored { slot, check },
+        };
+        Self { sum, changed, place }
+    }
+}
+
+pub(super) fn sum_of(children: &[Entry]) -> u64 {
+    children.iter().fold(0, |sum, child| sum.wrapping_add(child.sum))
+}
+
+/// Encodes a node whose children are stored or holes: their number, then three words for each. Returns the block's checksum.
+pub(super) fn encode(children: &[Entry], block: &mut Page) -> u32 {
+    block.fill(0);
+    let words = children.iter().flat_map(Entry::words);
+    let (places, _) = block.as_chunks_mut::<8>();
+    for (place, word) in places.iter_mut().zip([children.len() as u64].into_iter().chain(words)) {
+        *place = word.to_le_bytes();
+    }
+    checksum(0, block) as u32
+}
+
+/// Decodes a node. Returns None unless it has this checksum and this sum.
+pub(super) fn decode(block: &[u8; PAGE_SIZE], check: u32, sum: u64) -> Option<Node> {
+    let (count, rest) = block.split_first_chunk()?;
+    let count = usize::try_from(u64::from_le_bytes(*count)).ok()?;
+    if count > FANOUT || checksum(0, block) as u32 != check {
+        return None;
+    }
+    let entry = |bytes: &[u8; ENCODED_SIZE]| {
+        let (words, _) = bytes.as_chunks();
+        Entry::from_words([0, 1, 2].map(|at| u64::from_le_bytes(words[at])))
+    };
+    let children: Vec<Entry> = rest.as_chunks().0[..count].iter().map(entry).collect();
+    (sum_of(&children) == sum).then(|| Arc::new(children))
+}

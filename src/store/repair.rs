@@ -1,0 +1,155 @@
+//! Finds damage before a reader does, puts repaired pages into the trees, and replaces databases that differ from the others'.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::Store;
+use super::blocks::Access;
+use super::damage::PageId;
+use super::fault::{Result, Wait};
+use super::image::{Image, Name};
+use super::node::{self, Entry, Place};
+use super::tree::{Tree, span};
+use crate::pages::{PAGE_SIZE, Page};
+
+/// Where a scrub continues: a database, and the number of its next page.
+pub(crate) type ScrubPosition = (Name, u32);
+
+impl Store {
+    /// Verifies about `pages` pages from `position` on, and reports damage as a reader does. Returns None at the end. Blocks.
+    pub(crate) fn scrub(&self, position: Option<ScrubPosition>, mut pages: usize) -> Option<ScrubPosition> {
+        let (start, first) = position.unwrap_or_else(|| (Name::default(), 1));
+        let (access, mut page) = (Access::once(Wait::Disk), [0; PAGE_SIZE]);
+        for (name, tree) in self.image().range(Arc::clone(&start)..) {
+            let mut next = None;
+            let first = if *name == start { first } else { 1 };
+            // An unreadable node is reported too, and ends this database's turn.
+            let _ = tree.walk((&self.blocks, access), first, &|_| true, &mut |number, entry| {
+                next = (pages == 0).then_some(number);
+                if next.is_none() {
+                    pages -= 1;
+                    let _ = self.blocks.read(entry, number, &mut page, access);
+                }
+                Ok(next.is_none())
+            });
+            if let Some(next) = next {
+                return Some((Arc::clone(name), next));
+            }
+        }
+        None
+    }
+
+    /// Returns the pages that wait for a repair, each with whether an attempt has already failed.
+    pub(crate) fn damaged_pages(&self) -> Vec<(PageId, bool)> {
+        self.blocks.damage.unrepaired()
+    }
+
+    /// Returns the databases whose applied state has this page and cannot read it. Blocks.
+    pub(crate) fn databases_with(&self, (number, hash): PageId) -> Vec<Name> {
+        let (blocks, mut page) = (&self.blocks, [0; PAGE_SIZE]);
+        let mut is_damaged = |tree: &Tree| {
+            let entry = tree.find(blocks, u64::from(number) - 1, 0, Access::cached(Wait::Disk))?;
+            Ok(entry.sum == hash && !blocks.read_original(&entry, number, &mut page, Access::once(Wait::Disk))?)
+        };
+        let image = self.image().into_iter();
+        let damaged = image.filter(|(_, tree)| is_damaged(tree) == Result::Ok(true));
+        damaged.map(|(name, _)| name).collect()
+    }
+
+    /// Ends an attempt to repair a page. `copy` has the page's hash, and None means that no member supplied one.
+    pub(crate) fn mend(&self, id @ (number, hash): PageId, copy: Option<&Page>) {
+        let (names, copy) = (
+            self.databases_with(id),
+            copy.and_then(|page| self.blocks.frame(page).ok()),
+        );
+        let (position, access) = (u64::from(number) - 1, Access::cached(Wait::Disk));
+        for (name, copy) in names.iter().zip(copy.iter().cycle()) {
+            let Some(database) = self.catalog.lock().databases.get(name).cloned() else {
+                continue;
+            };
+            let mut inner = database.inner.lock();
+            let tree = &mut Arc::make_mut(&mut inner.state).tree;
+            let found = tree.find(&self.blocks, position, 0, access).ok();
+            if let Some(Entry { changed, .. }) = found.filter(|entry| entry.sum == hash) {
+                let page = Entry::of_page(number, hash, copy.clone(), changed);
+                // After a failure readers still get the copy below.
+                let _ = tree.put(&self.blocks, position, 0, page, access);
+            }
+        }
+        if copy.is_some() && self.is_in_files() {
+            self.snapshots.owed.fetch_max(1, Relaxed);
+        }
+        self.blocks.damage.settle(id, copy, !names.is_empty());
+    }
+
+    /// Returns true if a node of a tree was unreadable, so that only `replace` can repair the store.
+    pub(crate) fn has_lost_node(&self) -> bool {
+        self.blocks.damage.has_lost_node.load(Relaxed)
+    }
+
+    /// Returns the applied state with holes wherever it is known or found to be unreadable. Reads all nodes. Blocks.
+    pub(crate) fn readable_image(&self) -> Image {
+        let (mut image, lost) = (self.image(), self.damaged_pages());
+        for tree in image.values_mut() {
+            if let Some(root) = self.prune(&tree.root, tree.height(), 0, &lost) {
+                tree.root = root;
+            }
+        }
+        image
+    }
+
+    /// Returns the entry without its unreadable parts, or None if it has none.
+    fn prune(&self, entry: &Entry, height: u32, position: u64, lost: &[(PageId, bool)]) -> Option<Entry> {
+        if height == 0 {
+            let id = (position as u32 + 1, entry.sum);
+            return lost.iter().any(|(other, _)| *other == id).then(Entry::default);
+        }
+        let Ok(mut children) = self.blocks.children(entry, Access::once(Wait::Disk)) else {
+            return Some(Entry::default());
+        };
+        let mut has_changed = node::sum_of(&children) != entry.sum;
+        for at in 0..children.len() {
+            let start = position + at as u64 * span(height - 1);
+            if let Some(pruned) = self.prune(&children[at], height - 1, start, lost) {
+                (Arc::make_mut(&mut children)[at], has_changed) = (pruned, true);
+            }
+        }
+        has_changed.then(|| Entry {
+            sum: node::sum_of(&children),
+            changed: entry.changed,
+            place: Place::Node(children),
+        })
+    }
+
+    /// Stops serving, because the databases are wrong. `replace` ends that.
+    pub(crate) fn mark_unsound(&self) {
+        self.is_unsound.store(true, Relaxed);
+    }
+
+    /// Makes entries wait, or lets them continue. Returns the log index of the last change.
+    pub(crate) fn hold(&self, is_held: bool) -> u64 {
+        let mut catalog = self.catalog.lock();
+        catalog.is_held = is_held;
+        catalog.newest_checksum().0
+    }
+
+    /// Replaces the databases by another member's as of the log index `index`, and lets entries continue. Those up to `index` are
+    /// skipped, and the store serves again after them. Returns false if it has changed after `index`.
+    pub(crate) fn replace(&self, image: Image, index: u64) -> bool {
+        let mut catalog = self.catalog.lock();
+        catalog.is_held = false;
+        if catalog.newest_checksum().0 > index {
+            return false;
+        }
+        catalog.replace(image, index, |tree| self.state_of(tree));
+        self.blocks.damage.has_lost_node.store(false, Relaxed);
+        for (id, _) in self.damaged_pages() {
+            self.blocks.damage.settle(id, None, false);
+        }
+        self.owe_snapshots();
+        let is_ahead = index > catalog.applied.0;
+        self.serves_from.store(if is_ahead { index } else { 0 }, Relaxed);
+        self.is_unsound.store(false, Relaxed);
+        true
+    }
+}

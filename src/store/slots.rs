@@ -1,0 +1,165 @@
+//! Decides which slots of the page file may be written.
+//!
+//! A block is never changed in place. Everything that refers to blocks holds a `Claim` on their slots: a snapshot on the disk, a
+//! reader's tree, a transfer in progress. A slot is free when no claim covers it.
+
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+use super::fault::{Fault, Result};
+
+/// A set of slots.
+#[derive(Clone, Default)]
+pub(super) struct Bitmap(Vec<u64>);
+
+impl Bitmap {
+    pub(super) fn has(&self, slot: u32) -> bool {
+        let word = self.0.get(slot as usize / 64);
+        word.is_some_and(|word| word >> (slot % 64) & 1 == 1)
+    }
+
+    pub(super) fn insert(&mut self, slot: u32) {
+        let at = slot as usize / 64;
+        if self.0.len() <= at {
+            self.0.resize(at + 1, 0);
+        }
+        self.0[at] |= 1 << (slot % 64);
+    }
+
+    pub(super) fn insert_run(&mut self, run: Range<u32>) {
+        let mut slot = run.start;
+        while slot < run.end {
+            self.insert(slot);
+            if slot.is_multiple_of(64) && run.end - slot >= 64 {
+                self.0[slot as usize / 64] = u64::MAX;
+                slot += 63;
+            }
+            slot += 1;
+        }
+    }
+
+    pub(super) fn remove(&mut self, slot: u32) {
+        if let Some(word) = self.0.get_mut(slot as usize / 64) {
+            *word &= !(1 << (slot % 64));
+        }
+    }
+
+    fn add_all(&mut self, other: &Self) {
+        self.0.resize(self.0.len().max(other.0.len()), 0);
+        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own |= other);
+    }
+
+    pub(super) fn remove_all(&mut self, other: &Self) {
+        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own &= !other);
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    /// Returns the first slot from `from` on that is in the set, or with `is_in` false the first that is not.
+    fn find(&self, from: u64, is_in: bool) -> Option<u64> {
+        let flip = if is_in { 0 } else { u64::MAX };
+        let mut mask = u64::MAX << (from % 64);
+        for at in from / 64..self.0.len() as u64 {
+            let word = (self.0[at as usize] ^ flip) & std::mem::replace(&mut mask, u64::MAX);
+            if word != 0 {
+                return Some(at * 64 + u64::from(word.trailing_zeros()));
+            }
+        }
+        (!is_in).then(|| from.max(self.0.len() as u64 * 64))
+    }
+
+    /// Returns the ranges of consecutive slots, in order.
+    pub(super) fn runs(&self) -> impl Iterator<Item = Range<u32>> {
+        let mut end = 0;
+        std::iter::from_fn(move || {
+            let start = self.find(end, true)?;
+            end = self.find(start, false)?;
+            Some(start as u32..end as u32)
+        })
+    }
+}
+
+/// Keeps its slots from being reused until it is dropped.
+pub(super) struct Claim(pub(super) Mutex<Bitmap>);
+
+#[derive(Default)]
+pub(super) struct Slots(Mutex<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    /// The slots of all claims, including claims that were dropped since the last `reclaim`.
+    taken: Bitmap,
+    /// All slots before this one are taken.
+    first_free: u64,
+    /// Free slots that still take space on the disk.
+    idle: Bitmap,
+    claims: Vec<Weak<Claim>>,
+}
+
+impl Inner {
+    fn claim(&mut self, slots: Bitmap) -> Arc<Claim> {
+        self.taken.add_all(&slots);
+        self.idle.remove_all(&slots);
+        let claim = Arc::new(Claim(Mutex::new(slots)));
+        self.claims.push(Arc::downgrade(&claim));
+        claim
+    }
+}
+
+impl Slots {
+    /// Claims slots that are in use. Other claims must cover them until this call returns, unless nothing was written yet.
+    pub(super) fn claim(&self, slots: Bitmap) -> Arc<Claim> {
+        self.0.lock().claim(slots)
+    }
+
+    /// Notes that the file has `count` slots, of which earlier runs may have left any filled.
+    pub(super) fn begin_with(&self, count: u32) {
+        self.0.lock().taken.insert_run(0..count);
+    }
+
+    /// Adds the lowest free slot to `claim`, and returns it.
+    pub(super) fn allocate(&self, claim: &Claim) -> Result<u32> {
+        let mut inner = self.0.lock();
+        let free = inner.taken.find(inner.first_free, false);
+        let slot = free.and_then(|slot| u32::try_from(slot).ok());
+        let slot = slot.filter(|slot| *slot < u32::MAX).ok_or(Fault::DiskFull)?;
+        inner.first_free = u64::from(slot) + 1;
+        inner.taken.insert(slot);
+        inner.idle.remove(slot);
+        claim.0.lock().insert(slot);
+        Ok(slot)
+    }
+
+    /// Frees the slots of the claims that were dropped.
+    pub(super) fn reclaim(&self) {
+        let inner = &mut *self.0.lock();
+        let mut taken = Bitmap::default();
+        inner.claims.retain(|claim| claim.strong_count() > 0);
+        for claim in inner.claims.iter().filter_map(Weak::upgrade) {
+            taken.add_all(&claim.0.lock());
+        }
+        inner.idle.add_all(&inner.taken);
+        inner.idle.remove_all(&taken);
+        (inner.taken, inner.first_free) = (taken, 0);
+    }
+
+    /// Calls `discard` with the ranges of free slots that still take space, if there are at least `least` such slots.
+    pub(super) fn discard_idle(&self, least: usize, discard: impl Fn(Range<u32>)) {
+        let mut inner = self.0.lock();
+        if inner.idle.count() < least {
+            return;
+        }
+        let idle = std::mem::take(&mut inner.idle);
+        // The claim keeps writers away while the lock is not held.
+        let claim = inner.claim(idle.clone());
+        drop(inner);
+        idle.runs().for_each(discard);
+        let mut inner = self.0.lock();
+        inner.taken.remove_all(&std::mem::take(&mut claim.0.lock()));
+        inner.first_free = 0;
+    }
+}

@@ -1,0 +1,292 @@
+//! Produces the content of raft's snapshot files, and loads it again. In memory mode a snapshot holds all pages. In file mode it
+//! is the record of a checkpoint.
+
+use std::collections::HashMap;
+use std::io::Read;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::Store;
+use super::blocks::{Blocks, PageFile};
+use super::checkpoint::{self, Checkpoint};
+use super::disk::Disk;
+use super::fault::{Fault, Result};
+use super::image::{self, Export, Image, STAGED};
+use super::node::Node;
+use super::slots::Claim;
+use super::tree::Tree;
+use crate::limits::tunable;
+
+/// The number of unused pages (64 MiB) that are worth a checkpoint, or giving their space back to the file system.
+const MUCH: usize = 16 << 10;
+
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// The number of snapshots that a directory keeps.
+const KEPT: u32 = 2;
+
+#[derive(Default)]
+pub(super) struct Snapshots {
+    work: Mutex<Work>,
+    /// The claims of the checkpoints whose records may be on the disk, oldest first, each with the id of its snapshot file.
+    retained: Mutex<Vec<(u64, Arc<Claim>)>>,
+    /// Whether a snapshot is being written, or the last one has failed.
+    is_behind: AtomicBool,
+    /// The number of snapshots that are due without any write: to replace those of the other mode, to store a repair, or to free
+    /// space.
+    pub(super) owed: AtomicU32,
+}
+
+#[derive(Default)]
+struct Work {
+    /// The node's own snapshot that is being written, and the number of pages written since the one before.
+    saving: Option<(Image, usize)>,
+    /// The nodes that its checkpoint has written. None until the pages are durable.
+    nodes: Option<HashMap<u32, Node>>,
+    /// The databases of a snapshot that was loaded or received, for `restore`.
+    prepared: Option<Image>,
+    last: Option<Checkpoint>,
+    /// The number of pages in `last`.
+    last_pages: u64,
+    failure: Option<(Fault, Instant)>,
+}
+
+impl Store {
+    /// Returns true if entries have to wait, because a checkpoint must first free the memory of `unsaved` pages.
+    pub(super) fn waits_for_checkpoint(&self, unsaved: usize) -> bool {
+        self.is_in_files() && unsaved >= self.most_unsaved && self.snapshots.is_behind.load(Relaxed)
+    }
+
+    /// Fails while checkpoints fail and no memory is left for further changes.
+    pub(crate) fn check_room(&self) -> Result<()> {
+        if !self.is_in_files() || !self.snapshots.is_behind.load(Relaxed) {
+            return Ok(());
+        }
+        let failure = self.snapshots.work.lock().failure.clone();
+        let is_full = self.catalog.lock().unsaved >= self.most_unsaved / 2;
+        failure.filter(|_| is_full).map_or(Ok(()), |(fault, _)| Err(fault))
+    }
+
+    /// Returns true if the store has its own reason for a snapshot. `is_idle` adds the reasons that can wait for a timer.
+    pub(crate) fn wants_snapshot(&self, is_idle: bool) -> bool {
+        let is_owed = is_idle && self.snapshots.owed.load(Relaxed) > 0;
+        if !self.is_in_files() {
+            return is_owed;
+        }
+        let (unsaved, pages) = {
+            let catalog = self.catalog.lock();
+            (catalog.unsaved, catalog.pages)
+        };
+        let has_shrunk = || self.snapshots.work.lock().last_pages > pages + tunable(MUCH) as u64;
+        is_owed || unsaved >= self.most_unsaved / 2 || (is_idle && has_shrunk())
+    }
+
+    /// Holds the applied state for a snapshot. Returns false if none can be taken now.
+    pub(crate) fn begin_snapshot(&self) -> bool {
+        let mut catalog = self.catalog.lock();
+        let mut work = self.snapshots.work.lock();
+        let has_just_failed = work.failure.as_ref().is_some_and(|(_, at)| at.elapsed() < RETRY_AFTER);
+        if catalog.contains > catalog.applied.0 || has_just_failed {
+            return false;
+        }
+        (work.saving, work.nodes) = (Some((catalog.image(), std::mem::take(&mut catalog.unsaved))), None);
+        self.snapshots.is_behind.store(true, Relaxed);
+        true
+    }
+
+    /// Returns the content of the snapshot that was begun. `id` names its file. Blocks until the pages are durable.
+    pub(crate) fn write_snapshot(&self, id: u64) -> Result<Export> {
+        let saving = self.snapshots.work.lock().saving.clone();
+        let (image, _) = saving.ok_or(Fault::Malformed("the order of calls"))?;
+        let written = self.export(&image, id);
+        let mut work = self.snapshots.work.lock();
+        work.failure = written.as_ref().err().map(|fault| (fault.clone(), Instant::now()));
+        let (export, nodes) = written?;
+        work.nodes = Some(nodes);
+        Ok(export)
+    }
+
+    fn export(&self, image: &Image, id: u64) -> Result<(Export, HashMap<u32, Node>)> {
+        if !self.is_in_files() {
+            return Ok((Export::of_image(&self.blocks, image)?, HashMap::new()));
+        }
+        self.release_deleted_snapshots();
+        let previous = self.snapshots.work.lock().last.clone();
+        let (checkpoint, nodes) = Checkpoint::write(&self.blocks, image, previous.as_ref())?;
+        if let Some(previous) = previous {
+            let mut unused = previous.claim.0.lock().clone();
+            unused.remove_all(&checkpoint.claim.0.lock());
+            // The previous snapshot keeps these slots until one more replaces it.
+            if unused.count() >= tunable(MUCH) {
+                self.snapshots.owed.store(KEPT, Relaxed);
+            }
+        }
+        self.snapshots.retained.lock().push((id, Arc::clone(&checkpoint.claim)));
+        let export = Export::of_bytes(checkpoint.record());
+        self.set_last(checkpoint);
+        Ok((export, nodes))
+    }
+
+    fn set_last(&self, checkpoint: Checkpoint) {
+        let mut work = self.snapshots.work.lock();
+        let databases = checkpoint.image.iter().filter(|(name, _)| !name.ends_with(STAGED));
+        work.last_pages = databases.map(|(_, tree)| u64::from(tree.size)).sum();
+        work.last = Some(checkpoint);
+    }
+
+    /// Ends the snapshot that was begun, whether it was written or not. In file mode its pages leave the memory.
+    pub(crate) fn end_snapshot(&self) {
+        let mut catalog = self.catalog.lock();
+        let mut work = self.snapshots.work.lock();
+        let (saving, nodes) = (work.saving.take(), work.nodes.take());
+        self.snapshots.is_behind.store(work.failure.is_some(), Relaxed);
+        let Some(nodes) = nodes else {
+            catalog.unsaved += saving.map_or(0, |(_, unsaved)| unsaved);
+            return;
+        };
+        let owed = &self.snapshots.owed;
+        if owed.fetch_update(Relaxed, Relaxed, |owed| owed.checked_sub(1)).is_ok() || self.is_in_files() {
+            self.blocks.damage.wake();
+        }
+        let Some(last) = &work.last else { return };
+        for (name, database) in &catalog.databases {
+            let saved = [last.image.get(name), last.image.get([name, STAGED].concat().as_slice())];
+            let adopt = |tree: &mut Tree| {
+                saved.iter().flatten().for_each(|saved| tree.adopt(saved, &nodes));
+                tree.renew_claims(&last.claim);
+            };
+            let inner = &mut *database.inner.lock();
+            adopt(&mut Arc::make_mut(&mut inner.state).tree);
+            inner.staged.iter_mut().for_each(|staged| adopt(&mut staged.tree));
+        }
+    }
+
+    /// Reads a snapshot that a leader has sent as a whole. `index` is its log index.
+    pub(crate) fn receive(&self, from: &mut dyn Read, index: u64) -> Result<Image> {
+        match format_of(from)? {
+            image::FORMAT => image::import(&self.blocks, from, index),
+            _ => Err(Fault::Malformed("the snapshot's format")),
+        }
+    }
+
+    /// Returns the content of the snapshot file for the leader's databases, and keeps them for `restore`.
+    pub(crate) fn install(&self, image: Image, id: u64) -> Result<Export> {
+        let (export, _) = self.export(&image, id)?;
+        let mut work = self.snapshots.work.lock();
+        work.prepared = Some(work.last.as_ref().map_or(image, |last| last.image.clone()));
+        Ok(export)
+    }
+
+    /// Protects the blocks of a snapshot on the disk. Call it for each before anything is written. Ignores other formats.
+    pub(crate) fn retain(&self, id: u64, from: &mut dyn Read) {
+        if format_of(from) == Ok(checkpoint::FORMAT)
+            && let Ok(checkpoint) = record(from).and_then(|record| Checkpoint::read(&self.blocks, &record))
+        {
+            self.snapshots.retained.lock().push((id, checkpoint.claim));
+        }
+    }
+
+    /// Loads a snapshot of either mode from the directory, and keeps its databases for `restore`.
+    ///
+    /// `pages` opens the page file for a node in memory mode, and `admit` checks whether so many bytes fit into its memory.
+    pub(crate) fn load(
+        &self,
+        from: &mut dyn Read,
+        index: u64,
+        pages: &dyn Fn() -> Result<Arc<dyn Disk>>,
+        admit: &dyn Fn(u64) -> Result<()>,
+    ) -> Result<()> {
+        // A recovery loads the directory twice.
+        self.snapshots.work.lock().prepared = None;
+        let format = format_of(from)?;
+        let image = match format {
+            image::FORMAT => image::import(&self.blocks, from, index)?,
+            checkpoint::FORMAT if self.is_in_files() => {
+                let checkpoint = Checkpoint::read(&self.blocks, &record(from)?)?;
+                checkpoint.check_file(&self.blocks)?;
+                self.set_last(checkpoint.clone());
+                checkpoint.image
+            }
+            checkpoint::FORMAT => {
+                let (blocks, checkpoint) = open_checkpoint(pages()?, from)?;
+                admit(image::bytes_of(&checkpoint.image))?;
+                image::copy(&checkpoint.image, &blocks, &self.blocks, index)?
+            }
+            _ => return Err(Fault::Malformed("the snapshot's format")),
+        };
+        if self.is_in_files() != (format == checkpoint::FORMAT) {
+            self.owe_snapshots();
+        }
+        self.snapshots.work.lock().prepared = Some(image);
+        Ok(())
+    }
+
+    /// Asks for as many snapshots as replace all that the directory has.
+    pub(crate) fn owe_snapshots(&self) {
+        self.snapshots.owed.store(KEPT, Relaxed);
+    }
+
+    /// Replaces all databases by those that `load` or `install` has prepared. Returns false if there are none.
+    pub(crate) fn restore(&self, index: u64, term: u64) -> bool {
+        let Some(image) = self.snapshots.work.lock().prepared.take() else {
+            return false;
+        };
+        let mut catalog = self.catalog.lock();
+        catalog.replace(image, index, |tree| self.state_of(tree));
+        (catalog.applied, catalog.unsaved) = ((index, term), 0);
+        self.serves_from.store(0, Relaxed);
+        true
+    }
+
+    fn release_deleted_snapshots(&self) {
+        let Some(file) = &self.blocks.file else { return };
+        // The lock is held while the files are listed, so that no snapshot is written in between.
+        let mut retained = self.snapshots.retained.lock();
+        if let (Ok(on_disk), Some((newest, _))) = (file.disk.snapshots(), retained.last().cloned()) {
+            retained.retain(|(id, _)| *id == newest || on_disk.contains(id));
+        }
+    }
+
+    /// Gives the space of blocks that nothing refers to back to the file system. Blocks.
+    pub(crate) fn release_space(&self) {
+        self.release_deleted_snapshots();
+        if let Some(file) = &self.blocks.file {
+            file.slots.reclaim();
+            let discard = |run: std::ops::Range<u32>| file.disk.discard(run.start, run.end - run.start);
+            file.slots.discard_idle(tunable(MUCH), discard);
+        }
+    }
+}
+
+fn format_of(from: &mut dyn Read) -> Result<u64> {
+    let mut word = [0; 8];
+    let read = from.read_exact(&mut word).map_err(|_| Fault::Malformed("the snapshot"));
+    read.map(|()| u64::from_le_bytes(word))
+}
+
+/// Reads the record of a checkpoint, whose format number was read already.
+fn record(from: &mut dyn Read) -> Result<Vec<u8>> {
+    let mut record = checkpoint::FORMAT.to_le_bytes().to_vec();
+    let read = from
+        .read_to_end(&mut record)
+        .map_err(|_| Fault::Malformed("the snapshot"));
+    read.map(|_| record)
+}
+
+fn open_checkpoint(disk: Arc<dyn Disk>, from: &mut dyn Read) -> Result<(Blocks, Checkpoint)> {
+    let blocks = Blocks {
+        file: Some(PageFile::new(disk, 1 << 20)),
+        ..Blocks::default()
+    };
+    let checkpoint = Checkpoint::read(&blocks, &record(from)?)?;
+    checkpoint.check_file(&blocks)?;
+    Ok((blocks, checkpoint))
+}
+
+/// Checks a checkpoint without a running node, as a start does. `from` follows the record's format number.
+pub(crate) fn check_checkpoint(disk: Arc<dyn Disk>, from: &mut dyn Read) -> Result<()> {
+    open_checkpoint(disk, from).map(drop)
+}

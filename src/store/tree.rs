@@ -1,0 +1,241 @@
+//! Holds one state of a database as a copy-on-write radix tree of pages.
+//!
+//! A clone is a stable view: it shares all nodes and pages with the original, and a change copies only the nodes on its path. Each
+//! entry carries the sum of the hashes below it, so two members find their differences from the root down.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use super::blocks::{Access, Blocks};
+use super::fault::{Fault, Result};
+use super::node::{self, Entry, FANOUT, Node, Place};
+use super::slots::{Bitmap, Claim};
+use crate::pages::Page;
+
+#[derive(Clone, Default)]
+pub(crate) struct Tree {
+    /// The only page if `size` is 1, otherwise a node.
+    pub(super) root: Entry,
+    /// The number of pages.
+    pub(super) size: u32,
+    /// Covers every slot that the tree refers to.
+    pub(super) claims: Vec<Arc<Claim>>,
+}
+
+/// Returns the number of levels of nodes above `size` pages.
+pub(super) fn height_for(size: u32) -> u32 {
+    (u32::BITS - size.saturating_sub(1).leading_zeros()).div_ceil(FANOUT.ilog2())
+}
+
+/// Returns the number of pages below an entry at this height.
+pub(super) fn span(height: u32) -> u64 {
+    1 << (height * FANOUT.ilog2())
+}
+
+/// Returns which child of a node at `height` leads to the page at `position`, which is its number minus 1.
+fn child_at(position: u64, height: u32) -> usize {
+    (position / span(height - 1)) as usize % FANOUT
+}
+
+/// Makes the node of `entry` this tree's own, and returns its children.
+fn children_mut<'a>(entry: &'a mut Entry, blocks: &Blocks, access: Access) -> Result<&'a mut Vec<Entry>> {
+    if !matches!(entry.place, Place::Node(_)) {
+        entry.place = Place::Node(blocks.children(entry, access)?);
+    }
+    match &mut entry.place {
+        Place::Node(node) => Ok(Arc::make_mut(node)),
+        _ => Err(Fault::DamagedNode),
+    }
+}
+
+impl Tree {
+    pub(super) fn height(&self) -> u32 {
+        height_for(self.size)
+    }
+
+    /// Returns the entry at `height` whose pages begin at `position`. A tree that is lower counts as extended with holes.
+    pub(super) fn find(&self, blocks: &Blocks, position: u64, height: u32, access: Access) -> Result<Entry> {
+        fn descend(
+            entry: &Entry,
+            (level, height): (u32, u32),
+            position: u64,
+            from: (&Blocks, Access),
+        ) -> Result<Entry> {
+            if level <= height {
+                return Ok(entry.clone());
+            }
+            let below = |children: &[Entry]| match children.get(child_at(position, level)) {
+                Some(child) => descend(child, (level - 1, height), position, from),
+                None => Ok(Entry::default()),
+            };
+            match &entry.place {
+                Place::Node(children) => below(children),
+                _ => below(&from.0.children(entry, from.1)?),
+            }
+        }
+        if position >= self.size.into() {
+            return Ok(Entry::default());
+        }
+        let mut entry = descend(&self.root, (self.height(), height), position, (blocks, access))?;
+        for _ in self.height()..height {
+            entry.place = Place::Node(Arc::new(vec![entry.clone()]));
+        }
+        Ok(entry)
+    }
+
+    /// Copies a page into `into`. Pages beyond the end hold zeros.
+    pub(super) fn read(&self, blocks: &Blocks, number: u32, into: &mut Page, access: Access) -> Result<()> {
+        let path = Access::cached(access.wait);
+        let entry = self.find(blocks, u64::from(number).wrapping_sub(1), 0, path)?;
+        blocks.read(&entry, number, into, access)
+    }
+
+    /// Replaces the entry at `height` whose pages begin at `position`. A failure leaves the content as it was.
+    pub(super) fn put(
+        &mut self,
+        blocks: &Blocks,
+        position: u64,
+        height: u32,
+        new: Entry,
+        access: Access,
+    ) -> Result<()> {
+        fn put(
+            entry: &mut Entry,
+            levels: (u32, u32),
+            position: u64,
+            new: Entry,
+            from: (&Blocks, Access),
+        ) -> Result<u64> {
+            let (level, height) = levels;
+            if level == height {
+                let added = new.sum.wrapping_sub(entry.sum);
+                *entry = new;
+                return Ok(added);
+            }
+            let (children, at, changed) = (
+                children_mut(entry, from.0, from.1)?,
+                child_at(position, level),
+                new.changed,
+            );
+            if children.len() <= at {
+                children.reserve_exact((at + 1).next_power_of_two() - children.len());
+                children.resize(at + 1, Entry::default());
+            }
+            let added = put(&mut children[at], (level - 1, height), position, new, from)?;
+            (entry.sum, entry.changed) = (entry.sum.wrapping_add(added), entry.changed.max(changed));
+            Ok(added)
+        }
+        if position < self.size.into() {
+            let levels = (self.height(), height);
+            put(&mut self.root, levels, position, new, (blocks, access))?;
+        }
+        Ok(())
+    }
+
+    /// Sets the number of pages; new ones hold zeros. Only a tree with stored nodes can fail, and must be dropped then.
+    pub(super) fn resize(&mut self, blocks: &Blocks, size: u32, changed: u64, access: Access) -> Result<()> {
+        fn cut(entry: &mut Entry, height: u32, keep: u64, changed: u64, from: (&Blocks, Access)) -> Result<()> {
+            if keep >= span(height) {
+                return Ok(());
+            }
+            let (children, last) = (children_mut(entry, from.0, from.1)?, child_at(keep - 1, height));
+            children.truncate(last + 1);
+            if let Some(child) = children.get_mut(last) {
+                cut(child, height - 1, keep - last as u64 * span(height - 1), changed, from)?;
+            }
+            (entry.sum, entry.changed) = (node::sum_of(children), changed);
+            Ok(())
+        }
+        let height = height_for(size);
+        if size == 0 {
+            self.root = Entry::default();
+        } else if height != self.height() {
+            self.root = self.find(blocks, 0, height, access)?;
+        }
+        if (1..self.size).contains(&size) {
+            cut(&mut self.root, height, size.into(), changed, (blocks, access))?;
+        }
+        self.size = size;
+        Ok(())
+    }
+
+    /// Calls `visit` with the number and the entry of each page from `first` on, until it returns false. Skips the entries for
+    /// which `enters` returns false. A hole gets its parent's `changed`, because it has no record of its own.
+    pub(super) fn walk(
+        &self,
+        (blocks, access): (&Blocks, Access),
+        first: u32,
+        enters: &dyn Fn(&Entry) -> bool,
+        visit: &mut dyn FnMut(u32, &Entry) -> Result<bool>,
+    ) -> Result<()> {
+        let mut ahead = vec![(self.root.clone(), self.height(), 0)];
+        while let Some((entry, height, position)) = ahead.pop() {
+            if position >= self.size.into() || position + span(height) < first.into() || !enters(&entry) {
+                continue;
+            }
+            if height == 0 {
+                if !visit(position as u32 + 1, &entry)? {
+                    break;
+                }
+                continue;
+            }
+            let children = blocks.children(&entry, access)?;
+            let count = (u64::from(self.size) - position).div_ceil(span(height - 1));
+            for at in (0..count.min(FANOUT as u64)).rev() {
+                let mut child = children.get(at as usize).cloned().unwrap_or_default();
+                if matches!(child.place, Place::Hole) {
+                    child.changed = entry.changed;
+                }
+                ahead.push((child, height - 1, position + at * span(height - 1)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Frees memory by referring to the blocks of `saved` wherever the content is equal. `nodes` holds the nodes that were written
+    /// with `saved`, by slot; older nodes cannot cover anything that is still in memory.
+    pub(super) fn adopt(&mut self, saved: &Self, nodes: &HashMap<u32, Node>) {
+        fn adopt(own: &mut Entry, height: u32, saved: &Entry, saved_height: u32, nodes: &HashMap<u32, Node>) {
+            if height == saved_height && (own.sum, own.changed) == (saved.sum, saved.changed) {
+                *own = saved.clone();
+                return;
+            }
+            let theirs = saved.slot().and_then(|slot| nodes.get(&slot));
+            match (&mut own.place, theirs) {
+                (_, Some(theirs)) if saved_height > height => {
+                    let first = theirs.first().cloned().unwrap_or_default();
+                    adopt(own, height, &first, saved_height - 1, nodes);
+                }
+                (Place::Node(children), _) if height > saved_height => {
+                    if let Some(first) = Arc::make_mut(children).first_mut() {
+                        adopt(first, height - 1, saved, saved_height, nodes);
+                    }
+                }
+                (Place::Node(children), Some(theirs)) if height > 0 => {
+                    for (own, saved) in Arc::make_mut(children).iter_mut().zip(theirs.iter()) {
+                        adopt(own, height - 1, saved, height - 1, nodes);
+                    }
+                }
+                _ => {}
+            }
+        }
+        let height = self.height();
+        adopt(&mut self.root, height, &saved.root, saved.height(), nodes);
+    }
+
+    /// Adds the claim of a checkpoint, and drops the others if that claim covers the whole tree.
+    pub(super) fn renew_claims(&mut self, claim: &Arc<Claim>) {
+        /// A checkpoint that has a node also has everything below it.
+        fn is_within(entry: &Entry, slots: &Bitmap) -> bool {
+            match &entry.place {
+                Place::Stored { slot, .. } => slots.has(*slot),
+                Place::Node(children) => children.iter().all(|child| is_within(child, slots)),
+                Place::Hole | Place::Page(_) => true,
+            }
+        }
+        if is_within(&self.root, &claim.0.lock()) {
+            self.claims.clear();
+        }
+        self.claims.push(Arc::clone(claim));
+    }
+}

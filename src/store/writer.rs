@@ -1,0 +1,108 @@
+//! Writes the pages and nodes of a tree that are only in memory to free slots of the page file.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use super::blocks::{Access, Blocks, PageFile};
+use super::fault::{Fault, Result, Wait};
+use super::node::{self, Entry, Node, Place};
+use super::slots::{Bitmap, Claim};
+use super::tree::{Tree, span};
+use crate::pages::{PAGE_SIZE, Page};
+
+/// The maximum size of one write.
+const BUFFER: usize = 1 << 20;
+
+pub(super) struct Writer<'a> {
+    blocks: &'a Blocks,
+    file: &'a PageFile,
+    claim: Arc<Claim>,
+    /// Blocks for consecutive slots, which begin at `first_slot`.
+    buffer: Vec<u8>,
+    first_slot: u32,
+    /// The nodes that were written, by slot.
+    pub(super) nodes: HashMap<u32, Node>,
+}
+
+impl<'a> Writer<'a> {
+    /// Returns None in memory mode.
+    pub(super) fn new(blocks: &'a Blocks) -> Option<Self> {
+        let file = blocks.file.as_ref()?;
+        file.slots.reclaim();
+        Some(Self {
+            blocks,
+            file,
+            claim: file.slots.claim(Bitmap::default()),
+            buffer: Vec::new(),
+            first_slot: 0,
+            nodes: HashMap::new(),
+        })
+    }
+
+    /// Returns a tree with the same content that has nothing in memory. It may be read only after `flush`.
+    pub(super) fn write(&mut self, tree: &Tree) -> Result<Tree> {
+        let mut written = tree.clone();
+        written.root = self.write_entry(&tree.root, tree.height(), 0)?;
+        if !written.claims.iter().any(|claim| Arc::ptr_eq(claim, &self.claim)) {
+            written.claims.push(Arc::clone(&self.claim));
+        }
+        Ok(written)
+    }
+
+    fn write_entry(&mut self, entry: &Entry, height: u32, position: u64) -> Result<Entry> {
+        let place = match &entry.place {
+            Place::Hole | Place::Stored { .. } => return Ok(entry.clone()),
+            Place::Page(_) if entry.sum == 0 => Place::Hole,
+            Place::Page(_) => {
+                let mut page = [0; PAGE_SIZE];
+                let number = position as u32 + 1;
+                self.blocks.read(entry, number, &mut page, Access::once(Wait::Repair))?;
+                let slot = self.append(&page)?;
+                Place::Stored { slot, check: 0 }
+            }
+            Place::Node(children) => {
+                let starts = (0..).map(|at| position + at * span(height - 1));
+                let children = children.iter().zip(starts);
+                let children = children.map(|(child, start)| self.write_entry(child, height - 1, start));
+                let children = children.collect::<Result<_>>()?;
+                self.write_node(entry.sum, Arc::new(children))?
+            }
+        };
+        Ok(Entry { place, ..*entry })
+    }
+
+    fn write_node(&mut self, sum: u64, children: Node) -> Result<Place> {
+        // A bit has flipped in the node, which would be unreadable from then on.
+        if node::sum_of(&children) != sum {
+            self.blocks.damage.note_lost_node();
+            return Err(Fault::DamagedNode);
+        }
+        let mut block = [0; PAGE_SIZE];
+        let check = node::encode(&children, &mut block);
+        let slot = self.append(&block)?;
+        self.file.keep_node(slot, check, sum, &children);
+        self.nodes.insert(slot, children);
+        Ok(Place::Stored { slot, check })
+    }
+
+    fn append(&mut self, block: &Page) -> Result<u32> {
+        let slot = self.file.slots.allocate(&self.claim)?;
+        if self.buffer.len() >= BUFFER || slot != self.first_slot + (self.buffer.len() / PAGE_SIZE) as u32 {
+            self.flush()?;
+            self.first_slot = slot;
+        }
+        self.buffer.try_reserve(PAGE_SIZE)?;
+        self.buffer.extend_from_slice(block);
+        Ok(slot)
+    }
+
+    /// Hands the remaining blocks to the kernel, without a sync.
+    pub(super) fn flush(&mut self) -> Result<()> {
+        if self.buffer.is_empty() {
+            return Ok(());
+        }
+        let written = self.file.disk.write(self.first_slot, &self.buffer);
+        self.buffer.clear();
+        written.map_err(|error| Fault::of_write(&error))
+    }
+}

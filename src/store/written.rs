@@ -1,0 +1,164 @@
+//! Holds the pages that a transaction has written: in memory, and beyond `LARGE` pages in a temporary file.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use super::blocks::Blocks;
+use super::disk::Disk;
+use super::fault::{Fault, Result};
+use super::node;
+use crate::limits::tunable;
+use crate::memory::Frame;
+use crate::pages::{Field, Page};
+
+/// The number of pages (8 MiB) above which a transaction is *large*: it travels in several log entries, if all members allow that.
+const LARGE: usize = 2048;
+
+/// The step in which pages are counted as uncommitted memory.
+const COUNTED_AT_ONCE: usize = 64;
+
+pub(crate) fn is_large(pages: usize) -> bool {
+    pages > tunable(LARGE)
+}
+
+#[derive(Clone)]
+pub(super) struct Item {
+    pub(super) number: u32,
+    pub(super) hash: u64,
+    /// None if the page is in the temporary file, at `slot`.
+    pub(super) frame: Option<Frame>,
+    slot: u32,
+}
+
+/// Adds pages to a node's count of uncommitted pages until it is dropped.
+struct Tally(Arc<AtomicUsize>);
+
+impl Drop for Tally {
+    fn drop(&mut self) {
+        self.0.fetch_sub(COUNTED_AT_ONCE, Relaxed);
+    }
+}
+
+/// Pages in the order in which they were written. A later page replaces an earlier one of the same number.
+#[derive(Default)]
+pub(super) struct Written {
+    pub(super) items: Vec<Item>,
+    scratch: Option<Arc<dyn Disk>>,
+    tallies: Vec<Tally>,
+}
+
+impl Written {
+    /// Sets the page at position `at`, which must be at most the number of pages. It goes to the temporary file if it `spills`.
+    pub(super) fn set(&mut self, blocks: &Blocks, at: usize, number: u32, page: &Page, spills: bool) -> Result<()> {
+        self.items.try_reserve(1)?;
+        let slot = at as u32;
+        let frame = match blocks.file.as_ref().filter(|_| spills) {
+            Some(file) => {
+                let scratch = self.scratch.clone().map_or_else(|| file.disk.scratch(), Ok);
+                let written = scratch.and_then(|scratch| self.scratch.insert(scratch).write(slot, page));
+                written.map_err(|error| Fault::of_write(&error))?;
+                None
+            }
+            None => Some(blocks.frame(page)?),
+        };
+        if frame.is_some() && at / COUNTED_AT_ONCE > self.tallies.len() {
+            blocks.uncommitted.fetch_add(COUNTED_AT_ONCE, Relaxed);
+            self.tallies.push(Tally(Arc::clone(&blocks.uncommitted)));
+        }
+        let hash = node::hash(number, page);
+        let item = Item {
+            number,
+            hash,
+            frame,
+            slot,
+        };
+        match self.items.get_mut(at) {
+            Some(earlier) => *earlier = item,
+            None => self.items.push(item),
+        }
+        Ok(())
+    }
+
+    /// Copies a page into `into` and verifies it.
+    pub(super) fn read(&self, item: &Item, into: &mut Page) -> Result<()> {
+        let is_read = match (&item.frame, &self.scratch) {
+            (Some(frame), _) => {
+                *into = **frame;
+                true
+            }
+            (None, scratch) => scratch
+                .as_ref()
+                .is_some_and(|file| file.read(item.slot, into, true).is_ok()),
+        };
+        match is_read && node::hash(item.number, into) == item.hash {
+            true => Ok(()),
+            false => Err(Fault::Write(
+                "an uncommitted page was damaged in memory or in a temporary file".into(),
+            )),
+        }
+    }
+
+    pub(super) fn has_spilled(&self) -> bool {
+        self.items.iter().any(|item| item.frame.is_none())
+    }
+
+    /// Returns the pages from position `first` on. They stay readable here too.
+    pub(super) fn share_from(&mut self, first: usize) -> Result<Self> {
+        let mut items = Vec::new();
+        items.try_reserve_exact(self.items.len() - first)?;
+        items.extend_from_slice(&self.items[first..]);
+        Ok(Self {
+            items,
+            scratch: self.scratch.clone(),
+            tallies: std::mem::take(&mut self.tallies),
+        })
+    }
+
+    /// Removes all pages. A short list keeps its memory for the next transaction.
+    pub(super) fn clear(&mut self) {
+        if self.items.capacity() > COUNTED_AT_ONCE {
+            *self = Self::default();
+        }
+        self.items.clear();
+        self.scratch = None;
+    }
+}
+
+/// A transaction that SQLite has committed and raft has not.
+pub(crate) struct Transaction {
+    /// The id of the state that the transaction produces.
+    pub(super) id: u64,
+    /// The id of the state that it has read.
+    pub(super) base: u64,
+    pub(super) pages: Written,
+    /// The number of pages of the database before and after the transaction.
+    pub(super) sizes: (u32, u32),
+    /// Whether the pages come from a restore, so that they do not continue the database's history.
+    pub(super) replaces: bool,
+}
+
+impl Transaction {
+    pub(crate) fn count(&self) -> usize {
+        self.pages.items.len()
+    }
+
+    /// Returns the number of pages of the database before and after the transaction.
+    pub(crate) fn sizes(&self) -> (u32, u32) {
+        self.sizes
+    }
+
+    /// Returns the numbers and contents of the pages that are in memory.
+    pub(crate) fn resident_pages(&self) -> impl Iterator<Item = (u32, &Page)> {
+        let items = self.pages.items.iter();
+        items.filter_map(|item| Some((item.number, &**item.frame.as_ref()?)))
+    }
+
+    pub(crate) fn has_spilled(&self) -> bool {
+        self.pages.has_spilled()
+    }
+}
+
+/// Returns the number of pages that page 1 states. A deleted database states 0 and keeps one page.
+pub(super) fn size_in(first_page: &Page) -> u32 {
+    Field::Size.get(first_page).max(1)
+}

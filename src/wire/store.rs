@@ -1,0 +1,33 @@
+//! Decodes a node's answer to STORE. [protocol 5.12]
+
+use super::cursor::{Cursor, Malformed};
+use crate::pages::StoreFigures;
+
+/// The state of a node's page store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StoreReport {
+    pub(crate) figures: StoreFigures,
+    /// The log index of the last change to any database, and the checksum of all databases after it.
+    pub(crate) changed: u64,
+    pub(crate) checksum: u64,
+    /// The name and the checksum of each database.
+    pub(crate) databases: Vec<(Vec<u8>, u64)>,
+}
+
+pub(super) fn report(from: &mut Cursor<'_>) -> Result<StoreReport, Malformed> {
+    let mut words = [0; StoreFigures::WORDS];
+    for word in &mut words {
+        *word = from.u64("a figure")?;
+    }
+    let (changed, checksum) = (from.u64("the last change")?, from.u64("the checksum")?);
+    let mut databases = Vec::new();
+    for _ in 0..from.u64("the number of databases")? {
+        databases.push((from.text("a database's name")?.to_vec(), from.u64("a checksum")?));
+    }
+    Ok(StoreReport {
+        figures: StoreFigures::from_words(words),
+        changed,
+        checksum,
+        databases,
+    })
+}
