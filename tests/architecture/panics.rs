@@ -2,7 +2,7 @@
 
 use crate::{is_test, sources, without_tests};
 
-const GUARDS: [&str; 4] = ["catch_unwind", "caught", "or_default", "or_fail_node"];
+const GUARDS: [&str; 5] = ["catch_unwind", "caught", "or_default", "or_fail_node", "reported"];
 
 /// fork.rs has the handlers of the C library, which use only atomics and system calls. wrong.rs is for tests of the sanitizers.
 const EXEMPT: [&str; 2] = ["engine/fork.rs", "engine/wrong.rs"];
