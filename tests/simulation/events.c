@@ -44,7 +44,7 @@ size_t simulated_limit(size_t limit)
 {
 	static struct {
 		size_t limit, drawn;
-	} known[16];
+	} known[32];
 	size_t i = 0;
 	while (known[i].limit != 0 && known[i].limit != limit) {
 		i++;

@@ -78,6 +78,7 @@ static void simulate(uint64_t seed)
 	seed_random(seed);
 	draw_settings();
 	settings.has_pages = seed % 4 == 1;
+	settings.file_mode = 500 * (unsigned)below(3);
 	create_cluster();
 	start_clients();
 	/* Only in some runs, because the checks of leases need clusters that come to rest. */

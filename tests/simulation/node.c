@@ -14,9 +14,11 @@ __thread struct glue_guard *glue_guard_top;
 
 static int apply(struct raft_fsm *fsm, const struct raft_buffer *command)
 {
-	here->process->database.digest = digest_of(here->process->database.digest, command);
-	apply_pages(command);
-	return 0;
+	int rv = apply_pages(command);
+	if (rv == 0) {
+		here->process->database.digest = digest_of(here->process->database.digest, command);
+	}
+	return rv;
 }
 
 static int take_snapshot(struct raft_fsm *fsm, struct raft_buffer *buffers[], unsigned *n)
@@ -190,10 +192,14 @@ void glue_not_installed(void)
 	violation("a snapshot was not installed");
 }
 
-/* The simulation has no memory limit. For raft, ignored entries are lost messages. */
-bool glue_waits_for_snapshot(struct glue_node *node)
+void glue_fail_node(const char *reason)
 {
-	return false;
+	violation("node %" PRIu64 " has failed: %s", here->id, reason);
+}
+
+void glue_fail_node_if_any(const char *reason)
+{
+	glue_fail_node(reason);
 }
 
 int glue_fsm_apply(struct raft *raft, const struct raft_buffer *command)
@@ -210,6 +216,9 @@ void glue_applied(struct raft *raft, const struct raft_buffer *command)
 {
 	check_database(here);
 	note_receipts(raft, command);
+	if (settings.has_pages) {
+		glue_store_advance(here->process->glue.store, raft->last_applied, logTermOf(raft->log, raft->last_applied));
+	}
 	glue_log_applied(raft);
 	/* In half of the runs entries also leave the memory without a snapshot on the disk. */
 	if (settings.snapshot_threshold % 2 == 1 && raft->last_applied % 3 == 0) {
@@ -221,7 +230,7 @@ void glue_applied(struct raft *raft, const struct raft_buffer *command)
 void glue_restored(struct raft *raft)
 {
 	glue_log_restored(raft);
-	forget_pages();
+	restore_pages();
 	check_database(here);
 	glue_receipts_note(here->process->glue.receipts, raft->last_applied, (struct glue_bytes){ NULL, 0 });
 }
@@ -235,10 +244,31 @@ bool glue_snapshot_is_due(struct raft *raft)
 	return raft->last_applied >= logSnapshotIndex(raft->log) + settings.snapshot_threshold;
 }
 
+/* The message carries the whole state. For the glue it is an offer, which the member takes some time to fetch. */
 int glue_image_for_member(struct raft *raft, struct glue_image **image, struct raft_buffer *placeholder)
 {
+	*image = (struct glue_image *)raft;
 	*placeholder = copy_of(&(struct raft_buffer){ &here->process->database, sizeof(struct database) });
 	return 0;
+}
+
+int glue_image_complete(struct glue_node *node, struct glue_image *image, bool is_fetched, struct raft_buffer *placeholder)
+{
+	return 0;
+}
+
+struct glue_fetching glue_image_fetching(struct glue_image *image)
+{
+	return (struct glue_fetching){ .total = sizeof(struct database), .is_done = true };
+}
+
+enum glue_fault glue_store_catch_up(struct glue_store *store, const void *snapshot, size_t size, const char *leader, char *reason)
+{
+	return chance(500) ? GLUE_WOULD_BLOCK : GLUE_DONE;
+}
+
+void glue_store_cancel_catch_up(struct glue_store *store)
+{
 }
 
 void glue_image_free(struct glue_image *image)

@@ -26,10 +26,15 @@ mod extension;
 mod model;
 #[path = "../../src/pages/mod.rs"]
 mod pages;
+#[path = "../../src/store/mod.rs"]
+mod store;
 #[path = "../../src/wire/mod.rs"]
 mod wire;
 #[path = "pages/world.rs"]
 mod world;
+
+#[path = "../../src/memory/frames.rs"]
+mod frames;
 
 mod limits {
     pub(crate) use crate::world::simulated_limit as tunable;
@@ -38,6 +43,8 @@ mod limits {
 }
 
 mod memory {
+    pub(crate) use crate::frames::{Frame, Pool};
+
     pub(crate) fn reserve<T>(vec: &mut Vec<T>, more: usize, _what: &str) -> crate::error::Result<()> {
         vec.reserve(more);
         Ok(())
@@ -54,20 +61,15 @@ mod net {
         Woken,
     }
 
+    pub(crate) mod sys {
+        pub(crate) fn since_boot() -> std::time::Duration {
+            std::time::Duration::from_micros(crate::world::true_time())
+        }
+    }
+
     pub(crate) mod fork {
         pub(crate) fn random() -> u64 {
             crate::world::below(u64::MAX)
         }
     }
-}
-
-// src/wire needs two functions of a crate, and this build has no crates.
-extern crate self as memchr;
-
-fn memchr(byte: u8, bytes: &[u8]) -> Option<usize> {
-    bytes.iter().position(|other| *other == byte)
-}
-
-fn memrchr(byte: u8, bytes: &[u8]) -> Option<usize> {
-    bytes.iter().rposition(|other| *other == byte)
 }

@@ -86,6 +86,7 @@ struct settings {
 	unsigned loss, duplication, delay; /* per mille of the messages */
 	unsigned aim;			   /* per mille of the moments */
 	bool has_pages;
+	unsigned file_mode; /* per mille of the starts */
 };
 
 extern struct settings settings;
@@ -180,8 +181,8 @@ void check_outcomes(void);
 void start_page_clients(void);
 /* The node starts; has restored a snapshot; applies a command; has run an event. */
 void serve_pages(void);
-void forget_pages(void);
-void apply_pages(const struct raft_buffer *bytes);
+void restore_pages(void);
+int apply_pages(const struct raft_buffer *bytes);
 void watch_log_writes(void);
 /* Does what the release of the loop lock does, and checks that no node shares an older state. */
 void publish_state(void);
@@ -257,6 +258,9 @@ bool has_recovered(micros since);
 	X(FOLLOWER_READ, "version read from a follower") \
 	X(STATEMENTS_DONE, "transaction of a session acknowledged") \
 	X(ENTRY_SHARED, "entry shared by several transactions") \
+	X(CHECKPOINT_TAKEN, "checkpoint taken in file mode") \
+	X(DISK_NEEDED, "block was not cached") \
+	X(ENTRY_WAITED, "entry has waited for the store") \
 	X(CLUSTER_REPLACED, "cluster replaced by another one") \
 	X(RECOVERED, "cluster recovered after the faults")
 

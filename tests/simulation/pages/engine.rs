@@ -1,67 +1,29 @@
-//! Holds the functions through which the glue reaches src/pages, and the records that they keep for each node.
+//! Holds the page store's VFS and C functions as they are, around a `Storage` with a simulated disk and without a memory limit.
 
 #[path = "../../../src/engine/boundary.rs"]
 pub(crate) mod boundary;
-#[path = "../../../src/engine/pages.rs"]
-mod pages;
+#[path = "storage.rs"]
+mod storage;
 #[path = "../../../src/engine/sys.rs"]
 mod sys;
-#[path = "../../../src/engine/undo.rs"]
-mod undo;
 
-use std::cell::{RefCell, RefMut};
-use std::ffi::c_void;
+use std::ffi::c_char;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::pages::{Histories, Seen, SharedState, Undo};
+use crate::pages::{Seen, SharedState};
 
-/// Has the interface of the library's mutex.
-#[derive(Default)]
-struct Mutex<T>(RefCell<T>);
-
-impl<T> Mutex<T> {
-    fn lock(&self) -> RefMut<'_, T> {
-        self.0.borrow_mut()
-    }
-}
-
-/// Simulated nodes have no memory limit.
-#[derive(Default)]
-struct Budget;
-
-impl Budget {
-    fn undo_allowance(&self) -> Option<u64> {
-        None
-    }
-}
-
-#[derive(Default)]
 struct Callbacks {
-    budget: Budget,
-    histories: Mutex<Histories>,
-    undo: Mutex<Undo>,
+    storage: Arc<storage::Storage>,
 }
 
-/// # Safety
-/// `data` comes from `new_page_records`.
-unsafe fn callbacks<'a>(data: *mut c_void) -> &'a Callbacks {
-    // SAFETY: that memory is never freed.
-    unsafe { &*data.cast::<Callbacks>() }
-}
-
-#[unsafe(no_mangle)]
-extern "C" fn new_page_records() -> *mut c_void {
-    Box::into_raw(Box::<Callbacks>::default()).cast()
-}
-
-#[unsafe(no_mangle)]
-extern "C" fn undo_functions() -> &'static sys::glue_undo_functions {
-    &undo::FUNCTIONS
-}
-
-#[unsafe(no_mangle)]
-extern "C" fn page_functions() -> &'static sys::glue_page_functions {
-    &pages::FUNCTIONS
+fn write_text(text: &str, to: *mut c_char, size: usize) {
+    let length = text.len().min(size - 1);
+    // SAFETY: the glue passes a buffer of `size` bytes.
+    unsafe {
+        to.copy_from(text.as_ptr().cast(), length);
+        to.add(length).write(0);
+    }
 }
 
 // These replace src/engine/visit/shared_state.rs, and keep the state on the heap.

@@ -5,8 +5,8 @@
 #include "pages.h"
 
 #include "protocol.h"
+#include "raft/log.h"
 #include "raft/uv.h"
-#include "response.h"
 
 static struct link *link_of(const struct gateway *gateway)
 {
@@ -57,7 +57,7 @@ bool open_link(struct link *link, bool with_database)
 		glue_shared_locate(&here->process->glue, (uint8_t *)(uint64_t[4]){ 0 });
 	}
 	if (with_database) {
-		leader__init(&link->leader, &server->served[link->history].db, gateway->raft);
+		leader__init(&link->leader, &server->served[link->history], gateway->raft);
 		link->leader.data = gateway;
 		link->sqlite = link->leader.conn;
 		gateway->leader = &link->leader;
@@ -91,7 +91,7 @@ static void change_state(struct raft *raft, unsigned short before, unsigned shor
 		}
 	}
 	for (unsigned i = 0; before != RAFT_LEADER && after == RAFT_LEADER && i < HISTORIES; i++) {
-		server->served[i].db.read_index = 0;
+		server->served[i].read_index = 0;
 	}
 }
 
@@ -125,11 +125,7 @@ static int stop_wait(struct raft_io *io, struct raft_timer *timer)
 
 static void refuse(struct handle *req, int code)
 {
-	struct response_failure failure = { .code = (uint64_t)code, .message = "refused" };
-	req->buffer->offset = sizeof(uint64_t);
-	char *cursor = buffer__advance(req->buffer, response_failure__sizeof(&failure));
-	response_failure__encode(&failure, &cursor);
-	req->cb(req, code, DQLITE_RESPONSE_FAILURE, 0);
+	glue_refuse_request(req, req->cb, code, "refused");
 }
 
 static void end_statement(struct exec *exec)
@@ -138,7 +134,7 @@ static void end_statement(struct exec *exec)
 	struct handle *req = gateway->req;
 	gateway->req = NULL;
 	if (exec->status != RAFT_OK) {
-		glue_vfs_unstage(gateway->leader->conn);
+		glue_file_unstage(gateway->leader->conn->glue.file);
 		glue_take_back(gateway->leader->conn);
 	}
 	if (gateway->close_cb != NULL) {
@@ -146,7 +142,7 @@ static void end_statement(struct exec *exec)
 	} else if (exec->status == RAFT_OK) {
 		*(uint64_t *)buffer__advance(req->buffer, sizeof(uint64_t)) = 0;
 		req->cb(req, 0, DQLITE_RESPONSE_EMPTY, 0);
-	} else if (exec->status == RAFT_BUSY) {
+	} else if (exec->status == RAFT_BUSY || exec->status == RAFT_ERROR) {
 		refuse(req, SQLITE_BUSY);
 	} else {
 		refuse(req, exec->status == RAFT_NOTLEADER ? SQLITE_IOERR_NOT_LEADER : SQLITE_IOERR_LEADERSHIP_LOST);
@@ -160,6 +156,9 @@ void glue_exec_resume(struct exec *exec)
 
 static void work_done(struct raft_io_async_work *work, int result)
 {
+	if (result != SQLITE_DONE) {
+		leader_exec_result(work->data, RAFT_ERROR);
+	}
 	leader_exec_resume(work->data);
 }
 
@@ -208,7 +207,7 @@ static void check_answer(const struct link *link)
 		return;
 	}
 	if (conn->request.type == DQLITE_REQUEST_EXEC_SQL) {
-		bool continues = link->sqlite->in_transaction && link->sqlite->has_write_lock == link->had_write_lock;
+		bool continues = link->sqlite->in_transaction && link->sqlite->pager.is_writing == link->had_write_lock;
 		if (continues || strcmp((const char *)conn->read.data + 2 * sizeof(uint64_t), "ROLLBACK") == 0) {
 			return;
 		}
@@ -236,7 +235,7 @@ void handle_request(struct link *link)
 	conn->handle.cursor = (struct cursor){ (const char *)conn->read.data + sizeof(uint64_t), conn->read.offset - sizeof(uint64_t) };
 	conn->write.offset = sizeof(uint64_t);
 	link->applied_term = applied_term;
-	link->had_write_lock = link->sqlite != NULL && link->sqlite->has_write_lock;
+	link->had_write_lock = link->sqlite != NULL && link->sqlite->pager.is_writing;
 	int type = conn->request.type;
 	int rv = type == GLUE_REQUEST_INDEX	 ? glue_answer_index(&conn->gateway, &conn->handle, &conn->write, send_answer)
 		 : glue_is_version_request(type) ? glue_answer_version(&conn->gateway, &conn->handle, type, &conn->write, send_answer)
@@ -256,12 +255,17 @@ void serve_pages(void)
 {
 	struct process *process = here->process;
 	process->pages = allocate(sizeof *process->pages);
+	/* A node may start in another mode each time. */
+	process->glue.store = new_store(chance(settings.file_mode));
+	glue_store_make_vfs(process->glue.store, &process->pages->vfs, "simulated");
+	glue_applying_open(&process->glue);
 	for (unsigned i = 0; i < HISTORIES; i++) {
-		open_served(&process->pages->served[i], i);
+		open_served(&process->pages->served[i], &process->pages->vfs, i);
+		for (uint32_t number = 1; number <= MOST_DATABASE_PAGES; number++) {
+			process->database.stamps[i][number] = first_stamp(i, number);
+		}
 	}
-	process->glue.options.data = new_page_records();
-	process->glue.options.undo = undo_functions();
-	process->glue.options.pages = page_functions();
+	restore_store(process->glue.store, process->database.stamps[0], 0, 0);
 	process->engine.raft_io.version = 3;
 	process->engine.raft_io.timer_stop = stop_wait;
 	raft_register_state_cb(raft_of(here), change_state);
@@ -285,10 +289,12 @@ void publish_state(void)
 	}
 }
 
-void forget_pages(void)
+void restore_pages(void)
 {
-	if (here->process->pages != NULL) {
-		undo_functions()->forget(here->process->glue.options.data, NULL);
+	struct process *process = here->process;
+	struct raft *raft = raft_of(here);
+	if (process->pages != NULL) {
+		restore_store(process->glue.store, process->database.stamps[0], raft->last_applied, logTermOf(raft->log, raft->last_applied));
 	}
 }
 

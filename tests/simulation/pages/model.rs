@@ -13,11 +13,11 @@ use crate::world::{history_now, trace, violation};
 
 /// As in simulation.h.
 pub(crate) const MOST_DATABASE_PAGES: u32 = 12;
-const HISTORIES: usize = 3;
+pub(crate) const HISTORIES: usize = 3;
 const STAMP_AT: usize = 128;
 
 /// The stamps of a database by page number, with 0 for pages that it does not have.
-type Version = [u64; MOST_DATABASE_PAGES as usize + 1];
+pub(crate) type Version = [u64; MOST_DATABASE_PAGES as usize + 1];
 
 /// Returns a stamp that no other transaction writes. `detail` is the database's size for page 1, and else the page's number.
 pub(crate) fn stamp(transaction: u64, detail: u32) -> u64 {
@@ -259,7 +259,7 @@ extern "C" fn model_write(id: u64, number: u32, stamp: u64) {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn model_apply(history: u32, index: u64, transactions: *const u64, count: usize, stamps: &Version) {
-    // SAFETY: sqlite.c passes `count` numbers.
+    // SAFETY: entries.c passes `count` numbers.
     let transactions = unsafe { slice::from_raw_parts(transactions, count) };
     model().apply(history as usize, index, transactions, *stamps);
 }

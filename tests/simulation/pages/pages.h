@@ -1,9 +1,11 @@
 /*
  * Declares the C side of the simulated page protocol. The engine's leader.c and the glue for versions, pages, proofs and shared
- * entries run unchanged, between a stand-in for SQLite (sqlite.c) and one for the gateway (gateway.c).
+ * entries run unchanged, and so do the page store and its VFS. There are stand-ins for SQLite (sqlite.c, pager.c) and for the gateway.
  */
 #ifndef DQLITEPY_SIMULATION_PAGES_H
 #define DQLITEPY_SIMULATION_PAGES_H
+
+#include <sqlite3.h>
 
 #include "../simulation.h"
 
@@ -11,32 +13,41 @@
 #include "leader.h"
 #include "vfs.h"
 
-enum { PAGE_BYTES = 4096 };
+enum { PAGE_BYTES = 4096, INDEX_HEADER_WORDS = 12, SIZE_MASK = 0xff };
 
-/* The pages that a transaction has written. Bit N of `mask` stands for page N. */
+/* Pages that were written or are cached. Bit N of `mask` stands for page N. */
 struct writes {
 	uint32_t mask;
 	uint64_t stamps[MOST_DATABASE_PAGES + 1];
 };
 
-/* One history's database at one node. */
-struct served {
-	struct db db;
-	unsigned history;
-	struct sqlite3 *applier;     /* applies the entries of other leaders */
-	struct sqlite3 *first_polled; /* transactions that are committed here and not applied yet, in their order */
-	bool is_broken;		     /* one of them was taken back, so nothing may run behind the others */
+static inline bool has(const struct writes *writes, uint64_t number)
+{
+	return number <= MOST_DATABASE_PAGES && (writes->mask >> number & 1) != 0;
+}
+
+static inline void put(struct writes *writes, uint64_t number, uint64_t stamp)
+{
+	writes->mask |= 1U << number;
+	writes->stamps[number] = stamp;
+}
+
+struct pager {
+	sqlite3_file *file, *wal;
+	uint32_t *index;		     /* the WAL index, which the VFS owns */
+	uint32_t header[INDEX_HEADER_WORDS]; /* its header when the cache was last valid */
+	struct writes cache;
+	bool is_reading, is_writing;
 };
 
 struct sqlite3 {
 	struct glue_connection glue;
-	struct served *served;
+	struct pager pager;
 	uint64_t transaction; /* its number in the model */
-	bool in_transaction, has_write_lock, is_behind, is_polled, is_sealed;
+	bool in_transaction, is_session;
 	bool may_commit; /* the last request has produced pages for the log */
 	int changes;
-	struct writes written, staged;
-	struct sqlite3 *next_polled;
+	struct writes written;
 };
 
 /* A client's connection. It is never freed. */
@@ -63,7 +74,8 @@ struct link {
 };
 
 struct page_server {
-	struct served served[HISTORIES];
+	struct db served[HISTORIES];
+	sqlite3_vfs vfs;
 	struct link *links;
 	raft_index seen_on_disk;
 };
@@ -75,7 +87,19 @@ extern raft_term applied_term;
 
 /* ---- sqlite.c ---- */
 
-void open_served(struct served *served, unsigned history);
+void open_served(struct db *db, sqlite3_vfs *vfs, unsigned history);
+
+/* ---- pager.c ---- */
+
+void open_pager(struct pager *pager, sqlite3_vfs *vfs, const char *name);
+void close_pager(struct pager *pager);
+/* Takes the read lock if necessary. */
+uint64_t read_stamp(struct pager *pager, uint64_t number);
+/* Takes both locks if necessary, and returns SQLite's code. */
+int begin_writing(struct pager *pager);
+void commit_writes(struct pager *pager, const struct writes *writes);
+/* Releases the locks. */
+void end_access(struct pager *pager);
 
 /* ---- gateway.c ---- */
 
@@ -89,12 +113,15 @@ void close_link(struct link *link);
 
 void wake_idle_threads(void);
 
-/* ---- engine.rs ---- */
+/* ---- storage.rs and engine.rs ---- */
 
-const struct glue_undo_functions *undo_functions(void);
-const struct glue_page_functions *page_functions(void);
-/* Returns the `data` for these functions of one node. */
-void *new_page_records(void);
+struct glue_store *new_store(bool is_in_files);
+/* Replaces the databases by those with these stamps. */
+void restore_store(struct glue_store *store, const uint64_t *stamps_by_history, uint64_t index, uint64_t term);
+void read_stamps(struct glue_store *store, unsigned history, uint64_t *stamps);
+/* Begins one if the store wants that, and sometimes without a reason. Both return true if a checkpoint runs afterwards. */
+bool begin_checkpoint(struct glue_store *store);
+bool continue_checkpoint(struct glue_store *store);
 
 /* Returns the index that a worker takes from the state, or 0. */
 uint64_t look_at_shared_state(const struct glue_publisher *publisher, bool has_ended, uint64_t now);

@@ -1,5 +1,5 @@
 /*
- * Replaces SQLite and the engine's VFS. A page is one number, its stamp, and the low byte of page 1's stamp is the database's size.
+ * Replaces SQLite above its pager. A page holds one number, its stamp, and the low byte of page 1's stamp is the database's size.
  * Besides the statements that control transactions there are "GET transaction page" and "SET transaction page stamp".
  * The stamp 0 stands for the one that the page has.
  */
@@ -8,9 +8,6 @@
 #include <string.h>
 
 #include "pages.h"
-
-#include "command.h"
-#include "raft/log.h"
 
 enum verb { SELECT, GET, SET, BEGIN_IMMEDIATE, BEGIN, COMMIT, ROLLBACK, VERBS };
 static const char *const verbs[VERBS] = { "SELECT", "GET", "SET", "BEGIN IMMEDIATE", "BEGIN", "COMMIT", "ROLLBACK" };
@@ -21,58 +18,30 @@ struct sqlite3_stmt {
 	uint64_t transaction, page, stamp;
 };
 
-enum { MOST_SHARED = 16, SIZE_MASK = 0xff, STAMP_SHIFT = 8 };
-
-/* Begins like a command of dqlite. */
-struct page_command {
-	uint8_t header[8];
-	char database[8];
-	uint64_t count, transactions[MOST_SHARED];
-	struct writes writes;
-};
+enum { STAMP_SHIFT = 8 };
 
 static char names[HISTORIES][8] = { "pages0", "pages1", "pages2" };
-raft_term applied_term;
 
-static uint64_t *applied_stamps(const struct served *served)
-{
-	return here->process->database.stamps[served->history];
-}
-
-static bool has(const struct writes *writes, uint64_t number)
-{
-	return number <= MOST_DATABASE_PAGES && (writes->mask >> number & 1) != 0;
-}
-
-static void put(struct writes *writes, uint64_t number, uint64_t stamp)
-{
-	writes->mask |= 1U << number;
-	writes->stamps[number] = stamp;
-}
-
-static sqlite3 *connect_to(struct served *served)
-{
-	sqlite3 *conn = allocate(sizeof *conn);
-	conn->glue.conn = conn;
-	conn->served = served;
-	return conn;
-}
-
-void open_served(struct served *served, unsigned history)
+void open_served(struct db *db, sqlite3_vfs *vfs, unsigned history)
 {
 	static struct config config = { .busy_timeout = 300, .vfs.page_size = PAGE_BYTES };
-	served->db = (struct db){ .config = &config, .vfs = (sqlite3_vfs *)served, .filename = names[history] };
-	queue_init(&served->db.pending_queue);
-	served->history = history;
-	served->applier = connect_to(served);
-	for (uint32_t number = 1; number <= MOST_DATABASE_PAGES; number++) {
-		applied_stamps(served)[number] = first_stamp(history, number);
-	}
+	*db = (struct db){ .config = &config, .vfs = vfs, .filename = names[history] };
+	queue_init(&db->pending_queue);
 }
 
-int db__open(struct db *db, sqlite3 **conn)
+int db__open(struct db *db, sqlite3 **opened)
 {
-	*conn = connect_to((struct served *)db);
+	sqlite3 *conn = *opened = allocate(sizeof *conn);
+	open_pager(&conn->pager, db->vfs, db->filename);
+	conn->glue.conn = conn;
+	conn->glue.file = glue_file_of(conn->pager.file);
+	return SQLITE_OK;
+}
+
+int glue_close_v2(sqlite3 *conn)
+{
+	close_pager(&conn->pager);
+	conn->glue.file = NULL;
 	return SQLITE_OK;
 }
 
@@ -93,13 +62,9 @@ int glue_prepare(sqlite3 *conn, const char *sql, int size, sqlite3_stmt **stmt, 
 	return SQLITE_OK;
 }
 
-static uint64_t stamp_seen(const sqlite3 *conn, uint64_t number)
+static uint64_t stamp_seen(sqlite3 *conn, uint64_t number)
 {
-	uint64_t stamp = applied_stamps(conn->served)[number];
-	for (const sqlite3 *ahead = conn->is_behind ? conn->served->first_polled : NULL; ahead != NULL; ahead = ahead->next_polled) {
-		stamp = has(&ahead->written, number) ? ahead->written.stamps[number] : stamp;
-	}
-	return has(&conn->written, number) ? conn->written.stamps[number] : stamp;
+	return has(&conn->written, number) ? conn->written.stamps[number] : read_stamp(&conn->pager, number);
 }
 
 /* As in SQLite, a row that gets the value that it has counts as changed, and its page does not. */
@@ -109,6 +74,7 @@ static void access_page(const sqlite3_stmt *stmt)
 	bool exists = stmt->page <= (stamp_seen(conn, 1) & SIZE_MASK);
 	uint64_t stamp = exists ? stamp_seen(conn, stmt->page) : 0;
 	conn->transaction = stmt->transaction;
+	conn->is_session = true;
 	if (!conn->in_transaction) {
 		model_forget(stmt->transaction);
 	}
@@ -118,7 +84,6 @@ static void access_page(const sqlite3_stmt *stmt)
 	if (stmt->verb == GET) {
 		return;
 	}
-	conn->has_write_lock = conn->in_transaction;
 	conn->changes = exists;
 	if (exists && stmt->stamp != 0 && stamp != stmt->stamp) {
 		put(&conn->written, stmt->page, stmt->stamp);
@@ -128,26 +93,26 @@ static void access_page(const sqlite3_stmt *stmt)
 
 static void end_transaction(sqlite3 *conn, bool commits)
 {
-	conn->in_transaction = conn->has_write_lock = false;
-	if (conn->is_sealed) {
-		conn->written = conn->staged;
-	} else if (!commits) {
-		conn->written.mask = 0;
+	if (commits && conn->written.mask != 0) {
+		commit_writes(&conn->pager, &conn->written);
 	}
-	glue_vfs_unstage(conn);
+	conn->written.mask = 0;
+	conn->in_transaction = false;
+	end_access(&conn->pager);
 }
 
 int glue_step_to_end(sqlite3_stmt *stmt)
 {
-	if (stmt->verb == GET || stmt->verb == SET) {
+	sqlite3 *conn = stmt->conn;
+	int code = sqlite3_stmt_readonly(stmt) ? SQLITE_OK : begin_writing(&conn->pager);
+	if (code == SQLITE_OK && (stmt->verb == GET || stmt->verb == SET)) {
 		access_page(stmt);
-	} else if (stmt->verb == BEGIN || stmt->verb == BEGIN_IMMEDIATE) {
-		stmt->conn->in_transaction = true;
-		stmt->conn->has_write_lock = stmt->verb == BEGIN_IMMEDIATE;
-	} else if (stmt->verb != SELECT) {
-		end_transaction(stmt->conn, stmt->verb == COMMIT);
 	}
-	return SQLITE_DONE;
+	conn->in_transaction |= code == SQLITE_OK && (stmt->verb == BEGIN || stmt->verb == BEGIN_IMMEDIATE);
+	if (!conn->in_transaction || stmt->verb == COMMIT || stmt->verb == ROLLBACK) {
+		end_transaction(conn, stmt->verb != ROLLBACK);
+	}
+	return code == SQLITE_OK ? SQLITE_DONE : code;
 }
 
 int glue_query_batch(sqlite3_stmt *stmt, struct buffer *buffer)
@@ -207,7 +172,7 @@ int sqlite3_get_autocommit(sqlite3 *conn)
 
 int sqlite3_txn_state(sqlite3 *conn, const char *schema)
 {
-	return conn->has_write_lock ? SQLITE_TXN_WRITE : SQLITE_TXN_NONE;
+	return conn->pager.is_writing ? SQLITE_TXN_WRITE : SQLITE_TXN_NONE;
 }
 
 int sqlite3_changes(sqlite3 *conn)
@@ -215,93 +180,16 @@ int sqlite3_changes(sqlite3 *conn)
 	return conn->changes;
 }
 
-const char *sqlite3_db_filename(sqlite3 *conn, const char *schema)
-{
-	return conn->served->db.filename;
-}
-
-int sqlite3_file_control(sqlite3 *conn, const char *schema, int op, void *result)
-{
-	*(sqlite3_vfs **)result = conn->served->db.vfs;
-	return SQLITE_OK;
-}
-
 struct glue_connection *glue_connection_of(sqlite3 *conn)
 {
 	return &conn->glue;
 }
 
-/* ---- pages ---- */
-
-uint64_t glue_vfs_size(sqlite3_vfs *vfs, const char *filename)
-{
-	return (applied_stamps((struct served *)vfs)[1] & SIZE_MASK) * PAGE_BYTES;
-}
-
-/* Like the engine, it keeps the pages that were cut off. */
-void glue_vfs_find_pages(void *vfs, const char *filename, const uint32_t *numbers, size_t n, const void **pages)
-{
-	static uint8_t bytes[MOST_DATABASE_PAGES + 1][PAGE_BYTES];
-	for (size_t i = 0; i < n; i++) {
-		pages[i] = NULL;
-		if (numbers[i] <= MOST_DATABASE_PAGES) {
-			write_page(numbers[i], applied_stamps(vfs)[numbers[i]], bytes[numbers[i]]);
-			pages[i] = bytes[numbers[i]];
-		}
-	}
-}
-
-/* The stamps of the extension's programs contain the number of their transaction. */
-bool glue_vfs_stage(sqlite3 *conn, uint32_t number, const void *page)
-{
-	put(&conn->staged, number, stamp_of(page));
-	conn->transaction = stamp_of(page) >> STAMP_SHIFT;
-	return true;
-}
-
-bool glue_vfs_has_staged(sqlite3 *conn)
-{
-	return conn->staged.mask != 0;
-}
-
-void glue_vfs_seal(sqlite3 *conn, uint32_t database_size)
-{
-	conn->is_sealed = true;
-}
-
-void glue_vfs_unstage(sqlite3 *conn)
-{
-	conn->staged.mask = 0;
-	conn->is_sealed = false;
-}
-
-bool glue_vfs_has_written(sqlite3 *conn)
-{
-	return conn->written.mask != 0;
-}
-
-void glue_take_back(sqlite3 *conn)
-{
-	conn->written.mask = conn->in_transaction ? conn->written.mask : 0;
-}
-
 /* ---- transactions on their way to the log ---- */
 
-/* The caller frees the two lists. The pages stay until the run ends. */
-static struct vfsTransaction transaction_of(const struct writes *writes)
+void *sqlite3_malloc64(sqlite3_uint64 size)
 {
-	struct vfsTransaction transaction = {
-		.page_numbers = allocate(MOST_DATABASE_PAGES * sizeof(uint64_t)),
-		.pages = (void **)allocate(MOST_DATABASE_PAGES * sizeof(void *)),
-	};
-	for (uint32_t number = 1; number <= MOST_DATABASE_PAGES; number++) {
-		if (has(writes, number)) {
-			transaction.page_numbers[transaction.n_pages] = number;
-			transaction.pages[transaction.n_pages] = allocate(PAGE_BYTES);
-			write_page(number, writes->stamps[number], transaction.pages[transaction.n_pages++]);
-		}
-	}
-	return transaction;
+	return allocate(size);
 }
 
 void sqlite3_free(void *memory)
@@ -309,124 +197,34 @@ void sqlite3_free(void *memory)
 	free(memory);
 }
 
-int glue_vfs_poll(sqlite3 *conn, struct vfsTransaction *transaction)
+int VfsPoll(sqlite3 *conn, struct vfsTransaction *transaction)
 {
-	if (conn->in_transaction || conn->written.mask == 0) {
-		return SQLITE_OK;
+	int code = glue_file_poll(conn->glue.file, transaction);
+	conn->may_commit |= transaction->n_pages > 0;
+	/* The stamps of the extension's programs contain the number of their transaction. */
+	if (transaction->n_pages > 0 && !conn->is_session) {
+		conn->transaction = stamp_of(transaction->pages[0]) >> STAMP_SHIFT;
 	}
-	sqlite3 **end = &conn->served->first_polled;
-	while (*end != NULL) {
-		end = &(*end)->next_polled;
-	}
-	*end = conn;
-	conn->is_polled = conn->may_commit = true;
-	*transaction = transaction_of(&conn->written);
-	return SQLITE_OK;
+	return code;
 }
 
-static void end_polled(sqlite3 *conn)
-{
-	sqlite3 **place = &conn->served->first_polled;
-	while (*place != conn) {
-		place = &(*place)->next_polled;
-	}
-	*place = conn->next_polled;
-	conn->next_polled = NULL;
-	conn->is_polled = conn->is_behind = false;
-	conn->written.mask = 0;
-	conn->served->is_broken &= conn->served->first_polled != NULL;
-}
-
-/* The engine also calls it for a transaction that was applied after its client had left. */
 int glue_vfs_abort(sqlite3 *conn)
 {
-	if (conn->is_polled) {
-		conn->served->is_broken |= conn->next_polled != NULL;
-		end_polled(conn);
-	}
+	glue_file_abort(conn->glue.file);
 	return SQLITE_OK;
 }
 
-bool glue_vfs_write_behind(sqlite3 *conn)
+void glue_take_back(sqlite3 *conn)
 {
-	conn->is_behind = conn->served->first_polled != NULL && !conn->served->is_broken;
-	return conn->is_behind;
+	struct vfsTransaction transaction = { 0 };
+	if (glue_file_poll(conn->glue.file, &transaction) != SQLITE_OK || transaction.n_pages > 0) {
+		free((void *)transaction.pages);
+		free(transaction.page_numbers);
+		glue_vfs_abort(conn);
+	}
 }
 
-void glue_vfs_write_behind_ends(sqlite3 *conn)
+enum glue_patience glue_statement_must_wait(struct glue_connection *connection)
 {
-	conn->is_behind = false;
-}
-
-int glue_encode_entry(struct exec *const execs[], unsigned n, const struct command_frames *frames, struct raft_buffer *buf)
-{
-	struct page_command *command = allocate(sizeof *command);
-	command->header[0] = 1;
-	command->header[1] = COMMAND_FRAMES;
-	for (size_t i = 0; i < sizeof command->database; i++) {
-		command->database[i] = frames->filename[i];
-	}
-	for (; command->count < n; command->count++) {
-		command->transactions[command->count] = execs[command->count]->leader->conn->transaction;
-	}
-	for (uint32_t i = 0; i < frames->frames.n_pages; i++) {
-		put(&command->writes, frames->frames.page_numbers[i], stamp_of(frames->frames.pages[i]));
-	}
-	if (n > 1) {
-		reach(ENTRY_SHARED);
-	}
-	*buf = (struct raft_buffer){ command, sizeof *command };
-	return 0;
-}
-
-int glue_encode(struct exec *exec, const struct command_frames *frames, struct raft_buffer *buf)
-{
-	return glue_encode_entry(&exec, 1, frames, buf);
-}
-
-/* ---- applying entries ---- */
-
-const char *glue_changed_by(const struct raft_buffer *command)
-{
-	return command->len == sizeof(struct page_command) ? ((const struct page_command *)command->base)->database : NULL;
-}
-
-static int apply_transaction(sqlite3 *conn, const struct vfsTransaction *transaction)
-{
-	/* A commit that leaves one page stands for the deletion of the database. */
-	bool deletes = transaction->n_pages == 1 && transaction->page_numbers[0] == 1 && (stamp_of(transaction->pages[0]) & SIZE_MASK) == 1;
-	glue_undo_note(&here->process->glue, conn, transaction, deletes);
-	for (uint32_t i = 0; i < transaction->n_pages; i++) {
-		applied_stamps(conn->served)[transaction->page_numbers[i]] = stamp_of(transaction->pages[i]);
-	}
-	if (conn->is_polled) {
-		if (conn->served->first_polled != conn) {
-			violation("node %" PRIu64 " applies a transaction before one that it builds on", here->id);
-		}
-		end_polled(conn);
-	}
-	return SQLITE_OK;
-}
-
-void apply_pages(const struct raft_buffer *bytes)
-{
-	struct raft *raft = raft_of(here);
-	raft_term term = logTermOf(raft->log, raft->last_applied + 1);
-	if (term > applied_term) {
-		applied_term = term;
-		wake_idle_threads();
-	}
-	if (glue_changed_by(bytes) == NULL) {
-		return;
-	}
-	struct page_command command = *(const struct page_command *)bytes->base;
-	struct served *served = &here->process->pages->served[command.database[strlen("pages")] - '0'];
-	struct vfsTransaction transaction = transaction_of(&command.writes);
-	glue_entry_apply(served->db.active_leader != NULL ? served->db.active_leader->conn : served->applier, &transaction, apply_transaction);
-	model_apply(served->history, raft->last_applied + 1, command.transactions, command.count, applied_stamps(served));
-	for (uint32_t i = 0; i < transaction.n_pages; i++) {
-		free(transaction.pages[i]);
-	}
-	free((void *)transaction.pages);
-	free(transaction.page_numbers);
+	return GLUE_BLOCKS;
 }

@@ -29,6 +29,7 @@ unsafe extern "C" {
     fn c_trace(node: *const c_void, format: *const c_char, ...);
     #[link_name = "violation"]
     fn c_violation(format: *const c_char, ...) -> !;
+    static now: u64;
     static steps: u64;
     static trace_from: u64;
 }
@@ -41,6 +42,12 @@ pub(crate) fn spawn(body: impl FnOnce() + 'static) {
     let body: Box<Box<dyn FnOnce()>> = Box::new(Box::new(body));
     // SAFETY: `run` takes this kind of data.
     unsafe { thread_start(run, Box::into_raw(body).cast()) }
+}
+
+/// In microseconds.
+pub(crate) fn true_time() -> u64 {
+    // SAFETY: the simulator has one thread.
+    unsafe { now }
 }
 
 /// Counts a transition of simulation.h.

@@ -1,0 +1,117 @@
+/*
+ * Puts transactions into the log and applies them to the store. The log holds only the pages' stamps, because whole pages would make
+ * its checks slow. The glue's applying.c gets the entry that they stand for.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "pages.h"
+
+#include "command.h"
+#include "fsm.h"
+#include "raft/log.h"
+
+enum { MOST_SHARED = 16 };
+
+/* Begins like a command of dqlite. */
+struct page_command {
+	uint8_t header[8];
+	char database[8];
+	uint64_t count, transactions[MOST_SHARED];
+	struct writes writes;
+};
+
+raft_term applied_term;
+
+int glue_encode_entry(struct exec *const execs[], unsigned n, const struct command_frames *frames, struct raft_buffer *buf)
+{
+	struct page_command *command = allocate(sizeof *command);
+	command->header[0] = 1;
+	command->header[1] = COMMAND_FRAMES;
+	for (size_t i = 0; i < sizeof command->database; i++) {
+		command->database[i] = frames->filename[i];
+	}
+	for (; command->count < n; command->count++) {
+		command->transactions[command->count] = execs[command->count]->leader->conn->transaction;
+	}
+	for (uint32_t i = 0; i < frames->frames.n_pages; i++) {
+		put(&command->writes, frames->frames.page_numbers[i], stamp_of(frames->frames.pages[i]));
+	}
+	if (n > 1) {
+		reach(ENTRY_SHARED);
+	}
+	*buf = (struct raft_buffer){ command, sizeof *command };
+	return 0;
+}
+
+int glue_encode(struct exec *exec, const struct command_frames *frames, struct raft_buffer *buf)
+{
+	return glue_encode_entry(&exec, 1, frames, buf);
+}
+
+const char *glue_changed_by(const struct raft_buffer *command)
+{
+	return command->len >= sizeof(struct page_command) ? ((const struct page_command *)command->base)->database : NULL;
+}
+
+/* Returns the FRAMES entry, which stays until the next call. [docs/reference/protocol.md, 12] */
+static struct raft_buffer expand(const struct page_command *command)
+{
+	enum { HEAD_WORDS = 5, PAGE_WORDS = PAGE_BYTES / sizeof(uint64_t) };
+	static uint64_t words[HEAD_WORDS + MOST_DATABASE_PAGES * (1 + PAGE_WORDS)];
+	size_t count = (size_t)__builtin_popcount(command->writes.mask);
+	uint64_t *numbers = words + HEAD_WORDS, *end = numbers + count;
+	words[0] = *(const uint64_t *)command->header;
+	words[1] = *(const uint64_t *)command->database;
+	words[3] = UINT64_C(1) << 32;
+	words[4] = count | (uint64_t)PAGE_BYTES << 32;
+	for (uint32_t number = 1; number <= MOST_DATABASE_PAGES; number++) {
+		if (has(&command->writes, number)) {
+			*numbers++ = number;
+			write_page(number, command->writes.stamps[number], (uint8_t *)end);
+			end += PAGE_WORDS;
+		}
+	}
+	return (struct raft_buffer){ words, (size_t)(end - words) * sizeof(uint64_t) };
+}
+
+/* The store's entries may wait for it, so one that is long lets the log run ahead of the databases. */
+static void run_checkpoint(void *data, uint64_t has_begun)
+{
+	if (!has_begun || continue_checkpoint(here->process->glue.store)) {
+		on_loop(here, chance(20) ? between(MS, MS * settings.election_timeout) : below(2 * settings.disk_latency), run_checkpoint, NULL, true);
+	}
+}
+
+static int apply_to_store(const struct page_command *command)
+{
+	struct process *process = here->process;
+	struct raft_fsm fsm;
+	const struct raft_buffer entry = expand(command);
+	fsm__init(&fsm, NULL, NULL);
+	fsm.data = &process->glue;
+	int rv = fsm.apply(&fsm, &entry);
+	if (rv != 0) {
+		reach(ENTRY_WAITED);
+		return rv;
+	}
+	unsigned history = (unsigned)(command->database[strlen("pages")] - '0');
+	read_stamps(process->glue.store, history, process->database.stamps[history]);
+	model_apply(history, raft_of(here)->last_applied + 1, command->transactions, command->count, process->database.stamps[history]);
+	if (begin_checkpoint(process->glue.store)) {
+		run_checkpoint(NULL, false);
+	}
+	return 0;
+}
+
+int apply_pages(const struct raft_buffer *bytes)
+{
+	struct raft *raft = raft_of(here);
+	raft_term term = logTermOf(raft->log, raft->last_applied + 1);
+	int rv = glue_changed_by(bytes) != NULL ? apply_to_store(bytes->base) : 0;
+	if (rv == 0 && term > applied_term) {
+		applied_term = term;
+		wake_idle_threads();
+	}
+	return rv;
+}
