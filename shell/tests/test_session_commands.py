@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import shutil
-import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -14,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import libdqlitepy
-import pytest
 from support import PROGRAM, free_address, wait_until
 from support.harness import Cluster
 from support.program import Server, run
@@ -85,7 +83,18 @@ def test_a_statement_is_shown_as_text_and_cancelled(alone: Cluster) -> None:
             shell.kill()
 
 
-@pytest.mark.skipif(not hasattr(sqlite3.Connection, "enable_load_extension"), reason="this Python cannot load extensions")
+def test_serve_takes_the_limits(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, node=Server) as cluster:
+        (server,) = cluster.nodes
+        server.serve(None, "--slow-statement-ms", "1", DQLITEPY_IDLE_TRANSACTION_TIMEOUT_MS="100")
+        server.wait_for_log(" serves ")
+        with closing(libdqlitepy.connect(addresses=server.address, database="app.db", autocommit=True)) as connection:
+            connection.execute("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 99999) SELECT max(i) FROM n")
+            connection.execute("BEGIN IMMEDIATE")
+            server.wait_for_log("SELECT i + ? FROM n LIMIT ?)")
+            server.wait_for_log("the limit for idle transactions ends session")
+
+
 def test_a_marker_takes_the_limits(tmp_path: Path) -> None:
     marker, node = tmp_path / "app.db", ("--address", free_address(), "--dir", tmp_path / "node")
     assert run("marker", marker, *node, "--idle-transaction-timeout-ms", 100, "--slow-statement-ms", 1).returncode == 0

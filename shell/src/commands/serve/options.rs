@@ -44,6 +44,12 @@ pub(crate) struct ServerOptions {
     /// Memory limit of the node in MiB [default: that of the cgroup]
     #[arg(long, value_name = "MIB", env = "DQLITEPY_MEMORY_LIMIT_MB")]
     pub(crate) memory_limit_mb: Option<u64>,
+    /// End sessions whose transaction is idle for this time; the same for each member [default: never]
+    #[arg(long, value_name = "MS", env = "DQLITEPY_IDLE_TRANSACTION_TIMEOUT_MS")]
+    pub(crate) idle_transaction_timeout_ms: Option<u32>,
+    /// Log statements that take at least this time, without their values [default: none]
+    #[arg(long, value_name = "MS", env = "DQLITEPY_SLOW_STATEMENT_MS")]
+    pub(crate) slow_statement_ms: Option<u32>,
     /// Serve a status page, /metrics, /livez, /healthz and /readyz by HTTP: a port, which listens on loopback only, or an address
     #[arg(long, value_name = "PORT", env = "DQLITEPY_HTTP")]
     pub(crate) http: Option<String>,

@@ -131,6 +131,12 @@ fn create(directory: &str, options: &ServerOptions, address: &str) -> Result<Nod
     if let Some(domain) = options.failure_domain {
         node.set_failure_domain(domain)?;
     }
+    if let Some(ms) = options.idle_transaction_timeout_ms {
+        node.set_idle_transaction_timeout(Duration::from_millis(ms.into()))?;
+    }
+    if let Some(ms) = options.slow_statement_ms {
+        node.set_slow_statement_threshold(Duration::from_millis(ms.into()))?;
+    }
     if let Some(megabytes) = options.memory_limit_mb {
         node.set_memory_limit(megabytes.saturating_mul(1 << 20))?;
     }
