@@ -74,7 +74,7 @@ def test_a_cluster_is_not_recovered_while_its_majority_elects_a_leader(three):
     for member in restarted:
         wait_until(lambda it=member: "started in" in it.log(), 60, member.log)
     done = run("recover", "--yes", stopped.dir)
-    assert "still has a leader" in done.stderr
+    assert "can elect a leader" in done.stderr or "still has a leader" in done.stderr
 
 
 def test_a_copy_does_not_start_elsewhere_while_its_original_is_stalled(node):

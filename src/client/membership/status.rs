@@ -74,6 +74,11 @@ pub(crate) fn own_databases(conn: &mut Conn, deadline: Instant) -> Result<Vec<(S
     Ok(more(conn, deadline)?.map(|more| more.databases).unwrap_or_default())
 }
 
+/// Returns true if the node at the other end may have lost acknowledged writes, and so does not vote.
+pub(crate) fn is_in_doubt(conn: &mut Conn, deadline: Instant) -> Result<bool> {
+    Ok(more(conn, deadline)?.is_some_and(|more| more.doubt.is_some()))
+}
+
 /// Reports to the leader that node `member` has applied the log up to `applied`, and returns the leader's commit index. Returns
 /// None if the leader does not support INDEX requests.
 pub(crate) fn committed_index(leader: &mut Conn, member: u64, applied: u64, deadline: Instant) -> Result<Option<u64>> {

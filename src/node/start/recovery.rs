@@ -1,20 +1,23 @@
 //! Checks that a cluster has really lost its majority before one member continues alone.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use crate::client::{Role, ask_unless_absent, who_leads};
+use crate::client::{Conn, Member, Role, ask_unless_absent, is_in_doubt, members, who_leads};
 use crate::error::{Error, Result};
 use crate::net::Address;
 use crate::node::config::Config;
-use crate::node::directory::files::{self, Entry, Join};
+use crate::node::directory::files::{self, Join};
 
-/// How long a running majority gets to elect a leader. An election takes up to 6 s.
-const ELECTION: Duration = Duration::from_secs(8);
-const PAUSE: Duration = Duration::from_millis(200);
+/// What another node says about itself.
+struct Answer {
+    /// The leader's address; empty if it knows none.
+    leader: String,
+    members: Vec<Member>,
+    may_vote: bool,
+}
 
-/// Fails if the directory has no log, if the other members have a leader, or if one of them is stalled and so may be that leader.
-/// `address` is this node's.
+/// Fails if the directory has no log, if the other members have a leader or can elect one, or if one of them is stalled and so
+/// may be that leader. `address` is this node's.
 pub(crate) fn check(config: &Config, address: &str) -> Result<()> {
     let dir = &config.dir;
     // A node that was added has a log, also before it has heard that it is a member.
@@ -30,33 +33,48 @@ pub(crate) fn check(config: &Config, address: &str) -> Result<()> {
     others.retain(|other| other != address);
     others.sort();
     others.dedup();
-    let voters: Vec<&Entry> = known.iter().filter(|it| it.role == u64::from(Role::Voter)).collect();
-    let deadline = Instant::now() + ELECTION;
-    loop {
-        let running = running_without_leader(config, &others).map_err(|error| error.at("nothing was changed"))?;
-        let votes = voters.iter().filter(|voter| running.contains(&&voter.address)).count();
-        if votes * 2 <= voters.len() || Instant::now() >= deadline {
-            return Ok(());
-        }
-        thread::sleep(PAUSE);
-    }
+    check_others(config, &others).map_err(|error| error.at("nothing was changed"))
 }
 
-/// Returns the addresses at which a node answers. Fails if one of them names a leader that confirms it.
-fn running_without_leader<'a>(config: &Config, others: &'a [String]) -> Result<Vec<&'a String>> {
-    let named_by = |address: &str| match Address::parse_peer(address, "address") {
-        Ok(address) => ask_unless_absent(&address, config.tls.as_deref(), who_leads),
+fn check_others(config: &Config, others: &[String]) -> Result<()> {
+    let ask = |address: &str| match Address::parse_peer(address, "address") {
+        Ok(address) => ask_unless_absent(&address, config.tls.as_deref(), question),
         Err(_) => Ok(None),
     };
     let mut running = Vec::new();
     for other in others {
-        let Some((_, leader)) = named_by(other)? else { continue };
-        if named_by(&leader)?.is_some_and(|(_, itself)| itself == leader) {
+        let Some(answer) = ask(other)? else { continue };
+        let leader = &answer.leader;
+        if ask(leader)?.is_some_and(|named| named.leader == *leader) {
             return Err(Error::misuse(format!(
                 "the cluster still has a leader, {leader}, which this node finds when it is started"
             )));
         }
-        running.push(other);
+        running.push((other, answer));
     }
-    Ok(running)
+    // No time limit can replace this check: an election may take several rounds.
+    let votes = |voter: &&Member| running.iter().any(|(at, it)| **at == voter.address && it.may_vote);
+    for (_, answer) in &running {
+        let voters = answer.members.iter().filter(|member| member.role == Role::Voter);
+        let able: Vec<&str> = voters.clone().filter(votes).map(|it| it.address.as_str()).collect();
+        if able.len() * 2 > voters.count() {
+            return Err(Error::misuse(format!(
+                "a majority of the voters runs ({}), and can elect a leader. If it does not, stop these nodes first",
+                able.join(", ")
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn question(conn: &mut Conn, deadline: Instant) -> Result<Answer> {
+    let (_, leader) = who_leads(conn, deadline)?;
+    let members = members(conn, deadline)?;
+    // A node that has lost its data knows no members. Some nodes refuse the question about doubt, and have none.
+    let may_vote = !members.is_empty() && !is_in_doubt(conn, deadline).unwrap_or(false);
+    Ok(Answer {
+        leader,
+        members,
+        may_vote,
+    })
 }
