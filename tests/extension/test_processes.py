@@ -88,8 +88,9 @@ def test_a_writer_keeps_its_turn_when_the_node_moves(tmp_path, begin):
             assert other.sql("SELECT a FROM t") == [(1,), (3,)]
 
 
-@pytest.mark.parametrize("count", [24, pytest.param(200, marks=pytest.mark.long)])
-def test_short_processes_get_no_error(tmp_path, count):
+@pytest.mark.long
+def test_short_processes_get_no_error(tmp_path):
+    count = 200
     path = marker(tmp_path / "app.db", address=support.free_address(), dir="data")
     run(path, TABLE)
     with ThreadPoolExecutor(4) as pool:
