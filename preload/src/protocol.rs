@@ -9,8 +9,8 @@ use std::io::{self, ErrorKind, Read, Write};
 /// to pass on other files.
 pub(crate) const PLACEHOLDER_SIZE: u64 = 1499;
 pub(crate) const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";
-/// The beginning of the names of temporary files, which `run` ignores.
-pub(crate) const TEMPORARY_PREFIX: &str = ".dqlitepy-";
+/// The beginning of the names of temporary files. `run` ignores them, and removes them at its start.
+pub(crate) const TEMPORARY_PREFIX: &str = ".dqlitepy-run-";
 
 /// The name of the node's data directory in the folder, unless `--dir` is given.
 pub(crate) const DEFAULT_DIRECTORY: &str = ".dqlitepy";

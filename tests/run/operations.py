@@ -20,10 +20,10 @@ def rows(path):
 
 
 def contents():
-    """Returns the rows of every database. A killed `run` may leave temporary files and copies of placeholders."""
+    """Returns the rows of every database."""
     found = {}
     for folder, _, names in os.walk("."):
-        for path in (os.path.join(folder, name) for name in names if not name.startswith(".dqlitepy-")):
+        for path in (os.path.join(folder, name) for name in names):
             try:
                 found[path] = rows(path)
             except sqlite3.OperationalError:

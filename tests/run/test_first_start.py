@@ -33,6 +33,7 @@ os._exit(0)
 def test_files_are_imported_once_and_exported_again(host):
     rows = with_wal(host.folder / "app.db", 3)
     plain_database(host.folder / "sub/other.db", "other").chmod(0o640)
+    (host.folder / "sub/.dqlitepy-run-left").write_text("of a killed process")
     (host.folder / "notes.txt").write_text("no database")
     host.once(program=["sqlite3", "app.db", "INSERT INTO t VALUES ('new')"])
     host.wait_for_files("app.db", "app.db.original", "app.db.original-wal", "notes.txt", "sub/other.db", "sub/other.db.original")

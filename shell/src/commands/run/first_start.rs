@@ -133,7 +133,11 @@ pub(super) fn prepare(folder: &Folder, options: &Run, listed: &[String]) -> Resu
 /// Returns the plain SQLite files in the folder, and the paths of its placeholders.
 fn survey(folder: &Folder) -> Result<(Vec<PlainFile>, BTreeSet<String>)> {
     let (rule, mut all) = (&folder.rule, Vec::new());
+    placeholder::remove_drafts(&rule.root);
     let mut faults = rule.walk("", &mut |relative, found| {
+        if found.is_dir() {
+            placeholder::remove_drafts(&rule.path(relative));
+        }
         all.push((relative.to_owned(), found.is_symlink()));
     });
     let (mut files, mut placeholders) = (Vec::new(), BTreeSet::new());

@@ -84,14 +84,17 @@ impl Guard {
         Ok(guard)
     }
 
+    /// Lets warnings be repeated, for a program that has not seen them.
+    pub(super) fn warn_again(&self) {
+        lock(&self.state).warned.clear();
+    }
+
     /// Handles all that has happened so far, and imports copied files at once. Call it when a program has ended.
     pub(super) fn finish(&self) {
         let copied = {
             let mut state = lock(&self.state);
             state.rescan = state.rescan.map(|_| Instant::now());
             self.look(&mut state);
-            // The next program is warned again.
-            state.warned.clear();
             self.take_due(&mut state, Instant::now() + QUIET)
         };
         for path in copied {

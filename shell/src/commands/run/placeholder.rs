@@ -106,6 +106,15 @@ pub(super) fn draft(root: &Path, relative: &str, catalog: &str, model: &Path) ->
     Ok(draft)
 }
 
+/// Removes the temporary files that a killed process has left in a directory. None of them is the only copy of its data.
+pub(super) fn remove_drafts(directory: &Path) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
 /// Gives a file the permissions of `model`, and its owner if this user may.
 pub(super) fn imitate(file: &File, model: &Metadata) -> io::Result<()> {
     let _ = fchown(file, Some(model.uid()), Some(model.gid()));

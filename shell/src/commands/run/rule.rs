@@ -5,11 +5,12 @@ use std::path::{Component, Path, PathBuf};
 
 use glob::{MatchOptions, Pattern};
 
-use super::protocol::TEMPORARY_PREFIX;
 use crate::failure::{Failure, Result, file_failed};
 
 /// The end of the name of a file that was imported or set aside.
 pub(super) const ORIGINAL: &str = ".original";
+/// The beginning of the names of the temporary files of all commands.
+const OWN_PREFIX: &str = ".dqlitepy-";
 
 pub(super) struct Rule {
     /// The folder and the node's data directory, without symbolic links.
@@ -61,7 +62,7 @@ impl Rule {
         };
         let is_excepted = |path: &Path| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            name.starts_with(TEMPORARY_PREFIX) || self.except.iter().any(|it| it.matches_path_with(path, options))
+            name.starts_with(OWN_PREFIX) || self.except.iter().any(|it| it.matches_path_with(path, options))
         };
         let is_the_nodes = self.directory.starts_with(&self.root) && self.path(relative).starts_with(&self.directory);
         let mut paths = Path::new(relative)

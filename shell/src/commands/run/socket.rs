@@ -142,6 +142,7 @@ impl Socket {
     fn attend(&self, stream: &Arc<UnixStream>) -> io::Result<()> {
         stream.set_read_timeout(None)?;
         stream.set_write_timeout(Some(ALARM_PATIENCE))?;
+        self.guard.warn_again();
         self.folder.alarms.attach(stream);
         let _ = io::copy(&mut &**stream, &mut io::sink());
         self.guard.finish();
