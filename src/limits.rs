@@ -5,8 +5,24 @@ use std::time::Duration;
 
 /// Returns `limit` unchanged. The simulation tests replace this function with one that lowers limits at random, so that small
 /// test databases reach them.
+#[cfg(not(test))]
 pub(crate) const fn tunable(limit: usize) -> usize {
     limit
+}
+
+#[cfg(test)]
+thread_local! {
+    /// The limits that the unit test on this thread has lowered, each with its new value.
+    pub(crate) static LOWERED: std::cell::RefCell<Vec<(usize, usize)>> = const { std::cell::RefCell::new(Vec::new()) };
+}
+
+#[cfg(test)]
+pub(crate) fn tunable(limit: usize) -> usize {
+    LOWERED.with_borrow(|all| {
+        all.iter()
+            .find(|(usual, _)| *usual == limit)
+            .map_or(limit, |(_, lowered)| *lowered)
+    })
 }
 
 /// A process-wide timeout that the host application can override.

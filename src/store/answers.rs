@@ -139,7 +139,7 @@ impl Store {
                 lineage: inner.lineage,
                 index: catalog.applied.0,
             },
-            since: (since.lineage == inner.lineage).then_some(since.index),
+            since: (since.lineage == inner.lineage).then(|| inner.stamp_at(since.index)),
             progress: Arc::new(Mutex::new((1, usize::MAX))),
         })
     }

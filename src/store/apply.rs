@@ -85,9 +85,10 @@ impl Store {
         if std::mem::replace(&mut catalog.applied.1, term) != term && index > catalog.contains {
             let is_cancelled = |database: &&Arc<Database>| database.inner.lock().staged.take().is_some();
             let cancelled: Vec<_> = catalog.databases.values().filter(is_cancelled).cloned().collect();
-            cancelled
-                .iter()
-                .for_each(|database| catalog.drop_if_unused(&database.name));
+            for database in cancelled {
+                catalog.last_write = index;
+                catalog.drop_if_unused(&database.name);
+            }
         }
     }
 
@@ -104,6 +105,9 @@ impl Store {
         self.enter_term(catalog, entry.index, term);
         let database = self.database(catalog, command.database);
         let applied = self.apply_to(catalog, &database, entry, &command, limit);
+        if applied.is_ok() {
+            catalog.last_write = entry.index;
+        }
         if !matches!(applied, Ok(Applied { has_deleted: false, .. })) {
             catalog.drop_if_unused(&database.name);
         }
@@ -151,6 +155,7 @@ impl Store {
                     step.numbers = None;
                     step.cost = step.cost.max(staged.written.min(self.most_resident(old_size)));
                 }
+                inner.note_large_change(staged.began..entry.index);
                 Arc::make_mut(&mut inner.state).tree = staged.tree;
             }
             None => self.change_state(Arc::make_mut(&mut inner.state), change, size, entry)?,
@@ -221,6 +226,7 @@ impl Store {
             (0, _) => Staged {
                 tree: inner.state.tree.clone(),
                 written: 0,
+                began: entry.index,
             },
             (_, Some(staged)) => staged.clone(),
             (_, None) => return Err(Fault::Malformed("a large transaction without its beginning")),

@@ -96,26 +96,33 @@ impl Blocks {
 
     /// Returns the children of a node.
     pub(super) fn children(&self, entry: &Entry, access: Access) -> Result<Node> {
+        self.children_if_intact(entry, access)?.ok_or_else(|| {
+            self.damage.note_lost_node();
+            Fault::DamagedNode
+        })
+    }
+
+    /// Like `children`, but returns None for a damaged node, and does not report it.
+    pub(super) fn children_if_intact(&self, entry: &Entry, access: Access) -> Result<Option<Node>> {
         let (slot, check, file) = match (&entry.place, &self.file) {
-            (Place::Node(node), _) => return Ok(Arc::clone(node)),
-            (Place::Hole, _) => return Ok(Node::default()),
+            (Place::Node(node), _) => return Ok(Some(Arc::clone(node))),
+            (Place::Hole, _) => return Ok(Some(Node::default())),
             (Place::Stored { slot, check }, Some(file)) => (*slot, *check, file),
-            _ => return Err(Fault::DamagedNode),
+            _ => return Ok(None),
         };
         let key = (slot, entry.sum ^ u64::from(check));
         if let Some(node) = access.is_cached.then(|| file.nodes.get(key, Arc::clone)).flatten() {
-            return Ok(node);
+            return Ok(Some(node));
         }
         let mut block = [0; PAGE_SIZE];
         let is_read = file.read(slot, &mut block, access.wait)?;
         let Some(node) = is_read.then(|| node::decode(&block, check, entry.sum)).flatten() else {
-            self.damage.note_lost_node();
-            return Err(Fault::DamagedNode);
+            return Ok(None);
         };
         if access.is_cached {
             file.keep_node(slot, check, entry.sum, &node);
         }
-        Ok(node)
+        Ok(Some(node))
     }
 
     /// Copies page `number` into `into`. The copy is verified, so a bit that flips meanwhile is noticed too.

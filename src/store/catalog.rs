@@ -21,6 +21,8 @@ pub(super) struct Catalog {
     pub(super) applied: (u64, u64),
     /// The databases already contain the entries up to this index, because they came from another member.
     pub(super) contains: u64,
+    /// The log index of the last change to a database, or to the parts of a large transaction.
+    pub(super) last_write: u64,
     /// Whether entries have to wait, because the databases are about to be replaced.
     pub(super) is_held: bool,
     pub(super) history: History,
@@ -125,13 +127,17 @@ impl Catalog {
             let mut inner = database.inner.lock();
             inner.replace(state(image.remove(&name)));
             let staged = image.remove([&name, STAGED].concat().as_slice());
-            inner.staged = staged.map(|tree| Staged { tree, written: 0 });
+            inner.staged = staged.map(|tree| Staged {
+                tree,
+                written: 0,
+                began: 1,
+            });
             self.account(&name, index, state(None).share(), inner.state.share());
             drop(inner);
             self.drop_if_unused(&name);
         }
         self.checksums = VecDeque::from([(index, self.checksum)]);
-        self.contains = index;
+        (self.contains, self.last_write) = (index, index);
     }
 
     /// Forgets a database that does not exist, unless it is in use.

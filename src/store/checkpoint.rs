@@ -122,7 +122,7 @@ struct Cursor {
 /// Returns the slots of `image`. Only the nodes that differ from those of `previous` are read.
 fn slots_of(blocks: &Blocks, image: &Image, previous: Option<&Checkpoint>) -> Result<Bitmap> {
     let mut slots = previous.map_or_else(Bitmap::default, |previous| previous.claim.0.lock().clone());
-    let empty = Image::new();
+    let (empty, mut is_exact) = (Image::new(), true);
     let images = [
         (previous.map_or(&empty, |previous| &previous.image), false),
         (image, true),
@@ -140,14 +140,16 @@ fn slots_of(blocks: &Blocks, image: &Image, previous: Option<&Checkpoint>) -> Re
                 is_new,
             }));
         }
-        compare(blocks, roots, &mut slots)?;
+        compare(blocks, roots, &mut slots, &mut is_exact)?;
     }
-    Ok(slots)
+    // Slots that nothing needs would otherwise stay in all later checkpoints.
+    let exact = (!is_exact).then(|| slots_of(blocks, image, None).ok());
+    Ok(exact.flatten().unwrap_or(slots))
 }
 
 /// Adds the slots that only new entries reach to `slots`, and removes those that only previous entries reach. All `cursors` begin
-/// at the same page.
-fn compare(blocks: &Blocks, mut cursors: Vec<Cursor>, slots: &mut Bitmap) -> Result<()> {
+/// at the same page. The slots below an unreadable previous node stay, which clears `is_exact`.
+fn compare(blocks: &Blocks, mut cursors: Vec<Cursor>, slots: &mut Bitmap, is_exact: &mut bool) -> Result<()> {
     cursors.retain(|cursor| cursor.entry.slot().is_some());
     let is_among = |cursor: &Cursor, is_new: bool| {
         let is_same = |other: &Cursor| other.is_new == is_new && other.entry.slot() == cursor.entry.slot();
@@ -168,14 +170,15 @@ fn compare(blocks: &Blocks, mut cursors: Vec<Cursor>, slots: &mut Bitmap) -> Res
             Some(slot) => slots.remove(slot),
             None => {}
         }
+        let access = Access::cached(Wait::Disk);
         let children = match top {
             0 => continue,
-            _ => blocks.children(&cursor.entry, Access::cached(Wait::Disk)),
-        };
-        let children = match children {
-            // The slots below a previous node that is unreadable stay claimed, which only wastes their space.
-            Err(_) if !cursor.is_new => continue,
-            children => children?,
+            _ if cursor.is_new => blocks.children(&cursor.entry, access)?,
+            // A repair has usually replaced a damaged node of the previous checkpoint, so it is not reported again.
+            _ => blocks.children_if_intact(&cursor.entry, access)?.unwrap_or_else(|| {
+                *is_exact = false;
+                Node::default()
+            }),
         };
         for (cursors, entry) in below.iter_mut().zip(children.iter()) {
             cursors.push(Cursor {
@@ -187,5 +190,5 @@ fn compare(blocks: &Blocks, mut cursors: Vec<Cursor>, slots: &mut Bitmap) -> Res
     }
     below
         .into_iter()
-        .try_for_each(|cursors| compare(blocks, cursors, slots))
+        .try_for_each(|cursors| compare(blocks, cursors, slots, is_exact))
 }

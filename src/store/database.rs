@@ -1,6 +1,7 @@
 //! Holds one database: its applied state, its write lock, and the transactions that are on their way through the log.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -40,6 +41,9 @@ pub(super) struct Inner {
     pub(super) connections: usize,
     /// The random id under which backups know the pages' change stamps, or 0 before the first backup.
     pub(super) lineage: u64,
+    /// From the first to the last part of each large transaction in that lineage. Its pages have the stamps of their parts, although
+    /// only the last part has changed the database.
+    large_changes: Vec<Range<u64>>,
 }
 
 /// The database with the parts of a large transaction that have arrived so far.
@@ -48,6 +52,8 @@ pub(super) struct Staged {
     pub(super) tree: Tree,
     /// The number of pages that these parts have written, as far as this process has applied them.
     pub(super) written: usize,
+    /// The log index of the first part, or 1 if that is unknown.
+    pub(super) began: u64,
 }
 
 /// Why the write lock is not granted.
@@ -96,6 +102,7 @@ impl Database {
             has_writer: false,
             connections: 0,
             lineage: 0,
+            large_changes: Vec::new(),
         });
         Arc::new(Self { name, inner })
     }
@@ -150,6 +157,22 @@ impl Inner {
             self.pending.remove(at);
             self.is_broken = (self.is_broken || at < self.pending.len()) && !self.pending.is_empty();
         }
+    }
+
+    /// Notes the log indexes of a large transaction that has been committed.
+    pub(super) fn note_large_change(&mut self, indexes: Range<u64>) {
+        const MOST: usize = 64;
+        if self.lineage == 0 || self.large_changes.len() == MOST {
+            (self.lineage, self.large_changes) = (0, Vec::new());
+        } else {
+            self.large_changes.push(indexes);
+        }
+    }
+
+    /// Returns the highest change stamp of which a backup at this log index has all pages.
+    pub(super) fn stamp_at(&self, index: u64) -> u64 {
+        let unfinished = self.large_changes.iter().find(|indexes| indexes.contains(&index));
+        unfinished.map_or(index, |indexes| indexes.start - 1)
     }
 
     /// Replaces the applied state by one that no pending transaction has produced.

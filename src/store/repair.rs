@@ -7,7 +7,7 @@ use super::Store;
 use super::blocks::Access;
 use super::damage::PageId;
 use super::fault::{Result, Wait};
-use super::image::{Image, Name};
+use super::image::{Image, Name, STAGED};
 use super::node::{self, Entry, Place};
 use super::tree::{Tree, span};
 use crate::pages::{PAGE_SIZE, Page};
@@ -28,7 +28,11 @@ impl Store {
                 next = (pages == 0).then_some(number);
                 if next.is_none() {
                     pages -= 1;
-                    let _ = self.blocks.read(entry, number, &mut page, access);
+                    if !self.blocks.read_original(entry, number, &mut page, access)? {
+                        // The copy from an earlier repair would hide that the page is damaged again.
+                        self.blocks.damage.drop_copy((number, entry.sum));
+                        self.blocks.damage.copy_of((number, entry.sum), access.wait);
+                    }
                 }
                 Ok(next.is_none())
             });
@@ -64,11 +68,16 @@ impl Store {
         );
         let (position, access) = (u64::from(number) - 1, Access::cached(Wait::Disk));
         for (name, copy) in names.iter().zip(copy.iter().cycle()) {
-            let Some(database) = self.catalog.lock().databases.get(name).cloned() else {
+            let catalog = self.catalog.lock();
+            let Some(database) = catalog.databases.get(name.strip_suffix(STAGED).unwrap_or(name)) else {
                 continue;
             };
-            let mut inner = database.inner.lock();
-            let tree = &mut Arc::make_mut(&mut inner.state).tree;
+            let inner = &mut *database.inner.lock();
+            let tree = match &mut inner.staged {
+                Some(staged) if name.ends_with(STAGED) => &mut staged.tree,
+                _ => &mut Arc::make_mut(&mut inner.state).tree,
+            };
+            self.outdate_snapshot();
             let found = tree.find(&self.blocks, position, 0, access).ok();
             if let Some(Entry { changed, .. }) = found.filter(|entry| entry.sum == hash) {
                 let page = Entry::of_page(number, hash, copy.clone(), changed);
@@ -130,7 +139,7 @@ impl Store {
     pub(crate) fn hold(&self, is_held: bool) -> u64 {
         let mut catalog = self.catalog.lock();
         catalog.is_held = is_held;
-        catalog.newest_checksum().0
+        catalog.last_write
     }
 
     /// Replaces the databases by another member's as of the log index `index`, and lets entries continue. Those up to `index` are
@@ -138,7 +147,7 @@ impl Store {
     pub(crate) fn replace(&self, image: Image, index: u64) -> bool {
         let mut catalog = self.catalog.lock();
         catalog.is_held = false;
-        if catalog.newest_checksum().0 > index {
+        if catalog.last_write > index {
             return false;
         }
         catalog.replace(image, index, |tree| self.state_of(tree));
@@ -146,6 +155,7 @@ impl Store {
         for (id, _) in self.damaged_pages() {
             self.blocks.damage.settle(id, None, false);
         }
+        self.outdate_snapshot();
         self.owe_snapshots();
         let is_ahead = index > catalog.applied.0;
         self.serves_from.store(if is_ahead { index } else { 0 }, Relaxed);

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 
@@ -23,7 +23,7 @@ use crate::limits::tunable;
 /// The number of unused pages (64 MiB) that are worth a checkpoint, or giving their space back to the file system.
 const MUCH: usize = 16 << 10;
 
-const RETRY_AFTER: Duration = Duration::from_millis(250);
+pub(super) const RETRY_AFTER_MS: usize = 250;
 
 /// The number of snapshots that a directory keeps.
 const KEPT: u32 = 2;
@@ -46,6 +46,8 @@ struct Work {
     saving: Option<(Image, usize)>,
     /// The nodes that its checkpoint has written. None until the pages are durable.
     nodes: Option<HashMap<u32, Node>>,
+    /// Whether the databases were repaired since it began. It has the same checksums as they, and the damaged blocks.
+    is_outdated: bool,
     /// The databases of a snapshot that was loaded or received, for `restore`.
     prepared: Option<Image>,
     last: Option<Checkpoint>,
@@ -88,13 +90,22 @@ impl Store {
     pub(crate) fn begin_snapshot(&self) -> bool {
         let mut catalog = self.catalog.lock();
         let mut work = self.snapshots.work.lock();
-        let has_just_failed = work.failure.as_ref().is_some_and(|(_, at)| at.elapsed() < RETRY_AFTER);
+        let has_just_failed = work
+            .failure
+            .as_ref()
+            .is_some_and(|(_, at)| at.elapsed().as_millis() < tunable(RETRY_AFTER_MS) as u128);
         if catalog.contains > catalog.applied.0 || has_just_failed {
             return false;
         }
         (work.saving, work.nodes) = (Some((catalog.image(), std::mem::take(&mut catalog.unsaved))), None);
+        work.is_outdated = false;
         self.snapshots.is_behind.store(true, Relaxed);
         true
+    }
+
+    /// Keeps the snapshot that is being written from taking the place of a repair. Call it with the catalog's lock.
+    pub(super) fn outdate_snapshot(&self) {
+        self.snapshots.work.lock().is_outdated = true;
     }
 
     /// Returns the content of the snapshot that was begun. `id` names its file. Blocks until the pages are durable.
@@ -143,7 +154,7 @@ impl Store {
         let mut work = self.snapshots.work.lock();
         let (saving, nodes) = (work.saving.take(), work.nodes.take());
         self.snapshots.is_behind.store(work.failure.is_some(), Relaxed);
-        let Some(nodes) = nodes else {
+        let Some(nodes) = nodes.filter(|_| !work.is_outdated) else {
             catalog.unsaved += saving.map_or(0, |(_, unsaved)| unsaved);
             return;
         };

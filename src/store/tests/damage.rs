@@ -1,0 +1,145 @@
+//! Damages one member, checks that nobody gets a wrong page from it, and repairs it from another.
+
+use super::holders::Check;
+use super::member::{Member, Saving};
+use super::model::{Log, NAMES, Writes, below, chance, note, one_of};
+use super::transfers::Link;
+use crate::pages::PAGE_SIZE;
+use crate::store::blocks::Access;
+use crate::store::image::STAGED;
+use crate::store::node::Place;
+use crate::store::{Fault, Image, Store, Wait, page_of, report_of};
+
+impl Member {
+    fn scrub(&self) {
+        let mut position = None;
+        while let Some(next) = self.store.scrub(position, 1 + below(500)) {
+            position = Some(next);
+        }
+    }
+
+    /// Flips a bit in a random page or node of a tree. Returns None if that has no block, otherwise whether it is in memory.
+    fn flip(&self, name: &[u8]) -> Option<bool> {
+        let (tree, bit) = (&self.store.image()[name], below(8 * PAGE_SIZE));
+        let height = if chance(70) {
+            0
+        } else {
+            below(1 + tree.height() as usize) as u32
+        };
+        let position = below(tree.size.min(one_of(&[70, u32::MAX])) as usize) as u64;
+        let entry = tree.find(&self.store.blocks, position, height, Access::once(Wait::Disk));
+        match entry.unwrap().place {
+            // All databases that were never written share their page.
+            Place::Page(frame) if *frame != crate::pages::unwritten_page() => {
+                note("flip in memory");
+                frame.flip_bit(bit);
+                Some(true)
+            }
+            Place::Stored { slot, .. } => {
+                note(if height == 0 {
+                    "flip in a page"
+                } else {
+                    "flip in a node"
+                });
+                self.directory.0.lock().flip_bit(slot, bit);
+                Some(false)
+            }
+            _ => None,
+        }
+    }
+
+    /// Both members must have applied the whole log, and the database must exist.
+    pub(super) fn damage_and_repair(&mut self, source: &Self, database: usize, log: &Log) {
+        self.check_and_end_views();
+        // The source need not have the pages of an earlier state.
+        self.finish_snapshot().unwrap();
+        let staged = self
+            .store
+            .image()
+            .into_keys()
+            .find(|name| name.ends_with(STAGED) && chance(50));
+        let mut views: Vec<Check> = (0..Self::KINDS_OF_VIEWS)
+            .map(|kind| self.view(kind, database, log))
+            .collect();
+        let Some(is_in_memory) = self.flip(staged.as_deref().unwrap_or(NAMES[database])) else {
+            return;
+        };
+        let is_damage = |fault: Fault| matches!(fault, Fault::DamagedPage(_) | Fault::DamagedNode);
+        if chance(50) {
+            for check in &mut views {
+                assert!(check(&self.store).err().is_none_or(is_damage));
+            }
+            // What the member sends is right, or the receiver would call it malformed.
+            let copied = Link::to(self).copy(&Store::new(None).unwrap(), &mut Image::new());
+            assert!(copied.err().is_none_or(is_damage));
+        }
+        // A snapshot that began before the repair may end after it.
+        for _ in 0..below(4) {
+            if self.continue_snapshot().map_err(is_damage) == Err(true) {
+                break;
+            }
+        }
+        if !matches!(self.saving, Saving::No) {
+            note("repair during a snapshot");
+        }
+        self.scrub();
+        assert_eq!(self.store.figures().unrepaired, 1, "the scrub has missed the damage");
+        if self.store.has_lost_node() {
+            assert!(self.replace_from(source));
+        } else if chance(25) {
+            let (id, _) = self.store.damaged_pages()[0];
+            self.store.mend(id, None);
+            assert_eq!(self.store.damaged_pages(), [(id, true)]);
+            assert!(self.replace_from(source));
+        } else {
+            let (id, _) = self.store.damaged_pages()[0];
+            self.store
+                .mend(id, Some(&page_of(&mut Link::to(source), id).unwrap().unwrap()));
+            note("mended");
+            views.iter_mut().for_each(|check| check(&self.store).unwrap());
+        }
+        drop(views);
+        assert_eq!(self.store.figures().unrepaired, 0);
+        self.check_repair(source, is_in_memory, log);
+    }
+
+    /// Checks that the repair lasts, also on the disk.
+    fn check_repair(&mut self, source: &Self, was_in_memory: bool, log: &Log) {
+        // The snapshot that was running still has the damaged state, and may report it again.
+        if self.finish_snapshot().is_err() {
+            assert!(self.store.has_lost_node() || was_in_memory);
+            for (id, _) in self.store.damaged_pages() {
+                self.store.mend(id, None);
+            }
+        }
+        if self.store.has_lost_node() {
+            assert!(self.replace_from(source));
+        }
+        self.take_owed_snapshots();
+        assert_eq!(
+            self.store.figures().unrepaired,
+            0,
+            "a checkpoint has found the damage again"
+        );
+        self.check(log);
+        let mut restarted = Self::start(self.directory.0.lock().after_crash(), self.store.is_in_files(), log);
+        restarted.apply_up_to(log, log.last());
+        restarted.scrub();
+        assert_eq!(restarted.store.figures().damaged, 0, "the damage is still on the disk");
+    }
+
+    /// Applies another entry than the log's last one, as after a bit has flipped in the log.
+    pub(super) fn diverge_and_repair(&mut self, source: &Self, database: usize, log: &Log) {
+        note("wrong entry");
+        self.finish_snapshot().unwrap();
+        let size = log.newest(database).len() as u64;
+        let wrong = Writes(vec![(1, u64::MAX << 32 | (size + 1 + below(70) as u64))]);
+        self.apply(&wrong.encode(database), log.term, 0);
+        let checksum_of = |member| report_of(&mut Link::to(member), log.last()).unwrap().checksum;
+        assert_ne!(checksum_of(self).unwrap(), checksum_of(source).unwrap());
+        self.store.mark_unsound();
+        assert!(!self.store.is_sound() && self.store.offer().is_err() && checksum_of(self).is_none());
+        assert!(self.replace_from(source));
+        self.check_repair(source, false, log);
+    }
+}

@@ -1,0 +1,181 @@
+//! Simulates a data directory: the page file with its unsynced writes, and the snapshot files beside it.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::model::{below, chance, note};
+use crate::pages::{PAGE_SIZE, Page};
+use crate::store::Disk;
+
+/// None for a slot that takes no space.
+type Block = Option<Arc<Page>>;
+
+#[derive(Clone)]
+pub(super) struct SnapshotFile {
+    pub(super) id: u64,
+    pub(super) index: u64,
+    pub(super) content: Arc<Vec<u8>>,
+}
+
+#[derive(Default)]
+pub(super) struct Files {
+    /// The page file as the kernel shows it, and as of the last sync.
+    blocks: Vec<Block>,
+    durable: Vec<Block>,
+    unsynced: Vec<(usize, Block)>,
+    /// Oldest first.
+    pub(super) snapshots: Vec<SnapshotFile>,
+    /// The number of blocks that can still be written. None: any number.
+    pub(super) room: Option<usize>,
+    pub(super) fails_next_sync: bool,
+    pub(super) has_failed_sync: bool,
+    pub(super) syncs: usize,
+    /// If it is not None, it collects what a loss of power at each request would leave.
+    pub(super) crashes: Option<Vec<Self>>,
+}
+
+fn set(blocks: &mut Vec<Block>, slot: usize, block: Block) {
+    blocks.resize(blocks.len().max(slot + 1), None);
+    blocks[slot] = block;
+}
+
+impl Files {
+    pub(super) fn empty(collects_crashes: bool) -> Self {
+        Self {
+            crashes: collects_crashes.then(Vec::new),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the directory after a loss of power, which loses, keeps or tears each unsynced write.
+    pub(super) fn after_crash(&self) -> Self {
+        let (mut blocks, kept) = (self.durable.clone(), [0, 50, 100][below(3)]);
+        for (slot, block) in self.unsynced.iter().filter(|_| chance(kept)) {
+            let mut block = block.clone();
+            if let Some(page) = block.as_mut().filter(|_| chance(10)) {
+                let old = blocks.get(*slot).cloned().flatten().map_or([0; PAGE_SIZE], |old| *old);
+                let sector = 512 * below(8);
+                Arc::make_mut(page)[sector..].copy_from_slice(&old[sector..]);
+                note("torn write");
+            }
+            set(&mut blocks, *slot, block);
+        }
+        if chance(50) {
+            blocks.truncate(self.blocks.len());
+        }
+        Self {
+            durable: blocks.clone(),
+            blocks,
+            snapshots: self.snapshots.clone(),
+            ..Self::default()
+        }
+    }
+
+    fn end_request(&mut self) {
+        if let Some(mut crashes) = self.crashes.take() {
+            crashes.push(self.after_crash());
+            self.crashes = Some(crashes);
+        }
+    }
+
+    fn change(&mut self, slot: usize, block: Block) {
+        set(&mut self.blocks, slot, block.clone());
+        self.unsynced.push((slot, block));
+    }
+
+    /// Writes a snapshot file, and then keeps the last two, as raft does.
+    pub(super) fn add_snapshot(&mut self, snapshot: SnapshotFile) {
+        self.snapshots.push(snapshot);
+        self.end_request();
+        self.snapshots.drain(..self.snapshots.len().saturating_sub(2));
+    }
+
+    pub(super) fn remove_page_file(&mut self) {
+        (self.blocks, self.durable, self.unsynced) = Default::default();
+    }
+
+    pub(super) fn used_blocks(&self) -> usize {
+        self.blocks.iter().flatten().count()
+    }
+
+    pub(super) fn flip_bit(&mut self, slot: u32, bit: usize) {
+        let mut block = self.blocks[slot as usize].clone().unwrap();
+        Arc::make_mut(&mut block)[bit / 8] ^= 1 << (bit % 8);
+        set(&mut self.durable, slot as usize, Some(Arc::clone(&block)));
+        self.change(slot as usize, Some(block));
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Directory(pub(super) Mutex<Files>);
+
+impl Disk for Directory {
+    fn read(&self, slot: u32, into: &mut Page, may_block: bool) -> io::Result<()> {
+        if !may_block && chance(30) {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        let files = self.0.lock();
+        let block = files.blocks.get(slot as usize).ok_or(ErrorKind::UnexpectedEof)?;
+        *into = *block.as_deref().unwrap_or(&[0; PAGE_SIZE]);
+        Ok(())
+    }
+
+    fn write(&self, slot: u32, blocks: &[u8]) -> io::Result<()> {
+        let mut files = self.0.lock();
+        let blocks = blocks.as_chunks().0;
+        let fitting = files.room.map_or(blocks.len(), |room| room.min(blocks.len()));
+        files.room = files.room.map(|room| room - fitting);
+        for (slot, block) in (slot as usize..).zip(&blocks[..fitting]) {
+            files.change(slot, Some(Arc::new(*block)));
+        }
+        files.end_request();
+        if fitting == blocks.len() {
+            Ok(())
+        } else {
+            Err(ErrorKind::StorageFull.into())
+        }
+    }
+
+    /// Like Linux, it forgets the writes after a failure, so that the next sync succeeds without them.
+    fn sync(&self) -> io::Result<()> {
+        let mut files = self.0.lock();
+        files.syncs += 1;
+        let unsynced = std::mem::take(&mut files.unsynced);
+        if std::mem::take(&mut files.fails_next_sync) {
+            files.has_failed_sync = true;
+            return Err(ErrorKind::Other.into());
+        }
+        let length = files.blocks.len();
+        unsynced
+            .into_iter()
+            .for_each(|(slot, block)| set(&mut files.durable, slot, block));
+        files.durable.resize(length, None);
+        files.end_request();
+        Ok(())
+    }
+
+    fn discard(&self, slot: u32, count: u32) {
+        note("discard");
+        let mut files = self.0.lock();
+        let (start, end, length) = (slot as usize, (slot + count) as usize, files.blocks.len());
+        (start..end.min(length)).for_each(|slot| files.change(slot, None));
+        if end >= length {
+            files.blocks.truncate(start);
+        }
+        files.end_request();
+    }
+
+    fn slots(&self) -> io::Result<u32> {
+        Ok(self.0.lock().blocks.len() as u32)
+    }
+
+    fn snapshots(&self) -> io::Result<Vec<u64>> {
+        Ok(self.0.lock().snapshots.iter().map(|snapshot| snapshot.id).collect())
+    }
+
+    fn scratch(&self) -> io::Result<Arc<dyn Disk>> {
+        Ok(Arc::new(Self::default()))
+    }
+}

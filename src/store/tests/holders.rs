@@ -1,0 +1,200 @@
+//! Takes the views that a store offers, and checks them after any number of later commits and checkpoints.
+
+use std::rc::Rc;
+
+use super::member::{Member, bytes_of, joined, patiently, stamps_in};
+use super::model::{Log, NAMES, Stamp, Stamps, assert_same, below, chance, note, stamp_of};
+use crate::pages::{PAGE_SIZE, Position, UNKNOWN, Version};
+use crate::store::words::Reader;
+use crate::store::{Connection, LARGEST_VERSION, Pin, Result, Store};
+
+/// Reads a view, and panics if it gets a wrong page.
+pub(super) type Check = Box<dyn FnMut(&Store) -> Result<()>>;
+
+#[derive(Default)]
+pub(super) struct Holders {
+    pub(super) views: Vec<Check>,
+    backups: [Backup; NAMES.len()],
+    /// The lineage and the log index at which the extension has last read each database.
+    versions: [(u64, u64); NAMES.len()],
+}
+
+#[derive(Default)]
+struct Backup {
+    version: Version,
+    stamps: Vec<Stamp>,
+    /// The pin that is still to be read, and its expected content.
+    running: Option<(Pin, Stamps)>,
+}
+
+/// Reads pages in the layout of a PAGES response.
+fn pages_in(from: &mut Reader<'_>) -> Vec<(u32, Stamp)> {
+    let numbers: Vec<u32> = (0..from.word().unwrap()).map(|_| from.half().unwrap()).collect();
+    let pages = numbers.into_iter().zip(from.0.as_chunks().0);
+    pages.map(|(number, page)| (number, stamp_of(number, page))).collect()
+}
+
+/// Compares the pages of a connection's view, or of a large database some of them.
+pub(super) fn check_connection(connection: &Connection, expected: &[Stamp]) -> Result<()> {
+    assert_eq!(connection.size() as usize, expected.len().max(1));
+    let mut page = [0; PAGE_SIZE];
+    for (number, stamp) in (1..).zip(expected).filter(|(_, stamp)| **stamp != 0 || chance(5)) {
+        patiently(|wait| connection.read(number, &mut page, wait))?;
+        assert_eq!(stamp_of(number, &page), *stamp, "page {number} of a connection");
+    }
+    Ok(())
+}
+
+impl Backup {
+    /// Reads the pinned pages, and checks that they complete the earlier backup.
+    fn finish(&mut self, store: &Store) -> Result<()> {
+        let Some((pin, expected)) = self.running.clone() else {
+            return Ok(());
+        };
+        let [lineage, index, size, count] = Reader(&bytes_of(store, &pin.describe())?).words().unwrap();
+        if lineage != self.version.lineage {
+            assert_eq!(count, size);
+        } else if count < size {
+            note("incremental backup");
+        }
+        self.stamps.resize(size as usize, 0);
+        let mut received = 0;
+        while !pin.is_done() {
+            let pages = pages_in(&mut Reader(&bytes_of(store, &pin.next_pages())?));
+            assert!(!pages.is_empty());
+            received += pages.len() as u64;
+            pages
+                .into_iter()
+                .for_each(|(number, stamp)| self.stamps[number as usize - 1] = stamp);
+        }
+        assert_eq!(received, count);
+        assert_same(&self.stamps, &expected, "a backup");
+        (self.version, self.running) = (Version { lineage, index }, None);
+        Ok(())
+    }
+}
+
+impl Member {
+    pub(super) const KINDS_OF_VIEWS: usize = 5;
+
+    /// Takes a view of a database that exists.
+    pub(super) fn view(&self, kind: usize, database: usize, log: &Log) -> Check {
+        let (name, all) = (NAMES[database], log.at(self.index()).after.clone());
+        let expected = Rc::clone(&all[database]);
+        match kind {
+            0 => {
+                let mut connection = Connection::open(&self.store, name);
+                connection.begin_read();
+                Box::new(move |_| check_connection(&connection, &expected))
+            }
+            1 => {
+                let dump = self.store.dump(name).unwrap();
+                Box::new(move |store| {
+                    let bytes = bytes_of(store, &dump)?;
+                    let pages = bytes[16 + (name.len() + 1).next_multiple_of(8)..].as_chunks().0;
+                    let stamps: Vec<_> = (1..).zip(pages).map(|(number, page)| stamp_of(number, page)).collect();
+                    assert_same(&stamps, &expected, "a dump");
+                    Ok(())
+                })
+            }
+            2 => {
+                let running = Some((self.store.pin(name, Version::default()).unwrap(), expected));
+                Box::new(move |store| {
+                    let running = running.clone();
+                    Backup {
+                        running,
+                        ..Backup::default()
+                    }
+                    .finish(store)
+                })
+            }
+            3 => {
+                let offer = self.store.offer().unwrap();
+                self.store.withdraw(offer.id);
+                Box::new(move |store| {
+                    let (snapshot, receiver) = (joined(&store.export_offer(&offer)?), Store::new(None)?);
+                    let tree = &receiver.receive(&mut &snapshot[..], 1)?[name];
+                    assert_same(&stamps_in(&receiver, tree), &expected, "an export");
+                    Ok(())
+                })
+            }
+            _ => {
+                self.store.open_history(name).unwrap();
+                let fetch = self
+                    .store
+                    .fetch(name, self.applied, 1, expected.len().min(300) as u32)
+                    .unwrap();
+                Box::new(move |store| {
+                    for (number, stamp) in pages_in(&mut Reader(&bytes_of(store, &fetch)?)) {
+                        assert_eq!(stamp, expected[number as usize - 1], "page {number} of a FETCH");
+                    }
+                    Ok(())
+                })
+            }
+        }
+    }
+
+    /// Checks one of the views, and perhaps ends it.
+    pub(super) fn check_a_view(&mut self) {
+        let views = &mut self.holders.views;
+        if !views.is_empty() {
+            let at = below(views.len());
+            views[at](&self.store).unwrap();
+            if chance(60) {
+                drop(views.swap_remove(at));
+            }
+        }
+    }
+
+    pub(super) fn check_and_end_views(&mut self) {
+        let Holders { views, mut backups, .. } = std::mem::take(&mut self.holders);
+        views.into_iter().for_each(|mut check| check(&self.store).unwrap());
+        backups
+            .iter_mut()
+            .for_each(|backup| backup.finish(&self.store).unwrap());
+    }
+
+    /// Finishes a database's backup, and begins the next one.
+    pub(super) fn back_up(&mut self, database: usize, log: &Log) {
+        let expected = Rc::clone(&log.at(self.index()).after[database]);
+        let backup = &mut self.holders.backups[database];
+        backup.finish(&self.store).unwrap();
+        backup.running = Some((self.store.pin(NAMES[database], backup.version).unwrap(), expected));
+    }
+
+    /// Does what the extension does: reads its earlier version again, and asks which pages have changed since.
+    pub(super) fn follow(&mut self, database: usize, log: &Log) {
+        let (store, name) = (&self.store, NAMES[database]);
+        let (lineage, oldest) = store.open_history(name).unwrap();
+        let (known, since) = std::mem::replace(&mut self.holders.versions[database], (lineage, self.applied));
+        let (then, now) = (&log.at(since).after[database], &log.at(self.applied).after[database]);
+        if known != lineage || since < oldest {
+            return;
+        }
+        let first = 1 + below(then.len());
+        let fetch = store.fetch(name, since, first as u32, (then.len() + 1 - first).min(64) as u32);
+        for (number, stamp) in pages_in(&mut Reader(&bytes_of(store, &fetch.unwrap()).unwrap())) {
+            assert_eq!(stamp, then[number as usize - 1], "page {number} of an earlier state");
+        }
+        let mut room = vec![0; LARGEST_VERSION];
+        let size = store.describe(name, since, Position::default(), &mut room).unwrap();
+        let mut from = Reader(&room[..size]);
+        let [.., last_change, count, sent] = from.words::<6>().unwrap();
+        assert!(then == now || last_change > since);
+        if count == UNKNOWN || then == now {
+            return;
+        }
+        note("earlier state");
+        let listed: Vec<u32> = (0..count).map(|_| from.half().unwrap()).collect();
+        for (number, stamp) in (1..).zip(then.iter()) {
+            assert!(
+                now.get(number as usize - 1) == Some(stamp) || listed.contains(&number),
+                "page {number} is not listed"
+            );
+        }
+        assert_eq!(from.0.len(), sent as usize * PAGE_SIZE);
+        for (number, page) in listed.iter().zip(from.0.as_chunks().0) {
+            assert_eq!(stamp_of(*number, page), now[*number as usize - 1]);
+        }
+    }
+}

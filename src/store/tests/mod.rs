@@ -1,0 +1,106 @@
+//! Tests the store against full copies of its databases, with seeded random operations and faults.
+//!
+//! `DQLITEPY_STORE_SEEDS=FIRST..END` runs other seeds than the usual ones. A failure prints its seed and its operations.
+
+mod damage;
+mod directory;
+mod holders;
+mod member;
+mod model;
+mod transfers;
+mod world;
+mod writers;
+
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use world::{Faults, World};
+
+fn seeds(usual: u64) -> Range<u64> {
+    let Ok(text) = std::env::var("DQLITEPY_STORE_SEEDS") else {
+        return 0..usual;
+    };
+    let (first, end) = text.split_once("..").expect("DQLITEPY_STORE_SEEDS is FIRST..END");
+    first.parse().unwrap()..end.parse().unwrap()
+}
+
+/// Runs `steps` operations for each seed, and checks that the runs have reached all `expected` events.
+fn run(faults: Faults, usual_seeds: u64, steps: usize, expected: &[&str]) {
+    let mut reached = std::collections::BTreeMap::<&str, usize>::new();
+    for seed in seeds(usual_seeds) {
+        let mut world = World::new(seed, faults);
+        let ended = catch_unwind(AssertUnwindSafe(|| {
+            (0..steps).for_each(|_| world.step());
+            world.finish();
+        }));
+        let events = model::take_events();
+        if let Err(panic) = ended {
+            println!("{}\nDQLITEPY_STORE_SEEDS={seed}..{}", events.join(", "), seed + 1);
+            resume_unwind(panic);
+        }
+        events.iter().for_each(|event| *reached.entry(event).or_default() += 1);
+    }
+    println!("{reached:#?}");
+    let missed: Vec<_> = expected.iter().filter(|event| !reached.contains_key(*event)).collect();
+    assert!(
+        missed.is_empty() || seeds(usual_seeds) != (0..usual_seeds),
+        "never reached: {missed:?}"
+    );
+}
+
+#[test]
+fn every_view_equals_a_full_copy() {
+    let expected = [
+        "three levels",
+        "deletion",
+        "shared entry",
+        "abort",
+        "overtaken",
+        "spilled",
+        "last part",
+        "term ends a large transaction",
+        "snapshot with parts",
+        "entry needs the disk",
+        "entry waits",
+        "incremental backup",
+        "earlier state",
+        "resumed",
+        "only differing pages",
+        "whole snapshot",
+        "replaced by a later state",
+        "replaced by an earlier state",
+        "not replaced",
+        "switch to files",
+        "switch to memory",
+        "full disk",
+        "failed sync",
+        "discard",
+    ];
+    run(Faults::Ordinary, 150, 250, &expected);
+}
+
+#[test]
+fn a_crash_at_any_disk_request_loses_nothing() {
+    let expected = [
+        "crash",
+        "torn write",
+        "discard",
+        "switch to files",
+        "switch to memory",
+        "snapshot with parts",
+    ];
+    run(Faults::Crashes, 40, 120, &expected);
+}
+
+#[test]
+fn flipped_bits_are_never_served_and_get_repaired() {
+    let expected = [
+        "flip in memory",
+        "flip in a page",
+        "flip in a node",
+        "wrong entry",
+        "mended",
+        "repair during a snapshot",
+    ];
+    run(Faults::Damage, 100, 150, &expected);
+}

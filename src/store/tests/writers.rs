@@ -1,0 +1,137 @@
+//! Writes through connections of the first member, as a leader's SQLite does.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::holders::check_connection;
+use super::model::{NAMES, Stamp, Stamps, Writes, below, chance, note, page_of};
+use super::world::World;
+use crate::store::{Busy, Connection, Transaction};
+
+/// A large transaction whose parts are going to the log.
+pub(super) struct Large {
+    pub(super) database: usize,
+    parts: VecDeque<Vec<u8>>,
+    result: Stamps,
+    /// None if the member that has written it has started again.
+    pub(super) connection: Option<Connection>,
+}
+
+/// Commits `writes` on a connection that must see `before`, through the WAL or as staged pages.
+fn write(connection: &mut Connection, before: &[Stamp], writes: &Writes) -> Arc<Transaction> {
+    connection.begin_read();
+    connection.lock().unwrap();
+    check_connection(connection, before).unwrap();
+    let (size, is_staged) = (writes.after(before).len() as u32, chance(30));
+    for (at, (number, stamp)) in writes.0.iter().enumerate().filter(|_| size > 0) {
+        match is_staged {
+            true => connection.stage(*number, &page_of(*number, *stamp)).unwrap(),
+            false => connection.write_frame(at, *number, &page_of(*number, *stamp)).unwrap(),
+        }
+    }
+    if is_staged {
+        connection.seal(size, chance(20));
+    }
+    connection.unlock(connection.frames_written(), size, size == 0);
+    connection.end_read();
+    connection.submit().unwrap().unwrap()
+}
+
+impl World {
+    /// Applies the newest entry at the first member, as one with `own` of its transactions.
+    fn apply_own(&mut self, own: usize) {
+        let entry = self.log.at(self.log.last());
+        self.members[0].apply(&entry.bytes, entry.term, own);
+    }
+
+    fn open_at_leader(&mut self, database: usize) -> Connection {
+        self.members[0].apply_up_to(&self.log, self.log.last());
+        Connection::open(&self.members[0].store, NAMES[database])
+    }
+
+    /// Runs transactions on top of each other. They end in single or shared entries, or are aborted.
+    pub(super) fn write_own(&mut self, database: usize) {
+        self.large.take_if(|large| large.database == database);
+        let (mut pending, mut seen) = (VecDeque::new(), self.log.newest(database));
+        // These transactions stay whole, because a member's mode is unknown.
+        self.members[0].store.set_members(&[2]);
+        for position in 0..=below(4) {
+            let mut connection = self.open_at_leader(database);
+            if position > 0 {
+                connection.begin_read();
+                check_connection(&connection, &self.log.newest(database)).unwrap();
+                assert_eq!(connection.lock(), Err(Busy::Locked));
+                connection.end_read();
+                assert!(connection.write_behind());
+            }
+            // After a cut, a shared entry cannot express a hole.
+            let near = [seen.len().saturating_sub(70).max(1) as u32, seen.len() as u32 + 5];
+            let deletes = position == 0 && !seen.is_empty() && chance(5);
+            let writes = if deletes {
+                Writes::deletion()
+            } else {
+                Writes::draw(&seen, &near, 1 + below(4), false)
+            };
+            write(&mut connection, &seen, &writes);
+            seen = writes.after(&seen);
+            pending.push_back((connection, writes));
+            if deletes {
+                break;
+            }
+        }
+        self.members[0].store.set_members(&[]);
+        while !pending.is_empty() && chance(85) {
+            let own = 1 + below(pending.len());
+            note(if own > 1 { "shared entry" } else { "own entry" });
+            let shared = pending.range(..own).flat_map(|(_, writes)| writes.0.clone());
+            self.log.commit(database, &Writes(shared.collect()));
+            self.apply_own(own);
+            pending.drain(..own);
+        }
+        if !pending.is_empty() && chance(50) {
+            note("overtaken");
+            self.commit(database);
+            self.members[0].apply_up_to(&self.log, self.log.last());
+        }
+        while !pending.is_empty() {
+            note("abort");
+            let mut other = self.open_at_leader(database);
+            other.begin_read();
+            assert_eq!(other.lock(), Err(Busy::Locked));
+            pending.remove(below(pending.len())).unwrap().0.abort();
+        }
+    }
+
+    pub(super) fn begin_large(&mut self, database: usize) {
+        self.large = None;
+        let (mut connection, before) = (self.open_at_leader(database), self.log.newest(database));
+        let writes = Writes::draw(&before, self.sizes, 5 + below(30), true);
+        let transaction = write(&mut connection, &before, &writes);
+        if transaction.has_spilled() {
+            note("spilled");
+        }
+        let encode = |number| {
+            let mut part = vec![0; Transaction::part_size(NAMES[database])];
+            let size = transaction.encode_part(NAMES[database], number, &mut part).unwrap();
+            part[..size].to_vec()
+        };
+        self.large = Some(Large {
+            database,
+            parts: (0..transaction.parts()).map(encode).collect(),
+            result: writes.after(&before),
+            connection: Some(connection),
+        });
+    }
+
+    pub(super) fn continue_large(&mut self) {
+        let Some(mut large) = self.large.take() else { return };
+        self.members[0].apply_up_to(&self.log, self.log.last());
+        let part = large.parts.pop_front().unwrap();
+        let is_last = large.parts.is_empty();
+        note(if is_last { "last part" } else { "part" });
+        self.log
+            .append(part, is_last.then(|| (large.database, large.result.clone())));
+        self.apply_own(large.connection.is_some().into());
+        self.large = Some(large).filter(|_| !is_last);
+    }
+}
