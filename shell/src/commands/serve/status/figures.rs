@@ -18,8 +18,7 @@ impl Figures {
     }
 
     pub(super) fn samples(&self, name: &str) -> &[Value] {
-        let samples = self.0[format!("dqlitepy_node_{name}")]["samples"].as_array();
-        samples.map_or(&[], Vec::as_slice)
+        list(&self.0[format!("dqlitepy_node_{name}")]["samples"])
     }
 
     /// Returns the largest value of a metric's samples, or None if the node does not report it.
@@ -68,6 +67,11 @@ impl Histogram {
             false => lower,
         })
     }
+}
+
+/// Returns the elements of a JSON array; none for any other value.
+pub(super) fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use crate::commands::backup::Overview;
 use crate::commands::cluster;
 use crate::connect::{self, Connect};
 use cache::Cache;
-use figures::Figures;
+use figures::{Figures, list};
 use history::History;
 
 /// How often the node's metrics are read for the plots, and how often at most while the page is open.
@@ -201,8 +201,4 @@ fn without_databases(mut cluster: Value) -> Value {
         member.remove("databases");
     }
     cluster
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }

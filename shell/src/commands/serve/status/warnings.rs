@@ -7,9 +7,8 @@ use std::time::UNIX_EPOCH;
 use dqlitepy::NodeState;
 use serde_json::{Value, json};
 
-use super::figures::Figures;
+use super::figures::{Figures, list};
 use super::history::History;
-use super::list;
 use crate::commands::cluster::{Fault, member_fault, only_copy};
 use crate::commands::serve::service::Service;
 use crate::report::size;
