@@ -229,7 +229,7 @@ impl PagedSession {
         proven.map_err(final_if_ended)
     }
 
-    /// Returns the address of a reachable member that runs go-dqlite or an earlier release of this library, if there is one.
+    /// Returns the address of a reachable member that runs go-dqlite or one of the first builds of 0.2, if there is one.
     pub(crate) fn older_member(&self, deadline: Instant) -> Result<Option<String>> {
         older_member(self.session.connector(), deadline)
     }

@@ -37,7 +37,7 @@ impl Segment {
         // Nobody else must be able to pose as the node.
         let is_nodes = status.shm_segsz == size_of::<SharedState>()
             && u64::from(status.shm_perm.cuid) == user
-            && c_int::from(status.shm_perm.mode) & 0o777 == MODE;
+            && i64::from(status.shm_perm.mode) & 0o777 == i64::from(MODE); // the field has 16 or 32 bits
         let segment = is_nodes.then(|| Self::attach(id, libc::SHM_RDONLY))??;
         (segment.state().token.load(SeqCst) == token).then_some(segment)
     }
