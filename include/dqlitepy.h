@@ -302,7 +302,8 @@ extern "C" {
 #define DQLITEPY_PROBE_MEMBER 1
 
 /**
- * As DQLITEPY_PROBE_MEMBER, and the node has its role and has applied what the leader has committed. Since 0.2.0.
+ * As DQLITEPY_PROBE_MEMBER, and the node has its role and has applied what the leader has committed. A node whose
+ * databases are being replaced by another member's is not ready. Since 0.2.0.
  */
 #define DQLITEPY_PROBE_READY 2
 
@@ -335,6 +336,22 @@ extern "C" {
  * The first node of a list creates a cluster when all other listed nodes have said that they are empty. Since 0.2.0.
  */
 #define DQLITEPY_BOOTSTRAP_UNANIMOUS 3
+
+/**
+ * The environment variable DQLITEPY_STORAGE decides. Without it the directory keeps its mode, and a new one gets memory mode.
+ * Since 0.3.
+ */
+#define DQLITEPY_STORAGE_DEFAULT 0
+
+/**
+ * The node holds all databases in memory. Since 0.3.
+ */
+#define DQLITEPY_STORAGE_MEMORY 1
+
+/**
+ * The node keeps the databases in its data directory, and uses memory as a cache. Since 0.3.
+ */
+#define DQLITEPY_STORAGE_FILE 2
 
 /**
  * Flag of dqlitepy_session_restore: the database may have tables, which are replaced.
@@ -1083,9 +1100,10 @@ int dqlitepy_node_set_block_size(dqlitepy_handle handle, unsigned int bytes);
 int dqlitepy_node_set_caller_threads(dqlitepy_handle handle, int enabled);
 
 /**
- * Sets how much memory the node may use. Every node holds all databases in memory.
+ * Sets how much memory the node may use.
  *
- * The databases may grow to the limit less 64 MiB and a sixteenth of it, and at least to half of it. The leader refuses a write
+ * In file mode (dqlitepy_node_set_storage) the limit sizes the cache, and does not limit the databases. In memory mode
+ * the databases may grow to the limit less 64 MiB and a sixteenth of it, and at least to half of it. The leader refuses a write
  * that would grow them further with SQLITE_FULL (code 1013); reads and deletes go on. A member that cannot hold what its leader
  * sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the host needs more than
  * about 30 MiB for itself.
@@ -1098,6 +1116,21 @@ int dqlitepy_node_set_caller_threads(dqlitepy_handle handle, int enabled);
  */
 int dqlitepy_node_set_memory_limit(dqlitepy_handle handle,
                                    unsigned long long bytes);
+
+/**
+ * Sets where the node keeps its databases: in memory, or in a file of its data directory.
+ *
+ * A start converts a directory of the other mode. Members of one cluster may differ. go-dqlite and 0.2 cannot open a
+ * directory in file mode. A handle that joins a node which already runs in this process does not change that node's mode.
+ *
+ * @param handle a node that does not run
+ * @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @since 0.3.0
+ */
+int dqlitepy_node_set_storage(dqlitepy_handle handle,
+                              int mode);
 
 /**
  * Makes the clients of other processes wait, so that this process can restore the databases of a new cluster first.
@@ -1322,6 +1355,12 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * Since 0.3, `doubt` is null unless the node may have lost acknowledged writes, and does not vote for that reason. It is then an
  * object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. The node needs "answers" from all
  * these members, or "entries" from one of them.
+ *
+ * Since 0.3, `storage` describes the node's pages, and each database has a `checksum`. Both are null from go-dqlite and 0.2.
+ * `storage` has these members: `mode`, "memory" or "file"; `checksum` of all databases after the log entry `changed_index`, which
+ * is the same on all healthy members; `differs`, true if the node has found a member with another checksum; `repairing`, true
+ * while it does not serve because its databases are being replaced; `unrepaired_pages`, which are damaged now; and the counts
+ * since its start, `damaged_pages`, `repaired_pages` and `mismatches`. A checksum is a string of 16 hexadecimal digits.
  *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node
@@ -2623,6 +2662,7 @@ int dqlitepy_queue_rows_close(dqlitepy_handle queue, uint64_t token, dqlitepy_ha
  * `last_term` of the newest log entry; `snapshots` (name, index, term, bytes); `segments` (name, open, first_index,
  * entries, bytes); `bytes` of all files; `problems` (`severe`: the node does not start, or only by setting damaged
  * files aside; `file`, `problem`, `advice`); `commands` (lines for a POSIX shell that the advice refers to).
+ * Since 0.3, `storage` is "file" if the directory has a page file, and otherwise "memory".
  * Of several directories of one cluster, the one with the highest `last_term`, and among those the
  * highest `last_index`, has everything that was acknowledged. The checksums of the log and of the newest snapshot are
  * verified, and the certificates are read.

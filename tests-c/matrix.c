@@ -112,6 +112,7 @@ static const struct callee {
 	CALLEE(node_set_block_size, "inu"),
 	CALLEE(node_set_caller_threads, "ini"),
 	CALLEE(node_set_memory_limit, "inU"),
+	CALLEE(node_set_storage, "ini"),
 	CALLEE(node_set_bootstrap, "ini"),
 	CALLEE(node_set_cluster_id, "inN"),
 	CALLEE(node_hold_clients, "inD"),

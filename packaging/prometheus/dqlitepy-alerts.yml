@@ -116,17 +116,17 @@ groups:
           summary: "Another cluster owns or writes to the backup store of {{ $labels.instance }}"
           remedy: Give each cluster a store of its own.
 
-      # Not increase(), which misses what was counted before the first scrape. These alerts last until the process restarts.
+      # Not increase(), which misses what was counted before the first scrape. These alerts last until the node restarts.
       - alert: DqlitepyChecksumMismatch
         expr: dqlitepy_checksum_mismatches_total > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has found data that does not match its checksum"
-          remedy: Read its log, and check the host's memory and disk.
+          summary: "{{ $labels.instance }} has found that its databases differ from another member's"
+          remedy: Run dqlitepy status --check, read its log, and check the host's memory and disk.
 
       - alert: DqlitepyDamagedPages
         expr: dqlitepy_damaged_pages_total > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has found damaged pages"
-          remedy: Read its log, run dqlitepy doctor on its data directory, and check the host's memory and disk.
+          remedy: Run dqlitepy status --check, read its log, and check the host's memory and disk.

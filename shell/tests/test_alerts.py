@@ -42,8 +42,8 @@ HEALTHY: dict[str, tuple[str, Any]] = {
     "backup_last_success_timestamp_seconds": (PROCESS, 0),
     "backup_failures_total": (PROCESS, 3),
     "backup_store_conflict": (PROCESS, 0),
-    "checksum_mismatches_total": (PROCESS, 0),
-    "damaged_pages_total": (PROCESS, 0),
+    "checksum_mismatches_total": (NODE, 0),
+    "damaged_pages_total": (NODE, 0),
 }
 # Changes to those metrics, and the one alert that then fires at the end. None removes a metric.
 CASES: list[tuple[dict[str, Any], str | None]] = [
@@ -120,7 +120,6 @@ def test_a_real_leader_has_the_metrics_of_the_rules(tmp_path: Path) -> None:
             server.wait_for_log(" serves ")
         used = set(re.findall(r"\bdqlitepy_\w+", RULES.read_text()))
         assert used == {f"dqlitepy_{name}" for name in HEALTHY}
-        used -= {"dqlitepy_checksum_mismatches_total", "dqlitepy_damaged_pages_total"}  # of the page store
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
         def complete() -> str | None:

@@ -60,7 +60,8 @@ impl Keeper {
             dir(cluster).filter(|ours| all.iter().any(|known| dir(&known.cluster).as_ref() == Some(ours)))
         {
             return Err(Error::invalid(format!(
-                "this process already uses the directory {} with another address, cluster, bind, bootstrap or certificate",
+                "this process already uses the directory {} with another address, cluster, bind, bootstrap, storage, limit or \
+                 certificate",
                 ours.display()
             )));
         }
@@ -269,6 +270,7 @@ fn make_node(settings: &NodeSettings, cluster: &Cluster, tls: Option<Arc<Tls>>) 
         config.bind.clone_from(&settings.bind);
         config.options.bootstrap = settings.bootstrap;
         config.options.memory_limit = settings.memory_limit;
+        config.options.storage = settings.storage;
         config.options.sessions = settings.sessions;
         config.tls = tls;
         Ok(())

@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 
 use super::marker::Content;
 use crate::db::{self, ReadMode};
+use crate::engine::store::StorageMode;
 use crate::error::{Error, Result};
 use crate::net::{self, Address};
 use crate::node::Bootstrap;
 use crate::sessions::Limits;
 use crate::tls;
 
-const KEYS: [&str; 15] = [
+const KEYS: [&str; 16] = [
     "database",
     "address",
     "dir",
@@ -18,6 +19,7 @@ const KEYS: [&str; 15] = [
     "bind",
     "bootstrap",
     "memory_limit_mb",
+    "storage",
     "idle_transaction_timeout_ms",
     "slow_statement_ms",
     "read_mode",
@@ -39,6 +41,8 @@ pub(super) struct NodeSettings {
     pub(super) bootstrap: Bootstrap,
     /// The memory limit in bytes. None selects the cgroup's limit.
     pub(super) memory_limit: Option<u64>,
+    /// None keeps the directory's mode.
+    pub(super) storage: Option<StorageMode>,
     pub(super) sessions: Limits,
 }
 
@@ -142,6 +146,7 @@ fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<NodeSetting
             "bind",
             "bootstrap",
             "memory_limit_mb",
+            "storage",
             "idle_transaction_timeout_ms",
             "slow_statement_ms",
         ]
@@ -182,6 +187,9 @@ fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<NodeSetting
             .transpose()?,
         bootstrap,
         memory_limit: crate::memory::parse_limit(megabytes.saturating_mul(1 << 20))?,
+        storage: get("storage")
+            .map(|mode| StorageMode::parse(mode, "storage"))
+            .transpose()?,
         sessions: Limits {
             idle_transaction: limit("idle_transaction_timeout_ms")?,
             slow_statement: limit("slow_statement_ms")?,

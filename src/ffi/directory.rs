@@ -15,6 +15,7 @@ use crate::render::Tree;
 /// `last_term` of the newest log entry; `snapshots` (name, index, term, bytes); `segments` (name, open, first_index,
 /// entries, bytes); `bytes` of all files; `problems` (`severe`: the node does not start, or only by setting damaged
 /// files aside; `file`, `problem`, `advice`); `commands` (lines for a POSIX shell that the advice refers to).
+/// Since 0.3, `storage` is "file" if the directory has a page file, and otherwise "memory".
 /// Of several directories of one cluster, the one with the highest `last_term`, and among those the
 /// highest `last_index`, has everything that was acknowledged. The checksums of the log and of the newest snapshot are
 /// verified, and the certificates are read.
@@ -104,6 +105,10 @@ fn describe(directory: &node::Directory) -> Tree {
     Tree::Object(vec![
         ("running", Tree::Flag(directory.running)),
         ("node", node),
+        (
+            "storage",
+            Tree::text(if directory.has_page_file { "file" } else { "memory" }),
+        ),
         ("members", Tree::list(&directory.members, member)),
         ("term", Tree::Number(directory.term)),
         ("voted_for", Tree::Number(directory.voted_for)),

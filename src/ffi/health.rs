@@ -12,7 +12,8 @@ use crate::render::Tree;
 pub const DQLITEPY_PROBE_LIVE: c_int = 0;
 /// The node reaches a leader that lists it as a member. Since 0.2.0.
 pub const DQLITEPY_PROBE_MEMBER: c_int = 1;
-/// As DQLITEPY_PROBE_MEMBER, and the node has its role and has applied what the leader has committed. Since 0.2.0.
+/// As DQLITEPY_PROBE_MEMBER, and the node has its role and has applied what the leader has committed. A node whose
+/// databases are being replaced by another member's is not ready. Since 0.2.0.
 pub const DQLITEPY_PROBE_READY: c_int = 2;
 
 /// Returns what a node knows about itself.

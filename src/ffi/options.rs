@@ -3,6 +3,7 @@
 use std::ffi::{c_char, c_int, c_uint, c_ulonglong};
 
 use crate::client::ClusterId;
+use crate::engine::store::StorageMode;
 use crate::engine::{Snapshots, Trailing};
 use crate::error::{Error, Result};
 use crate::ffi::guard::guard;
@@ -25,6 +26,14 @@ pub const DQLITEPY_BOOTSTRAP_NEVER: c_int = 1;
 pub const DQLITEPY_BOOTSTRAP_FORCE: c_int = 2;
 /// The first node of a list creates a cluster when all other listed nodes have said that they are empty. Since 0.2.0.
 pub const DQLITEPY_BOOTSTRAP_UNANIMOUS: c_int = 3;
+
+/// The environment variable DQLITEPY_STORAGE decides. Without it the directory keeps its mode, and a new one gets memory mode.
+/// Since 0.3.
+pub const DQLITEPY_STORAGE_DEFAULT: c_int = 0;
+/// The node holds all databases in memory. Since 0.3.
+pub const DQLITEPY_STORAGE_MEMORY: c_int = 1;
+/// The node keeps the databases in its data directory, and uses memory as a cache. Since 0.3.
+pub const DQLITEPY_STORAGE_FILE: c_int = 2;
 
 /// Sets where the node listens, if not at its own address: another interface, or "0.0.0.0:9001" for all of them.
 ///
@@ -369,9 +378,10 @@ pub extern "C" fn dqlitepy_node_set_caller_threads(handle: dqlitepy_handle, enab
     })
 }
 
-/// Sets how much memory the node may use. Every node holds all databases in memory.
+/// Sets how much memory the node may use.
 ///
-/// The databases may grow to the limit less 64 MiB and a sixteenth of it, and at least to half of it. The leader refuses a write
+/// In file mode (dqlitepy_node_set_storage) the limit sizes the cache, and does not limit the databases. In memory mode
+/// the databases may grow to the limit less 64 MiB and a sixteenth of it, and at least to half of it. The leader refuses a write
 /// that would grow them further with SQLITE_FULL (code 1013); reads and deletes go on. A member that cannot hold what its leader
 /// sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the host needs more than
 /// about 30 MiB for itself.
@@ -385,6 +395,33 @@ pub extern "C" fn dqlitepy_node_set_caller_threads(handle: dqlitepy_handle, enab
 pub extern "C" fn dqlitepy_node_set_memory_limit(handle: dqlitepy_handle, bytes: c_ulonglong) -> c_int {
     configure(handle, |config| {
         config.options.memory_limit = memory::parse_limit(bytes)?;
+        Ok(())
+    })
+}
+
+/// Sets where the node keeps its databases: in memory, or in a file of its data directory.
+///
+/// A start converts a directory of the other mode. Members of one cluster may differ. go-dqlite and 0.2 cannot open a
+/// directory in file mode. A handle that joins a node which already runs in this process does not change that node's mode.
+///
+/// @param handle a node that does not run
+/// @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @since 0.3.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_node_set_storage(handle: dqlitepy_handle, mode: c_int) -> c_int {
+    configure(handle, |config| {
+        config.options.storage = match mode {
+            DQLITEPY_STORAGE_DEFAULT => None,
+            DQLITEPY_STORAGE_MEMORY => Some(StorageMode::Memory),
+            DQLITEPY_STORAGE_FILE => Some(StorageMode::File),
+            other => {
+                return Err(Error::invalid(format!(
+                    "there is no storage mode {other}: 0 is the default, 1 memory, 2 file"
+                )));
+            }
+        };
         Ok(())
     })
 }

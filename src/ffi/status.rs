@@ -1,5 +1,6 @@
 //! Exports the functions that ask a single node for its status.
 
+use std::collections::HashMap;
 use std::ffi::{c_char, c_int};
 
 use crate::client::Client;
@@ -7,6 +8,7 @@ use crate::ffi::guard::{guard, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::net::Address;
 use crate::render::Tree;
+use crate::wire::StoreReport;
 
 /// Asks a node for its position in the log, its databases and its version. The node answers for itself, whether it leads
 /// or not.
@@ -27,6 +29,12 @@ use crate::render::Tree;
 /// Since 0.3, `doubt` is null unless the node may have lost acknowledged writes, and does not vote for that reason. It is then an
 /// object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. The node needs "answers" from all
 /// these members, or "entries" from one of them.
+///
+/// Since 0.3, `storage` describes the node's pages, and each database has a `checksum`. Both are null from go-dqlite and 0.2.
+/// `storage` has these members: `mode`, "memory" or "file"; `checksum` of all databases after the log entry `changed_index`, which
+/// is the same on all healthy members; `differs`, true if the node has found a member with another checksum; `repairing`, true
+/// while it does not serve because its databases are being replaced; `unrepaired_pages`, which are damaged now; and the counts
+/// since its start, `damaged_pages`, `repaired_pages` and `mismatches`. A checksum is a string of 16 hexadecimal digits.
 ///
 /// @param handle the client
 /// @param address NUL-terminated UTF-8 "host:port" of the node
@@ -51,6 +59,8 @@ pub unsafe extern "C" fn dqlitepy_client_status(
         let status = object::<Client>(handle)?.counted(|client| client.status(&address))?;
         let more = status.more.as_ref();
         let number = |read: fn(&crate::client::More) -> u64| more.map_or(Tree::Null, |more| Tree::Number(read(more)));
+        let listed = status.store.iter().flat_map(|store| &store.databases);
+        let checksums: HashMap<&[u8], u64> = listed.map(|(name, sum)| (name.as_slice(), *sum)).collect();
         let databases = more.map(|more| {
             let versions = more.database_versions.iter().copied().map(Tree::Number);
             let versions = versions.chain(std::iter::repeat_with(|| Tree::Null));
@@ -59,6 +69,10 @@ pub unsafe extern "C" fn dqlitepy_client_status(
                     ("name", Tree::text(name)),
                     ("bytes", Tree::Number(*bytes)),
                     ("version", version),
+                    (
+                        "checksum",
+                        checksums.get(name.as_bytes()).copied().map_or(Tree::Null, checksum),
+                    ),
                 ])
             });
             Tree::List(entries.collect())
@@ -99,8 +113,29 @@ pub unsafe extern "C" fn dqlitepy_client_status(
             ("tls", tls.map_or(Tree::Null, Tree::text)),
             ("certificate_expiry", expiry.map_or(Tree::Null, Tree::Number)),
             ("doubt", doubt.unwrap_or(Tree::Null)),
+            ("storage", status.store.as_ref().map_or(Tree::Null, storage)),
         ]);
         *out = alloc::handed_over(tree.into_json())?;
         Ok(())
     }))
+}
+
+/// Returns text, because many readers of JSON round numbers of 64 bits.
+fn checksum(sum: u64) -> Tree {
+    Tree::Text(format!("{sum:016x}"))
+}
+
+fn storage(store: &StoreReport) -> Tree {
+    let figures = &store.figures;
+    Tree::Object(vec![
+        ("mode", Tree::text(if figures.is_in_files { "file" } else { "memory" })),
+        ("checksum", checksum(store.checksum)),
+        ("changed_index", Tree::Number(store.changed)),
+        ("differs", Tree::Flag(figures.differs)),
+        ("repairing", Tree::Flag(figures.is_unsound)),
+        ("unrepaired_pages", Tree::Number(figures.unrepaired)),
+        ("damaged_pages", Tree::Number(figures.damaged)),
+        ("repaired_pages", Tree::Number(figures.repaired)),
+        ("mismatches", Tree::Number(figures.mismatches)),
+    ])
 }

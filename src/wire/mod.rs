@@ -54,6 +54,7 @@ pub(crate) use request::{When, encode_empty, encode_failure};
 pub(crate) use response::{Response, Role, Update, Writer};
 pub(crate) use rows::{End, Rows};
 pub(crate) use sessions::{Follower, Process, SESSION_ENDED, SessionInfo, State};
+pub(crate) use store::StoreReport;
 pub(crate) use table::Request;
 pub(crate) use value::Value;
 #[cfg(test)]

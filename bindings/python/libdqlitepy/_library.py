@@ -73,6 +73,7 @@ _SIGNATURES: dict[str, list[Any]] = {
     "node_set_failure_domain": [Handle, c_ulonglong],
     "node_set_weight": [Handle, c_ulonglong],
     "node_set_memory_limit": [Handle, c_ulonglong],
+    "node_set_storage": [Handle, c_int],
     "node_set_bootstrap": [Handle, c_int],
     "node_set_cluster_id": [Handle, c_char_p],
     "node_state": [Handle, _TEXT_OUT],

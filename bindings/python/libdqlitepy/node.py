@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from ctypes import byref
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from libdqlitepy import errors
 from libdqlitepy._library import Handle, check, finalizer, lib, text, text_from
@@ -18,6 +18,7 @@ from libdqlitepy.sessions import SessionList, parse_sessions
 
 VOTER, STANDBY, SPARE = 0, 1, 2
 BOOTSTRAP_AUTO, BOOTSTRAP_NEVER, BOOTSTRAP_FORCE, BOOTSTRAP_UNANIMOUS = 0, 1, 2, 3
+_STORAGE_MODES = {"memory": 1, "file": 2}
 
 
 class Tls(NamedTuple):
@@ -79,6 +80,7 @@ class Node:
         start_timeout_ms: int | None = None,
         stop_timeout_ms: int | None = None,
         memory_limit: int | None = None,
+        storage: Literal["memory", "file"] | None = None,
         idle_transaction_timeout_ms: int | None = None,
         slow_statement_ms: int | None = None,
     ) -> None:
@@ -116,6 +118,10 @@ class Node:
             if not isinstance(memory_limit, int) or not 0 <= memory_limit < 2**64:
                 raise errors.ProgrammingError(f"memory_limit takes bytes as an int, 0 or at least 16 MiB, not {memory_limit!r}")
             check(lib.dqlitepy_node_set_memory_limit(self._handle, memory_limit))
+        if storage is not None:
+            if not isinstance(storage, str) or storage not in _STORAGE_MODES:
+                raise errors.ProgrammingError(f'storage is "memory" or "file", not {storage!r}')
+            check(lib.dqlitepy_node_set_storage(self._handle, _STORAGE_MODES[storage]))
         for name, milliseconds in (
             ("dqlitepy_node_set_idle_transaction_timeout", idle_transaction_timeout_ms),
             ("dqlitepy_node_set_slow_statement_threshold", slow_statement_ms),

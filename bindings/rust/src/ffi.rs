@@ -59,6 +59,9 @@ pub(crate) const BOOTSTRAP_AUTO: c_int = 0;
 pub(crate) const BOOTSTRAP_NEVER: c_int = 1;
 pub(crate) const BOOTSTRAP_FORCE: c_int = 2;
 pub(crate) const BOOTSTRAP_UNANIMOUS: c_int = 3;
+
+pub(crate) const STORAGE_MEMORY: c_int = 1;
+pub(crate) const STORAGE_FILE: c_int = 2;
 pub(crate) const RESTORE_REPLACE: c_int = 1;
 pub(crate) const RESTORE_EMPTY_FIRST: c_int = 2;
 pub(crate) const LOG_DEBUG: c_int = 1;
@@ -142,6 +145,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_node_set_failure_domain(handle: u64, domain: u64) -> c_int;
     pub(crate) fn dqlitepy_node_set_weight(handle: u64, weight: u64) -> c_int;
     pub(crate) fn dqlitepy_node_set_memory_limit(handle: u64, bytes: u64) -> c_int;
+    pub(crate) fn dqlitepy_node_set_storage(handle: u64, mode: c_int) -> c_int;
     pub(crate) fn dqlitepy_node_set_bootstrap(handle: u64, mode: c_int) -> c_int;
     pub(crate) fn dqlitepy_node_set_cluster_id(handle: u64, cluster_id: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_node_set_snapshot_params(handle: u64, threshold: c_uint, trailing: c_uint, strategy: c_int) -> c_int;

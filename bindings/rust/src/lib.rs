@@ -48,7 +48,7 @@ pub use directory::{directory_addresses, inspect_directory};
 pub use error::{Error, ErrorKind, OptionalExtension, Outcome, Result};
 pub use interrupt::InterruptHandle;
 pub use node::{Node, NodeState, NodeStatus, Probe, generate_node_id};
-pub use node_options::{Bootstrap, Trailing};
+pub use node_options::{Bootstrap, Storage, Trailing};
 pub use pages::{PAGE_SIZE, PageRun, Snapshot, Version};
 pub use process::{
     DefaultTimeout, LogLevel, MetricsFormat, engine_version, metrics, remove_log_callback, set_default_timeout,

@@ -24,6 +24,17 @@ pub enum Bootstrap {
     Force = ffi::BOOTSTRAP_FORCE,
 }
 
+/// Says where a node keeps its databases. Since 0.3.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[repr(i32)]
+pub enum Storage {
+    /// All of them in memory. A new directory gets this mode by default.
+    Memory = ffi::STORAGE_MEMORY,
+    /// In a file of the data directory, with memory as a cache. go-dqlite and 0.2 cannot open such a directory.
+    File = ffi::STORAGE_FILE,
+}
+
 /// Says how many log entries a node keeps after a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trailing {
@@ -63,6 +74,13 @@ impl Node {
     pub fn set_memory_limit(&self, bytes: u64) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_node_set_memory_limit(self.handle, bytes) })
+    }
+
+    /// Sets the storage mode; the start converts a directory of the other one. By default the directory keeps its mode, unless
+    /// the environment variable `DQLITEPY_STORAGE` names one. Since 0.3.
+    pub fn set_storage(&self, mode: Storage) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_node_set_storage(self.handle, mode as c_int) })
     }
 
     /// Sets the weight (default: 0). Lighter nodes are promoted first.

@@ -82,6 +82,7 @@ fn describe(found: &Value) -> String {
     let mut lines = vec![format!("{}: {name}, {state}", text(&found["directory"]))];
     let mut line = |name: &str, content: String| lines.push(format!("  {name:<11}{content}"));
 
+    line("storage", format!("{} mode", text(&found["storage"])));
     line(
         "last entry",
         format!("{} of term {}", number("last_index"), number("last_term")),

@@ -10,7 +10,7 @@ use crate::client::membership::client::Client;
 use crate::client::membership::probe::{Metadata, describe};
 use crate::error::{Error, Kind, Result};
 use crate::net::Address;
-use crate::wire::{Profile, Request, Response};
+use crate::wire::{Profile, Request, Response, StoreReport};
 
 /// The FAILURE code with which a node rejects an unsupported request. [protocol 8]
 const UNKNOWN_REQUEST: u64 = 1005;
@@ -20,6 +20,8 @@ pub(crate) struct Status {
     pub(crate) metadata: Metadata,
     /// The node's raft state and databases. None if it runs go-dqlite or a version of this library before 0.2.0.
     pub(crate) more: Option<More>,
+    /// The state of its pages. None if it runs go-dqlite or 0.2.
+    pub(crate) store: Option<StoreReport>,
     pub(crate) profile: Option<Profile>,
     pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) recovered_from: Vec<ClusterId>,
@@ -59,9 +61,15 @@ impl Client {
         let mut conn = self.connector.dial(&address.to_string(), deadline)?;
         let metadata = describe(&mut conn, deadline)?;
         let node = introduce(&mut conn, deadline)?;
+        let more = more(&mut conn, deadline)?;
         Ok(Status {
             metadata,
-            more: more(&mut conn, deadline)?,
+            store: if more.is_some() {
+                store(&mut conn, deadline)?
+            } else {
+                None
+            },
+            more,
             cluster_id: node.cluster_id(),
             recovered_from: node.identity.as_ref().map(Identity::recovered_from).unwrap_or_default(),
             profile: node.profile,
@@ -96,6 +104,14 @@ pub(crate) fn committed_index(leader: &mut Conn, member: u64, applied: u64, dead
             "the leader has lost its majority or its leadership",
         )),
         other => Err(Error::new(Kind::NoLeader, unexpected("INDEX", &other).message())),
+    }
+}
+
+fn store(conn: &mut Conn, deadline: Instant) -> Result<Option<StoreReport>> {
+    match conn.call(&Request::Store, deadline).map_err(Broken::into_error)? {
+        Response::Store(report) => Ok(Some(report)),
+        Response::Failure { code, .. } if code == UNKNOWN_REQUEST => Ok(None),
+        other => Err(unexpected("STORE", &other)),
     }
 }
 

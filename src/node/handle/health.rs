@@ -116,6 +116,11 @@ fn check_caught_up(node: &Instance, leader: &mut Conn, slot: &WakeSlot, deadline
         return Ok(());
     }
     let status = node.status()?;
+    if status.store.is_unsound {
+        return Err(behind(
+            "the node's databases are being replaced by another member's".to_owned(),
+        ));
+    }
     let wanted = match client::committed_index(leader, me, status.applied_index, deadline)? {
         Some(committed) => committed,
         // A leader of go-dqlite does not say it. What it has sent so far has to do.

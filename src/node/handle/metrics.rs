@@ -14,6 +14,7 @@ use crate::net::sys;
 use crate::node::directory::files;
 use crate::node::handle::{Node, Phase};
 use crate::node::instance::Instance;
+use crate::pages::StoreFigures;
 use crate::sessions::Monitor;
 use crate::tls::{Reason, Tls};
 use crate::wire::{Follower, SessionInfo, State};
@@ -186,6 +187,7 @@ fn raft(instance: &Instance, labels: &Labels, into: &mut Families) {
         status.snapshot_failures,
     );
     memory(&status.memory, labels, into);
+    pages(&status.store, labels, into);
     work(instance, labels, into);
 }
 
@@ -217,6 +219,39 @@ fn memory(figures: &crate::memory::Figures, labels: &Labels, into: &mut Families
         labels.clone(),
         figures.refused_writes,
     );
+}
+
+fn pages(figures: &StoreFigures, labels: &Labels, into: &mut Families) {
+    for (mode, has_it) in [("memory", !figures.is_in_files), ("file", figures.is_in_files)] {
+        let help = "1 for the storage mode of the node.";
+        into.gauge(
+            "dqlitepy_node_storage",
+            help,
+            with(labels, "mode", mode),
+            u64::from(has_it),
+        );
+    }
+    for (name, help, number) in [
+        (
+            "dqlitepy_checksum_mismatches_total",
+            "Times that the node's databases have begun to differ from another member's.",
+            figures.mismatches,
+        ),
+        (
+            "dqlitepy_damaged_pages_total",
+            "Pages that did not match their checksum.",
+            figures.damaged,
+        ),
+        (
+            "dqlitepy_repaired_pages_total",
+            "Damaged pages that were replaced by another member's copy.",
+            figures.repaired,
+        ),
+    ] {
+        into.counter(name, help, labels.clone(), number);
+    }
+    let help = "Pages that are known to be damaged now.";
+    into.gauge("dqlitepy_unrepaired_pages", help, labels.clone(), figures.unrepaired);
 }
 
 /// Adds the metrics of the node's own work, and those for which it takes a request to the engine.

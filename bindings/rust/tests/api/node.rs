@@ -3,7 +3,7 @@
 use std::net::TcpStream;
 use std::time::Duration;
 
-use dqlitepy::{Bootstrap, Client, ErrorKind, MetricsFormat, Node, NodeState, Probe, Trailing};
+use dqlitepy::{Bootstrap, Client, ErrorKind, MetricsFormat, Node, NodeState, Probe, Storage, Trailing};
 
 use crate::support::{TestResult, content, eventually, free_address, interrupted, kind, single};
 
@@ -22,6 +22,7 @@ fn options_reach_the_node() -> TestResult {
             node.set_failure_domain(3),
             node.set_weight(4),
             node.set_memory_limit(1 << 30),
+            node.set_storage(Storage::File),
             node.set_network_latency(Duration::from_millis(300)),
             node.set_timeout(minute),
             node.set_busy_timeout(minute),
@@ -50,6 +51,7 @@ fn options_reach_the_node() -> TestResult {
     assert_eq!((placement.failure_domain, placement.weight), (3, 4));
     client.set_weight(&address, 5)?;
     assert_eq!(client.status(&address)?["weight"], 5);
+    assert_eq!(client.status(&address)?["storage"]["mode"], "file");
     let db = node.open("test.db")?;
     for number in 0..8 {
         db.execute_batch(&format!("PRAGMA user_version = {number}"))?;

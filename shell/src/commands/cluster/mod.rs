@@ -7,4 +7,4 @@ mod verdict;
 
 pub(crate) use change::{add, assign, remove, transfer};
 pub(crate) use status::{Status, look, status};
-pub(crate) use verdict::{Fault, member_fault, only_copy};
+pub(crate) use verdict::{member_fault, only_copy};

@@ -25,7 +25,7 @@ pub(crate) struct Status {
     /// Show it anew every so many seconds
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2")]
     watch: Option<u32>,
-    /// Exit with 1 if a member is unreachable, lags, is in doubt, or belongs to another cluster
+    /// Exit with 1 if a member is unreachable, lags, is in doubt, belongs to another cluster, or has damaged or differing data
     #[arg(long, conflicts_with = "watch")]
     check: bool,
 }
@@ -170,6 +170,7 @@ fn ask(member: &Member) -> Value {
                 "tls",
                 "certificate_expiry",
                 "doubt",
+                "storage",
             ] {
                 described[name] = answer[name].clone();
             }
@@ -198,6 +199,8 @@ fn show(found: &Value, as_json: bool) -> Result<()> {
             "databases",
             "version",
             "tls",
+            "storage",
+            "checksum",
         ],
         &rows,
     )?;
@@ -231,6 +234,9 @@ fn show(found: &Value, as_json: bool) -> Result<()> {
     if found["leader"].is_null() && members.iter().any(|member| !member["doubt"].is_null()) {
         eprintln!("What to do: start the members that it waits for. If they are lost for good, use dqlitepy recover");
     }
+    for line in verdict::data_advice(members) {
+        eprintln!("{}", for_terminal(&line));
+    }
     if let Some(id) = found["cluster_id"].as_str() {
         eprintln!("Cluster id: {}", for_terminal(id));
     }
@@ -247,6 +253,7 @@ fn row(member: &Value) -> Vec<String> {
     let state = match (reachable, member["leader"] == true) {
         (true, true) => "leader",
         (true, false) if !member["doubt"].is_null() => "in doubt",
+        (true, false) if member["storage"]["repairing"] == true => "repairing",
         (true, false) => "reachable",
         (false, _) => "unreachable",
     };
@@ -259,6 +266,7 @@ fn row(member: &Value) -> Vec<String> {
     let behind = behind
         .filter(|_| member["role"] != "spare")
         .or((member["role"] == "spare").then(|| "-".to_owned()));
+    let storage = &member["storage"];
     let known = |text: Option<String>| text.unwrap_or_else(|| unknown.to_owned());
     vec![
         known(member["address"].as_str().map(str::to_owned)),
@@ -272,10 +280,17 @@ fn row(member: &Value) -> Vec<String> {
         known(databases),
         known(member["version"].as_str().map(str::to_owned)),
         known(member["tls"].as_str().map(str::to_owned)),
+        known(storage["mode"].as_str().map(str::to_owned)),
+        known(short_checksum(storage).map(|sum| format!("{sum} at {}", storage["changed_index"]))),
     ]
 }
 
-/// Lists a few databases with their sizes, or gives the number and total size of many.
+/// Returns the first digits of a checksum, which suffice for a comparison by eye.
+fn short_checksum(of: &Value) -> Option<&str> {
+    of["checksum"].as_str()?.get(..8)
+}
+
+/// Lists a few databases with their sizes and checksums, or gives the number and total size of many.
 fn describe(databases: &[Value]) -> String {
     const FEW: usize = 3;
     let bytes = |database: &Value| database["bytes"].as_u64().unwrap_or(0);
@@ -285,7 +300,12 @@ fn describe(databases: &[Value]) -> String {
     }
     let one = |database: &Value| {
         let name = database["name"].as_str().unwrap_or_default();
-        format!("{name} {}", report::size(bytes(database)))
+        let checksum = short_checksum(database).map(|sum| format!(" ({sum})"));
+        format!(
+            "{name} {}{}",
+            report::size(bytes(database)),
+            checksum.unwrap_or_default()
+        )
     };
     databases.iter().map(one).collect::<Vec<_>>().join(", ")
 }

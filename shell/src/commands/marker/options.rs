@@ -4,7 +4,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
-use dqlitepy::{Bootstrap, Node};
+use dqlitepy::{Bootstrap, Node, Storage};
 
 use crate::connect::{self, Marker};
 use crate::failure::{Failure, Result, file_failed};
@@ -35,6 +35,9 @@ pub(crate) struct MarkerOptions {
     /// Memory limit of the node in MiB [default: that of the cgroup]
     #[arg(long, value_name = "MIB", requires = "address")]
     memory_limit_mb: Option<u64>,
+    /// Where the node keeps its databases [default: as the directory does; memory for a new one]
+    #[arg(long, value_name = "MODE", requires = "address", value_parser = ["memory", "file"])]
+    storage: Option<String>,
     /// End sessions whose transaction is idle for this time [default: never]
     #[arg(long, value_name = "MS", requires = "address")]
     idle_transaction_timeout_ms: Option<u32>,
@@ -84,6 +87,7 @@ impl MarkerOptions {
             ("bind", self.bind.clone()),
             ("bootstrap", self.bootstrap.clone()),
             ("memory_limit_mb", self.memory_limit_mb.map(|it| it.to_string())),
+            ("storage", self.storage.clone()),
             (
                 "idle_transaction_timeout_ms",
                 self.idle_transaction_timeout_ms.map(|ms| ms.to_string()),
@@ -121,6 +125,12 @@ impl Marker {
         }
         if let Some(megabytes) = self.get("memory_limit_mb").and_then(|it| it.parse::<u64>().ok()) {
             node.set_memory_limit(megabytes.saturating_mul(1 << 20))?;
+        }
+        match self.get("storage") {
+            Some("memory") => node.set_storage(Storage::Memory)?,
+            Some("file") => node.set_storage(Storage::File)?,
+            Some(other) => return Err(Failure::new(format!("storage is {other:?}; it must be memory or file"))),
+            None => {}
         }
         node.set_bootstrap(match self.get("bootstrap") {
             Some("auto") => Bootstrap::Auto,

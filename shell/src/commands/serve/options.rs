@@ -1,7 +1,7 @@
 //! The options of `dqlitepy serve`, most of which `dqlitepy run` shares.
 
 use clap::{Args, ValueEnum};
-use dqlitepy::Bootstrap;
+use dqlitepy::{Bootstrap, Storage};
 
 #[derive(Args, Debug)]
 pub(crate) struct Serve {
@@ -44,6 +44,9 @@ pub(crate) struct ServerOptions {
     /// Memory limit of the node in MiB [default: that of the cgroup]
     #[arg(long, value_name = "MIB", env = "DQLITEPY_MEMORY_LIMIT_MB")]
     pub(crate) memory_limit_mb: Option<u64>,
+    /// Where the node keeps its databases [default: as the directory does; memory for a new one]
+    #[arg(long, value_name = "MODE", env = "DQLITEPY_STORAGE")]
+    pub(crate) storage: Option<StorageMode>,
     /// End sessions whose transaction is idle for this time; the same for each member [default: never]
     #[arg(long, value_name = "MS", env = "DQLITEPY_IDLE_TRANSACTION_TIMEOUT_MS")]
     pub(crate) idle_transaction_timeout_ms: Option<u32>,
@@ -76,6 +79,23 @@ impl From<BootstrapMode> for Bootstrap {
             BootstrapMode::Unanimous => Self::Unanimous,
             BootstrapMode::Never => Self::Never,
             BootstrapMode::Force => Self::Force,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum StorageMode {
+    /// All of them in memory
+    Memory,
+    /// In the data directory, with memory as a cache; go-dqlite and 0.2 cannot open such a directory
+    File,
+}
+
+impl From<StorageMode> for Storage {
+    fn from(mode: StorageMode) -> Self {
+        match mode {
+            StorageMode::Memory => Self::Memory,
+            StorageMode::File => Self::File,
         }
     }
 }

@@ -137,6 +137,9 @@ fn create(directory: &str, options: &ServerOptions, address: &str) -> Result<Nod
     if let Some(ms) = options.slow_statement_ms {
         node.set_slow_statement_threshold(Duration::from_millis(ms.into()))?;
     }
+    if let Some(mode) = options.storage {
+        node.set_storage(mode.into())?;
+    }
     if let Some(megabytes) = options.memory_limit_mb {
         node.set_memory_limit(megabytes.saturating_mul(1 << 20))?;
     }

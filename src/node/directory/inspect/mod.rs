@@ -16,6 +16,7 @@ use std::path::Path;
 
 use crate::engine::manifest::{Manifest, VOTE_FILES};
 use crate::engine::segment_entries::word;
+use crate::engine::store::files::PAGES;
 use crate::error::{Error, Result};
 use crate::node::directory::cluster_identity;
 use crate::node::directory::doubt;
@@ -35,6 +36,8 @@ const ATTEMPTS: usize = 5;
 pub(crate) struct Directory {
     /// Whether a process holds the directory's lock.
     pub(crate) running: bool,
+    /// Whether the directory is in file mode, or has not finished leaving it.
+    pub(crate) has_page_file: bool,
     /// The node's id, address and role in info.yaml.
     pub(crate) node: Option<Entry>,
     /// The members in the log, or in cluster.yaml if there is no log.
@@ -198,6 +201,7 @@ fn read(dir: &Path, running: bool) -> Result<Option<Directory>> {
     }
     let mut directory = Directory {
         running,
+        has_page_file: names.iter().any(|name| name == PAGES),
         ..Directory::default()
     };
     for name in &names {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::figures::{Figures, list};
 use super::history::History;
-use crate::commands::cluster::{Fault, member_fault, only_copy};
+use crate::commands::cluster::{member_fault, only_copy};
 use crate::commands::serve::service::Service;
 use crate::report::size;
 
@@ -75,7 +75,7 @@ pub(super) fn of_cluster(cluster: &Value) -> Vec<Value> {
     }
     for member in members {
         let address = member["address"].as_str().unwrap_or_default();
-        found.extend(member_fault(member, leader).map(|it| warning(&format!("{address} {it}."), remedy(&it))));
+        found.extend(member_fault(member, members).map(|it| warning(&format!("{address} {it}."), it.remedy())));
         found.extend(of_certificate(address, member["certificate_expiry"].as_f64()));
     }
     found.extend(only_copy(members).map(|address| {
@@ -85,19 +85,6 @@ pub(super) fn of_cluster(cluster: &Value) -> Vec<Value> {
         )
     }));
     found
-}
-
-fn remedy(fault: &Fault) -> &'static str {
-    match fault {
-        Fault::Unreachable => {
-            "Start it, or check its host and the network. If it is gone for good, use `dqlitepy remove CLUSTER MEMBER`."
-        }
-        Fault::InDoubt(_) => "It may have lost writes, so it does not vote. Start the members that it waits for.",
-        Fault::OtherCluster(_) => "Start the node that has the wrong data with an empty data directory.",
-        Fault::NoData | Fault::Lags(_) => {
-            "It catches up by itself. If this lasts, check its log, its disk and the network."
-        }
-    }
 }
 
 fn of_certificate(address: &str, expiry: Option<f64>) -> Option<Value> {
@@ -130,8 +117,8 @@ pub(super) fn of_transactions(cluster: &Value, figures: &Figures) -> Option<Valu
 
 /// Returns the warnings that come from this node's metrics.
 pub(super) fn of_work(history: &History) -> Vec<Value> {
-    const MEMORY: &str =
-        "Raise `--memory-limit-mb` or the cgroup's limit on every member, or delete data and run VACUUM.";
+    const MEMORY: &str = "Raise `--memory-limit-mb` or the cgroup's limit on every member, switch them to `--storage file`, or delete data and \
+         run VACUUM.";
     let figures = &history.figures;
     let mut found = Vec::new();
     if let Some(free) = figures.value("disk_free_bytes").filter(|free| *free < FREE_BYTES) {
