@@ -13,7 +13,7 @@ use crate::store::{
     Answer, CHECKPOINT_FORMAT, Committed, Disk, Export, Fault, FileMode, Image, Limit, Result, Store, Wait,
 };
 
-struct NoLimit;
+pub(super) struct NoLimit;
 
 impl Limit for NoLimit {
     fn admit_growth(&self, _: u64, _: u32) -> Result<()> {

@@ -4,6 +4,7 @@
 
 mod damage;
 mod directory;
+mod examples;
 mod holders;
 mod member;
 mod model;
