@@ -118,9 +118,9 @@ void commit_writes(struct pager *pager, const struct writes *writes)
 {
 	static uint8_t page[PAGE_BYTES];
 	restart_wal(pager);
-	for (uint8_t number = 1; number <= MOST_DATABASE_PAGES; number++) {
+	for (uint32_t number = 1; number <= MOST_DATABASE_PAGES; number++) {
 		if (has(writes, number)) {
-			const uint8_t header[FRAME_HEADER] = { 0, 0, 0, number };
+			const uint8_t header[FRAME_HEADER] = { 0, 0, 0, (uint8_t)number };
 			sqlite3_int64 offset = WAL_HEADER + (sqlite3_int64)pager->index[LAST_FRAME]++ * (FRAME_HEADER + PAGE_BYTES);
 			write_page(number, writes->stamps[number], page);
 			expect(pager->wal->pMethods->xWrite(pager->wal, header, FRAME_HEADER, offset));
