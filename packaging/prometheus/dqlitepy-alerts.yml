@@ -48,20 +48,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The databases at {{ $labels.address }} use more than 85 % of what the memory limit allows"
-          remedy: Raise the memory limit on every member, or delete data.
+          remedy: Raise the memory limit on every member, switch them to file mode, or delete data.
 
       - alert: DqlitepyMemoryExhausted
         expr: increase(dqlitepy_node_memory_refusals_total[10m]) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.address }} refuses writes because of its memory limit"
-          remedy: Raise the memory limit on every member, or delete data.
+          remedy: Raise the memory limit on every member, switch them to file mode, or delete data.
 
-      # A snapshot needs room for all databases beside the previous one.
+      # In memory mode a snapshot needs room for all databases beside the previous one.
       - alert: DqlitepyDiskLow
         expr: >-
           dqlitepy_node_disk_free_bytes < dqlitepy_node_disk_size_bytes * 0.1
           or dqlitepy_node_disk_free_bytes < dqlitepy_node_data_bytes
+          unless ignoring (mode) dqlitepy_node_storage{mode="file"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
