@@ -59,9 +59,6 @@ storage: alone/storage.o $(raft_objects)
 
 streams: alone/streams.o alone/check.o glue/connections/encrypted_streams.o
 	$(CC) $(CFLAGS) $^ $(libraries) -o $@
-
-vfs: alone/vfs.o alone/check.o glue/vfs/wal_index.o glue/vfs/polled_transactions.o engine/vfs.o engine/format.o engine/tracing.o
-	$(CC) $(CFLAGS) $^ $(call newest,sqlite-amalgamation,libsqlite3.a) $(libraries) -lm -o $@
 endif
 
 %.d: ;
