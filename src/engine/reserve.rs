@@ -53,7 +53,7 @@ pub(super) fn explain_failed_start(reason: String, before: u32) -> Error {
     }
     Error::new(
         Kind::NoMemory,
-        "too little memory: a node holds its databases and its log in memory. Raise the limit of the process (ulimit -v, \
+        "too little memory: a node holds its log, and in memory mode its databases, in memory. Raise the limit of the process (ulimit -v, \
          LimitAS), or free memory, and start again with the same files",
     )
 }

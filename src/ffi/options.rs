@@ -303,11 +303,13 @@ pub unsafe extern "C" fn dqlitepy_node_set_cluster_id(handle: dqlitepy_handle, c
 
 /// Sets when the node writes a snapshot of its databases, and how many older log entries it keeps.
 ///
-/// Each snapshot writes all databases. With this call, all log between two snapshots stays in memory. Without it the
-/// library decides by size: it writes a snapshot when the last one and the log exceed the data by a fifth and 8 to 40 MB,
-/// or when the log is larger than the last one and 64 MB. It then keeps a sixteenth of the data's size as log in memory,
-/// between 32 and 256 MB and at most 8192 entries. A member that lacks no more than the kept entries catches up from
-/// them; any other one receives a snapshot.
+/// In file mode a snapshot writes only the changed pages, and is also taken when they fill their share of the memory.
+///
+/// In memory mode each snapshot writes all databases. With this call, all log between two snapshots stays in memory.
+/// Without it the library decides by size: it writes a snapshot when the last one and the log exceed the data by a fifth and
+/// 8 to 40 MB, or when the log is larger than the last one and 64 MB. It then keeps a sixteenth of the data's size as log
+/// in memory, between 32 and 256 MB and at most 8192 entries. A member that lacks no more than the kept entries catches up from
+/// them; any other one fetches the pages that differ.
 ///
 /// @param handle a node that does not run
 /// @param threshold log entries between two snapshots, 1 or more

@@ -14,7 +14,7 @@ pub(super) const LOWEST: u64 = 16 * MIB;
 /// The limit value that means "unlimited" and turns all checks off.
 const NONE: u64 = u64::MAX;
 
-/// The number of copies of a transaction in memory: the WAL frames, the log entry, and the log writer's buffer.
+/// The number of copies of a transaction in memory: its pages, the log entry, and the log writer's buffer.
 const COPIES: u64 = 3;
 
 /// The maximum size of a transaction that is always accepted if it does not grow the database. This lets users delete data in

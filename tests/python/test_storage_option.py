@@ -16,9 +16,7 @@ libdqlitepy.register_vfs()
 
 
 def write(addresses, database="a.db"):
-    with closing(
-        libdqlitepy.connect(addresses=addresses, database=database, autocommit=True)
-    ) as connection:
+    with closing(libdqlitepy.connect(addresses=addresses, database=database, autocommit=True)) as connection:
         connection.execute("CREATE TABLE IF NOT EXISTS t(a)")
         connection.execute("INSERT INTO t VALUES (1)")
         return connection.execute("SELECT count(*) FROM t").fetchone()[0]
@@ -40,12 +38,7 @@ def test_a_directory_keeps_its_mode_until_the_option_names_the_other(tmp_path, a
         with closing(start_node(address, tmp_path, storage=option)):
             assert write(address) == rows
             assert members(address)[0]["storage"]["mode"] == expected
-            wait_until(
-                lambda expected=expected: (
-                    (tmp_path / "pages").exists() == (expected == "file")
-                ),
-                60,
-            )
+            wait_until(lambda expected=expected: (tmp_path / "pages").exists() == (expected == "file"), 60)
         assert mode_of(tmp_path) == expected
         assert f"storage    {expected} mode" in program.run("doctor", tmp_path).stdout
 
@@ -57,10 +50,7 @@ def test_the_option_overrides_the_variable(tmp_path, address, monkeypatch):
 
 
 def test_a_second_handle_does_not_change_the_mode(tmp_path, address):
-    with (
-        closing(start_node(address, tmp_path)),
-        closing(start_node(address, tmp_path, storage="file")),
-    ):
+    with closing(start_node(address, tmp_path)), closing(start_node(address, tmp_path, storage="file")):
         assert write(address) == 1
         assert mode_of(tmp_path) == "memory"
 
@@ -73,24 +63,15 @@ def test_python_refuses_another_mode(tmp_path, address, mode):
 
 def test_the_c_function_refuses_another_mode_and_a_running_node(tmp_path, address):
     with closing(libdqlitepy.Node(address, tmp_path)) as node:
-        assert [
-            lib.dqlitepy_node_set_storage(node.handle, mode) for mode in (-1, 3)
-        ] == [libdqlitepy.errors.INVALID] * 2
-        assert [
-            lib.dqlitepy_node_set_storage(node.handle, mode) for mode in (2, 0)
-        ] == [0, 0]
+        assert [lib.dqlitepy_node_set_storage(node.handle, mode) for mode in (-1, 3)] == [libdqlitepy.errors.INVALID] * 2
+        assert [lib.dqlitepy_node_set_storage(node.handle, mode) for mode in (2, 0)] == [0, 0]
         node.start()
-        assert (
-            lib.dqlitepy_node_set_storage(node.handle, 2) == libdqlitepy.errors.MISUSE
-        )
+        assert lib.dqlitepy_node_set_storage(node.handle, 2) == libdqlitepy.errors.MISUSE
         assert mode_of(tmp_path) == "memory"
 
 
 def test_the_program_refuses_another_mode(tmp_path, address):
-    commands = [
-        ["serve", tmp_path / "node"],
-        ["marker", tmp_path / "a.db", "--dir", tmp_path / "node"],
-    ]
+    commands = [["serve", tmp_path / "node"], ["marker", tmp_path / "a.db", "--dir", tmp_path / "node"]]
     for command in commands:
         done = program.run(*command, "--address", address, "--storage", "disk")
         assert done.returncode == 2 and "memory, file" in done.stderr, done.stderr
@@ -115,16 +96,7 @@ def test_a_uri_chooses_the_mode(tmp_path, address):
 
 
 def test_a_marker_chooses_the_mode(tmp_path, address):
-    done = program.run(
-        "marker",
-        tmp_path / "a.db",
-        "--dir",
-        tmp_path / "node",
-        "--address",
-        address,
-        "--storage",
-        "file",
-    )
+    done = program.run("marker", tmp_path / "a.db", "--dir", tmp_path / "node", "--address", address, "--storage", "file")
     assert done.returncode == 0, done.stderr
     assert "\nstorage = file\n" in (tmp_path / "a.db").read_text()
     with closing(sqlite3.connect(tmp_path / "a.db")) as connection:
@@ -133,17 +105,7 @@ def test_a_marker_chooses_the_mode(tmp_path, address):
 
 
 def test_run_chooses_the_mode(tmp_path, address):
-    done = program.run(
-        "run",
-        "--databases",
-        tmp_path,
-        "--address",
-        address,
-        "--storage",
-        "file",
-        "--",
-        "true",
-    )
+    done = program.run("run", "--databases", tmp_path, "--address", address, "--storage", "file", "--", "true")
     assert done.returncode == 0, done.stderr
     assert mode_of(tmp_path / ".dqlitepy") == "file"
 
@@ -157,13 +119,7 @@ def test_members_of_both_modes_show_the_same_checksums(tmp_path):
 
         def agreed():
             found = members(cluster.list)
-            seen = [
-                (
-                    it["storage"]["checksum"],
-                    {one["name"]: one["checksum"] for one in it["databases"]},
-                )
-                for it in found
-            ]
+            seen = [(it["storage"]["checksum"], {one["name"]: one["checksum"] for one in it["databases"]}) for it in found]
             return len(found) == 2 and seen[0] == seen[1] and seen[0]
 
         write(cluster.list, "a.db")
@@ -177,10 +133,9 @@ def test_members_of_both_modes_show_the_same_checksums(tmp_path):
         done = program.run("status", "--check", cluster.list)
         assert done.returncode == 0, done.stderr
         for server, mode in zip(cluster.nodes, ["memory", "file"], strict=True):
-            assert re.search(
-                rf"{server.address} .* \({after['b.db'][:8]}\) .* {mode} +{changed[:8]} at \d+",
-                done.stdout,
-            ), done.stdout
+            assert re.search(rf"{server.address} .* \({after['b.db'][:8]}\) .* {mode} +{changed[:8]} at \d+", done.stdout), (
+                done.stdout
+            )
             assert mode_of(server.dir) == mode
 
 
@@ -189,23 +144,11 @@ def test_the_metrics_name_the_mode(tmp_path, address, mode):
     with closing(start_node(address, tmp_path, storage=mode)):
 
         def figures():
-            lines = re.findall(
-                rf'^dqlitepy_(\w+){{.*address="{address}",?(.*)}} (\d+)$',
-                libdqlitepy.metrics(),
-                re.MULTILINE,
-            )
+            lines = re.findall(rf'^dqlitepy_(\w+){{.*address="{address}",?(.*)}} (\d+)$', libdqlitepy.metrics(), re.MULTILINE)
             found = {name + labels: int(value) for name, labels, value in lines}
             return "node_term" in found and found
 
         found = wait_until(figures)
-        assert [found[f'node_storagemode="{name}"'] for name in ("memory", "file")] == [
-            mode == "memory",
-            mode == "file",
-        ]
-        counts = [
-            "checksum_mismatches_total",
-            "damaged_pages_total",
-            "repaired_pages_total",
-            "unrepaired_pages",
-        ]
+        assert [found[f'node_storagemode="{name}"'] for name in ("memory", "file")] == [mode == "memory", mode == "file"]
+        counts = ["checksum_mismatches_total", "damaged_pages_total", "repaired_pages_total", "unrepaired_pages"]
         assert [found[name] for name in counts] == [0, 0, 0, 0]
