@@ -119,13 +119,13 @@ mod tests {
     use super::*;
 
     /// `needed` assigns rights to every supported request type, except for those that only cluster members may send: CONNECT,
-    /// PULSE, SESSIONS, STOP and PROGRESS.
+    /// PULSE, SESSIONS, STOP, PROGRESS and REPLICA.
     #[test]
     fn the_list_agrees_with_the_table_of_requests() {
         for kind in 0..=u8::MAX {
             let header = Header::parse(&[1, 0, 0, 0, kind, 0, 0, 0]);
             if header.check_request().is_ok() {
-                let is_for_members = matches!(kind, 11 | 203 | 220..=222);
+                let is_for_members = matches!(kind, 11 | 203 | 220..=223);
                 assert_eq!(needed(kind) == Rights::Member, is_for_members, "request {kind}");
                 assert!(!header.administers() || needed(kind) == Rights::Administrator);
             }

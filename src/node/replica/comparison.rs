@@ -19,6 +19,7 @@ pub(super) struct Comparison {
     last: Option<Instant>,
     /// The last change, and the checksum after it, that all members have confirmed.
     confirmed: (u64, u64),
+    allows_large_transactions: bool,
 }
 
 impl Comparison {
@@ -37,6 +38,10 @@ impl Comparison {
                 self.compare(peers, storage);
             }
             self.last = Some(Instant::now());
+            let allows = store.check_large_transactions().is_ok();
+            if !std::mem::replace(&mut self.allows_large_transactions, allows) && allows {
+                peers.tell(format_args!("every member uses file mode, so transactions may have any size"));
+            }
         }
         self.last.map(|last| last + interval)
     }

@@ -56,6 +56,11 @@ impl<'a> Peers<'a> {
         })
     }
 
+    pub(super) fn tell(&self, what: fmt::Arguments<'_>) {
+        let me = self.node.me();
+        log::info(format_args!("node {} at {}: {what}", me.id, me.address));
+    }
+
     pub(super) fn warn(&self, what: fmt::Arguments<'_>) {
         let me = self.node.me();
         log::warn(format_args!("node {} at {}: {what}", me.id, me.address));

@@ -1,0 +1,145 @@
+"""Damaged pages are never served, and a member gets right ones from the others."""
+
+import re
+import struct
+from contextlib import closing
+from pathlib import Path
+
+import libdqlitepy
+import pytest
+from support import program, wait_until
+from support.storage import change, content, fill, stored
+
+PAGE = 4096
+ROW = b"row 700 of 0;"
+SCRUB = {"DQLITEPY_SCRUB_SECONDS": "1"}
+OFTEN = [8, 8, 0]
+
+
+def flip_in_memory(node):
+    """Changes the row in every page of the process's memory that is a leaf of a table. Returns their number."""
+    pid, flipped = node.worker.process.pid, 0
+    node.worker.pause()
+    with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory:
+        for start, end in re.findall(r"^(\w+)-(\w+) rw-p \w+ 00:00 0 *$", Path(f"/proc/{pid}/maps").read_text(), re.MULTILINE):
+            memory.seek(int(start, 16))
+            data = memory.read(int(end, 16) - int(start, 16))
+            for found in re.finditer(ROW, data):
+                if data[found.start() // PAGE * PAGE :][:5] == b"\x0d\0\0\0\1":
+                    memory.seek(int(start, 16) + found.start())
+                    flipped += memory.write(b"s")
+    node.worker.resume()
+    return flipped
+
+
+def flip_in_file(path, is_wanted):
+    """Changes a bit in each block for which `is_wanted` is true. Returns their number."""
+    data = path.read_bytes()
+    blocks = [at for at in range(0, len(data), PAGE) if is_wanted(data[at : at + PAGE])]
+    with path.open("r+b") as file:
+        for at in blocks:
+            file.seek(at + 1000)
+            file.write(bytes([data[at + 1000] ^ 1]))
+    return len(blocks)
+
+
+def fill_and_save(cluster):
+    """Afterwards every member's snapshots have all rows."""
+    with closing(cluster.connect()) as connection:
+        fill(connection, 8)
+        last = cluster.status(cluster.settle())["applied_index"]
+        for number in range(24):
+            connection.execute(f"PRAGMA user_version = {number + 1}")
+    cluster.settle()
+    for node in cluster.nodes:
+        wait_until(lambda node=node: any(int(path.name.split("-")[2]) >= last for path in node.snapshots()), 30)
+
+
+def test_a_bit_that_flips_in_a_followers_memory_is_never_served(tmp_path):
+    with stored(tmp_path, ["memory"] * 3) as cluster:
+        with closing(cluster.connect()) as connection:
+            fill(connection, 4)
+        cluster.settle()
+        follower = cluster.followers()[0]
+        assert flip_in_memory(follower)
+        cluster.make_leader(follower)
+        assert content(cluster) == (1024, 0)
+        follower.wait_for_log("It was replaced by another member's copy")
+
+
+@pytest.mark.parametrize("mode", ["memory", "file"])
+def test_the_scrub_finds_damage_that_nobody_reads(tmp_path, mode):
+    with stored(tmp_path, [mode] * 3, SCRUB, snapshot_params=OFTEN) as cluster:
+        fill_and_save(cluster)
+        follower = cluster.followers()[0]
+        assert flip_in_memory(follower) if mode == "memory" else flip_in_file(follower.dir / "pages", lambda block: ROW in block)
+        before = follower.snapshots()
+        follower.wait_for_log("It was replaced by another member's copy")
+        if mode == "file":
+            wait_until(lambda: follower.snapshots()[-1] not in before, 30, "the repair is stored")
+        follower.restart()
+        cluster.make_leader(follower)
+        assert content(cluster) == (2048, 0)
+        assert "does not match" not in follower.log()
+
+
+def test_a_member_with_a_damaged_list_of_pages_fetches_what_is_below_it(tmp_path):
+    with stored(tmp_path, ["file"] * 3, SCRUB, snapshot_params=OFTEN) as cluster:
+        fill_and_save(cluster)
+        follower = cluster.followers()[0]
+        assert flip_in_file(follower.dir / "pages", lambda block: block.startswith(struct.pack("<Q", 64)))
+        follower.wait_for_log("its databases were made equal")
+        cluster.make_leader(follower)
+        assert content(cluster) == (2048, 0)
+
+
+@pytest.mark.parametrize("mode", ["memory", "file"])
+def test_a_lone_node_neither_serves_nor_backs_up_a_damaged_page(tmp_path, mode):
+    with stored(tmp_path / "one", [mode], snapshot_params=OFTEN) as one:
+        fill_and_save(one)
+        if mode == "file":
+            one[1].restart()
+        assert flip_in_memory(one[1]) if mode == "memory" else flip_in_file(one[1].dir / "pages", lambda block: ROW in block)
+        with closing(one.connect()) as connection:
+            with pytest.raises(libdqlitepy.Error, match="does not match its checksum"):
+                connection.execute("SELECT filling FROM t WHERE id = 700").fetchall()
+            change(connection, "id = 5")
+        done = program.run("dump", one.list, "test.db", tmp_path / "copy.db")
+        assert done.returncode != 0 and "does not match its checksum" in done.stderr
+        assert not (tmp_path / "copy.db").exists()
+        if mode == "memory":
+            one[1].restart()
+            assert content(one) == (2048, 1)
+
+
+def falsify(node):
+    """Changes a row in the snapshots of a member, which then lack checksums like those of 0.2."""
+    node.kill()
+    for path in node.snapshots():
+        path.write_bytes(path.read_bytes().replace(ROW, ROW.upper()))
+        meta = path.with_suffix(".meta")
+        meta.write_bytes(meta.read_bytes()[:-40])
+    node.start()
+
+
+def test_a_member_that_differs_from_the_majority_replaces_its_pages(tmp_path):
+    with stored(tmp_path, ["memory"] * 3, snapshot_params=OFTEN, snapshot_compression=0) as cluster:
+        fill_and_save(cluster)
+        follower = cluster.followers()[0]
+        falsify(follower)
+        with closing(cluster.connect()) as connection:
+            wait_until(lambda: change(connection, "id = 5") or "its databases were made equal" in follower.log(), 60)
+        assert "its databases differ from those of node" in follower.log()
+        expected = content(cluster)
+        cluster.make_leader(follower)
+        assert content(cluster) == expected
+        assert not any("made equal" in node.log() for node in cluster.followers())
+
+
+def test_without_a_majority_a_difference_is_reported_and_nothing_is_replaced(tmp_path):
+    with stored(tmp_path, ["memory"] * 2, snapshot_params=OFTEN, snapshot_compression=0) as cluster:
+        fill_and_save(cluster)
+        follower = cluster.followers()[0]
+        falsify(follower)
+        follower.wait_for_log("its databases differ from those of node")
+        assert not any("made equal" in node.log() for node in cluster.nodes)

@@ -1,0 +1,114 @@
+"""Helps tests of the page store: clusters in a storage mode, data of a known content, and a faulty disk."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+from .harness import Cluster, Node
+from .waiting import wait_until
+
+# Acts on the file `pages` while a file with the function's name exists beside the data directory.
+FAULTY_DISK = r"""
+    #define _GNU_SOURCE
+    #include <errno.h>
+    #include <stdio.h>
+    #include <string.h>
+    #include <sys/syscall.h>
+    #include <unistd.h>
+
+    static int is_set(int fd, const char *fault) {
+        char link[64], path[4096] = "";
+        sprintf(link, "/proc/self/fd/%d", fd);
+        ssize_t size = readlink(link, path, 4000);
+        if (size < 6 || strcmp(path + size - 6, "/pages") != 0) return 0;
+        sprintf(path + size - 6, ".%s", fault);
+        return access(path, F_OK) == 0;
+    }
+    int fdatasync(int fd) {
+        return is_set(fd, "sync-fails") ? (errno = EIO, -1) : syscall(SYS_fdatasync, fd);
+    }
+    ssize_t pwrite64(int fd, const void *from, size_t size, off_t at) {
+        return is_set(fd, "is-full") ? (errno = ENOSPC, -1) : syscall(SYS_pwrite64, fd, from, size, at);
+    }
+    ssize_t pread64(int fd, void *into, size_t size, off_t at) {
+        for (int i = 0; i < 6000 && is_set(fd, "read-hangs"); i++) usleep(10000);
+        return syscall(SYS_pread64, fd, into, size, at);
+    }
+"""
+
+
+class StoredNode(Node):
+    """A member whose next process gets `variables`."""
+
+    def __init__(self, *arguments: Any, **settings: Any) -> None:
+        super().__init__(*arguments, **settings)
+        self.variables: dict[str, str] = {}
+
+    def spawn(self) -> Any:
+        with mock.patch.dict(os.environ, self.variables):
+            return super().spawn()
+
+    def restart(self, **variables: str) -> None:
+        self.kill()
+        self.variables |= variables
+        self.start()
+
+    def fault(self, name: str) -> Path:
+        """Returns the file that turns a fault of FAULTY_DISK on."""
+        return self.dir.with_name(f"{self.dir.name}.{name}")
+
+    def snapshots(self) -> list[Path]:
+        return sorted(self.dir.glob("snapshot-*[0-9]"), key=lambda path: [int(part) for part in path.name.split("-")[2:]])
+
+    def wait_for_log(self, text: str) -> None:
+        wait_until(lambda: text in self.log(), 60, lambda: f"{text!r} in the log of {self}: {self.log()}")
+
+
+def stored(work: Path, modes: list[str], variables: dict[str, str] | None = None, **options: Any) -> Any:
+    """Returns a settled cluster with a member in each of the modes. Use it in a with statement."""
+    cluster = Cluster(work, len(modes), options, node=StoredNode)
+    try:
+        for node, mode in zip(cluster.nodes, modes, strict=True):
+            node.variables = {"DQLITEPY_STORAGE": mode, **(variables or {})}
+        cluster.start().settle()
+    except BaseException:
+        cluster.close()
+        raise
+    return cluster
+
+
+def faulty_disk(folder: Path) -> dict[str, str]:
+    """Returns the variables for a process that has FAULTY_DISK."""
+    library = folder / "faulty_disk.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=FAULTY_DISK, text=True, check=True)
+    return {"LD_PRELOAD": str(library)}
+
+
+def fill(connection: Any, megabytes: int) -> None:
+    """Adds 256 rows for each megabyte to the table t. Each fills a page, and its text tells its id and its round."""
+    connection.execute("CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, round, filling)")
+    for _ in range(megabytes):
+        connection.execute(
+            "WITH RECURSIVE n(i) AS (SELECT coalesce(max(id), 0) + 1 FROM t UNION ALL SELECT i + 1 FROM n LIMIT 256) "
+            "INSERT INTO t SELECT i, 0, printf('row %d of 0;%.3850c', i, 'x') FROM n"
+        )
+
+
+def change(connection: Any, where: str) -> None:
+    connection.execute(f"UPDATE t SET round = round + 1, filling = printf('row %d of %d;%.3850c', id, round + 1, 'x') WHERE {where}")
+
+
+def content(cluster: Any) -> tuple[int, int]:
+    """Verifies every row on the leader. Returns their number and the sum of their rounds."""
+    with closing(cluster.connect(timeout=120)) as connection:
+        assert connection.execute("PRAGMA quick_check").fetchall() == [("ok",)]
+        rows, right, rounds = connection.execute(
+            "SELECT count(*), sum(filling = printf('row %d of %d;%.3850c', id, round, 'x')), sum(round) FROM t"
+        ).fetchone()
+    assert right == rows
+    return rows, rounds
