@@ -184,11 +184,12 @@ class Cluster:
             listener.close()
 
     @contextmanager
-    def node(self, number: int) -> Iterator[Callable[..., Any]]:
+    def node(self, number: int, program: str = __file__, variables: dict[str, str] | None = None) -> Iterator[Callable[..., Any]]:
         """Yields a function that calls a method of the node. The process is killed at the end."""
         place = [self.addresses[number], self.folder / str(number), ",".join(self.addresses[: number + 1])]
-        command = [sys.executable, __file__, "node", *map(str, [self.library, number + 1, *place])]
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        command = [sys.executable, program, "node", *map(str, [self.library, number + 1, *place])]
+        environment = os.environ | (variables or {})
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment) as process:
 
             def call(*words: object) -> Any:
                 assert process.stdout

@@ -259,8 +259,12 @@ static void interrupt_a_client(void)
 	interrupt(&call, dqlitepy_client_interrupt, DQLITEPY_INTERRUPTED);
 	begin(&call, run_describe, client, silent);
 	interrupt(&call, dqlitepy_client_interrupt, DQLITEPY_INTERRUPTED);
-	/* Packets to there are dropped, or it is refused at once. */
-	begin(&call, run_describe, client, "192.0.2.1:9001");
+	/* A listener with a full queue drops the packets of further connections, like a host that is down. */
+	const char *full = free_address();
+	int crowded = tcp_listen(full);
+	CHECK(listen(crowded, 0) == 0);
+	int queued = tcp_connect(full);
+	begin(&call, run_describe, client, full);
 	while (atomic_load(&call.state) < 2) {
 		CHECK_OK(dqlitepy_client_interrupt(client));
 		usleep(1000);
@@ -268,6 +272,8 @@ static void interrupt_a_client(void)
 	CHECK(pthread_join(call.thread, NULL) == 0);
 	CHECK(call.code == DQLITEPY_INTERRUPTED || call.code == DQLITEPY_RETRY);
 	CHECK(call.took < CLIENT_TIMEOUT);
+	close(queued);
+	close(crowded);
 	/* A change that the leader was asked for may have been made, or not. */
 	const char *address = free_address();
 	dqlitepy_handle node = running_node(path_in_test_dir("node"), address), other = 0;

@@ -288,6 +288,12 @@ int glue_before_truncation(struct uv *uv, raft_index index)
 	return 0;
 }
 
+int glue_fill_snapshot(const struct raft_snapshot **snapshot, bool is_received, raft_time *id)
+{
+	(void)snapshot, (void)is_received, (void)id;
+	return 0;
+}
+
 int glue_add_trailer(struct raft_buffer *configuration, const struct raft_snapshot *snapshot)
 {
 	(void)configuration, (void)snapshot;

@@ -23,6 +23,7 @@ pub(crate) use membership::client::Client;
 pub(crate) use membership::release::has_release_0_2_0;
 pub(crate) use membership::role_changes::{adjust_once, give_lead_away, handover, is_adjusted, stand_by};
 pub(crate) use membership::roles::{Targets, may_change};
+pub(crate) use membership::room::room;
 pub(crate) use membership::sessions::{MemberSessions, Stop, own_followers, own_sessions};
 pub(crate) use membership::status::{More, committed_index, is_in_doubt, own_databases};
 pub(crate) use replica::{Change, Changed};

@@ -12,7 +12,7 @@ use crate::db::shared_state;
 use crate::db::sql::{Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::memory;
-use crate::pages::{PAGE_SIZE, Page, Position};
+use crate::pages::{PAGE_SIZE, Page, PageSource, Position};
 use crate::wire::{Request, Response, SESSION_ENDED, Update};
 
 /// The COMMIT_PAGES flag that asks the leader to return the database's version after the commit.
@@ -178,7 +178,12 @@ impl PagedSession {
     /// Commits `pages`, which must be in ascending order, and releases the write lock. Passes the new version to `learn`, unless
     /// the leader's response was lost. `Kind::TransactionLost` means that nothing was committed. `Kind::Unknown` means that the
     /// commit may have succeeded.
-    pub(crate) fn commit(&mut self, pages: &[(u32, &Page)], learn: Learn<'_>, deadline: Instant) -> Result<()> {
+    pub(crate) fn commit(
+        &mut self,
+        pages: &[(u32, &impl PageSource)],
+        learn: Learn<'_>,
+        deadline: Instant,
+    ) -> Result<()> {
         let commit = &self.commit;
         let committed = self.session.run(commit, deadline, |session| {
             let cluster = cluster_of(session, &Position::default(), deadline)?;
@@ -229,6 +234,10 @@ impl PagedSession {
         proven.map_err(final_if_ended)
     }
 
+    pub(crate) fn connector(&self) -> &Connector {
+        self.session.connector()
+    }
+
     /// Returns the address of a reachable member that runs go-dqlite or one of the first builds of 0.2, if there is one.
     pub(crate) fn older_member(&self, deadline: Instant) -> Result<Option<String>> {
         older_member(self.session.connector(), deadline)
@@ -246,13 +255,19 @@ fn final_if_ended(error: Error) -> Error {
     }
 }
 
-fn join(pages: &[(u32, &Page)], numbers: &mut Vec<u8>, bytes: &mut Vec<u8>) -> Result<()> {
+fn join(pages: &[(u32, &impl PageSource)], numbers: &mut Vec<u8>, bytes: &mut Vec<u8>) -> Result<()> {
     numbers.clear();
     bytes.clear();
     memory::reserve(bytes, pages.len() * PAGE_SIZE, "the pages of a commit")?;
     for (number, page) in pages {
         numbers.extend(u64::from(*number).to_le_bytes());
-        bytes.extend_from_slice(*page);
+        if let Some(page) = page.in_memory() {
+            bytes.extend_from_slice(page);
+        } else {
+            let mut copy = [0; PAGE_SIZE];
+            page.copy_to(&mut copy)?;
+            bytes.extend_from_slice(&copy);
+        }
     }
     Ok(())
 }

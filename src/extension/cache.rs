@@ -2,7 +2,7 @@
 
 use crate::db::Source;
 use crate::limits::tunable;
-use crate::pages::{Field, PAGE_SIZE, Page, Position, new_page};
+use crate::pages::{Field, PAGE_SIZE, Page, PageSource, Position, new_page};
 use crate::wire::Update;
 
 /// The cache's capacity: 64 MiB.
@@ -108,7 +108,13 @@ impl Cache {
 
     /// Applies this process's commit of `pages` on top of `base`, after which the database has `size` pages. Returns the state
     /// right after the commit.
-    pub(super) fn learn_own(&mut self, base: &State, update: &Update<'_>, pages: &[(u32, &Page)], size: u32) -> State {
+    pub(super) fn learn_own(
+        &mut self,
+        base: &State,
+        update: &Update<'_>,
+        pages: &[(u32, &impl PageSource)],
+        size: u32,
+    ) -> State {
         let is_next = self.state.has_content_of(base)
             && self.state.position.cluster == update.position.cluster
             && self.lineages[Source::Leader as usize] == update.position.lineage;
@@ -117,7 +123,7 @@ impl Cache {
         }
         (self.state.position, self.state.last_change) = (update.position, update.last_change);
         for (at, (number, page)) in pages.iter().enumerate() {
-            self.replace(*number, Some(*page).filter(|_| at < tunable(MOST_PAGES / 4)));
+            self.replace(*number, page.in_memory().filter(|_| at < tunable(MOST_PAGES / 4)));
         }
         for number in size.saturating_add(1)..self.pages.len() as u32 {
             self.replace(number, None);

@@ -1,20 +1,20 @@
 //! Implements the database file seen by the host (the application's own SQLite). The file appears to use a rollback journal, and
 //! buffers writes until the commit.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::cache::State;
 use super::database::Database;
 use super::host::{Host, Intent, Place};
 use super::locking::Locking;
+use super::page_map::{Kept, PageMap};
 use super::schema::Cookie;
 use super::settings::Settings;
 use super::snapshot::{BUSY_SNAPSHOT, Snapshot};
+use crate::client;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
-use crate::memory;
-use crate::pages::{self, Field, HEADER_SIZE, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, Page};
+use crate::pages::{self, Field, HEADER_SIZE, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, Page, PageSource};
 
 const FULL: i32 = 13;
 const CANTOPEN: i32 = 14;
@@ -46,10 +46,10 @@ pub(crate) struct File {
     level: Level,
     snapshot: Option<Snapshot>,
     phase: Phase,
-    written: BTreeMap<u32, Box<Page>>,
+    written: PageMap,
     /// The pages written by a commit that succeeded but whose response was lost. `snapshot` cannot advance without the commit's
     /// log index, so open cursors read these pages from here.
-    unplaced: BTreeMap<u32, Box<Page>>,
+    unplaced: PageMap,
     /// The file's size in pages, excluding uncommitted writes. `size` includes them.
     stored_size: u32,
     size: u32,
@@ -73,8 +73,8 @@ impl File {
             level: Level::None,
             snapshot: None,
             phase: Phase::Open,
-            written: BTreeMap::new(),
-            unplaced: BTreeMap::new(),
+            written: PageMap::default(),
+            unplaced: PageMap::default(),
             // If a stacked VFS withholds the locks, the host must try to read, and fail. It would take no pages for an empty database.
             stored_size: 1,
             size: 1,
@@ -165,7 +165,7 @@ impl File {
 
     fn upgrade(&mut self, host: &dyn Host) -> Result<()> {
         let snapshot = self.snapshot.as_mut().ok_or_else(unlocked)?;
-        if !self.unplaced.is_empty() {
+        if !self.unplaced.pages.is_empty() {
             return Err(Error::sql(
                 BUSY_SNAPSHOT,
                 "the leader has changed while a cursor was open: close it, and write again",
@@ -221,8 +221,7 @@ impl File {
         let (into, rest) = into.split_at_mut(length);
         rest.fill(0);
         let (number, offset) = locate(position, length)?;
-        if let Some(page) = self.written.get(&number) {
-            into.copy_from_slice(&page[offset..offset + length]);
+        if self.written.read(number, offset, into)? {
             return Ok(true);
         }
         if number > self.stored_size {
@@ -236,15 +235,11 @@ impl File {
     }
 
     fn read_stored(&mut self, number: u32, offset: usize, into: &mut [u8]) -> Result<()> {
-        let Some(page) = self.unplaced.get(&number) else {
-            return self
-                .snapshot
-                .as_mut()
-                .ok_or_else(unlocked)?
-                .read(&self.database, number, offset, into);
-        };
-        into.copy_from_slice(&page[offset..offset + into.len()]);
-        Ok(())
+        if self.unplaced.read(number, offset, into)? {
+            return Ok(());
+        }
+        let snapshot = self.snapshot.as_mut().ok_or_else(unlocked)?;
+        snapshot.read(&self.database, number, offset, into)
     }
 
     pub(crate) fn write(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
@@ -269,7 +264,7 @@ impl File {
     fn keep(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
         let (number, _) = locate(position, bytes.len())?;
         let content = <&Page>::try_from(bytes).map_err(|_| other_page_size())?;
-        *self.page_to_write(number)? = *content;
+        self.set_page(number, content)?;
         self.size = self.size.max(number);
         Ok(())
     }
@@ -279,32 +274,29 @@ impl File {
         self.written.clear();
     }
 
-    fn page_to_write(&mut self, number: u32) -> Result<&mut Page> {
-        if !self.written.contains_key(&number) {
-            if self.written.len() >= LARGEST_COMMIT as usize {
+    fn set_page(&mut self, number: u32, page: &Page) -> Result<()> {
+        if self.written.pages.len() == LARGEST_COMMIT as usize && !self.written.pages.contains_key(&number) {
+            let connector = self.snapshot.as_ref().ok_or_else(unlocked)?.connector();
+            if !client::room(connector, self.database.deadline())?.takes_large {
                 return Err(Error::sql(
                     FULL,
-                    "a transaction may change at most 480 MiB; nothing of it was kept",
+                    "a transaction may change at most 480 MiB, unless every member uses file mode (--storage file); nothing \
+                     of it was kept",
                 ));
             }
-            let page = pages::new_page().ok_or_else(|| memory::none_for(PAGE_SIZE, "a written page"))?;
-            self.written.insert(number, page);
         }
-        self.written
-            .get_mut(&number)
-            .map(|page| &mut **page)
-            .ok_or_else(unlocked)
+        self.written.set(number, page)
     }
 
     pub(crate) fn truncate(&mut self, size: u64) {
         self.size = u32::try_from(size / PAGE_SIZE as u64).unwrap_or(u32::MAX);
-        self.written.split_off(&self.size.saturating_add(1));
+        self.written.pages.split_off(&self.size.saturating_add(1));
     }
 
     /// Returns page 1 if the buffered writes are a commit rather than a rollback. Only a commit changes that page's change
     /// counter.
     fn first_page_of_commit(&self) -> Option<&Page> {
-        let first = self.written.get(&1)?;
+        let first = self.written.pages.get(&1)?.in_memory()?;
         (Field::ChangeCounter.get(first) != self.counter).then_some(first)
     }
 
@@ -332,7 +324,9 @@ impl File {
             .map(|number| number + 1)
             .filter(|number| *number != LOCK_PAGE)
         {
-            self.page_to_write(number)?;
+            if !self.written.pages.contains_key(&number) {
+                self.set_page(number, &[0; PAGE_SIZE])?;
+            }
         }
         let mut stored = [0; PAGE_SIZE];
         self.read_stored(1, 0, &mut stored)?;
@@ -343,10 +337,13 @@ impl File {
             cookie => cookie,
         };
         Field::SchemaVersion.set(&mut hosts_first, cookie);
-        let first = pages::to_commit(&hosts_first, &stored);
-        let others = self.written.range(2..).take_while(|(number, _)| **number <= size);
-        let others = others.map(|(number, page)| (*number, &**page));
-        let pages: Vec<(u32, &Page)> = first.iter().map(|first| (1, first)).chain(others).collect();
+        if let Some(first) = pages::to_commit(&hosts_first, &stored) {
+            self.written.set(1, &first)?;
+        } else {
+            self.written.pages.remove(&1);
+        }
+        let within = self.written.pages.range(..=size);
+        let pages: Vec<(u32, &Kept)> = within.map(|(number, page)| (*number, page)).collect();
         let (snapshot, database) = (self.snapshot.as_mut().ok_or_else(unlocked)?, &self.database);
         let is_placed = (self.feigns_lock && pages.is_empty()) || snapshot.commit(database, &pages, size)?;
 
@@ -357,12 +354,9 @@ impl File {
         (self.stored_size, self.size) = (size, size);
         let written = std::mem::take(&mut self.written);
         let state = snapshot.state;
-        let read = &mut |number, page: &mut Page| match written.get(&number) {
-            Some(own) => {
-                *page = **own;
-                Ok(())
-            }
-            None => snapshot.read(database, number, 0, page),
+        let read = &mut |number, page: &mut Page| match written.read(number, 0, page)? {
+            true => Ok(()),
+            false => snapshot.read(database, number, 0, page),
         };
         self.cookie.follow_own(state, cookie, size, read);
         if !is_placed {

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use super::cache::State;
 use super::database::{Database, Session};
+use crate::client::Connector;
 use crate::db::Wait;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::memory;
-use crate::pages::{Field, MOST_FETCHED, PAGE_SIZE, Page};
+use crate::pages::{Field, MOST_FETCHED, PAGE_SIZE, Page, PageSource};
 use crate::wire::Update;
 
 /// SQLITE_BUSY_SNAPSHOT: a transaction tried to write from an outdated snapshot.
@@ -145,7 +146,7 @@ impl Snapshot {
     /// Commits `pages`, which must be in ascending order, and advances the snapshot to the new state. Returns false if the commit
     /// succeeded but its log index is unknown; the snapshot then stays unchanged. With no pages, only checks that the snapshot is
     /// still current.
-    pub(super) fn commit(&mut self, database: &Database, pages: &[(u32, &Page)], size: u32) -> Result<bool> {
+    pub(super) fn commit(&mut self, database: &Database, pages: &[(u32, &impl PageSource)], size: u32) -> Result<bool> {
         // A large commit gets a second for each 4 MiB on top of the limit for calls.
         let allowance = Duration::from_millis((pages.len() * PAGE_SIZE / (4 << 10)) as u64);
         let mut repeats = 0..limits::REPEATS;
@@ -181,6 +182,10 @@ impl Snapshot {
             }
             return Ok(next.is_some() || pages.is_empty());
         }
+    }
+
+    pub(super) fn connector(&self) -> &Connector {
+        self.session.connector()
     }
 
     /// Returns the address of a cluster member that runs go-dqlite or one of the first builds of 0.2, if one is found.

@@ -106,6 +106,14 @@ impl Budget {
         }
     }
 
+    /// Returns the bytes by which the databases may grow, and the bytes for the growth and the copies of one transaction.
+    pub(crate) fn room(&self) -> [u64; 2] {
+        let usage = self.usage();
+        let capacity = usage.capacity().filter(|_| self.resident.is_none());
+        let growth = capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(usage.data));
+        [growth, usage.room_in_cgroup().unwrap_or(u64::MAX)]
+    }
+
     /// Returns the maximum bytes that the raft log may use in memory, or None if there is no limit.
     pub(crate) fn log_allowance(&self) -> Option<u64> {
         let cgroup = self.cgroup.lock().0;

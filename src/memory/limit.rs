@@ -143,6 +143,12 @@ impl Usage {
             .map(|limit| ceiling(limit).saturating_sub(self.data + others))
     }
 
+    /// Returns the bytes that `within_cgroup` allows beside the databases.
+    pub(super) fn room_in_cgroup(&self) -> Option<u64> {
+        let limit = self.cgroup?.max(self.set.unwrap_or(0));
+        Some(ceiling(limit).saturating_sub(self.data + self.others))
+    }
+
     fn beyond_limit(&self, what: Excess) -> Refusal {
         Refusal {
             what,

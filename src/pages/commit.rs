@@ -3,11 +3,28 @@
 use std::ffi::CStr;
 
 use super::header::{Field, is_usable};
-use super::{LOCK_PAGE, PAGE_SIZE};
+use super::{LOCK_PAGE, PAGE_SIZE, Page};
 
 /// The maximum number of pages in one commit (480 MiB). With their page numbers they fit into go-dqlite's message limit of 500
 /// MiB.
 pub(crate) const LARGEST_COMMIT: u32 = (480 << 20) / PAGE_SIZE as u32;
+
+/// A page that a client is about to commit. It may lie in a temporary file.
+pub(crate) trait PageSource {
+    fn in_memory(&self) -> Option<&Page>;
+    fn copy_to(&self, into: &mut Page) -> crate::error::Result<()>;
+}
+
+impl PageSource for Page {
+    fn in_memory(&self) -> Option<&Page> {
+        Some(self)
+    }
+
+    fn copy_to(&self, into: &mut Page) -> crate::error::Result<()> {
+        *into = *self;
+        Ok(())
+    }
+}
 
 /// The validation state of a commit whose pages arrive in several parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

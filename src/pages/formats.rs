@@ -67,3 +67,23 @@ impl StoreFigures {
         }
     }
 }
+
+/// How much more data a node can take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Room {
+    /// The bytes by which its databases may grow.
+    pub(crate) growth: u64,
+    /// The bytes of memory for the growth and the three copies of a transaction that goes into one log entry.
+    pub(crate) transaction: u64,
+    /// Whether a transaction may have any size, because every member uses file mode.
+    pub(crate) takes_large: bool,
+}
+
+impl Room {
+    /// The room of a node in memory mode without a memory limit.
+    pub(crate) const UNLIMITED: Self = Self {
+        growth: u64::MAX,
+        transaction: u64::MAX,
+        takes_large: false,
+    };
+}

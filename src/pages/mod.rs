@@ -6,10 +6,10 @@ mod formats;
 mod header;
 mod shared;
 
-pub(crate) use commit::{Commit, LARGEST_COMMIT};
+pub(crate) use commit::{Commit, LARGEST_COMMIT, PageSource};
 pub(crate) use empty::{EmptyDatabase, mark_deleted, unwritten_page};
 pub(crate) use formats::{
-    FRAMES, LAST_PART, MOST_FETCHED, OFFER_FORMAT, PART, StoreFigures, UNKNOWN, Version, offer_in,
+    FRAMES, LAST_PART, MOST_FETCHED, OFFER_FORMAT, PART, Room, StoreFigures, UNKNOWN, Version, offer_in,
 };
 pub(crate) use header::{
     Field, HEADER_SIZE, for_file, for_replication, is_in_wal_mode, is_unused, show_as_file, to_commit,

@@ -144,15 +144,17 @@ impl Store {
         })
     }
 
-    /// Returns the response to STORE: the figures, the last change and the checksum after it, and each database's checksum.
-    pub(crate) fn report(&self) -> Answer {
-        let figures = self.figures();
+    /// Returns the response to STORE: the figures, the `room` to grow and for a transaction, whether that may be large, the last
+    /// change and the checksum after it, and each database's checksum.
+    pub(crate) fn report(&self, room: [u64; 2]) -> Answer {
+        let (figures, takes_large) = (self.figures(), self.check_large_transactions().is_ok());
         let catalog = self.catalog.lock();
         let ((changed, checksum), databases) = (catalog.newest_checksum(), catalog.summaries());
         let names: usize = databases.iter().map(|database| database.name.len() + 2 * 8).sum();
-        Answer::new((StoreFigures::WORDS + 3) * 8 + names, move |_, out, _| {
+        Answer::new((StoreFigures::WORDS + 6) * 8 + names, move |_, out, _| {
             out.words(figures.words());
-            out.words([changed, checksum, databases.len() as u64]);
+            out.words(room);
+            out.words([takes_large.into(), changed, checksum, databases.len() as u64]);
             for database in &databases {
                 out.text(&database.name);
                 out.words([database.checksum]);

@@ -1,12 +1,13 @@
 //! Decodes a node's answer to STORE. [protocol 5.12]
 
 use super::cursor::{Cursor, Malformed};
-use crate::pages::StoreFigures;
+use crate::pages::{Room, StoreFigures};
 
 /// The state of a node's page store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoreReport {
     pub(crate) figures: StoreFigures,
+    pub(crate) room: Room,
     /// The log index of the last change to any database, and the checksum of all databases after it.
     pub(crate) changed: u64,
     pub(crate) checksum: u64,
@@ -19,6 +20,11 @@ pub(super) fn report(from: &mut Cursor<'_>) -> Result<StoreReport, Malformed> {
     for word in &mut words {
         *word = from.u64("a figure")?;
     }
+    let room = Room {
+        growth: from.u64("the room to grow")?,
+        transaction: from.u64("the room for a transaction")?,
+        takes_large: from.u64("whether transactions may be large")? != 0,
+    };
     let (changed, checksum) = (from.u64("the last change")?, from.u64("the checksum")?);
     let mut databases = Vec::new();
     for _ in 0..from.u64("the number of databases")? {
@@ -26,6 +32,7 @@ pub(super) fn report(from: &mut Cursor<'_>) -> Result<StoreReport, Malformed> {
     }
     Ok(StoreReport {
         figures: StoreFigures::from_words(words),
+        room,
         changed,
         checksum,
         databases,

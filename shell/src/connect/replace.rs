@@ -9,7 +9,7 @@ use super::session::{Connection, open};
 use crate::failure::Result;
 use crate::terminal::{Bar, Running, Unit};
 
-/// Bytes of the largest file that replaces a database in one commit.
+/// Bytes of the largest file that replaces a database in one commit in memory mode.
 const LARGEST_ATOMIC: u64 = 480 << 20;
 
 /// Replaces a database by a SQLite file. Returns the name of the safety copy, unless the database had no tables.
@@ -18,7 +18,8 @@ pub(crate) fn replace(connection: &Connection, database: &str, path: &str) -> Re
     let copy = copy_name(database);
     if fs::metadata(path).is_ok_and(|file| file.len() > LARGEST_ATOMIC) {
         eprintln!(
-            "The file is larger than 480 MiB, so other sessions see an empty database until the restore is done."
+            "The file is larger than 480 MiB, so other sessions see an empty database until the restore is done, unless \
+             every member uses file mode."
         );
     }
     let _running = Running::session(&session);

@@ -6,6 +6,7 @@ pub(super) mod probe;
 pub(super) mod release;
 pub(super) mod role_changes;
 pub(super) mod roles;
+pub(super) mod room;
 pub(super) mod sessions;
 pub(super) mod status;
 mod transfer;

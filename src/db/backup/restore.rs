@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::client::{Connector, members};
+use crate::client::{self, Connector, members};
 use crate::db::backup::check::Checked;
 use crate::db::backup::source::Source;
 use crate::db::backup::staging::Staging;
@@ -18,11 +18,15 @@ use crate::db::sql::value::TOO_BIG;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::memory;
-use crate::pages::{EmptyDatabase, Field, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, for_replication};
+use crate::pages::{EmptyDatabase, Field, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, Room, for_replication};
 use crate::wire::{Request, Response};
 
-/// The number of pages per partial commit (32 MiB). Applying them keeps a member's event loop busy for about 50 ms.
-const PART: u32 = 8192;
+/// The least number of pages per partial commit (4 MiB). Three copies of it fit beside the data of a node that is nearly full.
+const PART: u32 = 1024;
+/// Each partial commit rewrites the free list, which has a page for about 1000. A part has at least four times as many.
+const FILLED_PER_PAGE_OF_PART: u32 = 256;
+/// SQLITE_FULL.
+const FULL: i32 = 13;
 /// The maximum number of pages per request.
 const REQUEST: u32 = 240;
 /// The maximum number of attempts per commit. A commit is retried if a leader change interrupts it.
@@ -48,6 +52,8 @@ pub(crate) struct Restore<'a> {
 struct Target {
     schema_version: u32,
     has_tables: bool,
+    /// In pages; 0 if the database is too damaged to tell.
+    size: u32,
     user_version: u32,
     application_id: u32,
 }
@@ -98,25 +104,42 @@ impl Restore<'_> {
         }
     }
 
-    /// Checks that the database may be replaced, and backs it up to `safety_copy`. Call it under the write lock. `pages` is the
-    /// number of pages that a single commit would need. Returns whether the restore may use several commits.
-    fn prepare(&self, task: &mut Task<'_>, target: Target, pages: u32) -> Result<bool> {
-        let is_large = pages > LARGEST_COMMIT;
-        if !target.has_tables {
-            return Ok(true);
-        }
-        let database = task.own.database();
-        if !self.replace {
+    /// Checks that the database may be replaced by `size` pages, and backs it up to `safety_copy`. Call it under the write lock.
+    /// `pages` is the number of pages that a single commit would need. Returns whether the restore may use several commits.
+    fn prepare(&self, task: &mut Task<'_>, target: Target, size: u32, pages: u32) -> Result<bool> {
+        let growth = bytes(size.saturating_sub(target.size));
+        let room = match task.own.has_current_leader() && pages > PART {
+            true => client::room(task.own.connector(), task.deadline())?,
+            false => Room::UNLIMITED,
+        };
+        let largest = match room.takes_large {
+            true => u64::MAX,
+            false => bytes(LARGEST_COMMIT).min(room.transaction.saturating_sub(growth) / 3),
+        };
+        let (is_large, database) = (bytes(pages) > largest, task.own.database());
+        if target.has_tables && !self.replace {
             return Err(Error::misuse(format!(
                 "the database {database:?} is not empty: restore into another one, or ask to replace it"
             )));
         }
+        if growth > room.growth {
+            let message = format!(
+                "database or disk is full: the file adds {} MiB to {database:?}, and the memory limit of a member leaves {} MiB. \
+                 Raise the limit, or use file mode (--storage file)",
+                growth.div_ceil(1 << 20),
+                room.growth >> 20
+            );
+            return Err(Error::sql(FULL, message));
+        }
+        if !target.has_tables {
+            return Ok(true);
+        }
         if is_large && !self.may_empty_first {
             let message = format!(
                 "replacing {database:?} takes a commit of {} MiB, and the limit is {} MiB: restore into a new database or \
-                 cluster, or allow this one to be emptied first",
+                 cluster, allow this one to be emptied first, or use file mode (--storage file) on every member",
                 bytes(pages).div_ceil(1 << 20),
-                bytes(LARGEST_COMMIT) >> 20
+                largest >> 20
             );
             return Err(Error::sql(TOO_BIG, message));
         }
@@ -135,13 +158,9 @@ impl Restore<'_> {
         file::replace(task, &source.file, |task| {
             let target = Target::read(task)?;
             // go-dqlite overwrites the pages that it frees, so they are part of the transaction.
-            let old_pages = if target.has_tables {
-                number(task, "PRAGMA page_count")?
-            } else {
-                0
-            };
+            let old_pages = if target.has_tables { target.size } else { 0 };
             let pages = source.pages.saturating_add(old_pages);
-            Ok(self.prepare(task, target, pages)? && pages > LARGEST_COMMIT)
+            Ok(self.prepare(task, target, source.pages, pages)? && pages > LARGEST_COMMIT)
         })
     }
 
@@ -180,15 +199,17 @@ impl Restore<'_> {
                 if let Some(copy) = self.safety_copy.filter(|_| std::mem::take(&mut state.has_safety_copy)) {
                     let _ = std::fs::remove_file(copy);
                 }
-                let in_parts = self.prepare(task, target, source.pages)?;
+                let in_parts = self.prepare(task, target, source.pages, source.pages)?;
                 state.has_safety_copy = target.has_tables && self.safety_copy.is_some();
                 (1, in_parts)
             }
         };
         let part = Part {
-            filled: source
-                .pages
-                .min(if in_parts { done.saturating_add(PART) } else { u32::MAX }),
+            filled: source.pages.min(if in_parts {
+                done.saturating_add(PART.max(done / FILLED_PER_PAGE_OF_PART))
+            } else {
+                u32::MAX
+            }),
             schema_version: target.schema_version.wrapping_add(VERSION_STEP),
         };
         let committed = stage(task, source, target, done + 1, part)?.commit(task);
@@ -254,12 +275,17 @@ impl Target {
             Err(error) if is_damage(&error) => true,
             count => count? > 0,
         };
+        let size = match number(task, "PRAGMA page_count") {
+            Err(error) if is_damage(&error) => 0,
+            size => size?,
+        };
         let mut kept = |pragma| if has_tables { Ok(0) } else { number(task, pragma) };
         Ok(Self {
             user_version: kept("PRAGMA user_version")?,
             application_id: kept("PRAGMA application_id")?,
             schema_version: number(task, "PRAGMA schema_version")?,
             has_tables,
+            size,
         })
     }
 }

@@ -88,7 +88,7 @@ extern "C" fn glue_store_dump(storage: &Storage, name: Text) -> Option<Box<Answe
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_report(storage: &Storage) -> Option<Box<Answer>> {
-    or_default(|| Some(Box::new(storage.store.report())))
+    or_default(|| Some(Box::new(storage.store.report(storage.budget.room()))))
 }
 
 /// Returns the answer to another member's question, which has `size` bytes.

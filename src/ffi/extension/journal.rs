@@ -1,10 +1,12 @@
-//! Keeps the rollback journal of a replicated database in memory. The journal need not survive a crash, because uncommitted pages
-//! are also kept only in memory.
+//! Gives SQLite the rollback journal of a replicated database as a file.
 
 use std::ffi::{c_int, c_void};
 use std::{ptr, slice};
 
 use super::host::{Methods, RawFile, code};
+use crate::error::{Kind, Result};
+use crate::extension;
+use crate::ffi::guard::caught;
 
 /// SQLite's journal magic, which ends the record that names a super-journal (used for commits across several files).
 const MAGIC: &[u8] = b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7";
@@ -12,7 +14,7 @@ const MAGIC: &[u8] = b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7";
 #[repr(C)]
 pub(super) struct Journal {
     base: RawFile,
-    bytes: Vec<u8>,
+    bytes: extension::Journal,
 }
 
 impl Journal {
@@ -21,7 +23,7 @@ impl Journal {
             base: RawFile {
                 methods: &raw const METHODS,
             },
-            bytes: Vec::new(),
+            bytes: extension::Journal::default(),
         }
     }
 }
@@ -53,7 +55,7 @@ static METHODS: Methods = IN_MEMORY;
 ///
 /// # Safety
 /// `file` is an open `Journal`. SQLite calls the methods of one file one after the other.
-unsafe fn bytes<'a>(file: *mut RawFile) -> &'a mut Vec<u8> {
+unsafe fn bytes<'a>(file: *mut RawFile) -> &'a mut extension::Journal {
     // SAFETY: the caller's promise.
     unsafe { &mut (*file.cast::<Journal>()).bytes }
 }
@@ -67,41 +69,38 @@ unsafe extern "C" fn close(file: *mut RawFile) -> c_int {
 unsafe extern "C" fn read(file: *mut RawFile, into: *mut u8, length: c_int, position: i64) -> c_int {
     // SAFETY: SQLite passes its file, and room for `length` bytes.
     let (bytes, into) = unsafe { (bytes(file), slice::from_raw_parts_mut(into, length as usize)) };
-    let there = bytes.get(position as usize..).unwrap_or_default();
-    let (filled, rest) = into.split_at_mut(there.len().min(length as usize));
-    filled.copy_from_slice(&there[..filled.len()]);
-    rest.fill(0);
-    if rest.is_empty() {
-        code::OK
-    } else {
-        code::IOERR_SHORT_READ
+    code_of(|| match bytes.read(position as usize, into)? {
+        true => Ok(code::OK),
+        false => Ok(code::IOERR_SHORT_READ),
+    })
+}
+
+fn code_of(operation: impl FnOnce() -> Result<c_int>) -> c_int {
+    match caught(operation) {
+        Ok(code) => code,
+        Err(error) if error.kind() == Kind::NoMemory => code::IOERR_NOMEM,
+        Err(_) => code::IOERR_READ,
     }
 }
 
 unsafe extern "C" fn write(file: *mut RawFile, from: *const u8, length: c_int, position: i64) -> c_int {
     // SAFETY: SQLite passes its file, and `length` bytes.
     let (bytes, from) = unsafe { (bytes(file), slice::from_raw_parts(from, length as usize)) };
-    let (start, end) = (position as usize, (position as usize).saturating_add(from.len()));
-    // Room for a small transaction at once.
-    if end > bytes.capacity() && bytes.try_reserve(end.max(16 << 10) - bytes.len()).is_err() {
-        return code::IOERR_NOMEM;
-    }
-    bytes.resize(bytes.len().max(end), 0);
     // SQLite skips the rollback if the super-journal is gone, and another file's rollback deletes it because this journal is not on
     // the disk. So the record must not be recognized.
-    bytes[start..end].copy_from_slice(if from == MAGIC { &[0; 8] } else { from });
-    code::OK
+    let from = if from == MAGIC { &[0; 8] } else { from };
+    code_of(|| bytes.write(position as usize, from).map(|()| code::OK))
 }
 
 unsafe extern "C" fn truncate(file: *mut RawFile, size: i64) -> c_int {
     // SAFETY: SQLite passes its file.
-    unsafe { bytes(file) }.truncate(size as usize);
-    code::OK
+    let bytes = unsafe { bytes(file) };
+    code_of(|| bytes.truncate(size as usize).map(|()| code::OK))
 }
 
 unsafe extern "C" fn size(file: *mut RawFile, size: *mut i64) -> c_int {
     // SAFETY: SQLite passes its file, and a place for the size.
-    unsafe { *size = bytes(file).len() as i64 };
+    unsafe { *size = bytes(file).size() as i64 };
     code::OK
 }
 

@@ -36,7 +36,9 @@ impl CatchUp {
             Ok(progress) => {
                 storage.finish_offer(offer, Ok(image));
                 let (done, total) = (progress.done >> 10, progress.total >> 10);
-                peers.tell(format_args!("catching up: it has fetched {done} KiB, in which its {total} KiB differed"));
+                peers.tell(format_args!(
+                    "catching up: it has fetched {done} KiB, in which its {total} KiB differed"
+                ));
                 let stage = Stage::Installed;
                 peers.node.callbacks().progress(&Progress { stage, ..progress });
             }

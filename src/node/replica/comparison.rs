@@ -40,7 +40,9 @@ impl Comparison {
             self.last = Some(Instant::now());
             let allows = store.check_large_transactions().is_ok();
             if !std::mem::replace(&mut self.allows_large_transactions, allows) && allows {
-                peers.tell(format_args!("every member uses file mode, so transactions may have any size"));
+                peers.tell(format_args!(
+                    "every member uses file mode, so transactions may have any size"
+                ));
             }
         }
         self.last.map(|last| last + interval)

@@ -1,0 +1,124 @@
+//! Holds the bytes of a rollback journal. It need not survive a crash, because uncommitted pages do not either.
+
+use super::page_map::PageMap;
+use crate::error::Result;
+use crate::memory;
+use crate::pages::PAGE_SIZE;
+
+/// The size at which the journal's end moves to `blocks`.
+const LONGEST_TAIL: usize = 1 << 20;
+
+#[derive(Default)]
+pub(crate) struct Journal {
+    /// The bytes before `tail_start`, in blocks of a page's size.
+    blocks: PageMap,
+    tail_start: usize,
+    tail: Vec<u8>,
+}
+
+/// Returns the number of the block at `position`, the offset in it, and how many of `length` bytes lie in it.
+fn locate(position: usize, length: usize) -> (u32, usize, usize) {
+    let offset = position % PAGE_SIZE;
+    ((position / PAGE_SIZE) as u32, offset, length.min(PAGE_SIZE - offset))
+}
+
+impl Journal {
+    pub(crate) fn size(&self) -> usize {
+        self.tail_start + self.tail.len()
+    }
+
+    /// Returns false if the journal ends too early. The rest of `into` then holds zeros.
+    pub(crate) fn read(&self, mut position: usize, mut into: &mut [u8]) -> Result<bool> {
+        while position < self.tail_start && !into.is_empty() {
+            let (number, offset, length) = locate(position, into.len());
+            let (part, rest) = into.split_at_mut(length);
+            self.blocks.read(number, offset, part)?;
+            (position, into) = (position + length, rest);
+        }
+        let there = self
+            .tail
+            .get(position.saturating_sub(self.tail_start)..)
+            .unwrap_or_default();
+        let (filled, rest) = into.split_at_mut(there.len().min(into.len()));
+        filled.copy_from_slice(&there[..filled.len()]);
+        rest.fill(0);
+        Ok(rest.is_empty())
+    }
+
+    pub(crate) fn write(&mut self, mut position: usize, mut from: &[u8]) -> Result<()> {
+        while position < self.tail_start && !from.is_empty() {
+            let ((number, offset, length), mut block) = (locate(position, from.len()), [0; PAGE_SIZE]);
+            self.blocks.read(number, 0, &mut block)?;
+            block[offset..offset + length].copy_from_slice(&from[..length]);
+            self.blocks.set(number, &block)?;
+            (position, from) = (position + length, &from[length..]);
+        }
+        let start = position.saturating_sub(self.tail_start);
+        let (end, length) = (start.saturating_add(from.len()), self.tail.len());
+        if end > self.tail.capacity() {
+            // Room for a small transaction at once.
+            memory::reserve(&mut self.tail, end.max(16 << 10) - length, "the journal")?;
+        }
+        self.tail.resize(length.max(end), 0);
+        self.tail[start..end].copy_from_slice(from);
+        if self.tail.len() >= LONGEST_TAIL {
+            let (blocks, rest) = self.tail.as_chunks();
+            let mut numbered = (locate(self.tail_start, 0).0..).zip(blocks);
+            numbered.try_for_each(|(number, block)| self.blocks.set(number, block))?;
+            let moved = self.tail.len() - rest.len();
+            self.tail.drain(..moved);
+            self.tail_start += moved;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn truncate(&mut self, size: usize) -> Result<()> {
+        if size < self.tail_start {
+            let (number, offset, _) = locate(size, 0);
+            let mut tail = vec![0; offset];
+            self.blocks.read(number, 0, &mut tail)?;
+            self.blocks.pages.split_off(&number);
+            (self.tail_start, self.tail) = (size - offset, tail);
+        }
+        if size == 0 {
+            self.blocks.clear();
+        }
+        self.tail.truncate(size - self.tail_start);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_behaves_like_a_vector_beyond_its_memory() {
+        let (mut journal, mut model, mut seed) = (Journal::default(), Vec::new(), 1_u64);
+        let mut below = |limit: usize| {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (seed >> 33) as usize % limit
+        };
+        for turn in 0..3000 {
+            let bytes: Vec<u8> = [turn as u8, below(256) as u8, 7].repeat(below(16_000));
+            let at = if turn % 4 == 3 {
+                below(model.len() + 100)
+            } else {
+                model.len()
+            };
+            journal.write(at, &bytes).unwrap();
+            model.resize(model.len().max(at + bytes.len()), 0);
+            model[at..at + bytes.len()].copy_from_slice(&bytes);
+            if turn % 1000 == 999 {
+                model.truncate(model.len() - below(3 << 20));
+                journal.truncate(model.len()).unwrap();
+            }
+            let (at, mut read) = (below(model.len() + 100), vec![1; below(10_000) + 1]);
+            assert_eq!(journal.read(at, &mut read).unwrap(), at + read.len() <= model.len());
+            let mut expected = model.get(at..).unwrap_or_default().iter().chain(std::iter::repeat(&0));
+            assert!(read.iter().all(|byte| expected.next() == Some(byte)), "turn {turn}");
+            assert_eq!(journal.size(), model.len());
+        }
+        assert!(model.len() > 40 << 20);
+    }
+}

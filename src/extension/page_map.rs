@@ -1,0 +1,113 @@
+//! Holds the pages of a transaction or of its journal: the first 32 MiB in memory, and further ones in a temporary file.
+
+use std::collections::BTreeMap;
+use std::env;
+use std::fs::File;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::sync::Arc;
+
+use crate::engine::checksum::checksum;
+use crate::error::{Error, Result};
+use crate::memory;
+use crate::pages::{self, PAGE_SIZE, Page, PageSource};
+
+const MOST_IN_MEMORY: usize = 8192;
+
+pub(crate) enum Kept {
+    Memory(Box<Page>),
+    /// The file, the position in it in pages, and the page's checksum.
+    File(Arc<File>, u32, u32),
+}
+
+impl PageSource for Kept {
+    fn in_memory(&self) -> Option<&Page> {
+        match self {
+            Self::Memory(page) => Some(page),
+            Self::File(..) => None,
+        }
+    }
+
+    fn copy_to(&self, into: &mut Page) -> Result<()> {
+        match self {
+            Self::Memory(page) => *into = **page,
+            Self::File(file, slot, sum) => {
+                if file.read_exact_at(into, offset(*slot)).is_err() || checksum(into, 0) != *sum {
+                    return Err(Error::internal("an uncommitted page was damaged in a temporary file"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn offset(slot: u32) -> u64 {
+    u64::from(slot) * PAGE_SIZE as u64
+}
+
+#[derive(Default)]
+pub(crate) struct PageMap {
+    pub(crate) pages: BTreeMap<u32, Kept>,
+    /// None until it is needed. Then None inside if no directory has taken it.
+    file: Option<Option<Arc<File>>>,
+    slots: u32,
+}
+
+impl PageMap {
+    /// Stores a page. If the temporary file does not take it, it stays in memory. Page 1 always does.
+    pub(crate) fn set(&mut self, number: u32, page: &Page) -> Result<()> {
+        let slot = match self.pages.get_mut(&number) {
+            Some(Kept::Memory(kept)) => {
+                **kept = *page;
+                return Ok(());
+            }
+            Some(Kept::File(_, slot, _)) => Some(*slot),
+            None => (self.pages.len() >= MOST_IN_MEMORY && number != 1).then_some(self.slots),
+        };
+        let kept = match slot.and_then(|slot| self.write(slot, page)) {
+            Some(kept) => kept,
+            None => {
+                let mut copy = pages::new_page().ok_or_else(|| memory::none_for(PAGE_SIZE, "a written page"))?;
+                *copy = *page;
+                Kept::Memory(copy)
+            }
+        };
+        self.pages.insert(number, kept);
+        Ok(())
+    }
+
+    fn write(&mut self, slot: u32, page: &Page) -> Option<Kept> {
+        let file = self.file.get_or_insert_with(temporary_file).clone()?;
+        file.write_all_at(page, offset(slot)).ok()?;
+        self.slots = self.slots.max(slot + 1);
+        Some(Kept::File(file, slot, checksum(page, 0)))
+    }
+
+    /// Copies the bytes of a page from `offset` on. Returns false if the page is not here.
+    pub(crate) fn read(&self, number: u32, offset: usize, into: &mut [u8]) -> Result<bool> {
+        let Some(kept) = self.pages.get(&number) else {
+            return Ok(false);
+        };
+        let range = offset..offset + into.len();
+        if let Some(page) = kept.in_memory() {
+            into.copy_from_slice(&page[range]);
+            return Ok(true);
+        }
+        let mut page = [0; PAGE_SIZE];
+        kept.copy_to(&mut page)?;
+        into.copy_from_slice(&page[range]);
+        Ok(true)
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self = Self::default();
+    }
+}
+
+/// Creates a file without a name in the directory that SQLite would choose (sqlite.org/tempfiles.html, section 5).
+fn temporary_file() -> Option<Arc<File>> {
+    let chosen = ["SQLITE_TMPDIR", "TMPDIR"].into_iter().filter_map(env::var_os);
+    let mut options = File::options();
+    options.read(true).write(true).mode(0o600).custom_flags(libc::O_TMPFILE);
+    let mut dirs = chosen.chain(["/var/tmp", "/usr/tmp", "/tmp", "."].map(Into::into));
+    dirs.find_map(|dir| options.open(dir).ok()).map(Arc::new)
+}
