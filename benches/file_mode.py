@@ -124,7 +124,8 @@ def three(cluster: Cluster, megabytes: int) -> Rows:
 
     with limited(cluster, 0) as first, limited(cluster, 1) as second:
         with limited(cluster, 2) as third:
-            first("start", TABLES), second("start"), catch_up(third)
+            first("start", TABLES), second("start")
+            catch_up(third)
             rows = [("loading", timed(first, "run", ADD_MEGABYTE, megabytes), "works")]
             catch_up(third)
         first("run", "UPDATE big SET b = randomblob(980) WHERE id % 400 = 0")

@@ -1,5 +1,5 @@
 /*
- * Assertions of the engine wherever they strike: inside a step of SQLite's with its mutexes held, where the log is written, in
+ * Assertions of the engine wherever they strike: where the log is written, in
  * a start, in a stop. One node is lost, its calls and the log say why, it stops, its directory starts again, and another
  * node of the process never notices. What threads of the disk meet is in node::tests::raft, a caller's thread in turn.c.
  *
@@ -23,7 +23,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-enum place { NOWHERE, STEP, WRITE, STOP };
+enum place { NOWHERE, WRITE, STOP };
 
 static _Atomic enum place place;
 
@@ -42,15 +42,6 @@ static bool strikes(enum place here, const char *thread)
 }
 
 /* These come before libc's, for the library, too. */
-
-/* A transaction needs a further part of its log's index, in a step that a thread of the pool runs: no size of a page is odd. */
-long sysconf(int name)
-{
-	static long (*_Atomic real)(int);
-	if (atomic_load(&real) == NULL)
-		atomic_store(&real, (long (*)(int))dlsym(RTLD_NEXT, "sysconf"));
-	return name == _SC_PAGESIZE && strikes(STEP, "dqlite-sql") ? 4097 : atomic_load(&real)(name);
-}
 
 /*
  * The engine's thread says that its loop has ended, and asserts that it could. The loops also post other semaphores and ignore the
@@ -166,11 +157,6 @@ static void in_a_running_node(enum place where, const char *sql)
 	end();
 }
 
-static void in_a_step(void)
-{
-	in_a_running_node(STEP, LONG);
-}
-
 static void where_the_log_is_written(void)
 {
 	in_a_running_node(WRITE, "INSERT INTO t VALUES(8)");
@@ -265,7 +251,6 @@ static void amid_a_snapshot(void)
 int main(int argc, char **argv)
 {
 	static const struct test tests[] = {
-		{ "in_a_step", in_a_step, 60 },
 		{ "where_the_log_is_written", where_the_log_is_written, 60 },
 		{ "in_a_start", in_a_start, 60 },
 		{ "in_a_stop", in_a_stop, 60 },

@@ -92,6 +92,7 @@ struct Transfer<'a> {
     builder: Builder<'a>,
     /// The offer's id, and the position of the present tree in it.
     source: [u64; 2],
+    name: Name,
     index: u64,
     wanted: Vec<PageId>,
     /// Is told the number of bytes of each answer, and may end the transfer.
@@ -134,6 +135,9 @@ impl Transfer<'_> {
     }
 
     fn want(&mut self, tree: &mut Tree, id: PageId) -> Result<()> {
+        if let Some(page) = self.store.take_unapplied(&self.name, id) {
+            return self.builder.put(tree, id.0, id.1, &page);
+        }
         self.wanted.push(id);
         match self.wanted.len() {
             PAGES_OF_ANSWER => self.fetch_wanted(tree),
@@ -196,6 +200,7 @@ impl Store {
             peer,
             builder: Builder::new(&self.blocks, listing.index),
             source: [listing.id, 0],
+            name: Name::default(),
             index: listing.index,
             wanted: Vec::new(),
             progress,
@@ -203,6 +208,7 @@ impl Store {
         for (name, size, sum) in &listing.trees {
             let similar = image.get(name).or_else(|| image.get(name.strip_suffix(STAGED)?));
             let mut tree = similar.cloned().unwrap_or_default();
+            transfer.name = Arc::clone(name);
             let copied = transfer.copy(&mut tree, *size, *sum);
             // A tree whose node is unreadable may be half resized.
             if copied != Err(Fault::DamagedNode) {

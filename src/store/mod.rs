@@ -12,7 +12,7 @@
 //! | `command`, `catalog`, `history`, `apply` | applying the log |
 //! | `image`, `snapshots` | snapshots |
 //! | `answers` | pages for clients |
-//! | `offers`, `fetch`, `repair`, `members` | pages for and from other members |
+//! | `offers`, `fetch`, `unapplied`, `repair`, `members` | pages for and from other members |
 
 mod answers;
 mod apply;
@@ -38,6 +38,7 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod unapplied;
 mod words;
 mod writer;
 mod written;
@@ -85,6 +86,7 @@ pub(crate) struct Store {
     snapshots: snapshots::Snapshots,
     offers: Mutex<Vec<Arc<Offer>>>,
     members: Mutex<members::Members>,
+    unapplied: Mutex<unapplied::Unapplied>,
     /// The tree of a database that was never written.
     blank: Tree,
     /// `FileMode::most_unsaved` in pages.
@@ -121,6 +123,7 @@ impl Store {
             snapshots: snapshots::Snapshots::default(),
             offers: Mutex::default(),
             members: Mutex::default(),
+            unapplied: Mutex::default(),
             blank,
             most_unsaved,
             last_id: AtomicU64::new(0),

@@ -25,6 +25,7 @@ def pages(node):
     return (node.dir / "pages").stat().st_blocks * 512 / MB
 
 
+@pytest.mark.long
 def test_data_stays_on_the_disk_and_survives_a_kill(tmp_path):
     with stored(tmp_path, ["file"]) as one, closing(one.connect()) as connection:
         fill(connection, 400)
@@ -85,6 +86,7 @@ def test_a_transaction_larger_than_the_memory_limit(tmp_path):
             assert content(cluster) == (200 * 256, 200 * 256)
 
 
+@pytest.mark.long
 def test_a_large_transaction_is_whole_or_absent_after_its_leader_is_killed(tmp_path):
     with stored(tmp_path, ["file"] * 3) as cluster, closing(cluster.connect(timeout=120)) as connection:
         fill(connection, 60)

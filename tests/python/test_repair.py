@@ -104,7 +104,7 @@ def test_a_lone_node_neither_serves_nor_backs_up_a_damaged_page(tmp_path, mode):
             with pytest.raises(libdqlitepy.Error, match="does not match its checksum"):
                 connection.execute("SELECT filling FROM t WHERE id = 700").fetchall()
             change(connection, "id = 5")
-        done = program.run("dump", one.list, "test.db", tmp_path / "copy.db")
+        done = program.run(one.list, "test.db", f".backup {tmp_path}/copy.db")
         assert done.returncode != 0 and "does not match its checksum" in done.stderr
         assert not (tmp_path / "copy.db").exists()
         if mode == "memory":

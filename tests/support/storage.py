@@ -60,7 +60,7 @@ class StoredNode(Node):
 
     def fault(self, name: str) -> Path:
         """Returns the file that turns a fault of FAULTY_DISK on."""
-        return self.dir.with_name(f"{self.dir.name}.{name}")
+        return Path(f"{self.dir}.{name}")
 
     def snapshots(self) -> list[Path]:
         return sorted(self.dir.glob("snapshot-*[0-9]"), key=lambda path: [int(part) for part in path.name.split("-")[2:]])
@@ -100,7 +100,9 @@ def fill(connection: Any, megabytes: int) -> None:
 
 
 def change(connection: Any, where: str) -> None:
-    connection.execute(f"UPDATE t SET round = round + 1, filling = printf('row %d of %d;%.3850c', id, round + 1, 'x') WHERE {where}")
+    connection.execute(
+        f"UPDATE t SET round = round + 1, filling = printf('row %d of %d;%.3850c', id, round + 1, 'x') WHERE {where}"
+    )
 
 
 def content(cluster: Any) -> tuple[int, int]:

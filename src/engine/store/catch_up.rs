@@ -6,6 +6,7 @@ use std::slice;
 use super::Storage;
 use super::outcome::{Outcome, Reason, reported};
 use super::requests::Text;
+use crate::engine::boundary::or_default;
 use crate::engine::sys;
 use crate::pages::offer_in;
 use crate::store::{Fault, Image, Result};
@@ -36,6 +37,7 @@ impl Storage {
     pub(crate) fn finish_offer(&self, offer: u64, result: Result<Image>) {
         let mut catch_up = self.catch_up.lock();
         if catch_up.offer == offer {
+            self.store.forget_unapplied();
             catch_up.result = Some(result);
         }
     }
@@ -90,6 +92,18 @@ extern "C" fn glue_store_catch_up(
 extern "C" fn glue_store_cancel_catch_up(storage: &Storage) {
     reported(None, || {
         *storage.catch_up.lock() = CatchUp::default();
+        storage.store.forget_unapplied();
         Ok(())
     });
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_keep_unapplied(storage: &Storage, entry: NonNull<u8>, size: usize, most: u64) -> bool {
+    // SAFETY: the glue passes so many bytes.
+    or_default(|| {
+        storage
+            .store
+            .keep_unapplied(unsafe { slice::from_raw_parts(entry.as_ptr(), size) }, most)
+    })
 }

@@ -91,5 +91,7 @@ pub(super) fn fetch(
         *image = storage.store.readable_image();
         copied = storage.store.copy_offer(image, listing, peer, &mut count);
     }
-    copied.map(|()| progress)
+    copied?;
+    peers.node.callbacks().progress(&progress);
+    Ok(progress)
 }
