@@ -8,7 +8,7 @@ from pathlib import Path
 import libdqlitepy
 import pytest
 from support import program, wait_until
-from support.storage import change, content, fill, stored
+from support.storage import change, content, faulty_disk, fill, stored
 
 PAGE = 4096
 ROW = b"row 700 of 0;"
@@ -55,6 +55,14 @@ def fill_and_save(cluster):
         wait_until(lambda node=node: any(int(path.name.split("-")[2]) >= last for path in node.snapshots()), 30)
 
 
+def figure(node, name):
+    return wait_until(lambda: node.worker.ok("metrics").get(f"dqlitepy_{name}"), 30)["samples"][0]["value"]
+
+
+def check(cluster):
+    return program.run("status", "--check", cluster.list)
+
+
 def test_a_bit_that_flips_in_a_followers_memory_is_never_served(tmp_path):
     with stored(tmp_path, ["memory"] * 3) as cluster:
         with closing(cluster.connect()) as connection:
@@ -65,6 +73,10 @@ def test_a_bit_that_flips_in_a_followers_memory_is_never_served(tmp_path):
         cluster.make_leader(follower)
         assert content(cluster) == (1024, 0)
         follower.wait_for_log("It was replaced by another member's copy")
+        wait_until(lambda: check(cluster).returncode == 0, 60, lambda: check(cluster).stderr)
+        assert figure(follower, "damaged_pages_total") >= figure(follower, "repaired_pages_total") >= 1
+        assert figure(follower, "unrepaired_pages") == 0
+        assert [figure(node, "damaged_pages_total") for node in cluster.followers()] == [0, 0]
 
 
 @pytest.mark.parametrize("mode", ["memory", "file"])
@@ -107,6 +119,9 @@ def test_a_lone_node_neither_serves_nor_backs_up_a_damaged_page(tmp_path, mode):
         done = program.run(one.list, "test.db", f".backup {tmp_path}/copy.db")
         assert done.returncode != 0 and "does not match its checksum" in done.stderr
         assert not (tmp_path / "copy.db").exists()
+        done = check(one)
+        assert done.returncode == 1 and "has a damaged page" in done.stderr and "What to do: " in done.stderr, done.stderr
+        assert [figure(one[1], name) for name in ("unrepaired_pages", "repaired_pages_total")] == [1, 0]
         if mode == "memory":
             one[1].restart()
             assert content(one) == (2048, 1)
@@ -130,10 +145,34 @@ def test_a_member_that_differs_from_the_majority_replaces_its_pages(tmp_path):
         with closing(cluster.connect()) as connection:
             wait_until(lambda: change(connection, "id = 5") or "its databases were made equal" in follower.log(), 60)
         assert "its databases differ from those of node" in follower.log()
+        assert figure(follower, "checksum_mismatches_total") >= 1
+        wait_until(lambda: check(cluster).returncode == 0, 60, lambda: check(cluster).stderr)
         expected = content(cluster)
         cluster.make_leader(follower)
         assert content(cluster) == expected
         assert not any("made equal" in node.log() for node in cluster.followers())
+
+
+def test_a_member_is_not_ready_while_its_databases_are_replaced(tmp_path):
+    with stored(tmp_path, ["memory"] * 3, faulty_disk(tmp_path), snapshot_params=OFTEN, snapshot_compression=0) as cluster:
+        # With one differing database, a second attempt would find its page in memory and need no disk.
+        with closing(cluster.connect("other.db")) as connection:
+            fill(connection, 3)
+        fill_and_save(cluster)
+        follower, other = cluster.followers()
+        other.kill()
+        follower.variables["DQLITEPY_STORAGE"] = "file"
+        falsify(follower)
+        # The repair needs the majority, and then lasts for as long as the disk is full.
+        follower.fault("is-full").touch()
+        other.start()
+        follower.wait_for_log("repairing its databases from")
+        wait_until(lambda: "are being replaced" in (follower.worker.call("probe").error or ""), 60)
+        done = check(cluster)
+        assert done.returncode == 1 and f"{follower.address} does not serve while" in done.stderr, done.stderr
+        assert re.search(f"{follower.address} .* repairing ", done.stdout)
+        follower.fault("is-full").unlink()
+        wait_until(lambda: follower.worker.call("probe").code == 0, 60)
 
 
 def test_without_a_majority_a_difference_is_reported_and_nothing_is_replaced(tmp_path):
@@ -142,4 +181,8 @@ def test_without_a_majority_a_difference_is_reported_and_nothing_is_replaced(tmp
         follower = cluster.followers()[0]
         falsify(follower)
         follower.wait_for_log("its databases differ from those of node")
+        assert figure(follower, "checksum_mismatches_total") == 1
+        done = check(cluster)
+        assert done.returncode == 1 and f"{follower.address} has other data than" in done.stderr, done.stderr
+        assert "What to do: A member that differs from the majority" in done.stderr
         assert not any("made equal" in node.log() for node in cluster.nodes)
