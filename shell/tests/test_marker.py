@@ -122,6 +122,12 @@ def test_marker_overwrites_nothing(path: Path, name: str) -> None:
     assert [file.read_text() for file in path.parent.iterdir()] == ["mine"]
 
 
+@pytest.mark.parametrize(("content", "advice"), [("", "it is empty, so delete it"), ("local", "place of a lost marker")])
+def test_marker_says_how_to_replace_a_lost_one(path: Path, content: str, advice: str) -> None:
+    path.write_text(content)
+    refuse(advice, "marker", path, "--cluster", "127.0.0.1:1")
+
+
 def cause(path: Path) -> str:
     """Returns why the extension refuses a marker, and its warning."""
     return str([rows("extension", path, f"PRAGMA dqlitepy_{what}") for what in ("error", "warning")])

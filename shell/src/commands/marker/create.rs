@@ -17,11 +17,14 @@ pub(crate) fn create(options: &MarkerOptions) -> Result<i32> {
     let marker = options.marker(folder.join(name))?;
     // A SQLite without the extension would take such a file for the marker's own, and write its pages into the marker.
     for path in ["", "-wal", "-journal"].map(|suffix| with_suffix(&marker.path, suffix)) {
-        if path.symlink_metadata().is_ok() {
-            return Err(Failure::new(format!(
-                "{} exists. What to do: use dqlitepy convert for a SQLite database; edit or delete an old marker",
-                path.display()
-            )));
+        if let Ok(found) = path.symlink_metadata() {
+            let advice = if found.is_file() && found.len() == 0 {
+                "it is empty, so delete it and repeat this command"
+            } else {
+                "use dqlitepy convert for a SQLite database; edit or delete an old marker. If a local database has taken the \
+                 place of a lost marker, move it away"
+            };
+            return Err(Failure::new(format!("{} exists. What to do: {advice}", path.display())));
         }
     }
     let placed = marker.draft()?.persist_noclobber(&marker.path);

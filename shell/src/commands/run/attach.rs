@@ -25,7 +25,14 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(super) fn run(directory: &Path, program: &[OsString]) -> Result<i32, Exit> {
     refuse_other_options()?;
     program::check(program)?;
-    let record = Record::read(&data_directory(directory))?;
+    let data = data_directory(directory);
+    // A first start writes the record only when the cluster has formed, so a later attempt may succeed.
+    let code = if Record::is_missing(&data) {
+        NOT_RUNNING
+    } else {
+        NEEDS_OPERATOR
+    };
+    let record = Record::read(&data).map_err(|failure| Exit(code, failure.message))?;
     let mut environment = Parts::find()?.environment(&record);
     environment.push((variable::ATTACHED, "1".into()));
     let stream = connect(&record).map_err(|error| {

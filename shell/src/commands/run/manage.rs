@@ -1,5 +1,6 @@
 //! `dqlitepy folder`: lists the databases of `dqlitepy run`, brings deleted ones back, purges them, and exports all.
 
+use std::env;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -125,19 +126,21 @@ fn list(catalog: &Catalog, as_json: bool) -> Result<()> {
 
 fn undelete(catalog: &Catalog, root: &Path, wanted: &str, new_path: Option<&str>) -> Result<()> {
     let relative = |path: &str| {
-        let inside = Path::new(path)
-            .strip_prefix(root)
-            .ok()
-            .and_then(Path::to_str)
-            .unwrap_or(path);
+        // From outside the folder, `data/app.db` is what the shell completes. Other relative paths begin at the folder.
+        let here = env::current_dir().ok().filter(|here| !here.starts_with(root));
+        let full = here.unwrap_or_default().join(path);
+        let inside = full.strip_prefix(root).ok().and_then(Path::to_str).unwrap_or(path);
         let inside = Some(inside.to_owned()).filter(|it| is_relative(it));
         inside.ok_or_else(|| Failure::new(format!("{path} is no path below {}", root.display())))
     };
-    let wanted = relative(wanted)?;
-    let deleted = catalog
-        .deleted()?
-        .into_iter()
-        .find(|it| it.path == wanted || it.name == wanted);
+    let all = catalog.deleted()?;
+    let is_listed = all.iter().any(|it| it.path == wanted);
+    let wanted = if is_listed {
+        wanted.to_owned()
+    } else {
+        relative(wanted)?
+    };
+    let deleted = all.into_iter().find(|it| it.path == wanted || it.name == wanted);
     let deleted = deleted.ok_or_else(|| {
         Failure::new(format!(
             "no deleted database is {wanted}. What to do: see `dqlitepy folder list`"

@@ -24,7 +24,7 @@ pub(super) const ADVICE: &str = "use a build of the program that links the syste
 /// Refuses a program that is missing, or that has SQLite and cannot load the library. A static launcher without SQLite passes.
 pub(super) fn check(program: &[OsString]) -> Result<(), Exit> {
     let name = program.first().map(OsString::as_os_str).unwrap_or_default();
-    let path = locate(name).ok_or_else(|| Exit(NOT_FOUND, format!("{}: no such program", name.display())))?;
+    let path = locate(name).ok_or_else(|| Exit(NOT_FOUND, not_found(name)))?;
     if !is_executable(&path) {
         return Err(Exit(NOT_EXECUTABLE, format!("{} is not executable", path.display())));
     }
@@ -38,6 +38,19 @@ pub(super) fn check(program: &[OsString]) -> Result<(), Exit> {
             ),
         )),
         _ => Ok(()),
+    }
+}
+
+fn not_found(name: &OsStr) -> String {
+    let shown = name.display();
+    if Path::new(name).is_file() {
+        format!("{shown}: no such program in PATH. What to do: write ./{shown}, or put its interpreter in front")
+    } else if name.as_encoded_bytes().contains(&b' ') {
+        format!(
+            "{shown}: no such program. What to do: leave out the quotes around the command, or put `sh -c` in front"
+        )
+    } else {
+        format!("{shown}: no such program")
     }
 }
 

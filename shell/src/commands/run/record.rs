@@ -39,7 +39,19 @@ impl Record {
         })
     }
 
+    /// Returns false if the user may not look into the directory.
+    pub(super) fn is_missing(directory: &Path) -> bool {
+        matches!(directory.join(FILE).try_exists(), Ok(false))
+    }
+
     pub(super) fn read(directory: &Path) -> Result<Self> {
+        if Self::is_missing(directory) {
+            return Err(Failure::new(format!(
+                "`dqlitepy run` has not served {} yet. What to do: name its --dir, or its --databases if it has no --dir; or \
+                 wait until its log says \"serves\"",
+                directory.display()
+            )));
+        }
         let path = directory.join(FILE);
         let bytes = fs::read(&path).map_err(|error| {
             Failure::new(format!(

@@ -55,7 +55,12 @@ pub(super) fn open(folder: &Folder, path: &str, creates: bool) -> Answer<Option<
             change.sync_path(path, Some(&folder.catalog.create(path)?))?;
         }
         Found::Sqlite => change.adopt(path)?,
-        Found::Copy => return refuse("is a copy of a placeholder, and holds no data. What to do: delete it"),
+        Found::Copy => {
+            return refuse(
+                "is a copy of a placeholder, or was made with another --databases, and holds no data. What to do: correct \
+             --databases, or delete the copy",
+            );
+        }
         Found::Foreign => return refuse("is a placeholder of another cluster. What to do: delete it"),
         Found::Other if known.is_some() => return refuse("hides a replicated database. What to do: move it away"),
         // It has the size of a database, and a SQLite with encryption would use it.

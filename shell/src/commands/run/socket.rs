@@ -125,10 +125,15 @@ impl Socket {
         let mut logged = lock(&self.outside);
         if logged.len() < MOST_OUTSIDE && logged.insert(path.to_owned()) {
             let folder = self.folder.rule.root.display();
-            say(
-                "info",
-                &format!("the program has opened {path}, which is outside {folder} and so NOT replicated"),
-            );
+            let text = format!("the program has opened {path}, which is outside {folder} and so NOT replicated");
+            if self.folder.catalog.live().is_ok_and(|live| live.is_empty()) {
+                say(
+                    "warning",
+                    &format!("{text}. That folder has no database yet: check --databases"),
+                );
+            } else {
+                say("info", &text);
+            }
         }
     }
 

@@ -55,7 +55,12 @@ pub(super) fn open(place: &str, service: Arc<Service>, status: Arc<StatusPage>) 
         Err(_) => place.to_owned(),
     };
     let failed = |error: io::Error| Failure::new(format!("--http {place}: {error}"));
-    let listener = TcpListener::bind(&place).map_err(failed)?;
+    let listener = TcpListener::bind(&place).map_err(|error| match error.kind() {
+        io::ErrorKind::AddrInUse => Failure::new(format!(
+            "--http {place}: the port is in use by another socket. What to do: choose another port, or stop what listens there"
+        )),
+        _ => failed(error),
+    })?;
     let address = listener.local_addr().map_err(failed)?;
     let server = Arc::new(Server {
         service,

@@ -101,6 +101,13 @@ fn address(directory: &str, options: &ServerOptions) -> Result<String> {
     }
     let known = dqlitepy::directory_addresses(format!("{directory}/info.yaml")).ok();
     known.map(|addresses| addresses.join(",")).ok_or_else(|| {
+        let inner = std::path::Path::new(directory).join(".dqlitepy");
+        if inner.join("info.yaml").exists() {
+            return Failure::new(format!(
+                "{directory} is a folder of `dqlitepy run`. What to do: name its data directory, {}",
+                inner.display()
+            ));
+        }
         Failure::new(format!(
             "{directory} belongs to no node yet. What to do: say --address HOST:PORT, where other members and clients reach this node"
         ))
