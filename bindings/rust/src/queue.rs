@@ -147,7 +147,7 @@ impl Queue {
         check(unsafe { ffi::dqlitepy_queue_cancel(self.handle, token.0) })
     }
 
-    /// Submits [`Node::open`], for a [`Reply::Connection`].
+    /// Submits [`Node::open`]. Its result is a [`Reply::Connection`].
     pub fn open_on(&self, node: &Node, database: &str) -> Result<Token> {
         let database = c_database(database)?;
         // SAFETY: the string lives through the call, which copies it.
@@ -156,7 +156,7 @@ impl Queue {
         })
     }
 
-    /// Submits [`Connection::open`], for a [`Reply::Connection`].
+    /// Submits [`Connection::open`]. Its result is a [`Reply::Connection`].
     pub fn open(&self, members: &[&str], database: &str) -> Result<Token> {
         let (members, database) = (c_members(members)?, c_database(database)?);
         // SAFETY: the strings live through the call, which copies them.
@@ -165,7 +165,7 @@ impl Queue {
         })
     }
 
-    /// Submits [`Connection::open_with_tls`], for a [`Reply::Connection`]. It reads the certificate's files first.
+    /// Submits [`Connection::open_with_tls`]. Its result is a [`Reply::Connection`]. It reads the certificate's files first.
     pub fn open_with_tls(&self, members: &[&str], database: &str, tls: &Tls) -> Result<Token> {
         let (members, database) = (c_members(members)?, c_database(database)?);
         let [certificate, key, pool] = tls.pointers();
@@ -193,7 +193,7 @@ impl Queue {
         Ok(token)
     }
 
-    /// Submits [`Connection::execute`], for a [`Reply::Executed`].
+    /// Submits [`Connection::execute`]. Its result is a [`Reply::Executed`].
     pub fn execute(&self, connection: &Connection, sql: &str, parameters: &[Value]) -> Result<Token> {
         let (session, text, raw) = (connection.session, sql.as_ptr().cast(), raw_values(parameters));
         // SAFETY: the text and the values have the given sizes, and the call copies them.
@@ -202,7 +202,7 @@ impl Queue {
         })
     }
 
-    /// Submits [`Connection::execute_many`], for a [`Reply::Executed`].
+    /// Submits [`Connection::execute_many`]. Its result is a [`Reply::Executed`].
     pub fn execute_many(&self, connection: &Connection, sql: &str, sets: &[impl AsRef<[Value]>]) -> Result<Token> {
         let sets: Vec<&[Value]> = sets.iter().map(AsRef::as_ref).collect();
         // The library wants a width above 0 even without sets.
@@ -218,7 +218,7 @@ impl Queue {
         })
     }
 
-    /// Submits [`Connection::query`], for a [`Reply::Rows`].
+    /// Submits [`Connection::query`]. Its result is a [`Reply::Rows`].
     pub fn query(&self, connection: &Connection, sql: &str, parameters: &[Value]) -> Result<Token> {
         let (session, text, raw) = (connection.session, sql.as_ptr().cast(), raw_values(parameters));
         // SAFETY: the text and the values have the given sizes, and the call copies them.
@@ -227,7 +227,7 @@ impl Queue {
         })
     }
 
-    /// Submits [`Connection::prepare`], for a [`Reply::Statement`].
+    /// Submits [`Connection::prepare`]. Its result is a [`Reply::Statement`].
     pub fn prepare(&self, connection: &Connection, sql: &str) -> Result<Token> {
         // SAFETY: the text has the given size, and the call copies it.
         self.submit(Expected::Statement { sql: sql.to_owned() }, |queue, token| unsafe {
@@ -235,7 +235,7 @@ impl Queue {
         })
     }
 
-    /// Submits [`Connection::await_change`] without a time limit, for a [`Reply::Version`]. Later requests do not wait for it.
+    /// Submits [`Connection::await_change`] without a time limit. Its result is a [`Reply::Version`]. Later requests do not wait for it.
     pub fn await_change(&self, connection: &Connection, since: u64) -> Result<Token> {
         // SAFETY: the function takes any numbers.
         self.submit(Expected::Version, |queue, token| unsafe {
@@ -243,7 +243,7 @@ impl Queue {
         })
     }
 
-    /// Submits [`Statement::raw_execute`] with the values that are bound now, for a [`Reply::Executed`].
+    /// Submits [`Statement::raw_execute`] with the values that are bound now. Its result is a [`Reply::Executed`].
     pub fn execute_statement(&self, statement: &mut Statement<'_>) -> Result<Token> {
         // SAFETY: the function takes any numbers.
         self.submit(Expected::Executed, |queue, token| unsafe {
@@ -251,7 +251,7 @@ impl Queue {
         })
     }
 
-    /// Submits [`Statement::raw_query`] with the values that are bound now, for a [`Reply::Rows`].
+    /// Submits [`Statement::raw_query`] with the values that are bound now. Its result is a [`Reply::Rows`].
     pub fn query_statement(&self, statement: &mut Statement<'_>) -> Result<Token> {
         // SAFETY: the function takes any numbers.
         self.submit(Expected::Rows, |queue, token| unsafe {
@@ -259,7 +259,7 @@ impl Queue {
         })
     }
 
-    /// Submits [`Statement::run_batch`], for a [`Reply::Executed`].
+    /// Submits [`Statement::run_batch`]. Its result is a [`Reply::Executed`].
     pub fn run_batch(&self, statement: &mut Statement<'_>) -> Result<Token> {
         // SAFETY: the function takes any numbers.
         self.submit(Expected::Executed, |queue, token| unsafe {

@@ -21,13 +21,13 @@ const SAVEPOINT: &CStr = c"dqlitepy_savepoint";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i32)]
 pub enum TransactionBehavior {
-    /// At its first write, which fails if another connection has written since its first read.
+    /// Takes the write lock at the first write, which fails if another connection has written since the first read.
     Deferred = ffi::DEFERRED,
-    /// At its beginning.
+    /// Takes the write lock when the transaction begins.
     Immediate = ffi::IMMEDIATE,
     /// The same as `Immediate`, because readers never wait for writers.
     Exclusive = ffi::EXCLUSIVE,
-    /// Never: it reads one state of the database, from the node's own copy if the read mode allows it.
+    /// Takes no write lock. Reads one state of the database, from the node's own copy if the read mode allows it.
     ReadOnly = ffi::READ_ONLY,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The read lock takes a view of the store, which the connection sees as the database file. The write lock is the database's. When
 //! it is released, the frames that SQLite has committed become a transaction. This relies on the order of the lock calls in
-//! SQLite's wal.c, so review it after an update of SQLite.
+//! SQLite's wal.c, so review it after an update of SQLite. The simulator and the extension's differential tests check it.
 
 use std::ffi::c_int;
 use std::ptr::NonNull;

@@ -88,7 +88,8 @@ impl File {
         self.connection.write_frame(at, number, page)
     }
 
-    /// Checks from time to time a transaction that has reached `pages` pages, the last of which is page `number`.
+    /// Returns an error if the node has no room for a transaction that has grown to `pages` pages, the last of which is page
+    /// `number`. It checks only once every `PAGES_PER_CHECK` pages.
     fn admit_growing(&self, pages: usize, number: u32) -> Result<()> {
         match pages.is_multiple_of(PAGES_PER_CHECK) {
             true => self.admit(pages, number.saturating_sub(self.connection.applied_size())),
@@ -96,7 +97,7 @@ impl File {
         }
     }
 
-    /// Checks a transaction of so many pages, which adds `growth` pages to its database.
+    /// Returns an error if the node has no room for a transaction that writes `pages` pages and adds `growth` to its database.
     fn admit(&self, pages: usize, growth: u32) -> Result<()> {
         let store = &self.storage.store;
         store.check_room()?;
@@ -252,7 +253,7 @@ extern "C" fn glue_file_unstage(file: &mut File) {
     or_fail_node(|| file.connection.unstage());
 }
 
-/// A large transaction on its way to the log.
+/// A large transaction that is written to the raft log as several entries, and how far that has progressed.
 struct Parts {
     transaction: Arc<Transaction>,
     database: Vec<u8>,

@@ -36,11 +36,12 @@ pub(super) struct Pools {
     pub(super) upkeep: Pool,
 }
 
-/// A database's follower, which is either here or lent to a thread.
+/// Holds the `Follower` that backs up one database. While a worker thread runs it, `follower` is None and `turn` is pending.
 struct Followed {
     follower: Option<Box<Follower>>,
     turn: Pending<Box<Follower>>,
-    /// `Follower::confirmed` as of the last time that the follower was here.
+    /// The backup has every write that was acknowledged before this moment. It is a copy of `Follower::confirmed`, which cannot
+    /// be read while a worker thread runs the follower.
     confirmed: Option<Moment>,
 }
 
@@ -139,7 +140,8 @@ impl Supervisor {
         }
     }
 
-    /// Takes back the followers whose turn has ended. Returns whether all are back.
+    /// Collects each database's `Follower` from the worker thread that has finished running it. Returns true if none is still
+    /// queued or running.
     fn collect(&mut self) -> bool {
         for (database, followed) in &mut self.followed {
             if let Some(result) = followed.turn.result() {
