@@ -59,11 +59,10 @@ impl Damage {
             self.changed.notify_all();
         }
         let deadline = Instant::now() + PATIENCE;
-        while wait == Wait::Repair
-            && self.has_peers.load(Relaxed)
-            && lists.wanted.contains(&id)
-            && !self.changed.wait_until(&mut lists, deadline).timed_out()
-        {}
+        if wait == Wait::Repair && self.has_peers.load(Relaxed) {
+            let is_wanted = |lists: &mut Lists| lists.wanted.contains(&id);
+            self.changed.wait_while_until(&mut lists, is_wanted, deadline);
+        }
         copy(&lists)
     }
 

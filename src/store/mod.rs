@@ -176,6 +176,14 @@ impl Store {
         Some(self.catalog.lock().databases.get(name)?.inner.lock().state.tree.size)
     }
 
+    /// Returns true if an entry after the log index has changed or deleted the database.
+    pub(crate) fn has_changed(&self, name: &[u8], index: u64) -> bool {
+        self.catalog.lock().databases.get(name).is_none_or(|database| {
+            let state = &database.inner.lock().state;
+            !state.exists || state.tree.root.changed > index
+        })
+    }
+
     /// Returns the number of databases that exist or are open.
     pub(crate) fn count(&self) -> usize {
         self.catalog.lock().databases.len()

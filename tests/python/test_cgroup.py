@@ -215,8 +215,8 @@ def test_large_queries_and_an_open_reader_kill_nothing(tmp_path, address, cgroup
         attempt(db, "SELECT length(group_concat(a)) FROM t")
         reader.execute("BEGIN")
         attempt(reader, "SELECT count(*) FROM t")
-        for _ in range(150):
-            db.execute("UPDATE t SET a = randomblob(1000000) WHERE rowid = 1")
+        for row in range(120):
+            db.execute("UPDATE t SET a = randomblob(1000000) WHERE rowid = ?", (row + 1,))
         attempt(reader, "SELECT count(*) FROM t")
         os._exit(0)
     """

@@ -70,12 +70,11 @@ def test_no_content_stops_snapshots_a_start_or_a_join(tmp_path):
             member.kill()
         members.start()
         assert write(members, 1) == rows + 1
-        support.wait_until(lambda: all(f'"{name}" from a snapshot' in members[1].log() for name in ("syntax", "lost table")))
         members.make_leader(members[1])
         members[3].kill()
         members[3].wipe()
         members[3].start()
-        support.wait_until(lambda: '"syntax" from a snapshot' in members[3].log(), 30)
+        support.wait_until(lambda: "is installed" in members[3].log(), 30)
         members.make_leader(members[3])
         assert write(members, 1) == rows + 2
 

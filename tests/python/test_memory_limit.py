@@ -202,23 +202,45 @@ def fails(code, action, *arguments):
     assert error.value.sqlite_errorcode == code
 
 
+@pytest.fixture
+def filled(tmp_path, address):
+    """A node with a limit of 32 MiB and a table of 8 MB. Readers may keep about 5 MB."""
+    with closing(start_node(address, tmp_path, memory_limit=32 * MIB)) as node:
+        connect(node).execute(f"CREATE TABLE t AS {ROWS.format(1000, 'randomblob(8000)')}")
+        yield node
+
+
 def rewrite(node, times):
+    """Each time changes the 0.5 MB that have been unchanged for the longest."""
     writer = connect(node)
-    for _ in range(times):
-        writer.execute("UPDATE t SET a = randomblob(900)")
+    (turn,) = writer.execute("PRAGMA user_version").fetchone()
+    for step in range(turn, turn + times):
+        writer.execute("UPDATE t SET a = randomblob(8000) WHERE i / 63 = ?", (step % 16,))
+    writer.execute(f"PRAGMA user_version = {turn + times}")
+
+
+def test_a_reader_of_an_unchanged_database_is_not_ended(filled):
+    old, other = connect(filled), libdqlitepy.connect(filled, "other.db", autocommit=True)
+    other.execute("CREATE TABLE t AS SELECT 1")
+    for reader in (other, old):
+        reader.execute("BEGIN")
+        count(reader)
+    rewrite(filled, 15)
+    fails(ABORT, count, old)
+    assert count(other) == 1
 
 
 @pytest.mark.parametrize("end", ["ROLLBACK", "COMMIT"])
-def test_the_oldest_transaction_is_ended_before_the_limit(limited, end):
-    old, young = connect(limited), connect(limited)
+def test_the_oldest_transaction_is_ended_before_the_limit(filled, end):
+    old, young = connect(filled), connect(filled)
     old.execute("BEGIN")
     assert count(old) == 1000
-    rewrite(limited, 5)
+    rewrite(filled, 5)
     assert count(old) == 1000
-    rewrite(limited, 10)
+    rewrite(filled, 10)
     young.execute("BEGIN")
     assert count(young) == 1000
-    rewrite(limited, 2)
+    rewrite(filled, 2)
     assert count(young) == 1000
     # No statement runs outside of the transaction that its client believes to be in.
     for sql in ("SELECT 1", "DELETE FROM t", "DELETE FROM t"):
@@ -231,42 +253,42 @@ def test_the_oldest_transaction_is_ended_before_the_limit(limited, end):
     assert count(old) == 1000
 
 
-def test_a_cursor_that_is_not_read_is_ended(limited):
-    db = connect(limited)
+def test_a_cursor_that_is_not_read_is_ended(filled):
+    db = connect(filled)
     cursor = db.execute("SELECT t.i, t.a FROM t, t AS again")
     cursor.fetchone()
-    rewrite(limited, 15)
+    rewrite(filled, 15)
     fails(ABORT, lambda: [cursor.fetchone() for _ in range(100_000)])
     assert count(db) == 1000
 
 
-def test_a_transaction_on_a_followers_copy_is_ended(limited, tmp_path_factory):
-    options = {"cluster": [limited.address], "memory_limit": 32 * MIB}
+def test_a_transaction_on_a_followers_copy_is_ended(filled, tmp_path_factory):
+    options = {"cluster": [filled.address], "memory_limit": 32 * MIB}
     with closing(start_node(free_address(), tmp_path_factory.mktemp("follower"), 2, **options)) as follower:
         db, other = (libdqlitepy.connect(follower, "a.db", autocommit=True, read_mode="linearizable") for _ in range(2))
         db.execute("BEGIN READ ONLY")
         assert count(db) == 1000
-        rewrite(limited, 20)
+        rewrite(filled, 20)
         assert count(other) == 1000  # the follower has applied all of it
         fails(ABORT, count, db)
         db.execute("ROLLBACK")
         assert count(db) == 1000
 
 
-def test_a_transfer_of_pages_that_stalls_is_ended(limited):
-    with Wire(limited.address) as wire:
+def test_a_transfer_of_pages_that_stalls_is_ended(filled):
+    with Wire(filled.address) as wire:
         wire.open("a.db")
         wire.call(SNAPSHOT, word(0) * 2, SNAPSHOT)
-        rewrite(limited, 15)
+        rewrite(filled, 15)
         with pytest.raises(Failure, match="memory limit"):
             wire.call(PAGES, word(0), PAGES)
 
 
-def test_a_query_that_runs_is_ended(limited):
-    db = connect(limited)
+def test_a_query_that_runs_is_ended(filled):
+    db = connect(filled)
     with ThreadPoolExecutor() as pool:
         running = pool.submit(db.execute, "SELECT count(*) FROM t, t AS b, t AS c, t AS d WHERE t.i + b.i + c.i + d.i > 0")
-        wait_until(lambda: rewrite(limited, 1) or running.done(), 25)
+        wait_until(lambda: rewrite(filled, 1) or running.done(), 25)
         fails(ABORT, running.result)
     assert count(db) == 1000
 

@@ -286,7 +286,7 @@ def test_bad_requests(node, kind, body):
 
 def test_unknown_types_and_schemas(node):
     failures = 0
-    ours = {200, 220, 222}  # STATUS, SESSIONS and PROGRESS need no fields
+    ours = {200, 220, 222, 224}  # STATUS, SESSIONS, PROGRESS and STORE need no fields
     for kind in set(range(20, 256)) - ours:
         with Wire(node.address) as w:
             w.send(message(kind, word(0)))

@@ -113,11 +113,8 @@ extern "C" fn glue_store_advance(storage: &Storage, index: u64, term: u64) {
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_set_members(storage: &Storage, others: NonNull<u64>, count: usize) {
     // SAFETY: the glue passes `count` ids.
-    or_fail_node(|| {
-        storage
-            .store
-            .set_members(unsafe { slice::from_raw_parts(others.as_ptr(), count) })
-    });
+    let others = unsafe { slice::from_raw_parts(others.as_ptr(), count) };
+    or_fail_node(|| storage.store.set_members(others));
 }
 
 // SAFETY: as above.

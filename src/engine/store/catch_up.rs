@@ -101,9 +101,6 @@ extern "C" fn glue_store_cancel_catch_up(storage: &Storage) {
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_keep_unapplied(storage: &Storage, entry: NonNull<u8>, size: usize, most: u64) -> bool {
     // SAFETY: the glue passes so many bytes.
-    or_default(|| {
-        storage
-            .store
-            .keep_unapplied(unsafe { slice::from_raw_parts(entry.as_ptr(), size) }, most)
-    })
+    let entry = unsafe { slice::from_raw_parts(entry.as_ptr(), size) };
+    or_default(|| storage.store.keep_unapplied(entry, most))
 }

@@ -87,7 +87,7 @@ impl WalIndex {
                 Err(Busy::Outdated) => return ffi::SQLITE_BUSY_SNAPSHOT,
             },
             (WRITE_LOCK, false) => {
-                connection.unlock(last_frame.saturating_sub(self.backfilled) as usize, pages, deletes())
+                connection.unlock(last_frame.saturating_sub(self.backfilled) as usize, pages, deletes());
             }
             // All read locks at once: SQLite wants to begin the WAL again.
             (_, true) if is_exclusive && count > 1 => match last_frame < FRAMES_BEFORE_RESTART {

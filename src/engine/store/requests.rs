@@ -33,6 +33,12 @@ extern "C" fn glue_store_size(storage: &Storage, name: Text) -> u32 {
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
+extern "C" fn glue_store_has_changed(storage: &Storage, name: Text, index: u64) -> bool {
+    or_default(|| storage.store.has_changed(name.bytes(), index))
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
 extern "C" fn glue_store_is_sound(storage: &Storage) -> bool {
     or_default(|| storage.store.is_sound())
 }

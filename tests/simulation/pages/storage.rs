@@ -34,6 +34,10 @@ enum StorageMode {
 struct Budget;
 
 impl Budget {
+    fn room(&self) -> [u64; 2] {
+        [u64::MAX; 2]
+    }
+
     fn admit_entry(&self, _index: u64, _growth: u64) -> Result<(), Refusal> {
         Ok(())
     }
