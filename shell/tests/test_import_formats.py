@@ -264,3 +264,17 @@ def test_the_limit_of_fields_counts_neither_padding_nor_other_separators(load):
     assert load("a\tb\n1\t" + "x," * 3000 + "\n2\ty\n")[1][1] == {"a": "2", "b": "y"}
     names = [f"c{n}" for n in range(2000)]
     assert load(f"{','.join(names)}\n" * 2)[1] == [{name: name for name in names}]
+
+
+def test_columns_that_the_header_lacks_are_named(load):
+    table = "CREATE TABLE t(name, city DEFAULT 'unknown', born)"
+    done, rows = load("born,name\n1815,Ada\n", before=table)
+    assert rows == [{"name": "Ada", "city": "unknown", "born": "1815"}]
+    assert 'columns that the header lacks get their default values: "city"\n' in done.stderr
+    assert "lacks" not in load(PLAIN, before=table)[0].stderr
+
+
+def test_an_empty_file_is_reported_for_an_existing_table(load):
+    done, rows = load("", before="CREATE TABLE t(a, b)")
+    assert (done.returncode, rows) == (0, [])
+    assert "the file is empty, so nothing was imported" in done.stderr

@@ -69,6 +69,40 @@ def test_an_operator_finds_and_ends_a_blocking_client(cluster: Cluster) -> None:
     wait_until(lambda: f"no member lists a session {named[1]}" in run("end", cluster.list, named[1], "--yes").stderr)
 
 
+def test_a_session_that_is_ended_twice_learns_the_reason(alone: Cluster) -> None:
+    assert run("--create", alone.list, "app.db", "CREATE TABLE IF NOT EXISTS t(a)").returncode == 0
+    with blocker(alone.list) as shell:
+        holder = sessions(alone.list)[0]["id"]
+        assert [run("end", alone.list, holder, "--yes").returncode for _ in range(2)] == [0, 0]
+        assert "an operator has ended the session" in shell.communicate("COMMIT;\n", timeout=60)[1]
+
+
+def test_the_confirmation_says_who_holds_the_lock(alone: Cluster) -> None:
+    assert run("--create", alone.list, "app.db", "CREATE TABLE IF NOT EXISTS t(a)").returncode == 0
+    with closing(libdqlitepy.connect(addresses=alone.list, database="app.db", autocommit=True)) as bystander:
+        bystander.execute("SELECT a FROM t").fetchall()
+        with blocker(alone.list):
+            holder, *_, idle = sessions(alone.list)
+            assert "It has held the write lock for " in run("end", alone.list, holder["id"]).stderr
+            assert "It holds no write lock. Its connection is closed." in run("end", alone.list, idle["id"]).stderr
+            write = [PROGRAM, alone.list, "app.db", ".timeout 60000", "INSERT INTO t VALUES (1)"]
+            with subprocess.Popen(write) as writer:
+                try:
+                    (waiter,) = wait_until(lambda: [it for it in sessions(alone.list) if it["waits_for"]], 60)
+                    assert f"which session {holder['id']} holds" in run("end", alone.list, waiter["id"]).stderr
+                finally:
+                    writer.kill()
+
+
+def test_the_status_page_is_not_taken_for_a_member(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, node=Server) as cluster:
+        (server,), page = cluster.nodes, free_address()
+        server.serve(DQLITEPY_HTTP=page)
+        server.wait_for_log(" serves ")
+        assert "this port answers with HTTP" in run("sessions", page, "--timeout", 3).stderr
+        assert "is a URL" in run("sessions", f"http://{page}/").stderr
+
+
 def test_a_statement_is_shown_as_text_and_cancelled(alone: Cluster) -> None:
     sql = "WITH RECURSIVE n(i) AS (SELECT '\x1b[2J\nline' UNION ALL SELECT 1 FROM n) SELECT max(i) FROM n"
     with subprocess.Popen([PROGRAM, "--create", alone.list, "app.db", sql], stderr=subprocess.PIPE, text=True) as shell:

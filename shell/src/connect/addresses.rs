@@ -18,6 +18,10 @@ pub(crate) fn prepare(cluster: &str, options: &Connect) -> Result<String> {
     let (addresses, dir) = if path.exists() {
         let dir = if path.is_dir() { Some(path) } else { path.parent() };
         (dqlitepy::directory_addresses(cluster)?.join(","), dir)
+    } else if cluster.contains("://") {
+        return Err(Failure::new(format!(
+            "{cluster} is a URL. What to do: write a member's address as host:port, as in its --address"
+        )));
     } else if cluster.contains('/') {
         return Err(Failure::new(format!("there is no file or directory {cluster}")));
     } else {

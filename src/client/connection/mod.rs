@@ -411,13 +411,17 @@ impl Conn {
         let header = self.header(deadline)?;
         let length = usize::try_from(header.body_len()).unwrap_or(usize::MAX);
         if header.body_len() > self.most {
-            return Err(Broken {
-                sent: true,
-                cause: Cause::TooLong,
-                reason: format!(
+            let reason = match (&header.words.to_le_bytes(), header.kind) {
+                (b"HTTP", b'/') => "this port answers with HTTP; use the port of the node's own address".to_owned(),
+                _ => format!(
                     "the node announced a response of {length} bytes, more than the {} to be taken",
                     self.most
                 ),
+            };
+            return Err(Broken {
+                sent: true,
+                cause: Cause::TooLong,
+                reason,
             });
         }
         self.fill(HEADER_LEN + length, deadline)?;

@@ -159,11 +159,19 @@ fn explanation(session: &Session, only_statement: bool) -> String {
     let doing = match (&session.statement, session.state) {
         (Some(statement), _) => format!("runs: {}", shortened(statement)),
         (None, SessionState::IdleInTransaction) => "has a transaction open".to_owned(),
+        (None, SessionState::Ended) => return format!("{who} was already ended"),
         (None, _) => "is idle".to_owned(),
     };
-    let effect = match only_statement {
-        true => "Its statement fails. If that is a write, its transaction is rolled back.",
-        false => "Its statement fails and its transaction is rolled back. Its program may connect again.",
+    let lock = match (session.write_lock, session.waits_for) {
+        (Some(held), _) => format!("It has held the write lock for {}.", seconds(held)),
+        (None, Some(holder)) => format!("It only waits for the write lock, which session {holder} holds."),
+        (None, None) => "It holds no write lock.".to_owned(),
     };
-    format!("{who} {doing}\n{effect}")
+    let effect = match (only_statement, &session.statement, session.transaction) {
+        (true, ..) => "Its statement fails. If that is a write, its transaction is rolled back.",
+        (false, Some(_), _) => "Its statement fails and its transaction is rolled back. Its program may connect again.",
+        (false, None, Some(_)) => "Its transaction is rolled back. Its program may connect again.",
+        (false, None, None) => "Its connection is closed. Its program may connect again.",
+    };
+    format!("{who} {doing}\n{lock} {effect}")
 }

@@ -113,6 +113,15 @@ fn by_name(
             notes.push(format!("left out field {}, {reason}", field + 1));
         }
     }
+    let missing: Vec<String> = (columns.iter().filter(|column| !named.contains(column)).flatten())
+        .map(|name| format!("\"{}\"", shortened(name)))
+        .collect();
+    if !missing.is_empty() {
+        notes.push(format!(
+            "columns that the header lacks get their default values: {}",
+            missing.join(", ")
+        ));
+    }
     Layout {
         skip: header.end,
         columns: named,

@@ -89,6 +89,9 @@ fn examine(input: &mut Input, request: &Request, existing: &[String]) -> Result<
             header::check_skipped(&skipped, &layout.columns, &mut notes);
         }
     }
+    if survey.sample.records.is_empty() && request.skip == 0 {
+        notes.push("the file is empty, so nothing was imported".to_owned());
+    }
     if survey.empty_rows > 0 {
         notes.push(format!(
             "lines with only separators become rows of empty texts: {}",
