@@ -79,7 +79,7 @@ static void begin_read(void *data, uint64_t number)
 	/* The engine waits for this with a barrier. */
 	bool has_applied = leads(here) && (raft->last_applied == logLastIndex(raft->log) ||
 					   logTermOf(raft->log, raft->last_applied) == raft->current_term);
-	if (!has_applied) {
+	if (!has_applied || raft->last_applied < here->process->started_as_leader_at) {
 		return;
 	}
 	if (here->release != CURRENT) {

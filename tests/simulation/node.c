@@ -12,9 +12,21 @@ __thread struct glue_guard *glue_guard_top;
 
 /* ---- the database ---- */
 
+/* In file mode a committed entry may wait for the disk, a checkpoint or a repair. */
+static bool stalls(struct process *process)
+{
+	if (now >= process->stalled_until && chance(settings.stalls)) {
+		process->stalled_until = now + between(MS, MS * settings.election_timeout);
+	}
+	if (now < process->stalled_until) {
+		glue_apply_later(&process->glue);
+	}
+	return now < process->stalled_until;
+}
+
 static int apply(struct raft_fsm *fsm, const struct raft_buffer *command)
 {
-	int rv = apply_pages(command);
+	int rv = stalls(here->process) ? RAFT_BUSY : apply_pages(command);
 	if (rv == 0) {
 		here->process->database.digest = digest_of(here->process->database.digest, command);
 	}
@@ -130,6 +142,7 @@ void boot(void *data, uint64_t number)
 	raft_set_pre_vote(raft, true);
 	raft_set_max_catch_up_rounds(raft, 100);
 	raft_set_max_catch_up_round_duration(raft, 50 * 1000);
+	glue_applying_open(glue);
 	glue_voters_open(glue);
 	glue_outgoing_open(glue);
 	glue_election_open(&glue->election, raft, &engine->loop);
@@ -144,6 +157,7 @@ void boot(void *data, uint64_t number)
 	if (raft_start(raft) != 0) {
 		violation("node %" PRIu64 " does not start: %s", here->id, raft->errmsg);
 	}
+	here->process->started_as_leader_at = leads(here) ? logLastIndex(raft->log) : 0;
 	glue->doubt.is_started &= here->release == CURRENT;
 	aim_at(here);
 	trace_milestone(here, "starts in term %" PRIu64 " with a log up to %" PRIu64, raft->current_term, logLastIndex(raft->log));

@@ -58,6 +58,8 @@ struct process {
 	struct disk_job *first_job, *last_job;
 	micros paused_until, busy_until; /* of all threads, and of the event loop */
 	micros thread_wakes_at;
+	micros stalled_until; /* the store lets entries wait */
+	raft_index started_as_leader_at; /* the last entry then; a single voter keeps its term over a start */
 	uint64_t beats_due;
 	unsigned short seen_state;
 	raft_index seen_commit;
@@ -84,6 +86,7 @@ struct settings {
 	unsigned nodes, voters, election_timeout, snapshot_threshold;
 	micros latency, disk_latency, write_pause, read_pause, fault_pause;
 	unsigned loss, duplication, delay; /* per mille of the messages */
+	unsigned stalls;		   /* per mille of the entries */
 	unsigned aim;			   /* per mille of the moments */
 	bool has_pages;
 	unsigned file_mode; /* per mille of the starts */

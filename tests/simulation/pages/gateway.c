@@ -258,7 +258,6 @@ void serve_pages(void)
 	/* A node may start in another mode each time. */
 	process->glue.store = new_store(chance(settings.file_mode));
 	glue_store_make_vfs(process->glue.store, &process->pages->vfs, "simulated");
-	glue_applying_open(&process->glue);
 	for (unsigned i = 0; i < HISTORIES; i++) {
 		open_served(&process->pages->served[i], &process->pages->vfs, i);
 		for (uint32_t number = 1; number <= MOST_DATABASE_PAGES; number++) {
