@@ -45,6 +45,7 @@ def test_a_seed_repeats_its_run(seed):
         ("applied_term", "wrong outcome"),
         ("unchanged", "stale answer|stale pages"),
         ("member_in_doubt", "committed entry"),
+        ("waiting_entries", "stale pages"),
     ],
 )
 def test_it_finds_the_fault_that_a_fix_prevents(fix, violation):
