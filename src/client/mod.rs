@@ -28,4 +28,4 @@ pub(crate) use membership::sessions::{MemberSessions, Stop, own_followers, own_s
 pub(crate) use membership::status::{More, committed_index, is_in_doubt, own_databases};
 pub(crate) use replica::{Change, Changed};
 
-pub(crate) use crate::wire::{Role, SessionInfo};
+pub(crate) use crate::wire::{Role, SessionInfo, StoreReport};

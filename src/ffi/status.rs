@@ -3,12 +3,11 @@
 use std::collections::HashMap;
 use std::ffi::{c_char, c_int};
 
-use crate::client::Client;
+use crate::client::{Client, StoreReport};
 use crate::ffi::guard::{guard, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::net::Address;
 use crate::render::Tree;
-use crate::wire::StoreReport;
 
 /// Asks a node for its position in the log, its databases and its version. The node answers for itself, whether it leads
 /// or not.
