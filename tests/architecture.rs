@@ -52,7 +52,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "sessions", "client", "render", "wire", "net", "engine", "pages", "receipts",
         ],
     ),
-    ("client", &["wire", "net", "tls"]),
+    ("client", &["wire", "net", "tls", "pages"]),
     ("listener", &["engine", "wire", "net", "tls"]),
     ("render", &["wire"]),
     (
