@@ -235,7 +235,8 @@ impl Queue {
         })
     }
 
-    /// Submits [`Connection::await_change`] without a time limit. Its result is a [`Reply::Version`]. Later requests do not wait for it.
+    /// Submits [`Connection::await_change`] without a time limit. Its result is a [`Reply::Version`].
+    /// Later requests do not wait for it.
     pub fn await_change(&self, connection: &Connection, since: u64) -> Result<Token> {
         // SAFETY: the function takes any numbers.
         self.submit(Expected::Version, |queue, token| unsafe {
