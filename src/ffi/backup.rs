@@ -86,7 +86,9 @@ pub const DQLITEPY_RESTORE_EMPTY_FIRST: c_uint = 2;
 /// library lacks. Other page sizes than 4096 are converted, and a WAL is merged, in a temporary copy beside the file. Other
 /// sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
 ///
-/// A database without tables takes a file of any size. One with tables is replaced in one commit of at most 480 MiB. A leader
+/// A database without tables takes a file of any size. One with tables is replaced in one commit, which has to fit into the
+/// leader's memory limit and into 480 MiB unless every member uses file mode. A file for which the memory limit of a member has no
+/// room is refused with DQLITEPY_SQL + 13 before anything changes. A leader
 /// of go-dqlite or of some builds of 0.2 gets rows instead of pages, with the limits of dqlitepy_session_load_file, and
 /// atomically only up to that size.
 ///

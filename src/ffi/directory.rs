@@ -107,7 +107,7 @@ fn describe(directory: &node::Directory) -> Tree {
         ("node", node),
         (
             "storage",
-            Tree::text(if directory.has_page_file { "file" } else { "memory" }),
+            Tree::text(if directory.is_in_file_mode { "file" } else { "memory" }),
         ),
         ("members", Tree::list(&directory.members, member)),
         ("term", Tree::Number(directory.term)),

@@ -1,6 +1,7 @@
 """Damaged pages are never served, and a member gets right ones from the others."""
 
 import re
+import sqlite3
 import struct
 from contextlib import closing
 from pathlib import Path
@@ -186,3 +187,31 @@ def test_without_a_majority_a_difference_is_reported_and_nothing_is_replaced(tmp
         assert done.returncode == 1 and f"{follower.address} has other data than" in done.stderr, done.stderr
         assert "What to do: A member that differs from the majority" in done.stderr
         assert not any("made equal" in node.log() for node in cluster.nodes)
+
+
+def test_a_damaged_first_page_is_an_error_of_the_statement(tmp_path):
+    with stored(tmp_path, ["file"], snapshot_params=OFTEN) as one:
+        with closing(one.connect()) as connection:
+            fill(connection, 1)
+            wait_until(lambda: change(connection, "id = 5") or len(one[1].snapshots()) > 1)
+        one[1].kill()
+        assert flip_in_file(one[1].dir / "pages", lambda block: block.startswith(b"SQLite format 3"))
+        one[1].start()
+        with closing(one.connect()) as connection, pytest.raises(libdqlitepy.DatabaseError, match="does not match its checksum"):
+            connection.execute("SELECT * FROM t")
+
+
+def test_a_member_that_has_lost_its_page_file_stays_in_file_mode(tmp_path):
+    with stored(tmp_path, ["file"] * 3, snapshot_params=OFTEN) as cluster:
+        fill_and_save(cluster)
+        follower = cluster.followers()[0]
+        follower.kill()
+        with closing(sqlite3.connect(follower.dir / "pages")) as plain, pytest.raises(sqlite3.DatabaseError):
+            plain.execute("CREATE TABLE z(a)")
+        (follower.dir / "pages").unlink()
+        assert "pages is missing or empty" in program.run("doctor", follower.dir).stdout
+        follower.variables["DQLITEPY_STORAGE"] = ""
+        follower.start()
+        cluster.make_leader(follower)
+        assert content(cluster) == (2048, 0)
+        assert (follower.dir / "pages").stat().st_size > 8 << 20

@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use crate::engine::lz4::Decompressor;
 use crate::net::fork;
 use crate::pages::{PAGE_SIZE, Page};
-use crate::store::Disk;
+use crate::store::{CHECKPOINT_FORMAT, Disk};
 
 /// The name of the page file.
 pub(crate) const PAGES: &str = "pages";
@@ -26,8 +26,22 @@ pub(crate) struct PageFile {
     file: RwLock<Option<File>>,
 }
 
+/// The text in the file's first block, which is no slot. It keeps SQLite from taking the file for a database.
+const HEADER: &[u8] = b"dqlitepy page file, storage format 2\n";
+
 fn offset(slot: u32) -> u64 {
-    u64::from(slot) * PAGE_SIZE as u64
+    (u64::from(slot) + 1) * PAGE_SIZE as u64
+}
+
+/// Returns true if the directory is in file mode: it has the page file, or a snapshot that needs it.
+pub(crate) fn is_in_file_mode(dir: &Path) -> bool {
+    let is_checkpoint = |snapshot: &SnapshotFile| snapshot.format().is_ok_and(|format| format == CHECKPOINT_FORMAT);
+    dir.join(PAGES).exists() || snapshots_in(dir).is_ok_and(|snapshots| snapshots.iter().any(is_checkpoint))
+}
+
+/// Returns true if the page file exists and has any slot.
+pub(crate) fn has_pages(dir: &Path) -> bool {
+    fs::metadata(dir.join(PAGES)).is_ok_and(|file| file.len() > offset(0))
 }
 
 impl PageFile {
@@ -55,6 +69,10 @@ impl PageFile {
             .create(is_written)
             .mode(0o600)
             .open(path)?;
+        if is_written && file.metadata()?.len() == 0 {
+            // Nothing reads it, so a full disk need not stop the start.
+            let _ = file.write_all_at(HEADER, 0);
+        }
         if is_new {
             File::open(&self.dir)?.sync_all()?;
         }
@@ -111,7 +129,7 @@ impl Disk for PageFile {
     }
 
     fn discard(&self, slot: u32, count: u32) {
-        let (start, length) = (offset(slot), offset(count));
+        let (start, length) = (offset(slot), u64::from(count) * PAGE_SIZE as u64);
         // After a failure the space stays in the file, where later pages use it.
         let _ = self.with(|file| {
             let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
@@ -132,7 +150,7 @@ impl Disk for PageFile {
 
     fn slots(&self) -> io::Result<u32> {
         let slots = fs::metadata(self.dir.join(PAGES))?.len() / PAGE_SIZE as u64;
-        Ok(slots.try_into().unwrap_or(u32::MAX))
+        Ok(slots.saturating_sub(1).try_into().unwrap_or(u32::MAX))
     }
 
     fn snapshots(&self) -> io::Result<Vec<u64>> {
@@ -171,6 +189,13 @@ impl SnapshotFile {
         let (term, index, id) = (numbers.next()?.ok()?, numbers.next()?.ok()?, numbers.next()?.ok()?);
         let path = dir.join(name);
         numbers.next().is_none().then_some(Self { path, term, index, id })
+    }
+
+    /// Returns the first word of the content.
+    pub(super) fn format(&self) -> io::Result<u64> {
+        let mut word = [0; 8];
+        self.open_if_regular()?.read_exact(&mut word)?;
+        Ok(u64::from_le_bytes(word))
     }
 
     /// Opens the file, unless that could block.

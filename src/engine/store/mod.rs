@@ -67,7 +67,7 @@ impl Storage {
         const MOST_CACHED: u64 = 64 << 20;
         const MOST_UNSAVED: u64 = 32 << 20;
         let mut budget = Budget::new(address, limit);
-        let is_in_files = mode.map_or_else(|| dir.join(files::PAGES).exists(), |mode| mode == StorageMode::File);
+        let is_in_files = mode.map_or_else(|| files::is_in_file_mode(dir), |mode| mode == StorageMode::File);
         let file = is_in_files.then(|| Arc::new(PageFile::new(dir)));
         let files = file.clone().map(|disk| {
             let limit = budget.figures().limit.unwrap_or(u64::MAX);

@@ -132,16 +132,16 @@ impl Storage {
         self.store.install(image, id)
     }
 
-    /// Gives unused disk space back. In memory mode that is the page file, once no snapshot needs it.
+    /// Gives unused memory and disk space back. In memory mode that is the page file, once no snapshot needs it.
     pub(crate) fn release_space(&self) {
         self.store.release_space();
-        let needs_pages = |snapshot: &SnapshotFile| {
-            let mut format = [0; 8];
-            let read = snapshot
-                .open_if_regular()
-                .and_then(|mut content| content.read_exact(&mut format));
-            read.is_err() || u64::from_le_bytes(format) == CHECKPOINT_FORMAT
-        };
+        // Large entries come and go on several threads, and each thread's heap would keep their memory.
+        #[cfg(target_env = "gnu")]
+        if self.file.is_some() && self.budget.log_allowance().is_some() {
+            // SAFETY: the call has no preconditions.
+            unsafe { libc::malloc_trim(0) };
+        }
+        let needs_pages = |snapshot: &SnapshotFile| !snapshot.format().is_ok_and(|format| format != CHECKPOINT_FORMAT);
         let path = self.dir.join(files::PAGES);
         if self.file.is_none()
             && !self.is_closed()

@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use crate::engine::manifest::{MANIFEST, VOTE_FILES};
-use crate::engine::store::files::PAGES;
+use crate::engine::store::files::{PAGES, has_pages};
 use crate::error::{Error, Result};
 use crate::log;
 use crate::node::config::Config;
@@ -138,7 +138,7 @@ fn repair(damage: &Damage, aside: &mut Aside<'_>) -> io::Result<()> {
         aside.rename(name)?;
     }
     // The node would overwrite the pages of the snapshots that were set aside. The empty file keeps the storage mode.
-    if salvage.drops_all_snapshots && fs::metadata(dir.join(PAGES)).is_ok_and(|pages| pages.len() > 0) {
+    if salvage.drops_all_snapshots && has_pages(dir) {
         aside.rename(PAGES)?;
         File::options()
             .write(true)

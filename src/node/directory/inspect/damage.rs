@@ -7,6 +7,7 @@ use super::Problem;
 use super::log::Segment;
 use super::snapshots::{Snapshot, State};
 use crate::engine::manifest::Manifest;
+use crate::engine::store::files::PAGES;
 
 /// Returns the problems found in the snapshots and log segments. A problem is severe only if the node needs the file to start.
 pub(super) fn data(snapshots: &[Snapshot], segments: &[&Segment], manifest: &Manifest) -> Vec<Problem> {
@@ -72,6 +73,11 @@ fn of_snapshots(snapshots: &[Snapshot], listed: &[&Snapshot], segments: &[&Segme
             ),
             State::NoMeta | State::EmptyMeta => (is_newest || is_newer, snapshot.meta(), "is missing or empty"),
             State::DamagedMeta => (is_newest, snapshot.meta(), "is damaged; it lists the members"),
+            State::NoPages => (
+                is_newest,
+                PAGES.to_owned(),
+                "is missing or empty; it holds the databases",
+            ),
             State::DamagedContent => (is_newest, snapshot.name.clone(), "is damaged; it holds the databases"),
         };
         Some(Problem::damage(&file, what).needed_if(severe))

@@ -16,7 +16,7 @@ use std::path::Path;
 
 use crate::engine::manifest::{Manifest, VOTE_FILES};
 use crate::engine::segment_entries::word;
-use crate::engine::store::files::PAGES;
+use crate::engine::store::files::is_in_file_mode;
 use crate::error::{Error, Result};
 use crate::node::directory::cluster_identity;
 use crate::node::directory::doubt;
@@ -37,7 +37,7 @@ pub(crate) struct Directory {
     /// Whether a process holds the directory's lock.
     pub(crate) running: bool,
     /// Whether the directory is in file mode, or has not finished leaving it.
-    pub(crate) has_page_file: bool,
+    pub(crate) is_in_file_mode: bool,
     /// The node's id, address and role in info.yaml.
     pub(crate) node: Option<Entry>,
     /// The members in the log, or in cluster.yaml if there is no log.
@@ -201,7 +201,7 @@ fn read(dir: &Path, running: bool) -> Result<Option<Directory>> {
     }
     let mut directory = Directory {
         running,
-        has_page_file: names.iter().any(|name| name == PAGES),
+        is_in_file_mode: is_in_file_mode(dir),
         ..Directory::default()
     };
     for name in &names {

@@ -6,6 +6,7 @@ use std::path::Path;
 use super::{configuration, content, word};
 use crate::engine::checksum::checksum;
 use crate::engine::snapshot_trailer::{self, Trailer};
+use crate::engine::store::files::{has_pages, is_in_file_mode};
 use crate::error::{Error, Result};
 use crate::node::directory::files::Entry;
 
@@ -31,6 +32,8 @@ pub(crate) enum State {
     EmptyMeta,
     DamagedMeta,
     DamagedContent,
+    /// The snapshot is one of file mode, and the page file is missing or empty.
+    NoPages,
 }
 
 impl Snapshot {
@@ -69,6 +72,7 @@ pub(crate) fn read(dir: &Path, names: &[String]) -> Result<Option<Vec<Snapshot>>
             _ if snapshots.iter().any(|newer| newer.state == State::Whole) => State::Whole,
             _ => match super::content::is_whole(&path, expected) {
                 Ok(true) => State::Whole,
+                Ok(false) if is_in_file_mode(dir) && !has_pages(dir) => State::NoPages,
                 Ok(false) => State::DamagedContent,
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
                 Err(error) => return Err(Error::internal(format!("reading {}: {error}", path.display()))),
