@@ -196,6 +196,9 @@ def test_a_torn_write_puts_no_member_in_doubt(tmp_path):
         trial = Trial(cluster, random.Random(SEED))
         cluster.settle().open_db().exec("CREATE TABLE torn AS SELECT randomblob(9000)")
         cluster.settle()
+        # Otherwise the last two would elect a leader, whose first entry follows the torn one.
+        for node in [*cluster.followers(), cluster.leader()]:
+            node.worker.pause()
         for node in cluster.nodes:
             node.kill()
         for node in cluster.nodes[:2]:

@@ -3,13 +3,14 @@
 import os
 import random
 import re
+import textwrap
 import threading
 from contextlib import closing
 from pathlib import Path
 
 import libdqlitepy
 import pytest
-from support import wait_until
+from support import run_python, wait_until
 from support.storage import change, content, faulty_disk, fill, stored
 
 MB = 1 << 20
@@ -193,3 +194,28 @@ def test_a_read_that_hangs_delays_neither_heartbeats_nor_other_databases(tmp_pat
         node.fault("read-hangs").unlink()
         assert reply.ok()
         assert cluster.status(node)["term"] == term
+
+
+def test_the_extension_commits_and_rolls_back_more_than_it_keeps_in_memory(tmp_path):
+    code = """
+        import sqlite3, sys
+        import libdqlitepy
+        from support.storage import change
+        libdqlitepy.register_vfs()
+        db = sqlite3.connect(f"file:test.db?vfs=dqlitepy&cluster={sys.argv[1]}", uri=True, isolation_level=None)
+        for end in ("ROLLBACK", "COMMIT"):
+            db.execute("BEGIN")
+            change(db, "true")
+            db.execute(end)
+        peak = int(open("/proc/self/status").read().split("VmHWM:")[1].split()[0])
+        print(db.execute("SELECT sum(round) FROM t").fetchone()[0], peak >> 10)
+    """
+    with stored(tmp_path, ["file"]) as one:
+        with closing(one.connect()) as connection:
+            fill(connection, 150)
+        status, out, err = run_python(textwrap.dedent(code), one.list, seconds=200, cwd=tmp_path)
+        assert status == 0, err
+        rounds, peak = map(int, out.split())
+        # The pages and the journal have 150 MB each.
+        assert rounds == 150 * 256 and peak < 280
+        assert content(one) == (150 * 256, rounds)

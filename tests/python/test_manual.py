@@ -6,7 +6,8 @@ from support import ROOT
 
 README = (ROOT / "README.md").read_text()
 DOCS = ROOT / "docs"
-MESSAGES_OF_SQLITE = {"disk I/O error", "file is not a database"}
+# Of SQLite, and of the parser of the command line.
+MESSAGES_OF_OTHERS = {"disk I/O error", "file is not a database", "invalid value"}
 
 
 def test_the_readme_is_short():
@@ -29,8 +30,9 @@ def test_the_index_lists_every_page():
 
 def test_the_messages_of_the_troubleshooting_page_exist():
     files = [file for folder in ("src", "shell/src") for file in (ROOT / folder).rglob("*.rs") if "tests" not in file.parts]
+    files += (ROOT / "vendor/glue").rglob("*.c")
     source = re.sub(r"\\\n\s*", "", "".join(file.read_text() for file in files))
     page = (DOCS / "operating/troubleshooting.md").read_text()
     messages = re.findall(r'^\| [^|"]*"([^"]+)"', page, re.MULTILINE)
     assert messages
-    assert {message for message in messages if message not in source} <= MESSAGES_OF_SQLITE
+    assert {message for message in messages if message not in source} <= MESSAGES_OF_OTHERS

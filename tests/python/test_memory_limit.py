@@ -113,7 +113,9 @@ def test_a_restore_that_does_not_fit_changes_nothing(tmp_path, address):
     with closing(start_node(address, tmp_path / "node", memory_limit=LIMIT)) as node:
         db = connect(node)
         fill(db, 1)
-        refused(lambda: db.restore(tmp_path / "large.db", replace=True))
+        with pytest.raises(libdqlitepy.OperationalError, match="memory limit of a member leaves 7 MiB.*nothing was changed") as error:
+            db.restore(tmp_path / "large.db", replace=True)
+        assert error.value.sqlite_errorcode == FULL
         assert count(db) == 1
 
 
@@ -347,3 +349,15 @@ def test_temporary_files_avoid_a_directory_in_memory(tmp_path):
     """
     done = run_python(textwrap.dedent(code), free_address(), tmp_path, LARGE, variables={"TMPDIR": "/dev/shm"})
     assert done[0] == 0 and set(done[1].split()) == {str(tmp_path.resolve())}, done
+
+
+def test_a_restore_is_refused_if_a_follower_has_no_room_for_it(tmp_path, address):
+    with closing(sqlite3.connect(tmp_path / "large.db", isolation_level=None)) as file:
+        fill(file, 40)
+    with closing(start_node(address, tmp_path / "leader")) as leader:
+        with closing(start_node(free_address(), tmp_path / "follower", 2, cluster=[address], memory_limit=LIMIT)):
+            db = connect(leader)
+            wait_until(lambda: len([it for it in libdqlitepy.Client([address]).members() if it.role.name != "SPARE"]) == 2)
+            with pytest.raises(libdqlitepy.OperationalError, match="memory limit of a member"):
+                db.restore(tmp_path / "large.db")
+            assert db.execute("PRAGMA page_count").fetchone() == (1,)

@@ -11,8 +11,8 @@ const MODE: &str = "DQLITEPY_STORAGE";
 const SCRUB: &str = "DQLITEPY_SCRUB_SECONDS";
 
 fn variable(name: &str) -> Option<String> {
-    let value = env::var_os(name).filter(|value| !value.is_empty());
-    value.map(|value| value.to_string_lossy().into_owned())
+    let value = env::var_os(name)?.to_string_lossy().into_owned();
+    (!value.trim().is_empty()).then_some(value)
 }
 
 /// A setting of the program overrides its variable.

@@ -52,7 +52,7 @@ pub(super) fn run(job: &Arc<Job>, address: String, stop: &Stop) {
     };
     let mut log = RetryLog::new(format!("the backup to {}", job.target.store.name()));
     loop {
-        if let Some(result) = candidate.take_turn(stop) {
+        if let Some(result) = candidate.take_turn() {
             log.note(&job.metrics, result);
         }
         if stop.wait(LOOK_EVERY) {
@@ -69,9 +69,9 @@ impl Candidate {
     }
 
     /// Decides anew who runs the backup, or returns None if that is not due. After a failure the member keeps its role.
-    fn take_turn(&mut self, stop: &Stop) -> Option<Result<()>> {
+    fn take_turn(&mut self) -> Option<Result<()>> {
         let is_due = self.is_waiting || self.read.is_none_or(|read| read.elapsed() >= RENEW_EVERY);
-        (is_due || self.is_holder_down()).then(|| self.decide(stop))
+        (is_due || self.is_holder_down()).then(|| self.decide())
     }
 
     fn client(&self) -> Result<Client> {
@@ -91,7 +91,7 @@ impl Candidate {
     }
 
     /// Checks that the cluster may use the store, and then leaves the backup to the holder of the lease or takes the lease.
-    fn decide(&mut self, stop: &Stop) -> Result<()> {
+    fn decide(&mut self) -> Result<()> {
         // A member that cannot reach its cluster fails here, and so lets its lease expire.
         let members = self.client()?.members()?;
         let verdict = self.job.claim_store(self.job.source.survey()?.cluster)?;
@@ -133,9 +133,11 @@ impl Candidate {
             .map_or(0, |moment| moment.by_clock_of(now).wall.0);
         let lease = json!({"member": self.address, "renewed": now.wall.0, "confirmed": confirmed});
         self.job.target.store.write(&path, lease.to_string().as_bytes())?;
-        if self.active.as_ref().is_some_and(|task| !task.is_finished()) || stop.wait(SETTLE) {
+        if self.active.as_ref().is_some_and(|task| !task.is_finished()) {
             return Ok(());
         }
+        // A stop does not end this wait, or the writes of a program that runs only briefly would reach no backup.
+        std::thread::sleep(SETTLE);
         self.read_lease(&path, &members)?;
         if self.holder().is_none() {
             say(
