@@ -113,7 +113,9 @@ def test_a_restore_that_does_not_fit_changes_nothing(tmp_path, address):
     with closing(start_node(address, tmp_path / "node", memory_limit=LIMIT)) as node:
         db = connect(node)
         fill(db, 1)
-        with pytest.raises(libdqlitepy.OperationalError, match="memory limit of a member leaves 7 MiB.*nothing was changed") as error:
+        with pytest.raises(
+            libdqlitepy.OperationalError, match="memory limit of a member leaves 7 MiB.*nothing was changed"
+        ) as error:
             db.restore(tmp_path / "large.db", replace=True)
         assert error.value.sqlite_errorcode == FULL
         assert count(db) == 1
@@ -357,7 +359,8 @@ def test_a_restore_is_refused_if_a_follower_has_no_room_for_it(tmp_path, address
     with closing(start_node(address, tmp_path / "leader")) as leader:
         with closing(start_node(free_address(), tmp_path / "follower", 2, cluster=[address], memory_limit=LIMIT)):
             db = connect(leader)
-            wait_until(lambda: len([it for it in libdqlitepy.Client([address]).members() if it.role.name != "SPARE"]) == 2)
+            with closing(libdqlitepy.Client([address])) as client:
+                wait_until(lambda: [it.role != 2 for it in client.cluster()] == [True, True], 30)
             with pytest.raises(libdqlitepy.OperationalError, match="memory limit of a member"):
                 db.restore(tmp_path / "large.db")
             assert db.execute("PRAGMA page_count").fetchone() == (1,)
