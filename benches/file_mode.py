@@ -114,17 +114,16 @@ def rewritten(cluster: Cluster, megabytes: int) -> Rows:
 
 
 def three(cluster: Cluster, megabytes: int) -> Rows:
-    def received() -> int:
-        return int(Path("/sys/class/net/lo/statistics/rx_bytes").read_text())
+    def sent() -> float:
+        return float(first("metric", "served_sent_bytes_total"))
 
     def catch_up(node: Call) -> None:
         index = first("metric", "last_index")
-        node("start")
         wait_until(lambda: node("metric", "applied_index") >= index and node("metric", "role", 'role="voter"'))
 
     with limited(cluster, 0) as first, limited(cluster, 1) as second:
         with limited(cluster, 2) as third:
-            first("start", TABLES), second("start")
+            first("start", TABLES), second("start"), third("start")
             catch_up(third)
             rows = [("loading", timed(first, "run", ADD_MEGABYTE, megabytes), "works")]
             catch_up(third)
@@ -132,10 +131,11 @@ def three(cluster: Cluster, megabytes: int) -> Rows:
         # The same pages again and again, until the leader has discarded the log.
         first("run", large_data.change(ROWS_PER_MB), 400)
         with limited(cluster, 2) as third:
-            before = received()
+            before = sent()
+            third("start")
             catch_up(third)
-            share = (received() - before) / first("metric", "database_bytes")
-    return [*rows, ("bytes on loopback for a member that missed changes to 1 % of the pages", f"{share:.1%}", "2 %")]
+            share = (sent() - before) / first("metric", "database_bytes")
+    return [*rows, ("bytes that a member fetches which has missed changes to 1 % of the pages", f"{share:.1%}", "2 %")]
 
 
 def cached(cluster: Cluster, megabytes: int) -> Rows:
