@@ -244,9 +244,9 @@ fn strangers_and_the_silent_are_named() {
     );
     assert!(text.contains(&format!("{}: the node", fake.address(2))), "{text}");
     // Its words may come before the question or behind it.
-    let babbles = |what| text.contains(&format!("{}: the node {what}", fake.address(3)));
+    let babbles = |what| text.contains(&format!("{}: {what}", fake.address(3)));
     assert!(
-        babbles("announced") || babbles("says what nobody has asked for"),
+        babbles("this port answers with HTTP") || babbles("the node says what nobody has asked for"),
         "{text}"
     );
 }
