@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::time::{Duration, Instant};
 
 use super::Store;
 use super::command::Command;
@@ -18,6 +19,8 @@ use crate::pages::PAGE_SIZE;
 pub(super) struct Unapplied {
     databases: HashMap<Vec<u8>, HashMap<u32, Frame>>,
     pages: usize,
+    /// When the last entry was added.
+    since: Option<Instant>,
 }
 
 impl Store {
@@ -28,7 +31,12 @@ impl Store {
             return true;
         };
         let most = (most as usize / PAGE_SIZE).min(self.most_unsaved.saturating_mul(2));
-        let Unapplied { databases, pages } = &mut *self.unapplied.lock();
+        let Unapplied {
+            databases,
+            pages,
+            since,
+        } = &mut *self.unapplied.lock();
+        *since = Some(Instant::now());
         let kept = databases.entry(command.database.to_vec()).or_default();
         for (number, page) in command.pages().rev() {
             if *pages >= most || kept.try_reserve(1).is_err() {
@@ -45,8 +53,12 @@ impl Store {
         true
     }
 
-    pub(crate) fn forget_unapplied(&self) {
-        *self.unapplied.lock() = Unapplied::default();
+    /// Drops the pages if none was added for `age`. They outlast an offer that fails, because the next one needs them.
+    pub(crate) fn forget_unapplied(&self, age: Duration) {
+        let mut unapplied = self.unapplied.lock();
+        if unapplied.since.is_some_and(|since| since.elapsed() >= age) {
+            *unapplied = Unapplied::default();
+        }
     }
 
     pub(super) fn take_unapplied(&self, tree: &[u8], (number, hash): PageId) -> Option<Frame> {

@@ -3,9 +3,10 @@
 import os
 import random
 import re
+import shutil
 import textwrap
 import threading
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import libdqlitepy
@@ -44,6 +45,33 @@ def test_data_stays_on_the_disk_and_survives_a_kill(tmp_path):
         assert content(one) == (256, 2)
 
 
+def size_of(path):
+    """0 if the node has just removed the file."""
+    with suppress(FileNotFoundError):
+        return path.stat().st_size
+    return 0
+
+
+def test_an_interrupted_switch_is_completed_without_a_write(tmp_path):
+    with stored(tmp_path / "one", ["file"], snapshot_params=[8, 8, 0]) as one:
+        node = one[1]
+        with closing(one.connect()) as connection:
+            wait_until(lambda: fill(connection, 1) or len(node.snapshots()) > 1, 30)
+        node.kill()
+        shutil.copytree(node.dir, tmp_path / "before")
+        node.restart(DQLITEPY_STORAGE="memory")
+        wait_until(lambda: not (node.dir / "pages").exists(), 30, "the page file is gone")
+        node.kill()
+        # The directory as it is after the first of the two snapshots.
+        for path in node.snapshots()[:-1]:
+            path.unlink()
+            path.with_suffix(".meta").unlink()
+        for path in [tmp_path / "before/pages", *(tmp_path / "before").glob("snapshot-*")]:
+            shutil.copy(path, node.dir)
+        node.start()
+        wait_until(lambda: not (node.dir / "pages").exists(), 30, "the page file is gone again")
+
+
 def test_a_node_switches_in_both_directions_whenever_it_is_killed(tmp_path):
     dice = random.Random(1)
     with stored(tmp_path, ["memory"], snapshot_params=[8, 8, 0]) as one:
@@ -59,7 +87,7 @@ def test_a_node_switches_in_both_directions_whenever_it_is_killed(tmp_path):
                 change(connection, "id % 10 = 0")
             assert content(one) == (20 * 256, turn * 512)
         node.restart(DQLITEPY_STORAGE="file")
-        wait_until(lambda: all(path.stat().st_size < 10_000 for path in node.snapshots()), 30, "the snapshots hold no pages")
+        wait_until(lambda: all(size_of(path) < 10_000 for path in node.snapshots()), 30, "the snapshots hold no pages")
         node.restart(DQLITEPY_STORAGE="memory")
         wait_until(lambda: not (node.dir / "pages").exists(), 30, "the page file is gone")
         node.restart(DQLITEPY_STORAGE="")
@@ -124,7 +152,13 @@ def test_a_member_that_is_behind_fetches_only_the_pages_that_differ(tmp_path, mo
         cluster[2].kill()
         for rest in range(64):
             change(connection, f"id = {rest * 100 + 1}")
-        wait_until(lambda: int(cluster[1].snapshots()[0].name.split("-")[2]) > 70, 30, "the log is discarded")
+
+        def has_discarded_log():
+            # Only an entry begins a snapshot, and none does while the one before is being written.
+            connection.execute(f"PRAGMA user_version = {random.getrandbits(30)}")
+            return int(cluster[1].snapshots()[0].name.split("-")[2]) > 70
+
+        wait_until(has_discarded_log, 30)
         cluster[2].start().wait_for_log("has fetched")
         fetched = int(re.search(r"has fetched (\d+) KiB", cluster[2].log())[1])
         assert 30 * 4 <= fetched < 30 * 1024 * 0.02

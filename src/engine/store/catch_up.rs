@@ -37,7 +37,6 @@ impl Storage {
     pub(crate) fn finish_offer(&self, offer: u64, result: Result<Image>) {
         let mut catch_up = self.catch_up.lock();
         if catch_up.offer == offer {
-            self.store.forget_unapplied();
             catch_up.result = Some(result);
         }
     }
@@ -92,7 +91,6 @@ extern "C" fn glue_store_catch_up(
 extern "C" fn glue_store_cancel_catch_up(storage: &Storage) {
     reported(None, || {
         *storage.catch_up.lock() = CatchUp::default();
-        storage.store.forget_unapplied();
         Ok(())
     });
 }

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
 use crate::memory::Budget;
-use crate::store::{FileMode, Store};
+use crate::store::{CHECKPOINT_FORMAT, FileMode, Store};
 use files::PageFile;
 
 /// Where a node keeps the pages of its databases.
@@ -95,6 +95,14 @@ impl Storage {
 
     /// Opens the page file in file mode, and protects the blocks of all snapshots. Call it with the directory's lock.
     pub(super) fn open_files(&self) -> Result<()> {
+        // A switch of the mode may have been interrupted after its first snapshot.
+        let is_of_other_mode = |snapshot: &files::SnapshotFile| {
+            let format = snapshot.format();
+            format.is_ok_and(|format| (format == CHECKPOINT_FORMAT) != self.file.is_some())
+        };
+        if files::snapshots_in(&self.dir).is_ok_and(|snapshots| snapshots.iter().any(is_of_other_mode)) {
+            self.store.owe_snapshots();
+        }
         let Some(file) = &self.file else { return Ok(()) };
         let failed = |error| Error::internal(format!("opening {}: {error}", self.dir.join(files::PAGES).display()));
         file.open(true).map_err(failed)?;

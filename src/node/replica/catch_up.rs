@@ -20,6 +20,7 @@ pub(super) struct CatchUp {
 impl CatchUp {
     pub(super) fn run(&mut self, peers: &Peers<'_>, storage: &Storage) {
         self.unfinished.take_if(|(_, since)| since.elapsed() >= KEPT);
+        storage.store.forget_unapplied(KEPT);
         let Some((offer, leader)) = storage.take_offer() else {
             return;
         };
@@ -34,6 +35,7 @@ impl CatchUp {
         });
         match fetched {
             Ok(progress) => {
+                storage.store.forget_unapplied(Duration::ZERO);
                 storage.finish_offer(offer, Ok(image));
                 let (done, total) = (progress.done >> 10, progress.total >> 10);
                 peers.tell(format_args!(
