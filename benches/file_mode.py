@@ -1,6 +1,7 @@
 """Measures file mode against its targets, with each node in a cgroup of 256 MiB of its own.
 
-It needs the right to create cgroups, and disk space for the largest of --alone, three times --three, and five times --rewritten.
+The script needs the right to create cgroups, and disk space for the largest of --alone, three times --three,
+and five times --rewritten.
 """
 
 import argparse

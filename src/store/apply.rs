@@ -34,7 +34,7 @@ pub(crate) trait Limit {
     fn history_allowance(&self) -> Option<u64>;
 }
 
-/// What an entry has done.
+/// The changes that applying one log entry has made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Applied {
     pub(crate) pages: usize,

@@ -42,7 +42,7 @@ pub(crate) struct Summary {
     pub(crate) checksum: u64,
 }
 
-/// What one database adds to the catalog's checksum and size.
+/// One database's contribution to the catalog's checksum and size.
 #[derive(Clone, Copy)]
 pub(super) struct Share {
     checksum: u64,

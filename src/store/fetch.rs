@@ -28,7 +28,7 @@ fn ask(peer: &mut dyn Peer, words: impl IntoIterator<Item = u64>) -> Result<Read
     peer.ask(&question.0).map(Reader)
 }
 
-/// What a member says about its store.
+/// Another member's storage mode and checksum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     pub(crate) is_in_files: bool,

@@ -10,23 +10,23 @@ use crate::error::Result;
 use crate::ffi;
 use crate::node::Node;
 
-/// What a [`Session`] is doing. Since 0.3.
+/// The activity of a [`Session`]. Since 0.3.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SessionState {
-    /// It has no transaction open.
+    /// The session has no open transaction.
     Idle,
-    /// It has a transaction open and runs no statement.
+    /// The session has an open transaction and runs no statement.
     IdleInTransaction,
-    /// It runs a statement.
+    /// The session runs a statement.
     Running,
-    /// Its statement waits for the write lock.
+    /// The session's statement waits for the write lock.
     Waiting,
-    /// Its transaction is being replicated.
+    /// The session's transaction is being replicated.
     Committing,
-    /// Its statement waits until the client has read rows.
+    /// The session's statement waits until the client has read rows.
     Sending,
-    /// The node has ended it, and its client has not noticed yet.
+    /// The node has ended the session, and the client has not noticed yet.
     Ended,
 }
 
@@ -54,7 +54,7 @@ impl SessionState {
 pub struct Session {
     /// Names the session in [`Client::end_session`] and [`Client::cancel_statement`].
     pub id: u64,
-    /// The address of the member that it is connected to.
+    /// The address of the member that the client is connected to.
     pub member: String,
     /// The client's address, "local" for another process on the member's host, or "in-process".
     pub peer: String,
@@ -66,7 +66,7 @@ pub struct Session {
     pub is_extension: bool,
     /// The open database.
     pub database: Option<String>,
-    /// What it is doing.
+    /// The session's current activity.
     pub state: SessionState,
     /// The time since the client connected.
     pub connected: Duration,

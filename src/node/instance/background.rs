@@ -79,7 +79,7 @@ impl Background {
                 background.state.lock().threads.retain(|thread| *thread != me);
                 background.changed.notify_all();
             });
-            // Without the thread the node serves all the same; it only does not look after itself.
+            // Without a thread the node still serves, but does not maintain roles, or does not repair and fetch pages.
             state.threads.extend(thread.map(|thread| thread.as_pthread_t()));
         }
     }
