@@ -21,14 +21,16 @@ pub(crate) struct LogEnd {
 pub(crate) struct Question {
     /// A nonce, sent in the term field of the pre-vote request. Replies echo it, which matches them to this query.
     pub(crate) number: u64,
-    /// The log end that the pre-vote request claims for this member. A peer that grants the request thereby confirms that its own
-    /// log is not newer. go-dqlite and version 0.2 of this library grant it only while they have no leader.
+    /// The last log term and index that the query (a pre-vote request) claims for this member. By granting the request, a peer
+    /// confirms that its own log is not newer. Peers that run go-dqlite or version 0.2 of this library grant it only while they
+    /// have no leader.
     pub(crate) bound: LogEnd,
-    /// The id of a leader to query as well, or 0. Set only if the leader's term is later than any in which this member may have
-    /// lost entries.
+    /// The id of a leader that must also get the query, or 0. Set only if the leader's term is later than every term in which
+    /// this member may have lost entries.
     ///
-    /// The pre-vote request to this leader has the leadership-transfer flag, which makes even a leader compare logs. Usually an
-    /// entry of the new term shows that this member has caught up, but older go-dqlite leaders write no entry when elected.
+    /// Normally this member knows that it has caught up once it stores an entry of that term. But older go-dqlite leaders write
+    /// no entry when elected, so they must be asked. The query has the leadership-transfer flag, which makes even a leader
+    /// compare logs.
     pub(crate) leader: u64,
 }
 
@@ -51,8 +53,8 @@ pub(crate) fn is_question(term: u64, current_term: u64) -> bool {
 /// 2^32, and `is_question` treats a distant term as a log query.
 const SHORTEST_LEAP: u64 = 1 << 16;
 const LEAP_SPREAD: u64 = 1 << 19;
-/// How many terms ordinary elections may add after this member has skipped terms with `leap`. If a peer's term is further ahead,
-/// the cluster must have skipped more terms on an earlier occasion.
+/// The maximum term increase that ordinary elections can explain after this member has skipped terms with `leap`. If a peer's
+/// term is further ahead, the cluster must have skipped more terms on an earlier occasion.
 const AFTER_LEAP: u64 = 256;
 /// The safety margin, in terms, that `term_beyond` adds to a peer's term. It exceeds the number of elections that can take place
 /// before a deposed leader or a candidate notices them.
@@ -65,9 +67,9 @@ pub(crate) fn leap(known: u64, random: u64) -> u64 {
     known.saturating_add(SHORTEST_LEAP + random % LEAP_SPREAD)
 }
 
-/// Returns a higher term to move to if `leap` did not skip far enough, or None if it did. `leapt_to` is the result of `leap`, and
-/// `heard` is a peer's term. If `heard` is far above `leapt_to`, this member may have voted or acknowledged entries in term
-/// `heard` before it lost its data.
+/// Returns a term safely above a peer's term `heard`, if this member has not skipped enough terms after a data loss. Otherwise
+/// returns None. `leapt_to` is the term that it skipped to (see `leap`). If `heard` is far above `leapt_to`, this member may have
+/// voted or acknowledged entries in term `heard` before the loss.
 pub(crate) fn term_beyond(leapt_to: u64, heard: u64) -> Option<u64> {
     (heard.saturating_sub(leapt_to) > AFTER_LEAP).then(|| heard.saturating_add(STEP))
 }
@@ -98,9 +100,9 @@ pub(crate) struct Doubt {
     knows_peers: bool,
     question: Question,
     was_refused: bool,
-    /// True once every peer has replied that it is not the leader. After that, no old leader can still commit an entry by
-    /// counting an acknowledgement from before this member's data loss. So only the replies to later queries are trusted to cover
-    /// all committed entries.
+    /// True once every peer has replied that it is not the leader. From then on, no old leader can commit an entry with an
+    /// acknowledgement that this member sent before its data loss. Only the log ends reported after that point are certain to
+    /// cover all committed entries.
     leaders_have_ended: bool,
     /// The newest log end that the peers have reported, or None until all have reported reliably. A log that is at least this new
     /// contains every committed entry that this member has lost.
@@ -121,9 +123,9 @@ impl Doubt {
         }
     }
 
-    /// Chooses the peers that must report their log end: the other voters, or the stand-bys if there is no other voter. `members`
-    /// must include both the member list in the log and the separately stored one, because the log may have lost membership
-    /// changes.
+    /// Chooses the peers that must report their log end: the other voters, or the non-voting replicas (stand-bys) if there is no
+    /// other voter. `members` must combine the member lists from the log and from cluster.yaml, because the log may have lost
+    /// membership changes.
     pub(crate) fn set_members(&mut self, own_id: u64, members: impl Iterator<Item = (u64, Role)> + Clone) {
         let others = |role| (members.clone()).filter_map(move |(id, of)| (of == role && id != own_id).then_some(id));
         let has_voters = others(Role::Voter).next().is_some();
@@ -230,9 +232,9 @@ impl Doubt {
         self.knows_peers && self.peers.iter().all(|(_, peer)| peer.answer.is_some())
     }
 
-    /// Returns true if this member must force an election before it can recover. That is so if the leader of `term` may predate
-    /// the data loss and has not reported its log end. That leader may still count the lost entries as stored on this member,
-    /// whereas a new leader starts counting afresh.
+    /// Returns true if this member must force an election before it can recover from a loss of log entries. This is needed if the
+    /// leader of `term` may predate the loss and has not reported its log end. That leader may still count the lost entries as
+    /// stored on this member, whereas a new leader would not.
     pub(crate) fn needs_new_term(&self, term: u64) -> bool {
         term <= self.last_term && self.end_by_leader.is_none()
     }

@@ -13,7 +13,7 @@ const LONGEST_DIAL_PAUSE_MS: u64 = 5000;
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
 pub(crate) struct Beat {
-    /// The leader's term. In an answer, 0 means that the member does not follow this leader.
+    /// The leader's Raft term. In a reply, 0 means that the replying member does not follow this leader.
     pub(crate) term: u64,
     /// The time on the leader's clock at which it sent the heartbeat. The reply echoes it.
     pub(crate) sent_at: u64,
@@ -126,7 +126,8 @@ impl Heartbeat {
         dials
     }
 
-    /// Records that a connection has ended or could not be made, and updates the retry delay.
+    /// Records that a heartbeat connection to voter `id` has closed or could not be opened. Resets the retry delay if the voter
+    /// has answered on it, and increases the delay otherwise.
     pub(crate) fn end_connection(&mut self, id: u64, was_answered: bool) {
         if let Some(voter) = record_mut(&mut self.voters, id) {
             voter.connections = voter.connections.saturating_sub(1);

@@ -124,7 +124,8 @@ impl Lease {
         Some(request_index(self.term, self.round))
     }
 
-    /// Resets the voter's count of unanswered requests. Call it when the voter reads its messages again or has a new connection.
+    /// Allows new lease requests to voter `id` by resetting its count of unanswered ones. Call it when the voter responds again
+    /// or has reconnected.
     pub(crate) fn resume_requests(&mut self, id: u64) {
         if let Some(voter) = record_mut(&mut self.voters, id) {
             voter.unanswered = 0;

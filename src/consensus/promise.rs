@@ -8,17 +8,18 @@ use super::lease::LEASE_MS;
 
 pub(super) const PROMISE_MS: u64 = LEASE_MS * 5 / 4;
 
-/// The longest read lease that a leader running one of the first builds of 0.2 may hold. Such a leader does not ask the voters.
-/// With each commit it assumes a lease of half an election timeout, capped at this value.
+/// The maximum duration of a read lease under early builds of version 0.2 of this library. Their leaders do not request a lease
+/// from the voters. After each commit they assume one of half an election timeout, capped at this value.
 const LONGEST_EARLIER_LEASE_MS: u64 = 1500;
 
 #[derive(Default)]
 pub(crate) struct Promise {
     until: u64,
-    /// The time until which this node must not vote, in case its leader runs a build of 0.2 that assumes a read lease without
-    /// asking.
+    /// The time until which this node must not vote, for compatibility with early builds of version 0.2 of this library. Their
+    /// leaders assume a read lease without requesting it.
     earlier_until: u64,
-    /// The last term in which the leader sent a lease request, and so is known to ask before it takes a read lease.
+    /// The last term in which this node received a lease request. The leader of that term never assumes a read lease without
+    /// asking.
     requested_in: u64,
 }
 
@@ -36,9 +37,9 @@ impl Promise {
         self.earlier_until = 0;
     }
 
-    /// Blocks voting for a while in case the leader of `term` runs a build of 0.2 that assumes a read lease after each
-    /// acknowledgement. Call it before acknowledging an entry or a heartbeat. `patience` is the heartbeat timeout that the leader
-    /// has requested, or 0.
+    /// Blocks voting for a while, for compatibility with early builds of version 0.2 of this library. Their leaders assume a read
+    /// lease after each acknowledgement, so call this before acknowledging an entry or a heartbeat. `patience` is the heartbeat
+    /// timeout that the leader has requested, or 0.
     pub(super) fn note_earlier_release(&mut self, cluster: &Cluster, term: u64, patience: u64, now: u64) {
         if term != self.requested_in {
             let length = earlier_promise(cluster.standing.election_timeout, patience);
@@ -51,9 +52,9 @@ impl Promise {
     }
 }
 
-/// Returns how long a member must not vote after an acknowledgement, so that the read lease of a leader running a build of 0.2
-/// expires first. `patience` is the heartbeat timeout that the leader has requested, or 0. With a timeout, the lease lasts at
-/// most 7/10 of it.
+/// Returns how long a member must not vote after acknowledging a message. The time outlasts the read lease that a leader with an
+/// early 0.2 build of this library assumes. `patience` is the leader's requested heartbeat timeout, or 0. If it is set, that
+/// lease lasts at most 7/10 of `patience`.
 fn earlier_promise(election_timeout: u64, patience: u64) -> u64 {
     match patience {
         0 => (election_timeout / 2).min(LONGEST_EARLIER_LEASE_MS) * 6 / 5,

@@ -24,8 +24,8 @@ pub(crate) struct Silence {
     /// How long the leader had been silent when the heartbeat thread last checked. This is measured by that thread rather than
     /// computed from `heard_at`, so that a pause of this process is not mistaken for a silent leader.
     noticed: u64,
-    /// The id of the last leader that is known to send heartbeats, because it has sent a lease request. The heartbeat timeout
-    /// applies to that leader even before its first heartbeat arrives.
+    /// The id of the last leader that has sent a lease request, which shows that it also sends heartbeats. This node applies a
+    /// heartbeat timeout to that leader even before the first heartbeat arrives.
     beating_leader: u64,
     refuses_beats: bool,
     /// The deadline of a leadership transfer to this node.
@@ -67,8 +67,8 @@ impl Silence {
         self.patience
     }
 
-    /// Starts ignoring heartbeats for one election timeout, because leadership is being transferred to this node. Otherwise each
-    /// heartbeat from a leader that runs 0.2 would block this node from voting for itself.
+    /// Ignores heartbeats for one election timeout, because leadership is being transferred to this node. Otherwise each
+    /// heartbeat from a leader with version 0.2 of this library would block this node from voting for itself.
     pub(crate) fn take_over(&mut self, cluster: &Cluster, now: u64) {
         self.takes_over_until = now + cluster.standing.election_timeout;
     }
@@ -100,8 +100,8 @@ impl Silence {
         cluster.follows() && self.patience != 0
     }
 
-    /// Returns how long to wait for the leader while its first heartbeat is expected but has not arrived, or None in any other
-    /// state. The timeout is longer than the interval between Raft's own messages.
+    /// Returns the timeout for detecting a failed leader before its first heartbeat has arrived. Returns None if this node is not
+    /// waiting for a first heartbeat. The timeout is longer than the interval between Raft's own messages.
     fn patience_before_beats(&self, cluster: &Cluster) -> Option<u64> {
         let standing = cluster.standing;
         let expects = cluster.follows() && self.patience == 0 && standing.leader == self.beating_leader;

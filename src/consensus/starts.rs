@@ -23,8 +23,8 @@ pub(crate) struct Greeting {
     pub(crate) mine: u64,
     /// The receiver's latest startup token, as far as the sender knows.
     pub(crate) yours: u64,
-    /// An acknowledgement: the last `yours` token that the sender has received and checked against its data directory. The
-    /// receiver keeps the sender's old token until it is acknowledged here.
+    /// An acknowledgement of the last `yours` token that the sender has received and checked against its data directory. Until
+    /// this arrives, the receiver keeps the token from the sender's previous startup.
     pub(crate) checked: u64,
 }
 
@@ -32,15 +32,15 @@ pub(crate) struct Greeting {
 struct Peer {
     id: u64,
     token: u64,
-    /// The last of this member's own startup tokens that the peer has sent back (`Greeting::yours`) and that was checked. Kept
-    /// only in memory.
+    /// The last value of `Greeting::yours` from this peer that was checked against this member's data directory. Kept only in
+    /// memory.
     checked: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct Starts {
-    /// True if the data directory had no log when this state was first created. A new peer may then know a startup token from a
-    /// wiped earlier directory, which must not be mistaken for a rollback.
+    /// True if the data directory had no log when the file `starts` was first created. A new peer may then remember a startup
+    /// token from before the directory was wiped. Such a token must not be mistaken for a rollback.
     began_empty: bool,
     /// This member's start tokens, newest first.
     own: [u64; KEPT],

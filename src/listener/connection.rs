@@ -41,7 +41,7 @@ enum Encryption {
         takes_plain: bool,
     },
     Accepted,
-    /// The connection lacks the required TLS. Its first request is answered with an error.
+    /// The client does not use TLS although the node requires it. The first request is answered with an error.
     Unwanted,
 }
 
@@ -60,10 +60,10 @@ enum Phase {
     Lingering,
 }
 
-/// What the reactor does with a connection after an event.
+/// The action that the event loop must take on a connection after an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// Waits for the next event.
+    /// Keep the connection open and wait for its next event.
     Wait,
     Close,
 }

@@ -14,8 +14,8 @@ const NOT_LEADER: u64 = 10250;
 
 #[derive(Default)]
 pub(crate) struct Hold {
-    /// Some while clients are blocked, with the name of the one database that they may still open (empty for none). None while
-    /// they are not blocked.
+    /// The name of the only database that clients may open during a restore, or an empty string if they may open none. None if no
+    /// restore is blocking clients.
     exception: Mutex<Option<String>>,
 }
 

@@ -5,7 +5,7 @@ use crate::engine::visit::PragmaFilter;
 use crate::tls::Rights;
 use crate::wire::{Header, Refused};
 
-/// SQLITE_AUTH.
+/// The error code SQLITE_AUTH.
 pub(super) const NOT_AUTHORISED: u64 = 23;
 
 /// Returns the minimum rights needed to send a request of this type.
@@ -118,8 +118,8 @@ impl PragmaFilter for ReaderPragmas {
 mod tests {
     use super::*;
 
-    /// `needed` assigns rights to every supported request type, except for those that only cluster members may send: CONNECT,
-    /// PULSE, SESSIONS, STOP, PROGRESS and REPLICA.
+    /// The requests that need a cluster member's certificate are exactly CONNECT, PULSE, SESSIONS, STOP, PROGRESS and REPLICA.
+    /// Requests that change the membership need an administrator's certificate.
     #[test]
     fn the_list_agrees_with_the_table_of_requests() {
         for kind in 0..=u8::MAX {

@@ -20,13 +20,13 @@ use super::connection::{Connection, Next};
 use super::context::{Context, Told, earliest};
 use super::{Closed, ListenerState, Options};
 
-/// The most events that one call of epoll returns.
+/// The maximum number of events per call of epoll.
 const EVENTS: usize = 256;
 
 /// The maximum epoll timeout. It lets the thread notice if the host program has closed the epoll descriptor.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// The most connections that are accepted in a row before existing ones are served.
+/// The maximum number of connections accepted in a row before existing ones are served.
 const ACCEPTS: usize = 64;
 
 /// The number of descriptors per connection: the listener's and the engine's.
@@ -209,8 +209,8 @@ impl Reactor {
         }
     }
 
-    /// Closes the oldest connection for which `kind` returns true. Returns false if there is none. Choosing the oldest keeps idle
-    /// connections from locking out real clients, which send their first request at once.
+    /// Closes the oldest connection that matches the predicate `kind`. Returns false if none matches. The oldest is chosen
+    /// because a real client sends its first request at once, so an old silent connection is unlikely to be one.
     fn evict(&mut self, kind: fn(&Connection) -> bool) -> bool {
         let candidates = self.connections.iter().filter(|(_, connection)| kind(connection));
         let Some(oldest) = candidates.map(|(id, _)| *id).min() else {

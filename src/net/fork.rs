@@ -32,7 +32,7 @@ extern "C" fn watch_forks() {
     unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
 }
 
-/// Counts the forks between the process that loaded the library and this one.
+/// Returns the number of forks that separate this process from the ancestor that loaded the library.
 #[inline]
 pub(crate) fn generation() -> u64 {
     GENERATION.load(Ordering::Relaxed)
@@ -68,7 +68,7 @@ pub(crate) fn check_sqlite() -> Result<()> {
 /// A lazily initialized static with a separate value in each process. A forked child never locks or drops its parent's value.
 pub(crate) struct PerProcess<T: Default> {
     current: AtomicPtr<(u64, T)>,
-    /// Makes this `Sync` only if `T` is.
+    /// A marker that makes `PerProcess<T>` `Sync` only if `T` is `Sync`.
     shared: PhantomData<T>,
 }
 

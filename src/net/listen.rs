@@ -19,7 +19,8 @@ const RESOLVE: Duration = Duration::from_secs(10);
 /// The sockets on which one node accepts connections.
 #[derive(Debug)]
 pub(crate) struct ListenSocket {
-    /// One TCP socket per IP address. For a loopback address, its companion Unix socket (see `neighbour`) comes next.
+    /// The listening sockets: one TCP socket per IP address. Each loopback socket is followed by a Unix socket for local clients
+    /// (see `neighbour`).
     sockets: Vec<Listening>,
 }
 

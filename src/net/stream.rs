@@ -29,8 +29,8 @@ pub(crate) const UNACKNOWLEDGED: Duration = Duration::from_secs(30);
 /// milliseconds. The kernel's default is 4 MB.
 const UNSENT: u32 = 256 << 10;
 
-/// How long, in ns, a connection is assumed to be open after data has arrived on it. A request sent within this time skips the
-/// check for a closed connection. It is about the network latency, so the check could not see a close yet anyway.
+/// The time, in ns, for which a connection is assumed to be open after data has arrived. A request sent within this time skips
+/// the check for a closed connection. The value is about one network latency, so a close could not have arrived yet.
 const JUST: u64 = 20_000;
 
 /// The timeout for sending a TLS control message, which carries no application data.
@@ -44,8 +44,8 @@ pub(crate) trait Shortcut: Send + Sync {
     ///
     /// `sent` is the total number of bytes written to `socket` so far. The node declines unless it has read them all.
     fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize>;
-    /// Returns the node's last applied Raft log index, or None if finding it out would take a request. If `needs_lease` is true,
-    /// also returns None unless the node is the leader.
+    /// Returns the node's last applied Raft log index, or None if the index cannot be read without sending a request. If
+    /// `needs_lease` is true, also returns None unless the node is the leader.
     fn settled(&self, needs_lease: bool) -> Option<u64>;
 }
 
@@ -106,7 +106,7 @@ pub(crate) enum Cause {
     TooLong,
     /// Memory for the message could not be allocated.
     NoMemory,
-    /// Any other error of the operating system.
+    /// Any other operating system error.
     Other,
 }
 
@@ -152,7 +152,7 @@ pub(crate) fn keep_little_unsent(socket: &impl AsFd) -> io::Result<()> {
 /// second. A host may drop a SYN while it is closing the port.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// Why no connection was made.
+/// The error of a failed attempt to connect.
 pub(crate) struct Undialled {
     /// Whether every IP address of the host refused the connection.
     pub(crate) refused: bool,

@@ -434,7 +434,7 @@ pub(crate) fn has_writer(file: &File) -> bool {
     }
 }
 
-/// Takes a shared lock on a range of bytes, if the file system allows it. The lock belongs to `file` and ends with it.
+/// Takes a shared lock (`F_OFD_SETLK`) on a byte range of `file`, ignoring errors. Closing `file` releases the lock.
 pub(crate) fn share_bytes(file: &File, bytes: Range<i64>) {
     control_lock(file, libc::F_OFD_SETLK, libc::F_RDLCK, bytes);
 }
@@ -443,7 +443,7 @@ pub(crate) fn unlock_bytes(file: &File, bytes: Range<i64>) {
     control_lock(file, libc::F_OFD_SETLK, libc::F_UNLCK, bytes);
 }
 
-/// Returns the start of a lock in a range of bytes that does not belong to `file`.
+/// Returns the start offset of a lock that another open file description holds within `bytes`, or None if no lock is found.
 pub(crate) fn locked_byte(file: &File, bytes: Range<i64>) -> Option<i64> {
     let found = control_lock(file, libc::F_OFD_GETLK, libc::F_WRLCK, bytes)?;
     (libc::c_int::from(found.l_type) != libc::F_UNLCK).then_some(found.l_start)
@@ -462,9 +462,9 @@ fn control_lock(file: &File, command: libc::c_int, kind: libc::c_int, bytes: Ran
     Some(lock)
 }
 
-/// The space of a file system, in bytes.
+/// The size and free space of a file system, in bytes.
 pub(crate) struct DiskSpace {
-    /// What users other than root can still write.
+    /// The number of bytes available to users other than root.
     pub(crate) free: u64,
     pub(crate) size: u64,
 }

@@ -47,9 +47,11 @@ pub(crate) struct Options {
     pub(crate) weight: u64,
     /// The memory limit in bytes. None selects the cgroup's limit.
     pub(crate) memory_limit: Option<u64>,
-    /// None keeps the mode that the directory has. A new directory gets memory mode.
+    /// The storage mode: memory or file. None keeps the data directory's current mode, or selects memory mode for a new
+    /// directory.
     pub(crate) storage: Option<StorageMode>,
-    /// The time between two checks of all pages. None selects the mode's default, and zero turns them off.
+    /// The interval between background checks of all database pages for damage. None selects the storage mode's default. Zero
+    /// disables the checks.
     pub(crate) scrub_interval: Option<Duration>,
     pub(crate) snapshots: Option<Snapshots>,
     pub(crate) block_size: Option<u32>,
@@ -85,7 +87,7 @@ impl Default for Options {
     }
 }
 
-/// What the caller wants to achieve by starting the node.
+/// The purpose of a node start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Goal {
     /// Start normally: found a cluster, join one, or resume as the same member.
@@ -97,7 +99,7 @@ pub(crate) enum Goal {
 }
 
 impl Goal {
-    /// Returns the advice to append to an "already running" error. Empty for `Serve`.
+    /// Returns the advice to append to the error for starting a node that is already running. Empty for `Serve`.
     pub(crate) fn advice(self) -> &'static str {
         match self {
             Self::Serve => "",

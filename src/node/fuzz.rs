@@ -47,7 +47,7 @@ impl Live {
         Self::with(|_| ())
     }
 
-    /// Starts a node with a second member that does not exist.
+    /// Starts a node and adds a second member, for which no node is running, to its cluster.
     fn of_two() -> Option<Self> {
         // Whoever passes for a leader is soon forgotten.
         let live = Self::with(|config| config.options.network_latency_ms = Some(4))?;

@@ -220,7 +220,7 @@ fn database(from: &mut Cursor<'_>) -> Result {
 }
 
 /// Checks an uncompressed snapshot: a format number and the number of databases, then each database's name, file length, WAL
-/// length, pages and WAL. [C src/fsm.c] The id of an offer passes too.
+/// length, pages and WAL. [C src/fsm.c] Also accepts a snapshot that holds only the id under which its pages can be fetched.
 pub(crate) fn check_snapshot(bytes: &[u8]) -> Result {
     const FORMAT: u64 = 1;
     if offer_in(bytes).is_some() {

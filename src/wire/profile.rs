@@ -10,7 +10,8 @@ use super::table::Request;
 /// The magic value with which a client asks for the node's `Profile`. It is sent in the otherwise unused field of a LEADER
 /// request, and must match vendor/glue/connections/node_profile.c.
 const MARK: u64 = u64::from_le_bytes(*b"profile?");
-/// The value that asks where the node shares its state with the processes on its host. [protocol 5.10]
+/// The magic value in a LEADER request that asks for the shared memory segment in which the node publishes its applied log index.
+/// [protocol 5.10]
 const SHARING_MARK: u64 = u64::from_le_bytes(*b"sharing?");
 
 const NEW: u64 = 1;
@@ -39,12 +40,13 @@ impl Profile {
         encode_marked(MARK, out);
     }
 
-    /// Appends a LEADER request that asks for the location of the node's shared state.
+    /// Appends a LEADER request that also asks for the shared memory segment in which the node publishes its applied log index.
     pub(crate) fn encode_location_request(out: &mut Vec<u8>) {
         encode_marked(SHARING_MARK, out);
     }
 
-    /// Reads the answer to that request: a segment's id, token and creator, and the node's time. None if the node has sent none.
+    /// Decodes the response to `encode_location_request` as [shared memory segment id, token, creator's user id, node's time
+    /// since boot in ms]. Returns None if the node has not sent these fields.
     pub(crate) fn decode_location(body: &[u8]) -> Result<Option<[u64; 4]>, Malformed> {
         let Some(mut from) = appendix(body)? else {
             return Ok(None);
@@ -92,7 +94,7 @@ fn encode_marked(mark: u64, out: &mut Vec<u8>) {
     finish(start, out);
 }
 
-/// Returns what follows the standard fields of a NODE answer, if anything does.
+/// Returns a cursor over the bytes that follow the standard fields of a NODE response, or None if there are none.
 fn appendix(body: &[u8]) -> Result<Option<Cursor<'_>>, Malformed> {
     let mut from = Cursor::new(body);
     from.u64("node id")?;

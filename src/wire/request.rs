@@ -23,7 +23,7 @@ pub(crate) enum When {
     Always = 0,
     InTransaction = 1,
     OutsideTransaction = 2,
-    /// The request runs only inside a transaction, and carries several parameter sets or statements in its parameters.
+    /// A bulk request, whose parameters hold several sets of values or several statements. It runs only inside a transaction.
     /// [protocol 5.4]
     Bulk = 3,
 }

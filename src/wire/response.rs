@@ -101,7 +101,7 @@ pub(crate) struct Status<'a> {
     pub(crate) version: &'a [u8],
     /// The name and the size in bytes of each database.
     pub(crate) databases: Vec<(&'a [u8], u64)>,
-    /// For each entry of `databases`, a log index (little-endian) after which that database has not changed. Empty if the node
+    /// The version of each database in `databases`: a little-endian log index after which it has not changed. Empty if the node
     /// runs version 0.2 of this library.
     pub(crate) database_versions: &'a [[u8; 8]],
     /// Why the node has suspended voting, if it may have lost acknowledged log entries. Otherwise None. On the wire it follows
@@ -114,8 +114,8 @@ pub(crate) struct Status<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Doubt<'a> {
     pub(crate) reason: &'a [u8],
-    /// What the node needs before it votes again. True: log entries from any one member in `addresses`. False: an answer from all
-    /// of them.
+    /// True if the node waits for log entries from any one member in `addresses` before it votes again. False if it waits for a
+    /// reply from all of those members.
     pub(crate) awaits_entries: bool,
     pub(crate) addresses: Vec<&'a [u8]>,
 }
@@ -185,7 +185,7 @@ pub(crate) enum Response<'a> {
         weight: u64,
     },
     Status(Status<'a>),
-    /// The leader's commit index. It is 0 if the member that asked does not receive the leader's log.
+    /// The leader's commit index, or 0 if the leader does not replicate its log to the requesting member.
     Index {
         index: u64,
     },
@@ -206,7 +206,7 @@ pub(crate) enum Response<'a> {
     Version(Update<'a>),
     Sessions(Vec<SessionInfo>),
     Progress(Vec<Follower>),
-    /// Another member's answer about its pages, which the page store decodes.
+    /// The undecoded response to a REPLICA request, with which members exchange pages and checksums. The page store decodes it.
     Replica(&'a [u8]),
     Store(StoreReport),
 }

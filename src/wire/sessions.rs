@@ -1,32 +1,34 @@
-//! Encodes and decodes the answers to SESSIONS and PROGRESS, and the process that a client names in OPEN. [protocol 5.11]
+//! Encodes and decodes the responses to SESSIONS and PROGRESS, and the client's process id and name in an OPEN request.
+//! [protocol 5.11]
 
 use std::time::Duration;
 
 use super::cursor::{Cursor, Malformed, put_text, put_u64};
 
-/// The words by which a client tells the failure "not leader" of an ended session from a change of the leader.
+/// The text in a "not leader" error message that shows that the node has ended the session. Clients use it to distinguish that
+/// case from a leader change, which has the same error code.
 pub(crate) const SESSION_ENDED: &str = "has ended the session";
 
-/// The word for a duration that does not apply.
+/// The wire value for an absent duration.
 const NONE: u64 = u64::MAX;
 
-/// The flag of a session of the SQLite extension.
+/// The flag bit that marks a session opened by the SQLite extension.
 const EXTENSION: u64 = 1;
 
-/// The most characters that are kept of a process's name.
+/// The maximum length of a process name, in characters. Longer names are truncated.
 const LONGEST_NAME: usize = 32;
 
-/// What a session is doing.
+/// A session's current activity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum State {
     #[default]
     Idle,
     IdleInTransaction,
     Running,
-    /// Its statement waits for the write lock.
+    /// The session's statement is waiting for the write lock.
     Waiting,
     Committing,
-    /// Its statement waits until the client has read rows.
+    /// The session's statement is waiting for the client to read its rows.
     Sending,
     /// The node has ended the session, and its client has not noticed yet.
     Ended,
@@ -57,7 +59,7 @@ impl State {
     }
 }
 
-/// A client's process.
+/// The id and name of a client's process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Process {
     pub(crate) id: u32,
@@ -66,39 +68,41 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// The client chooses its name, and logs and errors repeat it. So it is shortened and loses all but plain characters.
+    /// Creates a `Process`, truncating `name` and removing special characters from it. The name comes from the client and appears
+    /// in logs and error messages.
     pub(crate) fn new(id: u32, name: &str) -> Self {
         let is_plain = |c: &char| c.is_alphanumeric() || " ._-:/+".contains(*c);
         let name = name.chars().filter(is_plain).take(LONGEST_NAME).collect();
         Self { id, name }
     }
 
-    /// Returns the text for the last field of OPEN.
+    /// Formats the process as "process ID NAME", which a client sends in the last field of an OPEN request.
     pub(crate) fn announcement(&self) -> String {
         format!("process {} {}", self.id, self.name)
     }
 
-    /// Reads the last field of OPEN. Returns None for other clients, which send the name of a VFS there.
+    /// Parses "process ID NAME" from the last field of an OPEN request. Returns None for any other text, such as the VFS name
+    /// that other dqlite clients send there.
     pub(crate) fn announced(text: &str) -> Option<Self> {
         let (id, name) = text.strip_prefix("process ")?.split_once(' ')?;
         Some(Self::new(id.parse().ok()?, name))
     }
 }
 
-/// A client's connection to a node, at one moment.
+/// A snapshot of the state of one client connection (session).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SessionInfo {
-    /// Never 0.
+    /// The session's id, which is never 0.
     pub(crate) id: u64,
     pub(crate) state: State,
     pub(crate) is_extension: bool,
-    /// The session whose write lock this one waits for.
+    /// The id of the session that holds the write lock for which this session is waiting, if any.
     pub(crate) waits_for: Option<u64>,
     /// The time since the client connected.
     pub(crate) connected: Duration,
-    /// The time since the running statement began, or else since the session became idle.
+    /// The time since the running statement began. If none is running, the time since the session became idle.
     pub(crate) in_state: Duration,
-    /// The age of the open transaction. A statement outside a transaction counts as one.
+    /// The age of the open transaction, if any. A running autocommit statement counts as a transaction.
     pub(crate) transaction: Option<Duration>,
     /// How long the session has held the write lock.
     pub(crate) write_lock: Option<Duration>,
@@ -106,7 +110,7 @@ pub(crate) struct SessionInfo {
     pub(crate) peer: String,
     pub(crate) process: Option<Process>,
     pub(crate) database: Option<String>,
-    /// The beginning of the running statement.
+    /// The first part of the running statement's SQL text, if any.
     pub(crate) statement: Option<String>,
 }
 
@@ -187,7 +191,7 @@ pub(super) fn followers(from: &mut Cursor<'_>) -> Result<Vec<Follower>, Malforme
     })
 }
 
-/// Decodes entries that begin with an id, up to an id of 0.
+/// Decodes a list in which each entry begins with an id, and an id of 0 ends the list. `entry` decodes the rest of one entry.
 fn until_zero<T>(
     from: &mut Cursor<'_>,
     entry: impl Fn(u64, &mut Cursor<'_>) -> Result<T, Malformed>,
@@ -202,7 +206,7 @@ fn until_zero<T>(
     Ok(entries)
 }
 
-/// The most bytes that are kept of a text. Nodes of this library send fewer.
+/// The maximum length of a decoded text, in bytes. Longer texts are truncated. This library's nodes stay below the limit.
 const LONGEST_TEXT: usize = 4096;
 
 fn text(from: &mut Cursor<'_>, what: &'static str) -> Result<String, Malformed> {

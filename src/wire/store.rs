@@ -1,4 +1,4 @@
-//! Decodes a node's answer to STORE. [protocol 5.12]
+//! Decodes the response to a STORE request, which reports the state of a node's page store. [protocol 5.12]
 
 use super::cursor::{Cursor, Malformed};
 use crate::pages::{Room, StoreFigures};
@@ -8,7 +8,7 @@ use crate::pages::{Room, StoreFigures};
 pub(crate) struct StoreReport {
     pub(crate) figures: StoreFigures,
     pub(crate) room: Room,
-    /// The log index of the last change to any database, and the checksum of all databases after it.
+    /// The log index of the last change to any database. `checksum` below covers all databases as of that index.
     pub(crate) changed: u64,
     pub(crate) checksum: u64,
     /// The name and the checksum of each database.

@@ -54,7 +54,7 @@ fn without_an_engine_clients_are_closed() {
     wait_until("the listener forgets it", || listener.stats().open == 0);
 }
 
-/// A fake engine that reads the first request, sets `log.blocked`, and reads on only after the test has cleared that flag.
+/// A fake engine that reads the first request and sets `log.blocked`. It continues reading when the test clears that flag.
 fn read_late(stream: &mut Taken, log: &Log) {
     stream.read_exact(&mut [0; 24]).unwrap();
     log.blocked.store(true, Ordering::SeqCst);

@@ -19,7 +19,7 @@ use crate::wire::{self, Header, Request};
 
 pub(super) const DEADLINE: Duration = Duration::from_secs(40);
 
-/// What the fake engine has observed.
+/// The observations that the fake engine records for the test.
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) connections: AtomicUsize,

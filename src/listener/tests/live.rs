@@ -19,7 +19,7 @@ use crate::wire::{Header, Params, Request};
 
 const SHORT: Duration = Duration::from_millis(150);
 
-/// The protocol's response types.
+/// The type code of the FAILURE response. The constants below are those of other responses.
 const FAILURE: u8 = 0;
 const DB: u8 = 4;
 pub(super) const RESULT: u8 = 6;

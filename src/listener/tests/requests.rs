@@ -198,7 +198,8 @@ fn a_link_passes_only_if_the_node_expects_it() {
     assert_eq!(setup.listener.stats().refused, 2);
 }
 
-/// A fake engine that answers only after `blocked` is cleared. It reads to the end of the stream only after answering.
+/// A fake engine that delays its answer to the first request until the test clears `log.blocked`. It then reads to the end of the
+/// stream.
 fn late(stream: &mut Taken, log: &Log) {
     let mut first = [0; 24];
     stream.read_exact(&mut first).unwrap();

@@ -11,9 +11,9 @@ use crate::client::{ClusterId, Identity};
 use crate::error::Result;
 use crate::node::directory::files::{self, CLUSTER_ID, REPLACED};
 
-/// The line that ends the file `cluster-id` while the founding node is the cluster's only member. If the line is present although
-/// `cluster.yaml` lists several members, the stored identity is discarded. A build of 0.2 that ignores `cluster-id` may have
-/// moved the node to another cluster.
+/// The last line of the file `cluster-id` while the founding node is the cluster's only member. If this line is present but
+/// `cluster.yaml` lists several members, the stored cluster id is discarded. The node may then have joined another cluster under
+/// a 0.2 build of this library that does not update the file.
 const ALONE: &str = "alone\n";
 
 #[derive(Clone)]
@@ -88,8 +88,8 @@ pub(crate) fn note_replacement(dir: &Path, id: ClusterId, reason: &str) -> Resul
     files::replace(dir, REPLACED, &format!("{id}\n{reason}\n"))
 }
 
-/// Returns why this directory's cluster was replaced by a recovered one, or None if it was not. Reads the marker file `REPLACED`,
-/// and ignores a marker that names another cluster id, as after recovering this directory itself.
+/// Returns the stored reason if this directory's cluster has been replaced by a recovered cluster, or None otherwise. The reason
+/// is in the marker file `REPLACED`. A marker for a different cluster id is stale and is ignored.
 pub(crate) fn replacement(dir: &Path) -> Option<String> {
     let text = files::read_checked(dir, REPLACED).ok()??;
     let (id, reason) = text.split_once('\n')?;

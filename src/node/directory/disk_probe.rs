@@ -17,7 +17,7 @@ struct State {
     ended: Condvar,
 }
 
-/// Lets the next disk access begin when dropped, even if the current access panics.
+/// A guard that allows the next disk access to begin when it is dropped, even after a panic.
 struct ProbeGuard(DiskProbe);
 
 impl Drop for ProbeGuard {

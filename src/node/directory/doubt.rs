@@ -11,8 +11,8 @@ pub(crate) use crate::engine::doubt_files::{MARK, mark_with_end, read};
 pub(crate) const ADVICE: &str = "Start this node and the members that it waits for; `dqlitepy status` shows its progress. If they are \
     lost for good, use `dqlitepy recover`. Do not delete the file";
 
-/// Returns the members in cluster.yaml, plus this node, if the node may have lost log entries. Otherwise returns None. The engine
-/// uses this list during recovery, because its log may have lost membership changes. It waits until it has a non-empty list.
+/// Returns the members in cluster.yaml plus this node, or None unless this node may have lost log entries. The engine needs this
+/// list to recover, because its log may have lost membership changes. Recovery waits while the list is empty.
 pub(crate) fn stored_members(dir: &Path, me: &Entry) -> Option<Vec<Entry>> {
     read(dir)?;
     let mut members: Vec<Entry> = Vec::new();

@@ -26,8 +26,8 @@ const LOCK: &str = "dqlite-lock";
 /// The files that have a checksummed copy, in restore order. cluster.yaml is first because it is used to validate info.yaml.
 const COPIED: [&str; 5] = [CLUSTER, INFO, CLUSTER_ID, JOIN, REPLACED];
 
-/// The text of the file `join` that stands for `Join::Reset`. The next constant stands for `Join::New`. go-dqlite always leaves
-/// that file empty.
+/// The content of the file `join` for `Join::Reset`. `NEW` below is the content for `Join::New`. go-dqlite always leaves the file
+/// empty.
 const RESET: &str = "reset\n";
 const NEW: &str = "new\n";
 
@@ -80,8 +80,8 @@ pub(crate) fn load_cluster(dir: &Path) -> Vec<Entry> {
 /// The content of the file `join`, which exists while a node waits to become a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Join {
-    /// The node waits to be added, and started with an empty data directory. If the cluster already lists this node, the node has
-    /// lost its data.
+    /// The node started with an empty data directory and waits to be added to a cluster. If the cluster already lists the node,
+    /// the node must have lost its data.
     New,
     /// The node waits for the leader to add it, and never founds a cluster.
     Pending,
@@ -350,7 +350,7 @@ fn is_full(dir: &Path) -> bool {
     written.is_err_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }
 
-/// Returns the device and the inode of a directory: zeros if it is missing, None after another error.
+/// Returns a directory's (device number, inode number). Returns (0, 0) if the directory is missing, and None on any other error.
 pub(crate) fn identity(dir: &Path) -> Option<(u64, u64)> {
     match fs::metadata(dir) {
         Ok(found) => Some((found.dev(), found.ino())),

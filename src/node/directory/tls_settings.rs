@@ -31,8 +31,8 @@ const POOLS: [(Rights, &str, &str); 2] = [
     (Rights::Reader, "DQLITEPY_TLS_READER_CA", "readers.crt"),
 ];
 
-/// The marker file that makes a node require TLS, unless a setting allows plain connections. It is the only TLS marker file that
-/// some builds of 0.2 read.
+/// The marker file that makes a node require TLS, unless a setting allows plain connections. Some 0.2 builds of this library read
+/// only this marker and ignore `TLS_OPTIONAL`.
 const TLS_ONLY: Mark = Mark {
     name: "tls-only",
     text: "The node on this directory takes connections with TLS only.\n",
@@ -118,8 +118,8 @@ fn pools(dir: &Path) -> Vec<PoolSource> {
     POOLS.map(source).into()
 }
 
-/// Fails if an environment variable is set that only works with TLS. Called for a node without a certificate, which would
-/// otherwise silently accept every client.
+/// Fails if an environment variable demands TLS. Call it for a node without a certificate, which would otherwise silently accept
+/// every client.
 fn check_not_demanded(refuses_plain: bool, dir: &Path) -> Result<()> {
     let mut names = POOLS.iter().map(|(_, name, _)| *name);
     let pool = names.find(|name| variable(name).is_some());
@@ -215,7 +215,7 @@ pub(crate) fn note(config: &Config, me: &Entry) {
     }
 }
 
-/// Rate-limits the log lines about running members that cannot be reached.
+/// A rate limiter for warnings about members that are running but unreachable. Holds the time of the last warning.
 #[derive(Default)]
 pub(crate) struct Unreached(Mutex<Option<Instant>>);
 

@@ -9,7 +9,7 @@ use crate::metrics::Metrics;
 use crate::node::handle::{Node, Phase};
 use crate::node::instance::Instance;
 
-/// How long a probe may take to reach the engine or the leader.
+/// The timeout for a health check to reach the engine or the leader.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The timeout for the node to apply what the leader has committed.
@@ -140,9 +140,9 @@ fn check_caught_up(node: &Instance, leader: &mut Conn, slot: &WakeSlot, deadline
     Ok(())
 }
 
-/// Returns the name of the role that this member is due to be promoted to, or None if the cluster has enough voters and
-/// stand-bys. The readiness probe fails until the promotion. The member may still be catching up after a data loss, so restarting
-/// another member could cost the majority.
+/// Returns the name of the role to which a member with `role` should be promoted, or None if no promotion is due. The readiness
+/// probe fails while one is due. The member may still be catching up after a data loss, and restarting another member could then
+/// cost the majority.
 fn awaited_role(role: Role, members: &[Member], targets: Targets) -> Option<&'static str> {
     let count = |role: Role| members.iter().filter(|member| member.role == role).count();
     match role {

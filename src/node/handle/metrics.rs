@@ -254,7 +254,7 @@ fn pages(figures: &StoreFigures, labels: &Labels, into: &mut Families) {
     into.gauge("dqlitepy_unrepaired_pages", help, labels.clone(), figures.unrepaired);
 }
 
-/// Adds the metrics of the node's own work, and those for which it takes a request to the engine.
+/// Adds the node's activity metrics to `into`, and queries the engine for those of its databases, followers and sessions.
 fn work(instance: &Instance, labels: &Labels, into: &mut Families) {
     let (Some(monitor), Ok(mut conn)) = (instance.monitor(), instance.dial()) else {
         return;

@@ -37,7 +37,7 @@ pub(crate) struct Node {
     metrics: Arc<Metrics>,
     /// The node's id and address when it last ran. They are used as metric labels while the node is stopped.
     ran_as: Mutex<Option<(u64, String)>>,
-    /// Reads the data directory for the metrics, with a time limit.
+    /// Runs the scan of the data directory for the disk metrics, with a timeout in case the disk hangs.
     look: DiskProbe,
     /// The read mode of this handle's own queries.
     reads: Arc<Reads>,
@@ -72,7 +72,8 @@ pub(super) struct Running {
     call_timeout: Timeout,
     busy_timeout: Duration,
     reads: Arc<Reads>,
-    /// Whether a `start` call has reported success for this run of the node. Until then, calling `start` again is not an error.
+    /// Whether a `start` call has returned success since the node last started. Until then, calling `start` again is not an
+    /// error.
     announced: AtomicBool,
     /// Every call holds a read lock on this, so that `stop` and `destroy` can wait for all calls to return.
     calls: RwLock<()>,
@@ -191,14 +192,14 @@ impl Node {
         })
     }
 
-    /// Returns a warning from the start of the running node, if there is one.
+    /// Returns the warning that the node's startup produced. None if there was none or the node is not running.
     pub(crate) fn warning(&self) -> Option<String> {
         let running = self.running().ok()?;
         running.instance.warning().map(str::to_owned)
     }
 
-    /// Begins starting the node, or joins a start that is already in progress, and returns that start. Returns None if the node
-    /// is already running but no `start` call has succeeded yet, for example because the node is still joining its cluster.
+    /// Begins starting the node and returns the `Launch` to wait on. Reuses a `Launch` that is already in progress. Returns None
+    /// if the node is already running but no `start` call has succeeded yet, for example because it is still joining its cluster.
     fn launch(&self, goal: Goal, deadline: Instant) -> Result<Option<Arc<Launch>>> {
         let _changing = self.change(deadline)?;
         let mut phase = self.phase();
@@ -318,7 +319,7 @@ impl Node {
         running.instance.stop(deadline)
     }
 
-    /// Ends the handle's calls; the node itself stops with its last handle.
+    /// Destroys this handle and cancels its calls. Also stops the node if this was its last handle.
     pub(crate) fn destroy(&self) {
         let deadline = Instant::now() + self.stop_timeout.get();
         // Who is stopping it still has said so to its caller; there is nobody else left to tell.

@@ -35,10 +35,10 @@ pub(crate) struct Background {
 }
 
 struct State {
-    /// The threads that have not ended.
+    /// The background threads that are still running.
     threads: Vec<RawPthread>,
     stopping: bool,
-    /// Whether the thread must wake up now.
+    /// Whether the background thread must wake up now.
     hurry: bool,
     /// When the thread must wake up to handle a reported change of the leader or the members.
     news_at: Option<Instant>,
@@ -65,7 +65,8 @@ impl Background {
         }
     }
 
-    /// Starts the thread that joins and maintains the roles, and the one that looks after the pages.
+    /// Spawns the node's two background threads. `duties` joins the cluster and maintains the roles. `pages` checks and repairs
+    /// database pages.
     pub(crate) fn begin(self: &Arc<Self>, instance: &Arc<Instance>, duties: Run, pages: Run) {
         *self.returns.lock() = files::has_handed_over(instance.dir());
         // A thread waits until it is listed, so that it is not listed after its end.
@@ -84,7 +85,8 @@ impl Background {
         }
     }
 
-    /// Marks the node as not joined, because it was told to leave its one-node cluster for another.
+    /// Marks the node as not joined and wakes the background thread. Called when the node is told to leave its one-node cluster
+    /// and join another.
     pub(crate) fn expect_join(&self) {
         let mut state = self.state.lock();
         state.unjoined = Some(not_tried());
@@ -92,13 +94,13 @@ impl Background {
         self.changed.notify_all();
     }
 
-    /// Wakes the thread at once, because the members may have changed.
+    /// Wakes the background thread at once, because the members may have changed.
     pub(crate) fn hurry(&self) {
         self.state.lock().hurry = true;
         self.changed.notify_all();
     }
 
-    /// Wakes the thread after `AFTER_NEWS`, because the leader or the members have changed.
+    /// Wakes the background thread after the delay `AFTER_NEWS`, because the leader or the members have changed.
     pub(crate) fn expect_news(&self) {
         let mut state = self.state.lock();
         if state.news_at.is_none() {
@@ -168,9 +170,9 @@ impl Background {
         Some(returns)
     }
 
-    /// Makes this node a voter again if it handed over that role before it stopped and the cluster has two members. The leader
-    /// promotes voters only in larger clusters, but both members must vote for both to hold the data (see `Client::enter`). The
-    /// node's current role is not checked, because its own view may be outdated.
+    /// Reclaims the voter role that this node handed over before its last stop, if the cluster has exactly two members. In larger
+    /// clusters the leader promotes voters by itself. With two members, both must vote so that both hold the data (see
+    /// `Client::enter`). The node's current role is not checked, because its local member list may be outdated.
     pub(crate) fn take_vote_back(&self, node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
         // Who gives it away meanwhile may take long; the next look comes soon.
         let Some(mut returns) = self.returns.try_lock().filter(|returns| **returns) else {

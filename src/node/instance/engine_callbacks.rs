@@ -69,7 +69,7 @@ pub(crate) struct EngineCallbacks {
     traffic: Arc<Traffic>,
     address_check: AddressCheck,
     newcomers: Newcomers,
-    /// The count of refused raft messages, for the log.
+    /// The rate limiter for log lines about refused Raft messages.
     refused: Mutex<Refused>,
     /// The device and inode of the data directory at startup, to detect that it was moved or replaced.
     place: OnceLock<(u64, u64)>,
@@ -143,8 +143,8 @@ impl EngineCallbacks {
         self.is_new.load(Ordering::Acquire)
     }
 
-    /// Records on disk that the node has begun to join a cluster. After a crash, its entry in the member list is then not
-    /// mistaken for a sign of lost data.
+    /// Records on disk that the node has begun to join a cluster. If the node crashes and then finds itself in the member list,
+    /// it knows from this record that it has not lost its data.
     pub(crate) fn begin_joining(&self) -> Result<()> {
         files::store_join(&self.dir, Join::Pending)?;
         self.is_new.store(false, Ordering::Release);
@@ -251,8 +251,8 @@ impl EngineCallbacks {
         *self.moves.lock()
     }
 
-    /// Stores the member list in memory and on disk, and returns true. `moves` is the cluster switch count (`moves()`) from
-    /// before the list was fetched. If the node has switched clusters since, this stores nothing and returns false.
+    /// Stores the member list in memory and on disk. Stores nothing and returns false if the node has switched to another cluster
+    /// since the list was fetched. To detect that, pass the value that `moves()` returned before the fetch.
     pub(crate) fn keep(&self, members: &[Entry], moves: u64) -> Result<bool> {
         self.unless_moved(moves, || {
             self.learn(members);

@@ -64,7 +64,7 @@ pub(crate) struct Instance {
     warning: OnceLock<String>,
     background: Arc<Background>,
     follow: Follow,
-    /// The number of handles of this node. It stops with the last one.
+    /// The number of handles of this node. The node stops when the last handle is released.
     users: Mutex<usize>,
 }
 
@@ -75,8 +75,8 @@ pub(crate) struct Core {
 }
 
 impl Instance {
-    /// Prepares the data directory according to `plan`, then starts the engine and the listener. An error comes with a flag that
-    /// is true if this node had locked the directory. Only then may the caller delete the newly created files.
+    /// Prepares the data directory according to `plan`, then starts the engine and the listener. On failure, returns the error
+    /// and whether this node had locked the directory. The caller may delete newly created files only if it had.
     pub(crate) fn open(
         config: &Config,
         me: Entry,
@@ -332,7 +332,7 @@ impl Instance {
         Ok(status)
     }
 
-    /// Returns the measurements of the node's work, or None if it has no engine.
+    /// Returns the `Monitor` that collects the node's activity metrics, or None if the node has no engine.
     pub(crate) fn monitor(&self) -> Option<Arc<Monitor>> {
         self.core().ok()?.engine.monitor()
     }
@@ -372,8 +372,8 @@ impl Instance {
         }
     }
 
-    /// Discards this empty node's log, so that the node can join the cluster of `peers`. After a crash, the next start completes
-    /// the operation.
+    /// Discards the log of this node, which must have no data, so that it can join the cluster of `peers`. If the process crashes
+    /// meanwhile, the next start completes the operation.
     pub(crate) fn rejoin(&self, peers: &[Entry]) -> Result<()> {
         let _changing = self.changing.lock();
         // Somebody else may have asked it just before.

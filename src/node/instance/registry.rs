@@ -72,7 +72,7 @@ impl Instance {
         }
     }
 
-    /// Attaches to this running node if it matches `config`. Otherwise releases it and fails.
+    /// Returns this running node for use by another handle, if it matches `config`. Otherwise unregisters that handle and fails.
     fn attach(self: Arc<Self>, config: &Config) -> Result<Arc<Self>> {
         let refusal = self.refusal(config);
         if let Some(error) = refusal {

@@ -107,8 +107,9 @@ fn leave_for(node: &Instance, leader: &Address) -> Result<()> {
     node.rejoin(&members.iter().map(entry).collect::<Vec<_>>())
 }
 
-/// Handles the last unknown node that tried to open a Raft connection. Admits that node if the leader lists it as a member. If
-/// this node has no data and no other members, it instead joins that node's cluster, provided that the cluster lists this node.
+/// Verifies the last unknown peer that tried to open a Raft connection, and admits it if the leader lists it as a member. If this
+/// node has no data and no other members, it instead joins the peer's cluster, provided that the peer lists this node as a
+/// member.
 pub(crate) fn confirm_newcomer(node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
     let newcomers = node.callbacks().newcomers();
     let Some((id, address)) = newcomers.take_waiting() else {

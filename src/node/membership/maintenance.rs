@@ -18,7 +18,7 @@ use crate::node::membership::join;
 use crate::node::membership::member_checks::MemberChecks;
 use crate::node::membership::split_cluster::{self, SplitDetector};
 
-/// The pause between two checks of the members while a change is expected.
+/// The interval between two checks of the member list while a change is expected.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The interval between the background thread's checks while this node is the only member. A connection from another node wakes
 /// the thread early.
@@ -90,12 +90,13 @@ struct Maintenance {
     adjusted: Option<Instant>,
     /// The even number of voters for which a warning was last logged, or 0. It keeps the warning from being repeated.
     told_of_voters: usize,
-    /// The connector with which a spare asks the leader for the members.
+    /// The connector for fetching the member list from the leader. Used while this node is a spare, which receives no log
+    /// entries.
     leader: Option<Connector>,
     asked: Option<Instant>,
     lost_role: bool,
-    /// The start of the wait before this node asks to be promoted from spare to stand-by in a two-member cluster. Reset after
-    /// each request.
+    /// When this node became the spare of a two-member cluster, or last asked to be promoted to stand-by. Used to delay the next
+    /// request.
     spare_since: Option<Instant>,
     /// Whether the engine is known to take the member list from its log. While the log may have lost entries, the engine is given
     /// the list from cluster.yaml instead.

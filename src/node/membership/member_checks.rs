@@ -28,7 +28,7 @@ const ANSWER_AT_START: Duration = Duration::from_millis(500);
 const USUAL: Duration = Duration::from_secs(5);
 /// The minimum interval for polling the other members' state while there is no leader or a member has just stopped answering.
 const URGENT: Duration = Duration::from_millis(900);
-/// The minimum interval for polling the other members' state while a member's address is answered by a node of another cluster.
+/// The minimum interval for polling the other members' state while a node of another cluster answers at a member's address.
 const REFUSING: Duration = Duration::from_millis(100);
 
 /// The number of consecutive status requests that a member must leave unanswered to count as lost.
@@ -166,8 +166,8 @@ impl MemberChecks {
     }
 }
 
-/// Queries the leaders that the reports in `survey` name but that were not asked themselves, and adds their reports. Such a
-/// leader joined after this node last saw the member list.
+/// Adds to `survey` the reports of leaders that other members named but that have not been queried yet. These are nodes that
+/// joined after this node last saw the member list.
 fn ask_named_leaders(connector: &Connector, me: &Entry, survey: &mut Survey) -> Result<()> {
     let was_asked = |address: &String| {
         *address == me.address
@@ -256,8 +256,8 @@ fn check_not_replaced(id: ClusterId, reports: &[Report], dir: &Path) -> Result<(
     )))
 }
 
-/// Obtains the cluster's identity. A follower copies it from the leader. A leader copies it from a member, or creates it if all
-/// members answer and none has one.
+/// Obtains the cluster's identity. A follower copies it from the leader. A leader copies it from any member, or generates a new
+/// identity if all members answer and none has an identity.
 fn learn_identity(node: &Instance, status: &Status, reports: &[Report], moves: u64) -> Result<()> {
     let (me, callbacks) = (node.me(), node.callbacks());
     let lists_me = |it: &&Report| it.members.iter().any(|it| (it.id, &it.address) == (me.id, &me.address));

@@ -147,8 +147,9 @@ impl SplitDetector {
         }
     }
 
-    /// Looks for another cluster's leader by asking the configured addresses that are not members, in turn, for up to `LOOK`.
-    /// Asking only one address per check could take so long that our own leader stops first.
+    /// Searches for another cluster's leader by asking the configured addresses that are not members, one after another, for up
+    /// to `LOOK`. It asks several per call, because our own leader might otherwise stop before the search reaches the right
+    /// address.
     fn ask_strangers(&mut self, comparison: &Comparison<'_>) -> Option<Seen> {
         let (until, mut asked) = (soon(), Vec::new());
         while Instant::now() < until {

@@ -58,10 +58,10 @@ pub(crate) fn before_start(config: &Config) -> Result<Vec<String>> {
     Ok(warnings)
 }
 
-/// Marks a member whose term and vote were deleted as in doubt, if there are other voters, and returns a warning. The engine
-/// alone would only choose a higher term, which may be below one that this member has voted in.
+/// Suspends this member's voting after its stored term and vote were deleted, and returns a warning. Returns None if there is no
+/// other voter. Without the suspension, the engine might restart in a term below one in which this member has voted.
 ///
-/// This drops nothing, and the commands of `doctor` lead here, so it does not need auto-recovery.
+/// This runs even with auto-recovery off, because it drops no data and the repair commands that `doctor` prints rely on it.
 fn suspend_voting(dir: &Path) -> Result<Option<String>> {
     let (Some(me), Some(_lock)) = (files::load_info(dir)?, DirectoryLock::take(dir)) else {
         return Ok(None);

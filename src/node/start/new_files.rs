@@ -65,8 +65,8 @@ pub(crate) fn listen(config: &Config, known: Option<&Entry>) -> Result<(ListenSo
     Ok((listener, bind.with_port(bound.port()), address.to_string()))
 }
 
-/// Makes a failure to bind a host name retryable (`Kind::NoLeader`) if the node has a configured address list. In a new
-/// container, the name may not resolve yet, or may still resolve to the previous container.
+/// Converts an error from binding a host name to the retryable `Kind::NoLeader`, if the node has a configured address list. In a
+/// new container, the name may not resolve yet, or may still resolve to the previous container.
 fn await_name(config: &Config, bind: &Address, error: Error) -> Error {
     let is_name = bind.host().parse::<IpAddr>().is_err();
     let may_wait = config.goal == Goal::Serve && !config.cluster.is_empty();

@@ -53,9 +53,9 @@ fn is_open_here(segment: &File) -> bool {
     files.map(file_of).filter(|file| *file == wanted).count() > 1
 }
 
-/// Returns true if the node described by info.yaml answers. This detects an idle follower without open segments. Call it only if
-/// no newer engine has used the directory, because the address may otherwise belong to another member. With TLS, go-dqlite's
-/// engine listens on a Unix socket named after the node.
+/// Returns true if the node described by info.yaml (`known`) answers at its address or on go-dqlite's Unix socket, which is used
+/// with TLS. This detects an idle follower, which has no log segment open. Call it only for a directory without a lock file from
+/// a newer engine. Otherwise the address may belong to another member.
 fn answers(known: &Entry, config: &Config) -> Result<bool> {
     let is_known = |member: &Member| (member.id, &member.address) == (known.id, &known.address);
     let name = format!("dqlite-{}", known.id);

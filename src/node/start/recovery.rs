@@ -8,7 +8,7 @@ use crate::net::Address;
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Join};
 
-/// What another node says about itself.
+/// Another node's reply about its leader, its member list and whether it may vote.
 struct Answer {
     /// The leader's address; empty if it knows none.
     leader: String,
@@ -16,8 +16,8 @@ struct Answer {
     may_vote: bool,
 }
 
-/// Fails if the directory has no log, if the other members have a leader or can elect one, or if one of them is stalled and so
-/// may be that leader. `address` is this node's.
+/// Checks that this node may be recovered as the only member. Fails if the directory has no log, or if the other members have a
+/// leader or can elect one. Also fails if a member is stalled, because it may be the leader. `address` is this node's address.
 pub(crate) fn check(config: &Config, address: &str) -> Result<()> {
     let dir = &config.dir;
     // A node that was added has a log, also before it has heard that it is a member.

@@ -224,8 +224,7 @@ fn who_knows_only_a_spare_finds_the_leader_and_hears_of_all_members() {
     assert_eq!(members_in_log(&cluster.nodes[3].1), []);
 }
 
-/// A membership change is reflected in the engine's configuration number, which the background thread watches to know when to
-/// reread the members.
+/// A membership change updates `Status::configuration`, which makes the background thread rewrite cluster.yaml.
 #[test]
 fn a_change_of_the_members_is_noticed_by_its_number() {
     let mut cluster = Cluster::new("configuration");

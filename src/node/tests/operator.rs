@@ -38,7 +38,7 @@ fn votes(node: &Node, id: u64) -> bool {
 }
 
 /// A new leader is elected at once when the leader is demoted without a leadership transfer. go-dqlite's clients demote leaders
-/// in this way. This library's clients do so only if the node has just become the leader.
+/// this way. This library's clients can do so too, if the demoted node has only just become the leader.
 #[test]
 fn a_leader_that_loses_its_vote_is_replaced_at_once() {
     // Raft's timers take longer than the test waits.
@@ -87,7 +87,7 @@ fn timed_handovers_at_once_end() {
     }
 }
 
-/// Recovery works on a node that was added to a cluster, but whose leader died before the node learned of that.
+/// A node can be recovered if the leader died before confirming its join.
 #[test]
 fn a_member_that_has_not_heard_of_it_can_be_recovered() {
     let (dirs, [first, second]) = pair("unheard");
@@ -142,7 +142,7 @@ fn one_of_two_votes_again_after_its_handover() {
     wait_until("it votes again", || votes(&first, 2));
 }
 
-/// If `start` times out and the node then joins in the background, the next `start` call succeeds and the one after it fails.
+/// After `start` has timed out and the node has joined in the background, calling `start` again succeeds exactly once.
 #[test]
 fn a_start_that_had_no_result_is_repeated() {
     let dirs = [1, 2].map(|id| Dir::new(&format!("repeated-{id}")));

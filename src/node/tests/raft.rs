@@ -71,8 +71,8 @@ fn two_voters(name: &str, prepare: impl Fn(&mut Config)) -> ([Dir; 2], [Node; 2]
     (dirs, nodes, addresses)
 }
 
-/// A deposed leader must not append entries under the new term. This could happen if a failing write starts the next queued write
-/// at the moment when Raft has adopted the new term but is still in the leader state.
+/// A deposed leader must not append entries in the new term. While stepping down, Raft briefly has the new term but is still in
+/// the leader state. A write that fails at that moment must not start the next queued write.
 #[test]
 fn a_leader_that_steps_down_appends_nothing_under_the_next_term() {
     let (_dirs, [leader, follower], addresses) =
@@ -168,9 +168,8 @@ fn ends_with_the_lead(name: &str, many: &str) {
     assert_eq!(ended.kind(), std::io::ErrorKind::BrokenPipe, "{ended}");
 }
 
-/// The checkpoint before a snapshot must not use a stale mapping of the WAL index. The mapping can become stale when a follower,
-/// whose cached connection has mapped part of a large index privately, becomes the leader and other connections write to the
-/// index.
+/// The checkpoint before a snapshot must not use a stale memory mapping of the WAL index. In this test, a follower's cached
+/// connection privately maps part of a large index. The node then becomes the leader, and other connections write to the index.
 #[test]
 fn a_checkpoint_does_not_use_an_index_of_before() {
     const SIZE: usize = 20_000_000;
@@ -409,8 +408,8 @@ fn an_assertion_on_a_thread_of_the_disk_loses_one_node_and_nothing_else() {
     assert!(status_of(&first).last_index >= last);
 }
 
-/// When a node's failure is added to a statement's error, error kinds that report the statement's outcome are preserved. For
-/// example, an SQL error in a multi-statement text tells the caller that the earlier statements were applied.
+/// `Instance::explain` keeps the kind of errors that report a statement's outcome, even after the node has failed. Callers need
+/// the kind: for example, an SQL error shows that the earlier statements of a multi-statement text were applied.
 #[test]
 fn the_loss_of_a_node_leaves_answers_as_they_were() {
     let dir = Dir::new("answers");

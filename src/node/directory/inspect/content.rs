@@ -31,7 +31,8 @@ fn verify(path: &Path, expected: Option<Content>) -> io::Result<()> {
     require(expected.is_none_or(|expected| expected == from.get_ref().content()))
 }
 
-/// Verifies a snapshot of file mode, and that the page file belongs to it. A running node finds single damaged pages.
+/// Verifies a snapshot written in file storage mode, and checks that it matches the page file in `dir`. Damage to individual
+/// pages is left for the running node to detect.
 fn checkpoint(dir: &Path, from: &mut impl Read) -> io::Result<()> {
     match PageFile::for_reading(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => require(false),

@@ -85,9 +85,8 @@ fn of_snapshots(snapshots: &[Snapshot], listed: &[&Snapshot], segments: &[&Segme
     snapshots.iter().filter_map(problem).collect()
 }
 
-/// Checks whether the closed log segment `segments[at]` overlaps its predecessor, and if so returns the index at which it should
-/// have begun. Ignores an overlap that the engine never sees, because the snapshot at index `snapshot` makes it skip the
-/// predecessor.
+/// Returns the index at which the closed log segment `segments[at]` should begin, if it overlaps the previous segment. Otherwise
+/// returns None. An overlap does not count if the engine skips the previous segment because of the snapshot at index `snapshot`.
 pub(super) fn overlapped(snapshot: Option<u64>, segments: &[&Segment], at: usize) -> Option<u64> {
     let (before, segment) = (segments.get(at.checked_sub(1)?)?, segments.get(at)?);
     let first = segment.first_index;

@@ -42,8 +42,8 @@ pub(crate) struct Segment {
     /// The length in bytes of the readable prefix, which ends with the last readable entry.
     pub(crate) readable: usize,
     pub(crate) damage: Option<String>,
-    /// The index at which this open segment should begin according to the preceding files. None if it does begin there, or is
-    /// closed.
+    /// The log index at which this open segment should begin, if it begins at a different one. None if the segment correctly
+    /// continues the preceding files, or is closed.
     pub(super) expected_index: Option<u64>,
     /// Whether this segment is a duplicate: a closed segment with the same first index holds all its entries.
     pub(super) is_copy: bool,

@@ -36,7 +36,7 @@ const ATTEMPTS: usize = 5;
 pub(crate) struct Directory {
     /// Whether a process holds the directory's lock.
     pub(crate) running: bool,
-    /// Whether the directory is in file mode, or has not finished leaving it.
+    /// Whether the directory uses file storage mode, or is still being converted from it to memory mode.
     pub(crate) is_in_file_mode: bool,
     /// The node's id, address and role in info.yaml.
     pub(crate) node: Option<Entry>,

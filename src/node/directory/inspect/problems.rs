@@ -18,7 +18,7 @@ use crate::node::directory::{doubt, tls_settings};
 /// The inspection results that are not stored in `Directory`.
 pub(super) struct Findings<'a> {
     pub(super) names: &'a [String],
-    /// Why info.yaml cannot be read.
+    /// The error from reading info.yaml, if any.
     pub(super) info: Option<Error>,
     pub(super) votes: Vec<Problem>,
     /// All snapshots, including incomplete ones.
@@ -112,11 +112,11 @@ fn has_other_voters(dir: &Path, me: &Entry, noted: &[Entry], in_log: &[Entry]) -
     members.any(|member| is_other_voter(member, me))
 }
 
-/// Returns true if this node was the cluster's only voter when its log ended. It may then hold the only copy of acknowledged
-/// entries. Earlier periods as the only voter do not matter, because a member receives the log before it becomes a voter.
+/// Returns true if this node was the cluster's only voter at the end of its log, and so may hold the only copy of acknowledged
+/// entries. Earlier periods do not matter, because a member receives the log before it becomes a voter.
 ///
-/// This uses the log's last member list, `last_in_log`. It falls back to `noted`, from cluster.yaml, if the log may have lost a
-/// membership change. That file is written a moment later than the log.
+/// `last_in_log` is the log's last member list. If the log may have lost a membership change, `noted` is used instead. That is
+/// the list in cluster.yaml, which lags slightly behind the log.
 fn was_only_voter(dir: &Path, me: &Entry, noted: &[Entry], last_in_log: Option<&[Entry]>) -> bool {
     // Neither list is complete while the node joins.
     if matches!(files::load_join(dir), Ok(Some(_))) {

@@ -23,8 +23,8 @@ pub(crate) struct Snapshot {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// No damage was found in the snapshot. The data of snapshots older than the newest intact one is not checked, because it is
-    /// never loaded.
+    /// No damage was found. For a snapshot older than the newest intact one, only the .meta file is verified, because the engine
+    /// never loads its data.
     Whole,
     /// The file with the databases is missing or empty.
     NoContent,
@@ -32,7 +32,7 @@ pub(crate) enum State {
     EmptyMeta,
     DamagedMeta,
     DamagedContent,
-    /// The snapshot is one of file mode, and the page file is missing or empty.
+    /// The snapshot was written in file storage mode, but the page file that holds its data is missing or empty.
     NoPages,
 }
 
