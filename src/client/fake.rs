@@ -38,8 +38,8 @@ pub(super) struct World {
     pub(super) busy: u32,
     /// Nodes for which role changes and leadership transfers never succeed.
     pub(super) stubborn: Vec<u64>,
-    /// The ids of nodes whose role assignment loses a race: the node gets the role just before the ASSIGN request arrives, so the
-    /// request is refused.
+    /// The ids of nodes whose ASSIGN request is refused because the node has received the role just before. This simulates a
+    /// race.
     pub(super) quick: Vec<u64>,
     pub(super) domains: HashMap<u64, u64>,
     pub(super) weights: HashMap<u64, u64>,

@@ -14,7 +14,7 @@ use crate::db::sql::{Kind as Sql, Statement, statements};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 
-/// A statement that is queued for group commit, and the slot through which its waiting thread is woken.
+/// A statement that is queued for group commit, with the condition variable on which its thread waits for the result.
 pub(super) struct Ticket {
     sql: Box<str>,
     turn: Mutex<Option<Assignment>>,

@@ -147,8 +147,8 @@ impl LikeIndexes {
         self.noted().lines().any(|line| line == database)
     }
 
-    /// Returns the lines of the `NOTE` file that name databases. A file without a valid checksum counts as empty, because a
-    /// changed name could spare another database its check.
+    /// Reads the names of the already checked databases from the `NOTE` file, one per line. Returns an empty string if the
+    /// checksum is wrong, because a corrupted name could make another database skip its check.
     fn noted(&self) -> String {
         let text = fs::read_to_string(&self.note).unwrap_or_default();
         let names = &text[..text.trim_end().rfind('\n').map_or(0, |at| at + 1)];
@@ -162,7 +162,8 @@ impl LikeIndexes {
     }
 }
 
-/// Appends the checksum line. 0.2 reads it as one more name, which no database can have because of the slash.
+/// Returns `names` followed by a checksum line. Version 0.2 reads that line as a database name, which is harmless because real
+/// names contain no slash.
 fn with_checksum(names: &str) -> String {
     format!("{names}crc/{:08x}\n", checksum(names.as_bytes(), 0))
 }

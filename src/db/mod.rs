@@ -54,7 +54,7 @@ const SQLITE_ERROR: i32 = 1;
 
 const NOT_AUTHORIZED: i32 = 23;
 
-/// A database opened through a node handle. Threads take turns on its main session. If that session is busy and not in a
+/// A database opened through a node handle. Threads share its main session under a mutex. If that session is busy and not in a
 /// transaction, a read may use an extra connection (a spare session) instead.
 pub(crate) struct Database {
     name: String,

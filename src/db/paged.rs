@@ -29,7 +29,7 @@ pub(crate) enum Source {
     OwnCopy,
 }
 
-/// How long a writer has waited for the write lock, and how much longer it may wait in this attempt.
+/// The time that a writer has already waited for the write lock, and the timeout of its next attempt.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Wait {
     /// The time already spent waiting in earlier attempts. The leader uses it to order the writers that wait for the lock.
@@ -42,8 +42,8 @@ pub(crate) type Learn<'a> = &'a mut dyn FnMut(Source, &Update<'_>);
 
 pub(crate) struct PagedSession {
     session: Session,
-    /// A dummy SELECT that is passed to the session along with page reads. The session's retry and transaction logic takes a
-    /// statement, but page requests have no SQL. The next two fields are dummies for the same reason.
+    /// A dummy SELECT that represents page reads in the session's retry and transaction logic, which needs a statement. The next
+    /// two fields are dummies for the same reason.
     read: Statement<'static>,
     begin: Statement<'static>,
     commit: Statement<'static>,
@@ -71,7 +71,7 @@ impl PagedSession {
         self.session.is_inside()
     }
 
-    /// Finds out which pages have changed since `known`, the caller's version of the database, and passes them to `learn`. The
+    /// Asks for the database's current version and the pages changed since the version `known`, and passes both to `learn`. The
     /// answer is as fresh as the read mode requires. `learn` is not called if a node on this host shows that nothing has changed.
     pub(crate) fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let read = &self.read;
@@ -244,8 +244,8 @@ impl PagedSession {
     }
 }
 
-/// After a lost transaction the extension takes the lock again and commits the same pages. A session that the node has ended must not do
-/// that, so its error gets another kind.
+/// Changes `Kind::TransactionLost` to `Kind::Interrupted` if the node has ended the session on purpose. Otherwise the SQLite
+/// extension would retry the commit, as it does after any lost transaction.
 fn final_if_ended(error: Error) -> Error {
     match error.kind() {
         Kind::TransactionLost if error.message().contains(SESSION_ENDED) => {
@@ -320,7 +320,7 @@ fn ask(
     Ok(())
 }
 
-/// Returns the short id of the cluster that the session is connected to. Fails if the node cannot serve pages.
+/// Returns the 64-bit id of the session's cluster. Fails if the connected node does not support page requests.
 fn cluster_of(session: &mut Session, known: &Position, deadline: Instant) -> Attempt<u64> {
     if session.is_on_copy() || session.has_current_leader() {
         let cluster = session.conn()?.cluster(known.cluster, deadline);

@@ -1,4 +1,4 @@
-//! Lets a connection to a leader on this host see without a request that nothing has changed (docs/internals/adr/0018).
+//! Lets a client on the leader's host check for changes through shared memory instead of a request (docs/internals/adr/0018).
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -8,10 +8,12 @@ use crate::engine::visit::shared_state::Segment;
 use crate::net::sys;
 use crate::pages::Seen;
 
-/// How long a reader waits for a working node. If all readers sent requests instead, they would keep it working.
+/// The maximum time that a reader spins while the node's shared state is changing, before it sends a request instead. Without the
+/// wait, the readers' requests would keep the node busy and its state changing.
 const LONGEST_WAIT: Duration = Duration::from_micros(50);
 
-/// Makes `Conn::unchanged_version` use the node's shared state, if this process can read it.
+/// Attaches `conn` to its node's shared memory, if this process can read it. `Conn::unchanged_version` can then detect changes
+/// without a request.
 pub(super) fn watch(conn: &mut Conn, deadline: Instant) -> Result<(), Broken> {
     if !conn.may_locate_shared_state() {
         return Ok(());

@@ -1,7 +1,7 @@
-//! Finds out whether two markers on this host name the same database.
+//! Detects whether two marker files (text files that name a replicated database) on this host name the same database.
 //!
-//! Markers are opened by different processes at different times, so a small file for each database records the path of its first
-//! marker. The records are hints: they may be missing, and count only while the recorded marker still names the database.
+//! Different processes open markers at different times, so a small record file per database stores the path of its first marker.
+//! A record is only a hint. It may be missing, and is ignored once its marker no longer names the database.
 //!
 //! The `dqlitepy` CLI also compiles this file (shell/src/connect), so it uses only the standard library.
 
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use super::marker::{self, Content};
 
-/// The database that a marker names, as far as this host can tell without asking the cluster.
+/// The identity of the database that a marker file names, as far as this host can tell without asking the cluster.
 pub(super) struct Target {
     database: String,
     /// The address of this host's node, or else all members' addresses in sorted order.
@@ -24,7 +24,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Returns None if the marker declares that it is an alias.
+    /// Returns the identity of the database that the marker file at `path` names. Returns None if the marker has no address, or
+    /// declares itself an intended duplicate (`alias = yes`).
     pub(super) fn of(path: &Path, content: &Content) -> Option<Self> {
         let addresses = content.get("address").or(content.get("cluster"))?.split(',');
         let mut addresses: Vec<String> = addresses.map(|address| address.trim().to_owned()).collect();
@@ -38,7 +39,7 @@ impl Target {
         })
     }
 
-    /// Returns true if the file at `path` is a marker of this database.
+    /// Returns true if `path` is a marker file that names this database.
     pub(super) fn is_named_by(&self, path: &Path) -> bool {
         let other = marker::read(path).and_then(|content| Self::of(path, &content.ok()?));
         other.is_some_and(|other| {
@@ -52,8 +53,8 @@ impl Target {
         })
     }
 
-    /// Records that the marker at `path` names this database. Returns a warning instead if another marker is recorded.
-    /// `user` is the id of this process's user.
+    /// Records on disk that the marker file at `path` names this database. Returns a warning instead if another marker is already
+    /// recorded for the database. `user` is this process's user id.
     pub(super) fn record(&self, path: &Path, user: u32) -> Option<String> {
         let mut hasher = DefaultHasher::new();
         (&self.database, self.addresses.first()).hash(&mut hasher);
@@ -86,7 +87,7 @@ impl Target {
     }
 }
 
-/// Returns true if both paths are one name in one folder, which may be mounted or linked twice.
+/// Returns true if both paths have the same file name and the same parent directory, even through different mounts or symlinks.
 pub(super) fn is_same_place(one: &Path, other: &Path) -> bool {
     let folder = |path: &Path| fs::metadata(path.parent()?).ok().map(|it| (it.dev(), it.ino()));
     one == other || (one.file_name() == other.file_name() && folder(one).is_some_and(|it| Some(it) == folder(other)))
@@ -98,7 +99,8 @@ fn read(record: &Path) -> Option<PathBuf> {
     Some(OsString::from_vec(fs::read(record).ok()?).into())
 }
 
-/// Returns the user's folder for records among the temporary files, unless somebody else has taken its name.
+/// Creates and returns the user's private directory in /tmp, which records the marker file of each database. Returns None if that
+/// path is not a directory owned by `user`.
 fn private_folder(user: u32) -> Option<PathBuf> {
     // Not TMPDIR, which differs between the processes that have to find each other.
     let folder = PathBuf::from(format!("/tmp/dqlitepy-markers-{user}"));

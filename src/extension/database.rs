@@ -33,8 +33,8 @@ pub(super) struct Database {
     pub(super) cache: Mutex<Cache>,
 }
 
-/// A session, and the number of connector changes (`Keeper::changes`) when it was created. If that number has grown since, the
-/// session uses an outdated connector.
+/// A session, paired with the value of the counter `Keeper::changes` at its creation. A higher counter means that the way to
+/// reach the cluster has changed since, so the session is outdated.
 pub(super) struct Session(Box<PagedSession>, u64);
 
 impl Deref for Session {

@@ -1,4 +1,4 @@
-//! Creates the data directory of a marker's node.
+//! Creates the data directory of the node that a marker file configures.
 //!
 //! The `dqlitepy` CLI also compiles this file (shell/src/commands/marker), so it uses only the standard library.
 
@@ -7,8 +7,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
 use std::path::Path;
 
-/// Opens the directory, and creates it and its parents if they are missing. What root creates gets the owner of the folder around
-/// it, so that a command run by root does not lock the program's user out.
+/// Opens the directory, and creates it and its parents if they are missing. If run as root, gives each new directory the owner of
+/// its parent, so that the application's user can still access it.
 pub(super) fn open(dir: &Path) -> io::Result<File> {
     let parent = match (File::open(dir), dir.parent()) {
         (Err(error), Some(parent)) if error.kind() == io::ErrorKind::NotFound => parent,

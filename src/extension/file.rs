@@ -47,8 +47,8 @@ pub(crate) struct File {
     snapshot: Option<Snapshot>,
     phase: Phase,
     written: PageMap,
-    /// The pages written by a commit that succeeded but whose response was lost. `snapshot` cannot advance without the commit's
-    /// log index, so open cursors read these pages from here.
+    /// The pages of a commit that succeeded but whose response was lost. Open cursors read them from here, because the file's
+    /// snapshot cannot advance without the commit's log index.
     unplaced: PageMap,
     /// The file's size in pages, excluding uncommitted writes. `size` includes them.
     stored_size: u32,
@@ -90,7 +90,7 @@ impl File {
         self.database.name()
     }
 
-    /// Adds the database's name to `error`, and what is known about a node that does not answer.
+    /// Adds the database's name to `error`. If this host's node did not answer, also adds the likely cause.
     pub(crate) fn explain(&self, error: Error) -> Error {
         self.database.explain(error)
     }

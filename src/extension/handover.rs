@@ -1,11 +1,12 @@
-//! Keeps a writer's turn while the node moves from one process of the host to another.
+//! Preserves the order of write transactions when another process on this host takes over running the node.
 //!
-//! The write lock ends with the node's process. Its owner gets it again from the next node, but loses its transaction if another
-//! writer comes first. So the host's writers tell each other about their transactions, and wait for those that began under an
-//! earlier node. This only avoids errors; the leader alone decides what is committed.
+//! The write lock is lost when the node's process exits. The lock's owner reacquires it from the restarted node, but loses its
+//! transaction if another writer gets it first. So the writers on a host announce their transactions, and wait for transactions
+//! that began before the restart. This only avoids errors; the leader alone decides what is committed.
 //!
-//! They use shared locks on single bytes of the data directory, which end with their process. A writer locks the byte whose offset
-//! is the time at which it asks for the write lock. The node's process locks `STARTS` plus the time at which it starts the node.
+//! An announcement is a shared byte-range lock on the data directory, so it ends with its process. A writer locks the byte whose
+//! offset is the time at which it asks for the write lock. The node's process locks the byte at `STARTS` plus the node's start
+//! time.
 
 use std::fs::File;
 use std::io;
@@ -21,13 +22,14 @@ const STARTS: i64 = 1 << 62;
 const PAUSE: Duration = Duration::from_millis(2);
 
 pub(super) struct Handover {
-    /// Holds this process's locks. A descriptor does not see its own locks, so `looks` is a second one.
+    /// The descriptor that holds this process's byte-range locks. Locks are queried through the second descriptor `looks`,
+    /// because a descriptor does not see its own locks.
     holds: File,
     looks: File,
     last_time: AtomicI64,
 }
 
-/// Announces a write transaction until it is dropped.
+/// A guard that announces a write transaction to the other processes on this host until it is dropped.
 pub(super) struct Turn {
     handover: Arc<Handover>,
     time: i64,
@@ -42,21 +44,21 @@ impl Handover {
         })
     }
 
-    /// Returns the nanoseconds since boot. No two calls of a process get the same value.
+    /// Returns a timestamp in nanoseconds since boot that is unique within this process.
     fn now(&self) -> i64 {
         let now = sys::since_boot().as_nanos() as i64;
         self.last_time.fetch_max(now, Ordering::Relaxed);
         self.last_time.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Call it before this process starts the node.
+    /// Publishes the node's start time to the other processes on this host. Call it before this process starts the node.
     pub(super) fn announce_start(&self) {
         sys::unlock_bytes(&self.holds, STARTS..i64::MAX);
         let at = STARTS + self.now();
         sys::share_bytes(&self.holds, at..at + 1);
     }
 
-    /// Call it before asking for the write lock.
+    /// Announces a write transaction to the other processes on this host. Call it before asking for the write lock.
     pub(super) fn announce_writer(self: &Arc<Self>) -> Turn {
         let time = self.now();
         sys::share_bytes(&self.holds, time..time + 1);
@@ -74,7 +76,7 @@ impl Handover {
         sys::locked_byte(&self.looks, 0..start).is_some()
     }
 
-    /// Waits until no writer of an earlier node is left. Returns false at the deadline.
+    /// Waits until all write transactions that began before the node's last start have ended. Returns false on timeout.
     pub(super) fn wait_for_earlier_writers(&self, deadline: Instant) -> bool {
         while Instant::now() < deadline {
             if !self.node_start().is_some_and(|start| self.has_writer_before(start)) {
@@ -87,7 +89,8 @@ impl Handover {
 }
 
 impl Turn {
-    /// Call it when the write lock is granted. Returns None if a writer of an earlier node has to come first.
+    /// Checks that this writer may keep the write lock that it was just granted. Returns None if it must yield to a transaction
+    /// that began before the node's last start.
     pub(super) fn confirm(mut self) -> Option<Self> {
         let Some(start) = self.handover.node_start() else {
             return Some(self);

@@ -5,7 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process;
 
-/// Says which other process runs the node in `dir`, and what to do if it does not answer.
+/// Returns a message that names the process running the node in `dir`, with advice for when it hangs. Returns None if no other
+/// process is found.
 pub(super) fn describe(dir: &Path) -> Option<String> {
     let pid = locker(&dir.join("dqlite-lock")).or_else(|| locker(dir));
     let pid = pid.filter(|pid| *pid != process::id())?;
@@ -21,7 +22,7 @@ pub(super) fn describe(dir: &Path) -> Option<String> {
     ))
 }
 
-/// Returns the process that has locked `path` with flock.
+/// Returns the id of the process that holds an exclusive flock on `path`, if any.
 fn locker(path: &Path) -> Option<u32> {
     let file = fs::metadata(path).ok()?;
     let device = format!("{:02x}:{:02x}", libc::major(file.dev()), libc::minor(file.dev()));

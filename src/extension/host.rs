@@ -42,7 +42,7 @@ impl Running<'_> {
     }
 }
 
-/// What the running statement will do with the file.
+/// The expected access of the running statement to the database file, such as a read or a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Intent {
     Read,
@@ -50,7 +50,7 @@ pub(super) enum Intent {
     Write,
     /// The statement may write, or only read: it may write to another database, or find that there is nothing to do.
     Unknown,
-    /// VACUUM writes to its database, but VACUUM INTO only reads it.
+    /// The statement is a VACUUM. Plain VACUUM writes to the database, but VACUUM INTO only reads it.
     Vacuum,
     /// SQLite takes the write lock to change the journal mode, but no replicated page changes.
     JournalMode,

@@ -1,22 +1,23 @@
-//! Holds the bytes of a rollback journal. It need not survive a crash, because uncommitted pages do not either.
+//! Stores SQLite's rollback journal in memory or a temporary file. The journal need not survive a crash, because uncommitted
+//! pages are lost in a crash too.
 
 use super::page_map::PageMap;
 use crate::error::Result;
 use crate::memory;
 use crate::pages::PAGE_SIZE;
 
-/// The size at which the journal's end moves to `blocks`.
+/// The maximum size in bytes of the journal's in-memory tail buffer. At this size, its whole blocks move to `Journal::blocks`.
 const LONGEST_TAIL: usize = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct Journal {
-    /// The bytes before `tail_start`, in blocks of a page's size.
+    /// The journal's bytes before the offset `tail_start`, in page-sized blocks.
     blocks: PageMap,
     tail_start: usize,
     tail: Vec<u8>,
 }
 
-/// Returns the number of the block at `position`, the offset in it, and how many of `length` bytes lie in it.
+/// Maps a byte range of the journal to its first block: (block number, offset in the block, bytes of the range in the block).
 fn locate(position: usize, length: usize) -> (u32, usize, usize) {
     let offset = position % PAGE_SIZE;
     ((position / PAGE_SIZE) as u32, offset, length.min(PAGE_SIZE - offset))
@@ -27,7 +28,7 @@ impl Journal {
         self.tail_start + self.tail.len()
     }
 
-    /// Returns false if the journal ends too early. The rest of `into` then holds zeros.
+    /// Reads the journal's bytes at `position` into `into`. Returns false after a short read, and fills the rest with zeros.
     pub(crate) fn read(&self, mut position: usize, mut into: &mut [u8]) -> Result<bool> {
         while position < self.tail_start && !into.is_empty() {
             let (number, offset, length) = locate(position, into.len());

@@ -26,7 +26,8 @@ use crate::tls::{self, Tls};
 /// The interval between attempts to start the node, and between checks that it is still running.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The first such interval while another process holds the directory. One that exits closes its files in any order.
+/// The initial retry interval for starting the node while another process has locked the data directory. It is short because that
+/// process may be exiting, and releases its file locks in no fixed order.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 
 static KEEPERS: PerProcess<Mutex<Vec<Arc<Keeper>>>> = PerProcess::new();
@@ -42,9 +43,9 @@ pub(super) struct Keeper {
     /// The value of `changes` right after this process's node last stopped. Sessions created at a lower value still use the
     /// stopped node.
     ended: AtomicU64,
-    /// Set if this process may open the data directory.
+    /// The coordination of this host's writers across node restarts. Unset if this process cannot open the data directory.
     handover: OnceLock<Arc<Handover>>,
-    /// Why this process cannot run the node that its settings name.
+    /// The error that prevents this process from running the configured node, if any.
     obstacle: OnceLock<Error>,
 }
 
@@ -106,7 +107,8 @@ impl Keeper {
         self.handover.get()
     }
 
-    /// If `error` may be due to this host's node, adds which process runs it, or why this one cannot.
+    /// Adds a likely cause to `error` if this host's node did not answer: the process that runs the node, or the reason why this
+    /// process cannot run it.
     pub(super) fn explain(&self, error: Error) -> Error {
         let is_unanswered = matches!(
             error.kind(),
@@ -159,7 +161,8 @@ impl Keeper {
             .map_err(|error| Error::internal(format!("no thread for the node: {error}")))
     }
 
-    /// Becomes a client of a node whose directory belongs to another user. `obstacle` says why this process cannot use it.
+    /// Connects as a network client, because the node's data directory belongs to another user. `obstacle` is the error that
+    /// prevents this process from using the directory.
     fn begin_as_guest(&self, settings: &NodeSettings, tls: Option<Arc<Tls>>, obstacle: Error) -> Result<()> {
         let obstacle = obstacle.with("a process of the directory's owner has to run the node, or `dqlitepy run`");
         let address = Address::parse_peer(&settings.address, "address")?;

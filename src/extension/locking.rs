@@ -15,9 +15,9 @@ use crate::db::{ReadMode, Wait};
 use crate::error::{Error, Result};
 
 const BUSY: i32 = 5;
-/// The busy handler's sleeps are added up until they reach this.
+/// The minimum wait for the write lock per request to the leader. The busy handler's short sleeps are summed until they reach it.
 const SHORTEST_WAIT: Duration = Duration::from_millis(30);
-/// A lock that takes longer than this to get has probably had a queue.
+/// The threshold above which the time taken to get the write lock suggests that other writers were queued for it.
 const QUEUED: Duration = Duration::from_micros(200);
 
 /// The locking state of one connection.
@@ -82,7 +82,8 @@ impl Locking {
         }
     }
 
-    /// Takes the write lock for a transaction that has begun. After BUSY_SNAPSHOT, its retry takes the lock up front.
+    /// Upgrades a read transaction to a write transaction by taking the write lock. If that fails with BUSY_SNAPSHOT, a retry of
+    /// the transaction takes the lock at its start.
     pub(super) fn upgrade(&mut self, database: &Database, snapshot: &mut Snapshot, host: &dyn Host) -> Result<()> {
         let locked = self.patience.run(host, |wait| {
             // It has had the lock, and lost it with the node.
@@ -97,13 +98,14 @@ impl Locking {
         locked.inspect_err(|error| self.outrun = self.opener.filter(|_| error.sqlite_code() == BUSY_SNAPSHOT))
     }
 
-    /// Call it when the write lock has been released.
+    /// Withdraws the announcement of this connection's write transaction (see `Turn`). Call it after releasing the write lock.
     pub(super) fn end_turn(&mut self) {
         self.turn = None;
     }
 }
 
-/// Takes the write lock with `take`. Gives it back with `release` and waits while it belongs to a writer of an earlier node.
+/// Takes the write lock by calling `take`, and returns the result with the guard that announces the transaction. If a transaction
+/// from before the node's last start is still open, calls `release`, waits for that transaction, and retries.
 fn in_turn<T>(
     database: &Database,
     mut wait: Wait,
@@ -131,10 +133,11 @@ fn in_turn<T>(
     }
 }
 
-/// Remembers whether a connection's writers have to queue.
+/// The state of a connection's waits for the write lock, which predicts whether the next attempt will have to queue.
 #[derive(Default)]
 struct Patience {
-    /// The last writer has found the lock busy, and the busy handler has asked for sleeps.
+    /// Whether the last write transaction had to wait for the lock. If so, the next one joins the leader's queue on its first
+    /// attempt.
     expects_queue: bool,
 }
 
@@ -164,8 +167,8 @@ impl Patience {
     }
 }
 
-/// Returns the sum of the busy handler's next sleeps, or None if it gives up. SQLite's handler begins with 1, 2 and 5 ms, and each
-/// wait that ends without the lock costs a round trip.
+/// Returns the sum of the next sleeps that SQLite's busy handler requests, or None if the handler gives up. Summing saves round
+/// trips to the leader, because the first sleeps are only 1, 2 and 5 ms.
 fn next_waits(host: &dyn Host) -> Option<Duration> {
     let mut sum = host.next_wait()?;
     // A handler that has asked for no sleep has slept by itself.

@@ -1,4 +1,5 @@
-//! Decides whether a path that the host opens is a marker, and refuses markers that were deleted, moved or copied by mistake.
+//! Decides whether a path that the application opens is a marker file, which names a replicated database. Refuses markers that
+//! were deleted, moved or copied by mistake.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,25 +17,26 @@ use crate::net::fork::{Inherited, PerProcess};
 use crate::net::sys;
 use crate::node;
 
-/// The markers that this process or its parents have opened.
+/// The marker files that this process has opened, by path. A forked child inherits the map.
 static OPENED: Inherited<Arc<BTreeMap<Arc<Path>, Arc<Opened>>>> = Inherited::new();
 static CHANGING: PerProcess<Mutex<()>> = PerProcess::new();
 
-/// A marker's settings when it was last opened, and the warning about it.
+/// The settings that a marker file had when it was last opened, and the warnings that were logged for it.
 struct Opened {
     settings: Vec<(String, String)>,
     warning: String,
 }
 
-/// The host's SQLite while it opens a file.
+/// The callbacks into the application's SQLite that are available while it opens a file.
 pub(crate) trait Opener {
     fn may_create(&self) -> bool;
-    /// Reads the start of the file through the host's own VFS, which keeps the process's locks on a database.
+    /// Reads the file's first `length` bytes through SQLite's own VFS. Opening and closing the file directly would drop the
+    /// process's POSIX locks on it.
     fn read_start(&self, length: usize) -> Option<Vec<u8>>;
     fn warn(&self, message: &str);
 }
 
-/// Returns the settings of the marker at `path`, or None if the host may open the path as an ordinary file.
+/// Returns the settings in the marker file at `path`, or None if SQLite may open the path as an ordinary file.
 pub(crate) fn look_up(path: &Path, opener: &dyn Opener) -> Option<Result<Settings>> {
     let size = match fs::metadata(path) {
         Ok(found) if found.is_file() => found.len(),
@@ -62,12 +64,12 @@ pub(crate) fn look_up(path: &Path, opener: &dyn Opener) -> Option<Result<Setting
     Some(settings.map_err(|error| error.at(format!("the marker {}", path.display()))))
 }
 
-/// Returns true if `path` was a marker when this process last opened it.
+/// Returns true if `path` was a marker file (see `marker`) when this process last opened it.
 pub(crate) fn was_marker(path: &Path) -> bool {
     opened(path).is_some()
 }
 
-/// Returns the warning about the marker at `path`, or an empty text.
+/// Returns the warnings that were logged when the marker file at `path` was opened, or an empty string.
 pub(crate) fn warning_about(path: &Path) -> String {
     opened(path).map(|it| it.warning.clone()).unwrap_or_default()
 }
@@ -120,8 +122,8 @@ fn accept(path: &Path, content: Content, opener: &dyn Opener) -> Result<Settings
     Ok(settings)
 }
 
-/// Refuses to start a node in a new directory by mistake. Returns a warning if the marker does not tell whether it is one.
-/// `origin` is the marker's first path, if that was another one.
+/// Fails if the marker file would start a node in an empty data directory by mistake, for example after it was moved. Returns a
+/// warning if a mistake is only possible. `origin` is the marker's original path, if that differs from `path`.
 fn check_dir(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Option<String>> {
     let has_node = |dir: &Path| !matches!(dir.join("info.yaml").try_exists(), Ok(false));
     let Some(dir) = content.dir(path).filter(|dir| !has_node(dir)) else {
@@ -159,7 +161,8 @@ fn check_dir(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Op
     Ok(None)
 }
 
-/// Refuses a copy of a marker that still exists on this host. Returns a warning if another marker may share the database on purpose.
+/// Fails if the marker file at `path` is a copy of another marker that still exists on this host. Returns a warning instead if
+/// the two markers may share their database on purpose.
 fn check_aliases(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Option<String>> {
     let Some(target) = Target::of(path, content) else {
         return Ok(None);

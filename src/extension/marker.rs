@@ -5,25 +5,26 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The start of a marker's first line. The format version follows.
+/// The prefix of a marker file's first line. The format version follows it.
 pub(super) const PREFIX: &str = "dqlitepy marker ";
 pub(super) const VERSION: &str = "1";
 pub(super) const LONGEST: u64 = 16 << 10;
-/// The starts of the lines that record a marker's first path. They are comments, so that 0.2 opens such a marker too.
+/// The prefixes of the lines that record a marker file's original path. The lines are comments, so that version 0.2 can still
+/// parse the file.
 pub(super) const WRITTEN_AT: &str = "# dqlitepy wrote this marker at ";
 pub(super) const CONVERTED_AT: &str = "# dqlitepy converted the database at ";
 
-/// A marker's content, or an error message.
+/// The result of parsing a marker file: its content, or an error message.
 pub(super) type Parsed = Result<Content, String>;
 
 #[derive(Default)]
 pub(super) struct Content {
     pub(super) settings: Vec<(String, String)>,
-    /// The keys whose values are probably not meant literally, each with an explanation.
+    /// (Key, warning) for each setting whose value looks like a mistake, such as an unexpanded variable or a trailing comment.
     pub(super) doubts: Vec<(String, String)>,
-    /// The path at which a command has written the marker.
+    /// The path at which the marker file was originally written, if the file records it.
     pub(super) origin: Option<PathBuf>,
-    /// The database had content when the marker was written.
+    /// Whether the marker file replaced an existing SQLite database, so that the replicated database started with content.
     pub(super) is_converted: bool,
 }
 
@@ -33,32 +34,33 @@ impl Content {
         found.map(|(_, value)| value.as_str())
     }
 
-    /// Returns the database's name if the marker is at `path`.
+    /// Returns the database's name: the `database` setting, or else the file name of the marker's `path`.
     pub(super) fn database<'a>(&'a self, path: &'a Path) -> &'a str {
         let name = self.get("database").or_else(|| path.file_name()?.to_str());
         name.unwrap_or_default()
     }
 
-    /// Returns the node's data directory if the marker is at `path`.
+    /// Returns the node's data directory: the `dir` setting, resolved relative to the directory of the marker's `path`.
     pub(super) fn dir(&self, path: &Path) -> Option<PathBuf> {
         Some(path.parent()?.join(self.get("dir")?).components().collect())
     }
 }
 
-/// Returns true if a file of this size is no SQLite database, and small enough for a marker. Only such a file may be opened
-/// outside SQLite, because closing any descriptor of a database drops the process's locks on it.
+/// Returns true if a file of this size can be a marker file but not a SQLite database. Other files must not be opened outside
+/// SQLite, because closing any descriptor of a database drops the process's locks on it.
 pub(super) fn has_usual_size(size: u64) -> bool {
     !size.is_multiple_of(512) && size <= LONGEST
 }
 
-/// Reads and parses a marker of the usual size. Returns None for any other file.
+/// Reads and parses the marker file at `path`. Returns None if the file is not a marker, or if its size fails `has_usual_size`.
 pub(super) fn read(path: &Path) -> Option<Parsed> {
     let found = fs::metadata(path).ok()?;
     (found.is_file() && has_usual_size(found.len())).then_some(())?;
     parse(&fs::read(path).ok()?)
 }
 
-/// Parses a file, or its first `LONGEST + 1` bytes. Returns None if it is not a marker.
+/// Parses the content of a marker file. Returns None if it is not a marker. For a long file, the first `LONGEST + 1` bytes
+/// suffice.
 pub(super) fn parse(bytes: &[u8]) -> Option<Parsed> {
     let text = decode(bytes).filter(|text| !text.starts_with("SQLite format 3\0"))?;
     let lines = text.split(if text.contains('\n') { '\n' } else { '\r' });
@@ -70,7 +72,8 @@ pub(super) fn parse(bytes: &[u8]) -> Option<Parsed> {
     Some(parse_lines(&lines))
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark. Other encodings do no harm in comments, so invalid bytes become U+FFFD.
+/// Decodes UTF-8, or UTF-16 with a byte order mark. Returns None for binary data. Invalid bytes become U+FFFD, so that comments
+/// in other encodings are tolerated.
 fn decode(bytes: &[u8]) -> Option<String> {
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         String::from_utf16_lossy(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
@@ -85,7 +88,7 @@ fn decode(bytes: &[u8]) -> Option<String> {
     is_text.then_some(text)
 }
 
-/// Returns what follows `PREFIX` in a marker's first line.
+/// Returns the words after `PREFIX` in `line`, which give the format version. Returns None if the line lacks the prefix.
 fn version_in(line: &str) -> Option<Vec<&str>> {
     let mut words = line.split_whitespace();
     let mut prefix = PREFIX.split_whitespace();
@@ -140,9 +143,9 @@ fn parse_lines(lines: &[(usize, &str)]) -> Parsed {
     Ok(content)
 }
 
-/// Reads the text behind `=`. Also returns the part of the value that is probably not meant literally.
+/// Parses the text after `=` in a setting. Returns the unquoted value, and a description of any part that looks like a mistake.
 ///
-/// Such a part is never dropped: 0.2 took it literally, so data may be stored under the whole value.
+/// The suspicious part stays in the value. Version 0.2 took it literally, so data may be stored under the whole value.
 pub(super) fn value_of(written: &str) -> Result<(&str, Option<&'static str>), &'static str> {
     const MIXED: &str =
         "has quotes or a comment, which would become a part of its value: give comments a line of their own";
@@ -167,7 +170,7 @@ pub(super) fn value_of(written: &str) -> Result<(&str, Option<&'static str>), &'
     Ok((inner, placeholder(inner).filter(|_| quote == '"')))
 }
 
-/// Finds the syntax of other configuration formats.
+/// Returns a description of any text in `value` that looks like a mistake, such as a comment or a trailing comma.
 fn stray_syntax(value: &str) -> Option<&'static str> {
     let is_invisible = |it| matches!(it, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\u{ad}');
     let mut later_words = value.split_whitespace().skip(1);

@@ -15,7 +15,7 @@ const MOST_IN_MEMORY: usize = 8192;
 
 pub(crate) enum Kept {
     Memory(Box<Page>),
-    /// The file, the position in it in pages, and the page's checksum.
+    /// A page stored in the temporary file: (file, offset in pages, checksum of the page).
     File(Arc<File>, u32, u32),
 }
 
@@ -47,13 +47,15 @@ fn offset(slot: u32) -> u64 {
 #[derive(Default)]
 pub(crate) struct PageMap {
     pub(crate) pages: BTreeMap<u32, Kept>,
-    /// None until it is needed. Then None inside if no directory has taken it.
+    /// The temporary file for pages beyond the memory limit. None until it is needed, and `Some(None)` if it could not be
+    /// created.
     file: Option<Option<Arc<File>>>,
     slots: u32,
 }
 
 impl PageMap {
-    /// Stores a page. If the temporary file does not take it, it stays in memory. Page 1 always does.
+    /// Stores a page in memory, or in the temporary file once the memory limit is reached. Page 1 always stays in memory, as does
+    /// a page that cannot be written to the file.
     pub(crate) fn set(&mut self, number: u32, page: &Page) -> Result<()> {
         let slot = match self.pages.get_mut(&number) {
             Some(Kept::Memory(kept)) => {
@@ -82,7 +84,7 @@ impl PageMap {
         Some(Kept::File(file, slot, checksum(page, 0)))
     }
 
-    /// Copies the bytes of a page from `offset` on. Returns false if the page is not here.
+    /// Fills `into` from page `number`, starting at `offset`. Returns false if the map does not contain the page.
     pub(crate) fn read(&self, number: u32, offset: usize, into: &mut [u8]) -> Result<bool> {
         let Some(kept) = self.pages.get(&number) else {
             return Ok(false);

@@ -28,7 +28,7 @@ impl Cookie {
         self.stored.wrapping_add(self.offset)
     }
 
-    /// Converts a cookie written by the host to the value to store.
+    /// Converts a schema cookie written by the application's SQLite to the value to store in the database.
     pub(super) fn to_stored(&self, shown: u32) -> u32 {
         shown.wrapping_sub(self.offset)
     }

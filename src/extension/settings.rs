@@ -41,12 +41,12 @@ pub(super) struct NodeSettings {
     pub(super) bootstrap: Bootstrap,
     /// The memory limit in bytes. None selects the cgroup's limit.
     pub(super) memory_limit: Option<u64>,
-    /// None keeps the directory's mode.
+    /// The node's storage mode. None keeps the mode that the data directory already uses.
     pub(super) storage: Option<StorageMode>,
     pub(super) sessions: Limits,
 }
 
-/// How a process reaches a cluster.
+/// The settings with which a process reaches a cluster: its local node, the members' addresses and TLS.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Cluster {
     pub(super) node: Option<NodeSettings>,
@@ -61,7 +61,8 @@ pub(crate) struct Settings {
     pub(super) read_mode: ReadMode,
     /// The timeout of calls. 0 selects the process-wide value.
     pub(super) timeout_ms: u32,
-    /// Why the database's name is probably a mistake. Such a database is opened only if it has content already.
+    /// A warning if the database's name looks like a mistake. With a warning, the database is opened only if it already has
+    /// content.
     pub(super) doubt: Option<String>,
 }
 

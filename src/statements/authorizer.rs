@@ -30,8 +30,8 @@ pub(crate) enum Action<'a> {
 pub(crate) enum Verdict {
     Allowed,
     Refused,
-    /// The action is allowed in a statement sent by the client, but refused in one that SQLite compiles internally while running
-    /// another. The table `pragma_optimize` does the latter.
+    /// The action is allowed in a client's statement, but refused in a nested statement that SQLite compiles internally. For
+    /// example, the table `pragma_optimize` runs a nested PRAGMA.
     RefusedWithinStatement,
     /// The action is refused on a client's extra read connections, because its result depends on which connection runs it. The
     /// client normally keeps such statements on its main connection, but cannot detect them inside views.

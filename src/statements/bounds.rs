@@ -28,10 +28,11 @@ struct Entry {
 
 pub(crate) struct Bounds {
     entries: [Entry; SHAPES],
-    /// True if a statement that may change how others compile, such as DDL or a PRAGMA, has been compiled but has not run yet.
+    /// Whether a DDL statement, PRAGMA or similar has been compiled but has not run yet. Running it may change how other
+    /// statements compile.
     change_is_pending: bool,
-    /// True while cached results cannot be trusted, because a statement that may change how others compile is about to run or has
-    /// run in the open transaction.
+    /// Whether the cached results are unreliable because of a DDL statement, PRAGMA or similar that is about to run or has run in
+    /// the open transaction.
     is_unsettled: bool,
     /// True if the last statement may have created a temporary object or attached a database, so that `has_own_objects` must be
     /// refreshed.

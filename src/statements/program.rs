@@ -71,8 +71,9 @@ pub(crate) trait Connection {
     fn has_attached_databases(&self) -> bool;
 }
 
-/// Classifies a statement by whether it can be interrupted quickly and retried. SQLite cannot be interrupted within an
-/// instruction, so this mostly describes how much data one instruction may process. The values match C's `enum glue_extent`.
+/// The largest amount of data that one SQLite VM instruction of a statement may process. SQLite cannot be interrupted within an
+/// instruction, so this decides whether the statement can be stopped quickly and retried. The values match C's `enum
+/// glue_extent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) enum Extent {

@@ -27,8 +27,8 @@ impl Wake for Waker {
     }
 }
 
-/// An interrupt handle for blocking calls. A call registers a waker for each thing that it waits on, and an interrupt invokes all
-/// of them. Concurrent calls each need their own child slot.
+/// An interrupt handle for blocking calls. A call registers a waker (`Wake`) for each wait, and an interrupt invokes all wakers.
+/// Concurrent calls each need their own child slot.
 #[derive(Default)]
 pub(crate) struct WakeSlot {
     state: Mutex<State>,
@@ -40,7 +40,7 @@ pub(crate) struct WakeSlot {
 struct State {
     /// Set once the slot is closed: the error that all calls return.
     closed: Option<Error>,
-    /// The current call is interrupted. Later calls are not affected.
+    /// Whether the current call has been interrupted. Later calls are not affected.
     interrupted: bool,
     under_way: bool,
     /// The token that can cancel the current call.
@@ -137,9 +137,9 @@ impl WakeSlot {
         Ok(child)
     }
 
-    /// Runs `body` as a call that `interrupt_children` can interrupt, and passes it a new child slot. If `body` fails after an
-    /// interrupt, the error becomes `Kind::Interrupted`. Only `Kind::Unknown` is kept, because it means that the operation may
-    /// have taken effect.
+    /// Runs `body` with a new child slot, so that `interrupt_children` can interrupt it. If `body` fails after an interrupt, the
+    /// error becomes `Kind::Interrupted`. `Kind::Unknown` stays unchanged, because it means that the operation may have taken
+    /// effect.
     pub(crate) fn call<T>(&self, body: impl FnOnce(&Arc<Self>) -> Result<T>) -> Result<T> {
         let slot = self.child()?;
         slot.enter()?;
@@ -177,7 +177,7 @@ impl WakeSlot {
         Ok(())
     }
 
-    /// Lets this thread's `Cancel` token cancel the call in progress, even if another thread started that call. Fails if the
+    /// Attaches this thread's cancellation token to the call in progress, which another thread may have started. Fails if the
     /// token is already cancelled.
     pub(crate) fn go_on(&self) -> Result<()> {
         let mut state = self.state.lock();

@@ -20,8 +20,8 @@ use crate::wire::{HEADER_LEN, Header, Malformed, Profile, Request, Response, VER
 /// The initial size of a connection's receive buffer, in bytes. A buffer that has grown beyond `KEPT` shrinks back to this size.
 const BUFFER: usize = 64 << 10;
 const KEPT: usize = 1 << 20;
-/// The maximum body size in bytes that `take_body` copies. For a larger body it moves the whole buffer instead. The limit is
-/// above the size of a typical batch of rows, about 64 KiB.
+/// The maximum size in bytes of a message body that `take_body` copies. A larger body is handed over by moving the whole buffer.
+/// A typical batch of rows (about 64 KiB) is below the limit.
 const COPIED: usize = 128 << 10;
 
 const WOKEN: &str = "the call was ended by another thread";
@@ -45,14 +45,14 @@ pub(crate) struct Conn {
     requests_queued: u64,
     /// The number of requests fully or partly sent since the last `count_from_here`.
     requests_sent: u64,
-    /// The raft log index last passed to `note_version`, or 0.
+    /// The Raft log index from the node's latest `Response::Version`, or 0 if there was none. Set by `note_version`.
     version: u64,
     watch: shared_state::Watch,
-    /// The cached result of `cluster()`, or None until the node has been asked.
+    /// The cached id of the node's cluster, or None until the node has been asked.
     cluster: Option<u64>,
 }
 
-/// The address of the connected leader, and the means to detect that another node has become the leader.
+/// The leader that a connection talks to: its address, and a callback that checks whether a new leader has replaced it.
 struct Leader {
     address: String,
     finder: Arc<dyn FindSuccessor>,
@@ -205,13 +205,13 @@ impl Conn {
         Ok(*self.cluster.insert(identity.map_or(0, |it| it.id.short())))
     }
 
-    /// The body of the answer that was just received.
+    /// Returns the body of the last response received.
     pub(super) fn last_body(&self) -> &[u8] {
         self.buffer.get(self.last.clone()).unwrap_or_default()
     }
 
-    /// Adds a request to those that `flush` will send. The caller must read each one's response. If memory runs out,
-    /// all queued requests are dropped.
+    /// Queues a request for the next `flush`. The caller must read the response to every queued request. If memory runs out, all
+    /// queued requests are dropped.
     pub(crate) fn queue(&mut self, request: &Request<'_>, when: When) -> Result<(), Broken> {
         self.make_room_for(request)?;
         request.encode_when(when, &mut self.out);
@@ -333,8 +333,8 @@ impl Conn {
         self.flush(request.name(), deadline)
     }
 
-    /// Tries to pass the queued request directly to a node in this process. Returns true if the node has taken it; the
-    /// response is then often in the buffer already.
+    /// Tries to pass the queued request directly to a node in this process, bypassing the socket. Returns true if the node has
+    /// accepted the request. The response is then often in the buffer already.
     fn took_shortcut(&mut self) -> bool {
         if !self.stream.has_shortcut() || !self.filled.is_empty() || self.out.len() > BUFFER {
             return false;
@@ -358,8 +358,8 @@ impl Conn {
         true
     }
 
-    /// Discards a buffered failure response after an interrupt, so that the next read fails with `Cause::Woken`, as it would on a
-    /// socket. Otherwise the caller would see the SQLite error that the engine reports for an interrupted statement.
+    /// Discards a buffered failure response after an interrupt. The next read then fails with `Cause::Woken`, as it would on a
+    /// socket, instead of returning SQLite's error for an interrupted statement.
     fn discard_failure(&mut self) {
         let header = self.buffer[self.filled.clone()].first_chunk().map(Header::parse);
         if header.is_some_and(Header::is_failure) {

@@ -1,14 +1,14 @@
-//! Asks a node on this host where it shares its state with other processes. [protocol 5.10]
+//! Locates the shared memory in which a node on this host publishes its log index to other processes. [protocol 5.10]
 
 use std::time::Instant;
 
 use super::{Broken, Conn, garbled};
 use crate::wire::{Profile, Request};
 
-/// Returns the log index up to which a leader has acknowledged writes, if that is known without a request.
+/// A callback that returns the log index up to which the leader has acknowledged writes, or None if only a request can tell.
 type CurrentIndex = Box<dyn Fn() -> Option<u64> + Send + Sync>;
 
-/// How far a connection has come with its node's shared state.
+/// Whether a connection can read its node's log index from shared memory, which saves a request.
 #[derive(Default)]
 pub(super) enum Watch {
     #[default]
@@ -18,12 +18,14 @@ pub(super) enum Watch {
 }
 
 impl Conn {
-    /// Returns true until the node has been asked, but not before it has sent a version: a short program should not ask at all.
+    /// Returns true if it is time to ask the node for the location of its shared memory. The node is asked only once, and only
+    /// after it has reported a database version, so that short-lived programs never ask.
     pub(crate) fn may_locate_shared_state(&self) -> bool {
         self.version != 0 && matches!(self.watch, Watch::NotAsked)
     }
 
-    /// Returns where the node shares its state (see `Profile::decode_location`), if it is another process on this host.
+    /// Asks the node for the location of its shared memory: [segment id, token, user id, node's time]. Returns None unless the
+    /// node is another process on this host.
     pub(crate) fn locate_shared_state(&mut self, deadline: Instant) -> Result<Option<[u64; 4]>, Broken> {
         self.watch = Watch::Unavailable;
         if self.stream.has_shortcut() || !self.stream.is_within_host() {

@@ -1,8 +1,8 @@
-//! Tells a stalled node from an absent one.
+//! Distinguishes a *stalled* node, which accepts connections but does not answer, from an *absent* node, which accepts none.
 //!
-//! A process that is suspended, swapping or still loading its log does not answer, but its host accepts connections for it. It
-//! may continue at any moment with all its data, so a decision that is safe only without that node has to wait. An address that
-//! accepts no connection counts as absent: a host that is cut off cannot be told from one that is gone.
+//! A stalled process may be suspended, swapping or still loading its log. It may continue at any moment with all its data, so a
+//! decision that is safe only without that node has to wait. A host that is cut off counts as absent, because it cannot be told
+//! from a host that is gone.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
@@ -12,20 +12,21 @@ use crate::error::{Error, Kind, Result};
 use crate::net::{self, Address, Stream};
 use crate::tls::Tls;
 
-/// How long a node may take to answer before it is checked for a stall.
+/// The timeout for a node's response. After it, the node is checked for a stall (it accepts connections but does not answer).
 const ANSWER: Duration = Duration::from_secs(2);
-/// The timeout for a TCP connection. The kernel accepts it, so it does not depend on the state of the process.
+/// The timeout for opening a TCP connection. The kernel accepts connections even while the node's process is suspended.
 const CONNECT: Duration = Duration::from_millis(500);
 
 const STALLED: &str = "accepts connections but does not answer";
 
-/// Returns true if a request to `address` has failed with `error` because the node there is stalled.
+/// Returns true if the cause of `error` is that the node at `address` is stalled: it accepts connections but does not answer.
 pub(crate) fn is_stalled(address: &str, error: &Error) -> bool {
     let accepts = |address: Address| net::dial(&address, Instant::now() + CONNECT).is_ok();
     error.kind() == Kind::Timeout && Address::parse_peer(address, "address").is_ok_and(accepts)
 }
 
-/// Returns the error of a decision that waits for the stalled node at `address`. A start retries after this kind of error.
+/// Creates the error which reports that the node at `address` accepts connections but does not answer. Node startup retries after
+/// this kind of error.
 pub(crate) fn stall(address: impl Display) -> Error {
     Error::new(
         Kind::NoLeader,
@@ -36,12 +37,13 @@ pub(crate) fn stall(address: impl Display) -> Error {
     )
 }
 
-/// Returns true if `error` was made by `stall`.
+/// Returns true if `error` reports a node that accepts connections but does not answer (see `stall`).
 pub(crate) fn is_stall(error: &Error) -> bool {
     error.kind() == Kind::NoLeader && error.message().contains(STALLED)
 }
 
-/// Asks the node at `address` a question. Returns None if no node is there, and fails if the node is stalled.
+/// Sends a request to the node at `address`. Returns None if no node is there. Fails if the node accepts connections but does not
+/// answer.
 pub(crate) fn ask_unless_absent<T>(
     address: &Address,
     tls: Option<&Tls>,

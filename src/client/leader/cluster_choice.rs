@@ -24,8 +24,8 @@ const PIN: &str = "cluster_id=";
 /// The timeout for asking the nodes in the client's address list which cluster they belong to.
 const VOTE: Duration = Duration::from_secs(1);
 
-/// How long the entries of `refusals` are cached. A cached report is used for a node that fails to answer in time when it is
-/// asked again.
+/// The lifetime of a cached report of which cluster a node belongs to. The cached report is used if the node later fails to
+/// answer in time.
 const REMEMBER: Duration = Duration::from_secs(10);
 
 /// Splits a client's comma-separated address list into the addresses and the id of its `cluster_id=` entry, if any.
@@ -51,8 +51,8 @@ pub(super) struct ClusterChoice {
     pinned: Option<ClusterId>,
     /// The cluster of the last leader that was accepted.
     known: Mutex<Option<ClusterId>>,
-    /// Cached reports, with their times, of which cluster each listed node belongs to. They are stored when they cause a leader
-    /// to be rejected, so that a node that answers too late next time cannot reverse that decision.
+    /// (Time received, report) of the nodes' answers about their cluster, cached when the answers caused a leader to be rejected.
+    /// The cache keeps that leader rejected even if a node answers too late next time.
     refusals: Mutex<Vec<(Instant, Report)>>,
 }
 
@@ -132,8 +132,8 @@ impl ClusterChoice {
     }
 }
 
-/// Rejects the leader of the cluster `id` while the stalled nodes outside that cluster outnumber the nodes that vote for it. They
-/// may be the cluster that the list refers to.
+/// Fails if the unresponsive (stalled) nodes outside the cluster `id` outnumber the nodes that report this cluster. The
+/// unresponsive nodes may form the cluster that the client's address list really means.
 fn check_not_outnumbered(id: ClusterId, its_members: &[Member], surveyed: &Survey) -> Result<()> {
     let votes = votes(&surveyed.reports, id).max(1);
     let is_member = |address: &String| its_members.iter().any(|member| member.address == *address);

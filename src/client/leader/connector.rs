@@ -37,12 +37,12 @@ pub(crate) struct Connector {
     patience: Patience,
 }
 
-/// How long a node may take to say who leads.
+/// The timeouts for a node's response to a LEADER request.
 #[derive(Clone, Copy)]
 struct Patience {
-    /// While it is the only one that is asked.
+    /// The timeout when nodes are asked one at a time.
     alone: Duration,
-    /// While the others are asked too.
+    /// The timeout when nodes are asked in parallel.
     in_search: Duration,
 }
 

@@ -23,7 +23,7 @@ pub(crate) enum Answer {
 pub(crate) struct Inquirer {
     pub(crate) dialer: Dialer,
     pub(super) choice: Arc<ClusterChoice>,
-    /// How long a search waits for one node's answer.
+    /// The timeout for one node's response during a leader search.
     pub(super) patience: Duration,
 }
 

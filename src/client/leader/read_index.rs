@@ -92,12 +92,12 @@ pub(crate) struct ReadIndex {
     connector: OnceLock<Box<dyn FindLeader>>,
     /// The time up to which this replica is current: it has every write acknowledged before then. 0 means unknown.
     current_at: LatestBootTime,
-    /// Whether this node was the leader when last checked. If so, its sessions read as the leader rather than from the replica.
+    /// Whether this node was the leader when last checked. If so, reads take the normal path to the leader, not the replica path.
     leads: AtomicBool,
     /// When a read last tried to use this node's replica.
     wanted_at: LatestBootTime,
-    /// The strictest staleness limit, in ns, that reads have requested since the background thread last asked the leader for its
-    /// commit index. `u64::MAX` if there was none.
+    /// The smallest maximum staleness, in ns, that any read has requested since the last background poll of the leader's commit
+    /// index. `u64::MAX` if there was no such read.
     wanted_age: AtomicU64,
     /// The last time at which a caller was waiting for a database change.
     listened_at: LatestBootTime,
@@ -118,7 +118,8 @@ struct Questions {
     answer: Option<(BootTime, u64)>,
     /// When the background thread last sent a request.
     refreshed_at: BootTime,
-    /// The reason why this node's replica cannot serve reads, or None if it can. The background thread keeps trying to clear it.
+    /// The reason why this node's replica cannot serve reads, or None if it can. While it is set, the background thread keeps
+    /// retrying.
     unusable: Option<Error>,
     closed: bool,
 }
@@ -257,7 +258,7 @@ impl ReadIndex {
         }
     }
 
-    /// Asks the leader for its commit index, with one request for all waiting reads.
+    /// Asks the leader for its commit index. All waiting reads share this one request.
     fn ask<'a>(
         &'a self,
         mut questions: MutexGuard<'a, Questions>,

@@ -78,8 +78,7 @@ struct Reply {
     said: std::result::Result<Conn, Denial>,
 }
 
-/// The result of asking a node that turned out not to be a usable leader: the reason, and the leader and members that the node
-/// reported.
+/// The response of a node that is not a usable leader. It holds the reason, and the leader and members that the node reported.
 struct Denial {
     why: Error,
     /// Whether the failure is permanent, such as a TLS mismatch.
@@ -306,7 +305,7 @@ impl Drop for Search<'_> {
     }
 }
 
-/// Wakes a search.
+/// A waker that unblocks a leader search when its caller is interrupted.
 struct SearchWaker {
     /// A weak reference to `Search::over`. It stays alive while the search or one of its requests is running.
     search: Weak<AtomicBool>,
@@ -394,9 +393,9 @@ fn question(
     })
 }
 
-/// Returns true if the node at `address` may belong to the cluster with the members `cluster`. That is so if the node's member
-/// list `list` is empty, or has a member in common with `cluster` other than the node itself. The node does not count because it
-/// may have lost its data and founded another cluster.
+/// Returns true if the node at `address` may belong to the cluster whose members are `cluster`. The node's own member list `list`
+/// must be empty, or share another member with `cluster`. The node itself is no evidence, because it may have lost its data and
+/// founded a new cluster.
 fn belongs(address: &str, list: &[Member], cluster: &[Member]) -> bool {
     let others = |member: &&Member| member.address != address;
     list.is_empty()

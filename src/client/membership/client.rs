@@ -313,8 +313,8 @@ impl Client {
         }
     }
 
-    /// Prepares to demote or remove `voter`: checks that a majority of the other voters is online, and transfers the leadership
-    /// if `voter` has it. If there is no other voter, this fails unless `replace` is true, which allows promoting another member.
+    /// Prepares to demote or remove `voter`. Checks that a majority of the other voters is online, and transfers the leadership
+    /// if `voter` leads. Fails for the only voter, unless `replace` allows promoting another member.
     fn release(
         &self,
         voter: &Member,

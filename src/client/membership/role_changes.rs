@@ -1,5 +1,5 @@
-//! Manages roles for a local node: taking one on joining, assigning them as leader, and handing one over on leaving. Every
-//! function returns by its deadline.
+//! Changes roles on behalf of this process's node: requests a role when it joins, assigns roles while it leads, and hands its
+//! role over when it leaves. Every function returns by its deadline.
 
 use std::time::Instant;
 

@@ -66,7 +66,7 @@ pub(crate) fn assume(targets: Targets, peers: &[Peer], me: u64) -> Option<Role> 
     }
 }
 
-/// Returns the promotion of a third voter, if the joining node `me` is about to become the second voter (see [`assume`]). Two
+/// Returns a change that promotes a third voter if the joining node `me` is about to become the second (see [`assume`]). Two
 /// voters would tolerate no failure. `peers` lists the members before `me` is promoted. [protocol 9.1]
 pub(crate) fn assume_with(targets: Targets, peers: &[Peer], me: u64) -> Option<Change> {
     let alone = online(peers, Role::Voter).count() == 1;
@@ -136,8 +136,8 @@ pub(crate) fn successors(peers: &[Peer], me: u64) -> Option<Change> {
     promote(role, candidates, &domains(equals))
 }
 
-/// Returns true if the voter `me` must be demoted before it stops, because the other online voters are a majority only once `me`
-/// no longer counts. An example is a cluster of two voters.
+/// Returns true if the voter `me` must be demoted before it stops. That is the case if the other online voters are not a majority
+/// now, but would be after the demotion, as in a cluster of two voters.
 pub(crate) fn should_resign(peers: &[Peer], me: u64) -> bool {
     let votes_now = with_role(peers, Role::Voter).count();
     let others = online(peers, Role::Voter).filter(|peer| peer.id != me).count();

@@ -15,16 +15,16 @@ use crate::wire::{Follower, Request, Response, SessionInfo};
 /// How long a follower may take to list its sessions, so that one that hangs does not delay the whole list for long.
 const FOLLOWER_ANSWER: Duration = Duration::from_secs(3);
 
-/// The FAILURE codes of these requests. [protocol 5.11]
+/// The error codes in FAILURE responses to the requests that list and stop sessions. [protocol 5.11]
 const NO_SESSION: u64 = 12;
 const NO_STATEMENT: u64 = 21;
 const NOT_AUTHORISED: u64 = 23;
 const UNKNOWN_REQUEST: u64 = 1005;
 
-/// The flag of SESSIONS that spares the node's event loop some system calls for each session.
+/// The SESSIONS request flag that omits each session's peer, process and statement. This saves the node some system calls.
 const BRIEF: u64 = 1;
 
-/// What STOP ends, with its number on the wire.
+/// The target of a STOP request: the running statement or the whole session. The values are the protocol's codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
     Statement = 1,
@@ -39,8 +39,8 @@ pub(crate) struct MemberSessions {
 }
 
 impl Client {
-    /// Asks all members for their sessions, the leader first in the result. Fails without a leader, and if the client's certificate
-    /// is not a member's.
+    /// Returns the sessions of every member, starting with the leader. Fails if there is no leader, or if the client's TLS
+    /// certificate does not belong to a member.
     pub(crate) fn sessions(&self) -> Result<Vec<MemberSessions>> {
         self.all_sessions(self.deadline())
     }
@@ -132,7 +132,8 @@ fn ask_in_background(dialer: Dialer, address: String, deadline: Instant) -> mpsc
     answer
 }
 
-/// Old versions of dqlite never answer a request that they do not know, so only nodes with a profile are asked.
+/// Returns the connected node's sessions. Fails without asking if the node sends no `Profile`, because it may then be an old
+/// dqlite version, which never answers unknown requests.
 fn sessions_if_supported(conn: &mut Conn, deadline: Instant) -> Result<Vec<SessionInfo>> {
     match introduce(conn, deadline)?.profile {
         Some(_) => ask_sessions(conn, 0, deadline),
@@ -146,7 +147,7 @@ fn unsupported(software: &str) -> Error {
     ))
 }
 
-/// Returns the sessions of the node at the other end, except this connection. They lack peers, processes and statements.
+/// Returns the connected node's sessions other than this connection, without their peer, process and statement details.
 pub(crate) fn own_sessions(conn: &mut Conn, deadline: Instant) -> Result<Vec<SessionInfo>> {
     ask_sessions(conn, BRIEF, deadline)
 }
@@ -171,7 +172,7 @@ fn ask_sessions(conn: &mut Conn, flags: u64, deadline: Instant) -> Result<Vec<Se
     }
 }
 
-/// Returns the members that the node at the other end replicates to. There are none unless it leads.
+/// Returns the followers to which the connected node replicates its log. The list is empty unless the node is the leader.
 pub(crate) fn own_followers(conn: &mut Conn, deadline: Instant) -> Result<Vec<Follower>> {
     match conn.call(&Request::Progress, deadline).map_err(Broken::into_error)? {
         Response::Progress(followers) => Ok(followers),

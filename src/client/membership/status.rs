@@ -20,7 +20,7 @@ pub(crate) struct Status {
     pub(crate) metadata: Metadata,
     /// The node's raft state and databases. None if it runs go-dqlite or a version of this library before 0.2.0.
     pub(crate) more: Option<More>,
-    /// The state of its pages. None if it runs go-dqlite or 0.2.
+    /// The state of the node's page store. None if the node runs go-dqlite or version 0.2 of this library.
     pub(crate) store: Option<StoreReport>,
     pub(crate) profile: Option<Profile>,
     pub(crate) cluster_id: Option<ClusterId>,
@@ -44,12 +44,13 @@ pub(crate) struct More {
     pub(crate) doubt: Option<Doubt>,
 }
 
-/// Why a node may have lost acknowledged log entries, and what it waits for before it votes in elections again.
+/// The status of a node that may have lost acknowledged log entries: the reason, and the members that it waits for before it
+/// votes again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Doubt {
     pub(crate) reason: String,
-    /// If true, the node waits to receive the log entries of one member in `addresses`. If false, it waits for an answer from
-    /// all.
+    /// True if the node waits for log entries from one member in `addresses`. False if it waits for a response from all these
+    /// members.
     pub(crate) awaits_entries: bool,
     pub(crate) addresses: Vec<String>,
 }
@@ -77,12 +78,12 @@ impl Client {
     }
 }
 
-/// Returns the names and sizes of the databases of the node at the other end.
+/// Returns (name, size in bytes) of each database on the connected node.
 pub(crate) fn own_databases(conn: &mut Conn, deadline: Instant) -> Result<Vec<(String, u64)>> {
     Ok(more(conn, deadline)?.map(|more| more.databases).unwrap_or_default())
 }
 
-/// Returns true if the node at the other end may have lost acknowledged writes, and so does not vote.
+/// Returns true if the connected node may have lost acknowledged writes, and so does not vote.
 pub(crate) fn is_in_doubt(conn: &mut Conn, deadline: Instant) -> Result<bool> {
     Ok(more(conn, deadline)?.is_some_and(|more| more.doubt.is_some()))
 }

@@ -50,7 +50,7 @@ impl Client {
         Ok(())
     }
 
-    /// Returns why `member` has not become the leader, which the engine does not say. None if no time is left to ask.
+    /// Diagnoses why the leadership transfer to `member` failed, for the error message. Returns None if the deadline has passed.
     fn cause(&self, member: &Member, leader: &str, deadline: Instant) -> Option<String> {
         let ask = |address: &str| {
             let limit = deadline.min(Instant::now() + limits::PROBE);
@@ -69,7 +69,8 @@ impl Client {
     }
 }
 
-/// Describes what keeps a node that answers from leading. `newest` is the leader's last log index.
+/// Returns a message that explains why a reachable node has not become the leader. `state` is that node's status, and `newest` is
+/// the leader's last log index.
 fn obstacle(state: Option<&More>, newest: Option<u64>) -> String {
     let lag = state
         .zip(newest)

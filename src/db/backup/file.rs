@@ -115,7 +115,7 @@ struct Load<'t, 'a> {
     is_atomic: bool,
 }
 
-/// Rows that are sent together. `as_blob` marks the columns whose text contains a NUL and must therefore be sent as a blob.
+/// A batch of rows for one INSERT. `as_blob` marks the columns whose text contains a NUL and must therefore be sent as a blob.
 #[derive(Default)]
 struct Batch {
     rows: Vec<Vec<Owned>>,

@@ -21,11 +21,13 @@ use crate::memory;
 use crate::pages::{EmptyDatabase, Field, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, Room, for_replication};
 use crate::wire::{Request, Response};
 
-/// The least number of pages per partial commit (4 MiB). Three copies of it fit beside the data of a node that is nearly full.
+/// The minimum number of pages per commit (4 MiB) when a restore uses several commits. A commit needs memory for three copies of
+/// its pages, which at this size even a nearly full node has.
 const PART: u32 = 1024;
-/// Each partial commit rewrites the free list, which has a page for about 1000. A part has at least four times as many.
+/// The divisor for the size of a restore's next commit, which has at least (pages restored so far / divisor) pages. Each commit
+/// rewrites the freelist (one page per 1000 restored), and growing commits limit that overhead to a quarter.
 const FILLED_PER_PAGE_OF_PART: u32 = 256;
-/// SQLITE_FULL.
+/// SQLite's error code SQLITE_FULL.
 const FULL: i32 = 13;
 /// The maximum number of pages per request.
 const REQUEST: u32 = 240;
@@ -52,7 +54,7 @@ pub(crate) struct Restore<'a> {
 struct Target {
     schema_version: u32,
     has_tables: bool,
-    /// In pages; 0 if the database is too damaged to tell.
+    /// The database's size in pages, or 0 if it is too damaged to tell.
     size: u32,
     user_version: u32,
     application_id: u32,
@@ -104,8 +106,9 @@ impl Restore<'_> {
         }
     }
 
-    /// Checks that the database may be replaced by `size` pages, and backs it up to `safety_copy`. Call it under the write lock.
-    /// `pages` is the number of pages that a single commit would need. Returns whether the restore may use several commits.
+    /// Checks that the database may be replaced by a file of `size` pages, and backs it up to `safety_copy`. Returns true if the
+    /// restore may use several commits. `pages` is the number of pages that a single commit would need. The caller must hold the
+    /// write lock.
     fn prepare(&self, task: &mut Task<'_>, target: Target, size: u32, pages: u32) -> Result<bool> {
         let growth = bytes(size.saturating_sub(target.size));
         let room = match task.own.has_current_leader() && pages > PART {

@@ -39,7 +39,7 @@ pub(crate) enum Next {
 
 /// A cursor over a query's result rows. A rows handle of the C API refers to one.
 pub(crate) struct ResultRows {
-    /// A unique id, by which the session knows which result holds its connection.
+    /// The result's unique id. The session uses it to track which result has borrowed the connection.
     number: u64,
     session: Arc<SharedSession>,
     /// The cursor's state. The mutex is held during a step to detect concurrent use by two threads.
@@ -309,8 +309,8 @@ impl Stream {
         error
     }
 
-    /// Converts the row decoder's result `read` to a `Result`. On a decoding error, also ends the query and drops the connection,
-    /// which may be out of sync.
+    /// Passes on the row decoder's result `read`, converting its error. A decoding error also ends the query and closes the
+    /// connection, which may be out of sync.
     fn intact<T>(&mut self, session: &SharedSession, read: std::result::Result<T, Malformed>) -> Result<T> {
         read.map_err(|fault| {
             let mut error = Error::internal(format!("the rows make no sense: {fault}"));

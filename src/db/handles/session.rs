@@ -66,8 +66,8 @@ pub(crate) struct SharedSession {
     in_transaction: AtomicBool,
     closed: AtomicBool,
     reads: Arc<Reads>,
-    /// The source of database versions and change notifications. It is owned by the in-process node, or by the field `remote` if
-    /// there is no such node.
+    /// The source of database versions and change notifications. The in-process node owns it. Without such a node, the field
+    /// `remote` does.
     local: Weak<ReadIndex>,
     /// Keeps the target of the weak reference `local` alive if the session has no in-process node.
     remote: Option<Arc<ReadIndex>>,
@@ -332,9 +332,9 @@ impl SharedSession {
         }
     }
 
-    /// Starts a query by calling `start`, and lends the connection to the query's result, whose id is `rows`. Other calls on the
-    /// session fail until the connection is given back. If all rows have already arrived, `start` returns None and nothing is
-    /// lent.
+    /// Starts a query by calling `start`, and returns the connection on loan for reading the remaining rows. Returns None if all
+    /// rows have already arrived. Other calls on the session fail until the connection is given back. `rows` is the id of the
+    /// query's result.
     pub(super) fn lend(
         &self,
         rows: u64,

@@ -34,8 +34,8 @@ pub(super) fn size_of_set(set: &[Value<'_>]) -> usize {
 }
 
 impl Session {
-    /// Returns true if the leader can run several statements from one (bulk) request. Probes the leader once per connection, and
-    /// must be called inside a transaction. Other leaders would run only the first statement.
+    /// Returns true if the leader supports bulk requests, which carry several statements. A leader without support would run only
+    /// the first statement. Probes once per connection, and must be called inside a transaction.
     pub(super) fn knows_bulk(&mut self, deadline: Instant) -> Attempt<bool> {
         if let Some(known) = self.bulk {
             return Ok(known);

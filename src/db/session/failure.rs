@@ -70,7 +70,7 @@ impl Failed {
     }
 }
 
-/// Returns true if a statement of this kind can change the database.
+/// Returns true if the statement may change the database.
 pub(crate) fn may_change(statement: &Statement<'_>) -> bool {
     match statement.kind {
         Sql::Insert | Sql::Change | Sql::Commit | Sql::Release(_) | Sql::Pragma | Sql::Other => true,

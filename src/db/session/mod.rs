@@ -82,7 +82,7 @@ pub(crate) struct Session {
     token: Option<Token>,
     pub(super) state: ConnectionState,
     transaction: Transaction,
-    /// Whether the last pipelined batch ran further statements after one had failed.
+    /// Whether the leader kept running statements of the last pipelined batch after an earlier statement had failed.
     pub(super) outlived: bool,
     wake: Arc<WakeSlot>,
     /// How long a statement waits for another session's transaction.
@@ -392,7 +392,7 @@ impl Session {
         started.map(|()| None)
     }
 
-    /// Returns the connection that `start` lent to a query result, after that result has ended or failed.
+    /// Takes back the connection that `start` lent to a query result, after that result has ended or failed.
     pub(super) fn give_back(&mut self, mut conn: Conn) {
         conn.take_at_most(u64::MAX);
         self.answering().conn = Some(conn);

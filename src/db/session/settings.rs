@@ -10,7 +10,7 @@ use crate::db::session::{Attempt, Session};
 use crate::db::sql::{Setting, Statement};
 use crate::wire::{Params, Request, Response};
 
-/// How long a statement waits for the transactions of other sessions.
+/// The session's busy timeout: how long a statement waits while another session's transaction locks the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Busy {
     /// The session retries a locked statement for this duration. Each attempt may also wait on the leader for the leader's own

@@ -19,7 +19,8 @@ pub(in crate::db) struct ConnectionState {
     /// safe to replay.
     pub(super) has_objects: bool,
     rowid: Rowid,
-    /// The last insert rowid that the leader has returned for the current statement, until `note` processes it.
+    /// The last insert rowid from the leader's response to the current statement. Stored here until the statement is recorded as
+    /// successful (`note`).
     reported_rowid: Option<i64>,
     /// Whether a statement has changed rows since the last reconnect.
     has_changed: bool,
@@ -31,7 +32,7 @@ pub(in crate::db) struct ConnectionState {
     is_new: bool,
 }
 
-/// The value of last_insert_rowid().
+/// The session's knowledge of the value of SQLite's last_insert_rowid().
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Rowid {
     #[default]

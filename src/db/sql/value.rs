@@ -36,7 +36,7 @@ impl Owned {
         }
     }
 
-    /// Checks and copies the value for parameter `index`.
+    /// Copies the value of parameter `index`. Fails if the value is too large, or is text that contains a NUL.
     pub(crate) fn copy(value: Value<'_>, index: usize) -> Result<Self> {
         let check = |bytes: &[u8]| check_size(bytes.len() as u64, index);
         Ok(match value {

@@ -7,7 +7,7 @@ use crate::client::fake::{Fake, Fault, connector, nobody, parsed, soon};
 use crate::client::{Member, Role};
 use crate::net::Stream;
 
-/// Longer than the deadline `soon()`, so a search that waits out this timer fails.
+/// A timeout longer than the tests' deadline (`soon()`), so that a search which waits for it to expire fails the test.
 const NEVER: Duration = Duration::from_secs(3600);
 
 /// A timeout in ms that is long enough to ask every node, even if the machine stalls.
@@ -22,7 +22,7 @@ fn failed(connector: &Connector, millis: u64) -> Error {
     connector.leader(deadline).err().unwrap()
 }
 
-/// Returns a connector whose search never gives up on a node that hangs.
+/// Returns a connector whose parallel search has practically no timeout for a hung node.
 fn patient(addresses: &[String]) -> Connector {
     let mut connector = connector(addresses);
     connector.patience.in_search = NEVER;
