@@ -18,7 +18,7 @@ const NEAR: u64 = 80;
 /// The percentage below which the databases must shrink before that warning is logged again.
 const FAR: u64 = 70;
 
-/// The bytes of the databases of all nodes of this process.
+/// The total size in bytes of the databases of all nodes in this process.
 static ALL_DATA: PerProcess<AtomicU64> = PerProcess::new();
 
 pub(crate) struct Budget {
@@ -28,7 +28,7 @@ pub(crate) struct Budget {
     /// The cgroup's limit, and when it was read.
     cgroup: Mutex<(Option<u64>, Instant)>,
     data: AtomicU64,
-    /// In file mode, the bytes of memory that the databases take at most, whatever their size.
+    /// The maximum bytes of memory that the databases use in file mode, whatever their size. None in memory mode.
     resident: Option<u64>,
     all_data: &'static AtomicU64,
     /// The last log index found on disk at startup. It is `u64::MAX` while the node is loading, so that every entry counts as
@@ -106,7 +106,8 @@ impl Budget {
         }
     }
 
-    /// Returns the bytes by which the databases may grow, and the bytes for the growth and the copies of one transaction.
+    /// Returns [bytes by which the databases may grow, bytes available for one transaction's growth and its copies in memory].
+    /// `u64::MAX` means unlimited.
     pub(crate) fn room(&self) -> [u64; 2] {
         let usage = self.usage();
         let capacity = usage.capacity().filter(|_| self.resident.is_none());
@@ -214,7 +215,7 @@ impl Budget {
         usage.admit_received(after, usage.data.saturating_add(size))
     }
 
-    /// Checks whether databases of `size` bytes fit into memory, while `replaced` bytes of the old ones are still there.
+    /// Checks whether fetched databases of `size` bytes fit into memory, together with `replaced` bytes of old pages.
     pub(crate) fn admit_fetched(&self, size: u64, replaced: u64) -> Result<(), Refusal> {
         match self.resident {
             Some(_) => Ok(()),

@@ -35,7 +35,7 @@ impl Group {
         locate(path_in("")?, mounts, "cgroup2").map(|(folder, mount)| Self::V2 { folder, mount })
     }
 
-    /// Returns the bytes above which the kernel kills a process of the group; None: there is no limit.
+    /// Returns the memory usage in bytes above which the kernel kills a process of the group, or None if there is no limit.
     pub(super) fn limit(&self) -> io::Result<Option<u64>> {
         let swap = field(&read("/proc/meminfo")?, "SwapTotal:").unwrap_or(0);
         self.limit_with(swap.saturating_mul(1024))

@@ -15,10 +15,10 @@ const FRAME: usize = 4096;
 const BLOCK: usize = 2 << 20;
 const FRAMES: usize = BLOCK / FRAME;
 
-/// The number of blocks that use the kernel's small pages, so that a small node takes only the memory that it writes to.
+/// The number of blocks that are allocated without huge pages, so that a small node uses only the memory that it writes to.
 const SMALL_BLOCKS: usize = 8;
 
-/// The first frame of a block.
+/// The bookkeeping of a 2 MiB block, stored in the block's first frame.
 struct Header {
     pool: Arc<Pool>,
     /// One bit for each frame that is in use. Changed only with the pool's lock.
@@ -28,7 +28,7 @@ struct Header {
 
 const _: () = assert!(size_of::<Header>() <= FRAME);
 
-/// The page memory of one node.
+/// The allocator for the database pages of one node.
 #[derive(Default)]
 pub(crate) struct Pool {
     blocks: Mutex<Blocks>,
@@ -37,7 +37,7 @@ pub(crate) struct Pool {
 
 #[derive(Default)]
 struct Blocks {
-    /// The addresses of the blocks with a free frame. The lowest is used first, so that the others can become empty.
+    /// The addresses of the blocks that have a free frame. The lowest is filled first, so that higher blocks can become empty.
     with_room: BTreeSet<usize>,
     count: usize,
     /// The address at which `trim` continues.
@@ -147,7 +147,7 @@ impl Pool {
         self.frames.load(Ordering::Relaxed)
     }
 
-    /// Returns the memory of the free frames of a few blocks to the kernel. Returns true if there are more blocks.
+    /// Returns the free frames of the next few blocks to the kernel. The result is true if more blocks remain to be trimmed.
     pub(crate) fn trim(&self) -> bool {
         const BLOCKS_PER_STEP: usize = 2;
         let mut blocks = self.blocks.lock();

@@ -32,7 +32,7 @@ fn ceiling(limit: u64) -> u64 {
 /// A node's memory limits and database sizes, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
-    /// The limit that the user has set. It takes the place of the cgroup's.
+    /// The memory limit that the user has set. It overrides the cgroup's limit.
     pub(super) set: Option<u64>,
     pub(super) cgroup: Option<u64>,
     /// The total size of this node's databases.
@@ -143,7 +143,7 @@ impl Usage {
             .map(|limit| ceiling(limit).saturating_sub(self.data + others))
     }
 
-    /// Returns the bytes that `within_cgroup` allows beside the databases.
+    /// Returns the bytes that can be added before `within_cgroup` fails, or None without a cgroup limit.
     pub(super) fn room_in_cgroup(&self) -> Option<u64> {
         let limit = self.cgroup?.max(self.set.unwrap_or(0));
         Some(ceiling(limit).saturating_sub(self.data + self.others))
@@ -171,7 +171,7 @@ impl Usage {
 }
 
 impl Refusal {
-    /// Returns true if one transaction is too large, rather than the databases.
+    /// Returns true if the cause is a single oversized transaction rather than the size of the databases.
     pub(crate) fn is_about_transaction(&self) -> bool {
         matches!(self.what, Excess::Transaction(_))
     }

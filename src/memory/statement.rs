@@ -52,7 +52,8 @@ impl StatementMemory {
         self.was_refused
     }
 
-    /// Counts an allocation, or refuses it. `total` returns the memory of all statements and connections of the process.
+    /// Counts an allocation of `bytes`, or returns false to refuse it. `total` returns the memory of all statements and
+    /// connections of the process.
     pub(crate) fn take(&mut self, bytes: u64, total: impl FnOnce() -> u64) -> bool {
         let taken = self.taken + bytes;
         if taken > self.next_check {

@@ -21,7 +21,7 @@ use crate::pages::{PAGE_SIZE, Position, StoreFigures, UNKNOWN, Version};
 /// each.
 const MOST_SENT: usize = 8;
 
-/// The number of pages in a PAGES response, which stays below the megabyte of buffer that a client keeps.
+/// The maximum number of pages in a PAGES response, chosen so that it fits into a client's 1 MiB buffer.
 pub(super) const PAGES_OF_ANSWER: usize = 240;
 
 /// The maximum size of a VERSION response.
@@ -29,7 +29,8 @@ pub(crate) const LARGEST_VERSION: usize = (6 + MOST_LISTED) * 8 + MOST_SENT * PA
 
 type Write = dyn Fn(&Blocks, &mut Room<'_>, Wait) -> Result<()> + Send;
 
-/// A response that may need the disk. It holds its own trees, so any thread can write it, and again after `Fault::WouldBlock`.
+/// A deferred response whose encoding may read the disk. It owns the page trees it needs, so any thread can encode it, and can
+/// retry after `Fault::WouldBlock`.
 pub(crate) struct Answer {
     /// The maximum size of the response in bytes.
     pub(crate) most: usize,
@@ -57,7 +58,7 @@ impl Answer {
 pub(crate) struct Pin {
     tree: Tree,
     version: Version,
-    /// Only pages that have changed after this log index are sent. None: all are.
+    /// The log index of the previous backup; only pages changed after it are sent. None for a full backup.
     since: Option<u64>,
     /// The number of the next page to look at, and how many pages are left to send.
     progress: Arc<Mutex<(u32, usize)>>,
@@ -126,7 +127,8 @@ impl Catalog {
 }
 
 impl Store {
-    /// Holds the applied state of a database for a backup that already has the version `since`.
+    /// Pins the current state of a database for a backup. `since` is the version of the previous backup. Returns None if the
+    /// database is unknown.
     pub(crate) fn pin(&self, name: &[u8], since: Version) -> Option<Pin> {
         let catalog = self.catalog.lock();
         let mut inner = catalog.databases.get(name)?.inner.lock();
@@ -144,8 +146,8 @@ impl Store {
         })
     }
 
-    /// Returns the response to STORE: the figures, the `room` to grow and for a transaction, whether that may be large, the last
-    /// change and the checksum after it, and each database's checksum.
+    /// Returns the response to STORE. It holds the store's statistics, the free memory `room`, whether large transactions are
+    /// allowed, the last change's log index, the total checksum, and each database's checksum.
     pub(crate) fn report(&self, room: [u64; 2]) -> Answer {
         let (figures, takes_large) = (self.figures(), self.check_large_transactions().is_ok());
         let catalog = self.catalog.lock();
@@ -182,7 +184,8 @@ impl Store {
         }))
     }
 
-    /// Starts to keep a database's earlier states, if necessary. Returns the id of that record and its earliest log index.
+    /// Starts recording a database's earlier states, unless it already does. Returns (history id, earliest readable log index),
+    /// or None if the database is unknown.
     pub(crate) fn open_history(&self, name: &[u8]) -> Option<(u64, u64)> {
         let catalog = &mut *self.catalog.lock();
         if catalog.history.get(name).is_none() {
@@ -193,8 +196,8 @@ impl Store {
         catalog.history.get(name).map(|record| (record.lineage, record.oldest))
     }
 
-    /// Writes the response to VERSION into `LARGEST_VERSION` bytes: the position `now` and the pages changed after the log index
-    /// `since`, which is 0 if unknown. Never waits for the disk. Returns the response's size.
+    /// Writes the response to VERSION into `room`, which has `LARGEST_VERSION` bytes, and returns its size. The response holds
+    /// `now` and the pages changed after log index `since` (0 if unknown). Never waits for the disk.
     pub(crate) fn describe(&self, name: &[u8], since: u64, now: Position, room: &mut [u8]) -> Option<usize> {
         let catalog = self.catalog.lock();
         let record: &Record = catalog.history.get(name)?;
@@ -224,7 +227,8 @@ impl Store {
         Some(head.len() + listed + sent * PAGE_SIZE)
     }
 
-    /// Returns the response to FETCH: `count` pages starting at `first`, as of a log index that the history reaches.
+    /// Returns the response to FETCH: `count` pages from page `first` on, as of log index `index`. The database's history must
+    /// reach back to that index.
     pub(crate) fn fetch(&self, name: &[u8], index: u64, first: u32, count: u32) -> Option<Answer> {
         let catalog = self.catalog.lock();
         let earlier = catalog.history.get(name)?.tree_at(index).cloned();

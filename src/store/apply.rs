@@ -26,11 +26,11 @@ pub(crate) struct Committed<'a> {
     pub(crate) wait: Wait,
 }
 
-/// The memory limit's say in applying an entry.
+/// The memory limit's checks for applying a log entry.
 pub(crate) trait Limit {
-    /// Checks an entry from another leader that grows a database by so many pages.
+    /// Checks whether the entry at `index`, written by another leader, may grow a database by `pages` pages.
     fn admit_growth(&self, index: u64, pages: u32) -> Result<()>;
-    /// Returns the bytes that earlier trees may keep, or None without a limit.
+    /// Returns the maximum bytes for earlier database states kept for readers, or None without a limit.
     fn history_allowance(&self) -> Option<u64>;
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Applied {
 /// The pages of an entry, ready to go into a tree.
 struct Change {
     pages: Vec<(u32, Entry)>,
-    /// The size and the schema version in page 1, if that is among the pages.
+    /// The database's page count and schema version from page 1, if the entry writes that page.
     header: Option<(u32, u32)>,
     deletes: bool,
 }
@@ -71,7 +71,8 @@ impl Change {
 }
 
 impl Store {
-    /// Notes that an entry is applied; call it for every kind of entry. A new term ends the large transactions in progress.
+    /// Records the index and term of an applied entry. Call it for every kind of entry. A new term aborts unfinished large
+    /// transactions.
     pub(crate) fn advance(&self, index: u64, term: u64) {
         let mut catalog = self.catalog.lock();
         catalog.applied.0 = index;
@@ -92,7 +93,8 @@ impl Store {
         }
     }
 
-    /// Applies an entry of this term. Returns None if it has to wait. After that or an error nothing has changed.
+    /// Applies a committed entry whose term is `term`. Returns None if the caller must retry later. After None or an error the
+    /// databases are unchanged.
     pub(crate) fn apply(&self, entry: &Committed<'_>, term: u64, limit: &dyn Limit) -> Result<Option<Applied>> {
         let catalog = &mut *self.catalog.lock();
         let command = match Command::decode(entry.bytes)? {
@@ -171,7 +173,7 @@ impl Store {
         Ok(applied)
     }
 
-    /// Names the new state, and ends the `own` pending transactions that have produced it.
+    /// Gives the database's new state its id, and removes the first `own` pending transactions, which have produced that state.
     fn finish(&self, inner: &mut Inner, own: usize, has_deleted: bool) {
         let last = inner.pending.drain(..own).next_back();
         let state = Arc::make_mut(&mut inner.state);
@@ -220,7 +222,7 @@ impl Store {
         pages.try_for_each(|(number, page)| tree.put(&self.blocks, u64::from(number).wrapping_sub(1), 0, page, access))
     }
 
-    /// Returns the staged tree with one more part.
+    /// Adds one part of a large transaction to the tree that collects its parts, and returns the result.
     fn stage(&self, inner: &Inner, part: Part, change: Change, entry: &Committed<'_>) -> Result<Staged> {
         let mut staged = match (part.number, &inner.staged) {
             (0, _) => Staged {
@@ -236,7 +238,7 @@ impl Store {
         Ok(staged)
     }
 
-    /// Describes for the history how `change` is about to change the database.
+    /// Builds the history record for `change`. Call it before the change is applied.
     fn step(&self, inner: &Inner, index: u64, change: &Change, size: u32) -> Step {
         let before = inner.state.tree.clone();
         let written = || change.pages.iter().map(|(number, _)| *number);
@@ -262,7 +264,7 @@ impl Store {
         }
     }
 
-    /// Returns a job that loads the nodes which applying an entry needs, after that has failed with `Fault::WouldBlock`.
+    /// Returns a job that reads from disk the tree nodes needed to apply the entry `bytes`. Use it after `Fault::WouldBlock`.
     pub(crate) fn load_for(&self, bytes: &[u8]) -> Option<Answer> {
         let command = Command::decode(bytes).ok()??;
         let database = Arc::clone(self.catalog.lock().databases.get(command.database)?);
@@ -282,7 +284,7 @@ impl Store {
     }
 }
 
-/// Collects the pages of the pending transactions that an entry holds.
+/// Collects the pages of this node's pending transactions that `entry` commits.
 fn own_change(inner: &Inner, entry: &Committed<'_>) -> Result<Change> {
     let transactions = || inner.pending.range(..entry.own);
     let mut change = Change::new(transactions().map(|pending| pending.count()).sum())?;

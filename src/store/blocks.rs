@@ -1,4 +1,4 @@
-//! Reads pages and nodes from wherever they are, and verifies each before anybody sees it.
+//! Reads pages and tree nodes from memory, a cache or the page file, and verifies their checksums.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::slots::Slots;
 use crate::memory::{Frame, Pool};
 use crate::pages::{PAGE_SIZE, Page, new_page};
 
-/// How a reader gets blocks.
+/// The options of a read: how long it may wait, and whether it uses the caches.
 #[derive(Clone, Copy)]
 pub(crate) struct Access {
     pub(super) wait: Wait,
@@ -39,12 +39,12 @@ pub(super) struct PageFile {
     pub(super) slots: Slots,
     pages: Cache<Box<Page>>,
     nodes: Cache<Node>,
-    /// The error of the sync that has failed, if one has.
+    /// The error of the first failed sync, if any.
     sync_failure: Mutex<Option<Fault>>,
 }
 
 impl PageFile {
-    /// `cache` is the number of bytes for cached pages. Nodes may take as much again.
+    /// Wraps `disk` with empty caches. `cache` is the size in bytes of the page cache, and also of the tree node cache.
     pub(super) fn new(disk: Arc<dyn Disk>, cache: usize) -> Self {
         Self {
             disk,
@@ -55,7 +55,7 @@ impl PageFile {
         }
     }
 
-    /// Returns false if the block cannot be read.
+    /// Reads the block at `slot` without verifying it. Returns false after an I/O error.
     fn read(&self, slot: u32, into: &mut Page, wait: Wait) -> Result<bool> {
         match self.disk.read(slot, into, wait != Wait::No) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Fault::WouldBlock),
@@ -78,11 +78,11 @@ impl PageFile {
     }
 }
 
-/// The places that hold the blocks of a node's trees.
+/// The storage for all pages and tree nodes of a store: a memory pool, and in file mode the page file.
 #[derive(Default)]
 pub(super) struct Blocks {
     pub(super) pool: Arc<Pool>,
-    /// None in memory mode.
+    /// The page file. None in memory mode.
     pub(super) file: Option<PageFile>,
     pub(super) damage: Damage,
     /// Roughly the number of pages in `pool` that belong to transactions which are not applied.

@@ -1,10 +1,10 @@
-//! Keeps a bounded number of recently used blocks in memory.
+//! Caches a limited number of recently used blocks of the page file.
 
 use parking_lot::Mutex;
 
 const WAYS: usize = 4;
 
-/// A block's slot and the hash of its content. A slot that was reused therefore never matches an outdated item.
+/// A cache key: a block's position in the page file and the hash of its content. The hash prevents stale hits after reuse.
 pub(super) type Key = (u32, u64);
 
 /// The items of one set, the most recently used first.
@@ -33,7 +33,7 @@ impl<T> Cache<T> {
         set[0].as_ref().map(|(_, item)| take(item))
     }
 
-    /// Adds the item that `make` returns. `make` gets the item that has to leave, so that it can reuse its memory.
+    /// Inserts the item that `make` returns. `make` receives the evicted item, if any, so that it can reuse its memory.
     pub(super) fn put(&self, key: Key, make: impl FnOnce(Option<T>) -> Option<T>) {
         let mut set = self.set_of(key).lock();
         set.rotate_right(1);

@@ -10,7 +10,7 @@ use super::node;
 use super::tree::Tree;
 use crate::pages::PAGE_SIZE;
 
-/// The number of earlier checksums that other members can compare theirs with.
+/// The number of recent checksums that are kept for comparison with other members.
 const CHECKSUMS_KEPT: usize = 16 << 10;
 
 #[derive(Default)]
@@ -19,11 +19,11 @@ pub(super) struct Catalog {
     pub(super) databases: BTreeMap<Name, Arc<Database>>,
     /// The index and the term of the last applied log entry.
     pub(super) applied: (u64, u64),
-    /// The databases already contain the entries up to this index, because they came from another member.
+    /// The log index up to which entries are skipped, because a snapshot or another member's copy already included them.
     pub(super) contains: u64,
     /// The log index of the last change to a database, or to the parts of a large transaction.
     pub(super) last_write: u64,
-    /// Whether entries have to wait, because the databases are about to be replaced.
+    /// Whether applying log entries is paused, because the databases are about to be replaced.
     pub(super) is_held: bool,
     pub(super) history: History,
     /// The number of pages of all databases that exist.
@@ -35,7 +35,7 @@ pub(super) struct Catalog {
     checksums: VecDeque<(u64, u64)>,
 }
 
-/// A database as STATUS and STORE list it.
+/// A database's name, size and checksum, for the responses to STATUS and STORE.
 pub(crate) struct Summary {
     pub(crate) name: Name,
     pub(crate) bytes: u64,
@@ -64,7 +64,7 @@ impl State {
 }
 
 impl Catalog {
-    /// Updates the totals after the entry `index` has changed a database.
+    /// Updates the total checksum and page count after the log entry at `index` has changed a database.
     pub(super) fn account(&mut self, name: &[u8], index: u64, before: Share, after: Share) {
         let weight = node::checksum(0, name) | 1;
         let added = after.checksum.wrapping_sub(before.checksum).wrapping_mul(weight);
@@ -81,7 +81,7 @@ impl Catalog {
         self.checksums.back().copied().unwrap_or_default()
     }
 
-    /// Returns the checksum of all databases as of a log index, if that is applied and recent.
+    /// Returns the checksum of all databases as of a log index. Returns None if that index is not yet applied or too old.
     pub(super) fn checksum_at(&self, index: u64) -> Option<u64> {
         let after = self.checksums.partition_point(|(changed, _)| *changed <= index);
         let (_, checksum) = self.checksums.get(after.checked_sub(1)?)?;
@@ -114,8 +114,8 @@ impl Catalog {
         image
     }
 
-    /// Replaces all databases by those of `image`, which contains the entries up to `index`. `state` turns a tree into a state, or
-    /// makes an empty one. Readers keep their views.
+    /// Replaces all databases with those of `image`, which reflects the log up to `index`. Open readers are not affected. `state`
+    /// builds a `State` from a tree, or from None for a missing database.
     pub(super) fn replace(&mut self, mut image: Image, index: u64, state: impl Fn(Option<Tree>) -> State) {
         for name in image.keys() {
             let name: Name = name.strip_suffix(STAGED).unwrap_or(name).into();
@@ -140,7 +140,7 @@ impl Catalog {
         (self.contains, self.last_write) = (index, index);
     }
 
-    /// Forgets a database that does not exist, unless it is in use.
+    /// Removes a deleted or never written database from the catalog, unless it is in use.
     pub(super) fn drop_if_unused(&mut self, name: &[u8]) {
         let is_unused = |database: &Arc<Database>| {
             let inner = database.inner.lock();

@@ -1,4 +1,4 @@
-//! Makes an image durable in the page file, and encodes the *record* that finds it again (storage format 2).
+//! Writes checkpoints: durable copies of all databases in the page file (storage format 2). A small *record* lists their roots.
 //!
 //! The record is the content of raft's snapshot file. A checkpoint writes only to free slots and syncs them before the record
 //! exists, so a crash at any point leaves the earlier checkpoints intact.
@@ -16,14 +16,14 @@ use super::words::{Reader, Words};
 use super::writer::Writer;
 use crate::pages::PAGE_SIZE;
 
-/// The first word of a snapshot whose pages are in the page file.
+/// The format number at the start of a snapshot whose pages are in the page file.
 pub(crate) const FORMAT: u64 = 2;
 
 #[derive(Clone)]
 pub(super) struct Checkpoint {
-    /// The trees, with nothing in memory.
+    /// The databases' page trees, which refer only to blocks on disk.
     pub(super) image: Image,
-    /// Covers the slots of the trees.
+    /// The reservation that keeps the trees' blocks from being overwritten.
     pub(super) claim: Arc<Claim>,
 }
 
@@ -35,7 +35,8 @@ impl Checkpoint {
         Self { image, claim }
     }
 
-    /// Writes and syncs what `image` has only in memory. Also returns the nodes that were written, by slot.
+    /// Writes the in-memory parts of `image` to the page file and syncs it. Returns the checkpoint and the newly written tree
+    /// nodes, keyed by slot.
     pub(super) fn write(blocks: &Blocks, image: &Image, previous: Option<&Self>) -> Result<(Self, HashMap<u32, Node>)> {
         let (Some(file), Some(mut writer)) = (&blocks.file, Writer::new(blocks)) else {
             return Err(Fault::Malformed("the storage mode"));
@@ -50,7 +51,8 @@ impl Checkpoint {
         Ok((Self::new(written, claim), std::mem::take(&mut writer.nodes)))
     }
 
-    /// Encodes the format, the trees' names, sizes and roots, the ranges of their slots, and a checksum of all that.
+    /// Encodes the content of the snapshot file: the format number, each tree's name, size and root, the ranges of used slots,
+    /// and a checksum.
     pub(super) fn record(&self) -> Vec<u8> {
         let mut out = Words::default();
         out.words([FORMAT, self.image.len() as u64]);
@@ -66,7 +68,7 @@ impl Checkpoint {
         out.0
     }
 
-    /// Decodes a record, and claims its slots.
+    /// Decodes a checkpoint from the output of `record`, and reserves its blocks in the page file.
     pub(super) fn read(blocks: &Blocks, record: &[u8]) -> Result<Self> {
         let (image, slots) = decode(record).ok_or(Fault::Malformed("the snapshot"))?;
         let file = blocks.file.as_ref().ok_or(Fault::Malformed("the storage mode"))?;
@@ -111,7 +113,7 @@ fn decode(record: &[u8]) -> Option<(Image, Bitmap)> {
     Some((image, slots))
 }
 
-/// An entry of the previous or the new checkpoint during their comparison.
+/// A tree entry of the previous or the new checkpoint, while `compare` walks both.
 #[derive(Clone)]
 struct Cursor {
     entry: Entry,
@@ -119,7 +121,7 @@ struct Cursor {
     is_new: bool,
 }
 
-/// Returns the slots of `image`. Only the nodes that differ from those of `previous` are read.
+/// Returns the page file slots that `image` uses. Reads only the tree nodes that differ from `previous`.
 fn slots_of(blocks: &Blocks, image: &Image, previous: Option<&Checkpoint>) -> Result<Bitmap> {
     let mut slots = previous.map_or_else(Bitmap::default, |previous| previous.claim.0.lock().clone());
     let (empty, mut is_exact) = (Image::new(), true);
@@ -147,8 +149,8 @@ fn slots_of(blocks: &Blocks, image: &Image, previous: Option<&Checkpoint>) -> Re
     Ok(exact.flatten().unwrap_or(slots))
 }
 
-/// Adds the slots that only new entries reach to `slots`, and removes those that only previous entries reach. All `cursors` begin
-/// at the same page. The slots below an unreadable previous node stay, which clears `is_exact`.
+/// Updates `slots` from the previous checkpoint's set to the new one's, for subtrees that begin at the same page (`cursors`). If
+/// a previous node is unreadable, the slots below it stay in the set and `is_exact` is cleared.
 fn compare(blocks: &Blocks, mut cursors: Vec<Cursor>, slots: &mut Bitmap, is_exact: &mut bool) -> Result<()> {
     cursors.retain(|cursor| cursor.entry.slot().is_some());
     let is_among = |cursor: &Cursor, is_new: bool| {

@@ -8,15 +8,15 @@ use crate::limits::tunable;
 use crate::pages::{FRAMES, LAST_PART, PAGE_SIZE, PART, Page};
 
 const FORMAT: u8 = 1;
-/// The types OPEN, UNDO and CHECKPOINT, which old engines wrote and which change nothing.
+/// The command types OPEN, UNDO and CHECKPOINT. Only old engines wrote them, and they change nothing.
 const UNUSED: [u8; 3] = [1, 3, 4];
 
-/// The number of pages in one part (2 MiB). Writes to other databases wait for one part at most.
+/// The number of pages (2 MiB) in each log entry of a large transaction. Other databases' writes wait for one such entry at most.
 const PART_PAGES: usize = 512;
 
 pub(super) struct Command<'a> {
     pub(super) database: &'a [u8],
-    /// None for a whole transaction.
+    /// The entry's place in a large transaction. None if the entry holds a whole transaction.
     pub(super) part: Option<Part>,
     numbers: &'a [[u8; 8]],
     pages: &'a [Page],
@@ -24,7 +24,7 @@ pub(super) struct Command<'a> {
 
 #[derive(Clone, Copy)]
 pub(super) struct Part {
-    /// The position among the transaction's parts, from 0.
+    /// The zero-based index of this part within its transaction.
     pub(super) number: u64,
     pub(super) is_last: bool,
     /// The number of pages of the database after the transaction.
@@ -32,7 +32,7 @@ pub(super) struct Part {
 }
 
 impl<'a> Command<'a> {
-    /// Returns None for an entry that changes nothing.
+    /// Decodes a log entry. Returns None for an obsolete command type that changes nothing.
     pub(super) fn decode(bytes: &'a [u8]) -> Result<Option<Self>> {
         match bytes {
             [FORMAT, kind, ..] if UNUSED.contains(kind) => Some(None),
@@ -80,7 +80,7 @@ impl Transaction {
         5 * 8 + database.len() + tunable(PART_PAGES) * (8 + PAGE_SIZE)
     }
 
-    /// Writes one part as a log entry, and returns its size. Reads the temporary file, so it may block.
+    /// Encodes part `number` of the transaction as a log entry, and returns its size. May block on reading the temporary file.
     pub(crate) fn encode_part(&self, database: &[u8], number: usize, into: &mut [u8]) -> Result<usize> {
         let items = self
             .pages

@@ -12,29 +12,29 @@ use crate::pages::{self, PAGE_SIZE, Page};
 pub(crate) struct Connection {
     store: Arc<Store>,
     database: Arc<Database>,
-    /// None unless SQLite holds its read lock.
+    /// The snapshot of the database that the connection reads. None unless SQLite holds its read lock.
     view: Option<View>,
-    /// The id and the size of the state that SQLite has cached: that of the view, or of the connection's own last commit.
+    /// The (state id, page count) that SQLite's page cache reflects: that of `view`, or of the connection's last commit.
     cached: (u64, u32),
-    /// Whether the connection sees the pending transactions, to write on top of them.
+    /// Whether the connection also sees transactions that raft has not committed yet, in order to write on top of them.
     is_behind: bool,
     has_write_lock: bool,
-    /// The frames since the view began. An open cursor keeps the view across commits, and reads those commits from here.
+    /// The WAL frames written since `view` was taken. A cursor that stays open across commits reads those commits from here.
     wal: Written,
     /// The number of frames in `wal` that belong to earlier commits.
     committed_frames: usize,
-    /// Pages that a client has sent, to be committed instead of SQLite's.
+    /// Pages that a client has sent, to be committed in place of changes made by SQLite.
     staged: Written,
-    /// Set once `staged` is complete: the new size, and whether the pages are those of a restore.
+    /// The database's new page count, and whether `staged` comes from a restore. None until `staged` is complete.
     seal: Option<(u32, bool)>,
-    /// The commit that the engine has not fetched yet, or why it could not be made. It keeps the write lock.
+    /// The committed transaction that waits for `submit`, or the error from building it. The write lock stays held meanwhile.
     committed: Option<Result<Transaction>>,
-    /// The id of the last transaction that the engine has fetched.
+    /// The id of the last transaction that `submit` has returned.
     submitted: u64,
 }
 
 impl Connection {
-    /// Opens a database. One that does not exist is empty.
+    /// Opens a connection to a database. A database that does not exist appears empty.
     pub(crate) fn open(store: &Arc<Store>, name: &[u8]) -> Self {
         let mut catalog = store.catalog.lock();
         let database = store.database(&mut catalog, name);
@@ -64,7 +64,7 @@ impl Connection {
         self.cached.1
     }
 
-    /// Returns the number of pages after the last applied entry.
+    /// Returns the database's page count as of the last applied log entry.
     pub(crate) fn applied_size(&self) -> u32 {
         self.database.inner.lock().state.tree.size
     }
@@ -73,7 +73,7 @@ impl Connection {
         self.has_write_lock
     }
 
-    /// Takes a view. Returns true if it differs from what SQLite has cached.
+    /// Takes a snapshot of the database for reading. Returns true if SQLite's page cache is outdated.
     pub(crate) fn begin_read(&mut self) -> bool {
         let view = self.view.insert(self.database.inner.lock().view(self.is_behind));
         let seen = view.id_and_size();
@@ -86,7 +86,8 @@ impl Connection {
         self.committed_frames = 0;
     }
 
-    /// Reads a page of the view. Without one SQLite reads only the page size, which is the same in every database.
+    /// Reads a page from the connection's snapshot. Without a read lock it reads from an empty database, because SQLite then
+    /// needs only the page size.
     pub(crate) fn read(&self, number: u32, into: &mut Page, wait: Wait) -> Result<()> {
         match &self.view {
             Some(view) => view.read(&self.store.blocks, number, into, Access::cached(wait)),
@@ -97,7 +98,7 @@ impl Connection {
         }
     }
 
-    /// Lets the next transaction run on top of the pending ones. Returns false if it has to wait for them.
+    /// Lets the next transaction run on top of those that raft has not committed yet. Returns false if that is not possible now.
     pub(crate) fn write_behind(&mut self) -> bool {
         self.is_behind = self.view.is_none() && self.database.inner.lock().admits_behind();
         self.is_behind
@@ -123,7 +124,7 @@ impl Connection {
         self.wal.items.get(at).map(|item| item.number)
     }
 
-    /// Sets the WAL's frame at position `at`, which replaces an uncommitted frame or follows the last one.
+    /// Writes the WAL frame at index `at`. It must either overwrite an uncommitted frame or append to the WAL.
     pub(crate) fn write_frame(&mut self, at: usize, number: u32, page: &Page) -> Result<()> {
         if !(self.committed_frames..=self.wal.items.len()).contains(&at) {
             return Err(Fault::Malformed("a write to the WAL"));
@@ -137,12 +138,12 @@ impl Connection {
         self.wal.read(item, into)
     }
 
-    /// Returns true if a transaction of so many pages goes to a temporary file, and to the log in parts.
+    /// Returns true if a transaction of `pages` pages spills to a temporary file and is split into several log entries.
     pub(crate) fn spills(&self, pages: usize) -> bool {
         written::is_large(pages) && self.store.check_large_transactions().is_ok()
     }
 
-    /// Adds a page to those that the connection commits instead of SQLite's changes.
+    /// Adds a page from a client to the pages that are committed in place of SQLite's changes.
     pub(crate) fn stage(&mut self, number: u32, page: &Page) -> Result<()> {
         let at = self.staged.items.len();
         let spills = self.spills(at + 1);
@@ -153,7 +154,8 @@ impl Connection {
         self.staged.items.len()
     }
 
-    /// Makes the staged pages the transaction when the write lock is released. Without this call they are dropped then.
+    /// Marks the staged pages as complete, so that `unlock` commits them instead of dropping them. `size` is the database's new
+    /// page count, and `replaces` is true for a restore.
     pub(crate) fn seal(&mut self, size: u32, replaces: bool) {
         self.seal = Some((size, replaces));
     }
@@ -163,8 +165,8 @@ impl Connection {
         self.seal = None;
     }
 
-    /// Ends SQLite's write transaction. `frames` is the number of frames in the WAL that are committed, and `size` the number of
-    /// pages after them. If the transaction has written nothing, it commits the sealed pages, or a deletion if it `deletes`.
+    /// Ends SQLite's write transaction. `frames` is the number of committed WAL frames, and `size` the resulting page count. If
+    /// SQLite wrote nothing, it commits the database's deletion (if `deletes`) or else the pages marked by `seal`.
     pub(crate) fn unlock(&mut self, frames: usize, size: u32, deletes: bool) {
         self.has_write_lock = false;
         self.wal.items.truncate(frames);
@@ -206,12 +208,13 @@ impl Connection {
         Ok(self.transaction(pages, 1, false))
     }
 
-    /// Returns true if the connection has committed a transaction that `submit` has not fetched.
+    /// Returns true if SQLite has committed a transaction that has not been passed on by `submit` yet.
     pub(crate) fn has_committed(&self) -> bool {
         self.committed.is_some()
     }
 
-    /// Makes the committed transaction pending, if there is one, and releases the write lock. After an error it is dropped.
+    /// Queues and returns the transaction that SQLite has committed, if any, and releases the write lock. An error drops the
+    /// transaction.
     pub(crate) fn submit(&mut self) -> Result<Option<Arc<Transaction>>> {
         let Some(committed) = self.committed.take() else {
             return Ok(None);

@@ -12,7 +12,7 @@ use crate::memory::Frame;
 /// How long a reader waits for a repair before it fails.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The maximum number of pages that wait for a repair, and of copies that are kept. Further damage is noted when it is read again.
+/// The maximum number of listed damaged pages, and also of repaired copies. Further damage is recorded when it is read again.
 const MOST: usize = 1024;
 
 /// Identifies the content of a page by its number and its hash.
@@ -25,7 +25,7 @@ pub(super) struct Damage {
     changed: Condvar,
     /// Whether the cluster has other members, which can supply pages.
     pub(super) has_peers: AtomicBool,
-    /// Whether a node of a tree is unreadable, so that it is unknown which pages to ask for.
+    /// Whether an inner node of a page tree is unreadable, so that the pages to repair are unknown.
     pub(super) has_lost_node: AtomicBool,
     pub(super) found: AtomicU64,
     pub(super) repaired: AtomicU64,
@@ -36,13 +36,13 @@ struct Lists {
     wanted: Vec<PageId>,
     /// Pages that no member could supply. Readers do not wait for them.
     lost: Vec<PageId>,
-    /// Trees that readers hold still refer to the damaged pages, so the copies stay here.
+    /// Intact copies of repaired pages. They are kept because open readers' trees still refer to the damaged originals.
     copies: VecDeque<(PageId, Frame)>,
     has_work: bool,
 }
 
 impl Damage {
-    /// Reports a damaged page, and returns its copy if there is one in time.
+    /// Reports a damaged page, and returns an intact copy if one is available. With `Wait::Repair` it waits up to `PATIENCE`.
     pub(super) fn copy_of(&self, id: PageId, wait: Wait) -> Option<Frame> {
         let mut lists = self.lists.lock();
         let copy = |lists: &Lists| {
@@ -80,7 +80,7 @@ impl Damage {
         new.map(|id| (*id, false)).chain(lost.map(|id| (*id, true))).collect()
     }
 
-    /// Ends an attempt to repair a page. Without a copy the page stays listed if it `is_needed`.
+    /// Records a repair attempt's result, and wakes waiting readers. Without a `copy` the page stays listed if `is_needed`.
     pub(super) fn settle(&self, id: PageId, copy: Option<Frame>, is_needed: bool) {
         let mut lists = self.lists.lock();
         lists.wanted.retain(|other| *other != id);
@@ -99,7 +99,7 @@ impl Damage {
         self.changed.notify_all();
     }
 
-    /// Forgets a copy, because it is damaged too.
+    /// Discards the repaired copy of a page, after that copy has turned out to be damaged too.
     pub(super) fn drop_copy(&self, id: PageId) {
         self.lists.lock().copies.retain(|(other, _)| *other != id);
     }

@@ -13,15 +13,15 @@ use super::tree::Tree;
 use super::written::Transaction;
 use crate::pages::Page;
 
-/// The maximum number of pending pages behind which another transaction may write. Each of its reads searches them.
+/// The limit on pages in pending transactions, at which no further transaction may run on top. Each read searches these pages.
 const MOST_PENDING: usize = 1000;
 
 #[derive(Clone)]
 pub(super) struct State {
-    /// Differs for every content. A log index would not, because an aborted transaction's index is used again.
+    /// The unique id of this content. A log index would not be unique, because an aborted transaction's index is reused.
     pub(super) id: u64,
     pub(super) tree: Tree,
-    /// False for a database that was deleted or never written. Its tree has one page without tables.
+    /// Whether the database exists. If it was deleted or never written, `tree` has a single page without tables.
     pub(super) exists: bool,
 }
 
@@ -33,24 +33,24 @@ pub(super) struct Database {
 pub(super) struct Inner {
     pub(super) state: Arc<State>,
     pub(super) staged: Option<Staged>,
-    /// The transactions that went to the log and have not ended, oldest first. Each has read the one before it.
+    /// The transactions submitted to raft and not yet applied or aborted, oldest first. Each builds on its predecessor.
     pub(super) pending: VecDeque<Arc<Transaction>>,
-    /// Whether a pending transaction has read a state that will not come about. Nobody writes until all have ended.
+    /// Whether a pending transaction builds on a state that will never be applied. Writes are blocked until `pending` is empty.
     pub(super) is_broken: bool,
     pub(super) has_writer: bool,
     pub(super) connections: usize,
-    /// The random id under which backups know the pages' change stamps, or 0 before the first backup.
+    /// The random id of the database's history. An incremental backup needs a base with the same id. 0 before the first backup.
     pub(super) lineage: u64,
-    /// From the first to the last part of each large transaction in that lineage. Its pages have the stamps of their parts, although
-    /// only the last part has changed the database.
+    /// The log index range (first to last part) of each large transaction since `lineage` was set. Incremental backups need it,
+    /// because a page is stamped with the index of its part but becomes visible only with the last part.
     large_changes: Vec<Range<u64>>,
 }
 
-/// The database with the parts of a large transaction that have arrived so far.
+/// A copy of the database with the parts of an unfinished large transaction applied.
 #[derive(Clone)]
 pub(super) struct Staged {
     pub(super) tree: Tree,
-    /// The number of pages that these parts have written, as far as this process has applied them.
+    /// The number of pages that the parts have written, counting only parts that this process has applied.
     pub(super) written: usize,
     /// The log index of the first part, or 1 if that is unknown.
     pub(super) began: u64,
@@ -64,10 +64,10 @@ pub(crate) enum Busy {
     Outdated,
 }
 
-/// A state that stays the same while a reader holds it.
+/// A reader's immutable snapshot of one database.
 pub(super) struct View {
     state: Arc<State>,
-    /// Transactions on top of `state`. Only a writer may see them.
+    /// The transactions on top of `state` that raft has not committed yet. Only a writer may see them.
     pending: Vec<Arc<Transaction>>,
 }
 
@@ -123,13 +123,13 @@ impl Inner {
         self.pending.back().map_or(self.state.id, |last| last.id)
     }
 
-    /// Returns true if a transaction may run on top of the pending ones.
+    /// Returns true if there are pending transactions and a new transaction may run on top of them.
     pub(super) fn admits_behind(&self) -> bool {
         let pages: usize = self.pending.iter().map(|pending| pending.count()).sum();
         !self.is_broken && !self.has_writer && (1..MOST_PENDING).contains(&pages)
     }
 
-    /// Grants the write lock to a connection that sees the state `id`.
+    /// Takes the write lock for a connection that sees the state `id`. `is_behind` is true if it also sees pending transactions.
     pub(super) fn lock(&mut self, id: u64, is_behind: bool) -> std::result::Result<(), Busy> {
         if self.has_writer || self.is_broken || (!is_behind && !self.pending.is_empty()) {
             return Err(Busy::Locked);
@@ -141,8 +141,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Makes a transaction pending. Returns false and drops the transaction if the state that it has
-    /// read is no longer the newest, as after a change of the leader.
+    /// Appends a transaction to `pending`. Returns false instead if it builds on an outdated state, as after a change of leader.
     pub(super) fn submit(&mut self, transaction: &Arc<Transaction>) -> bool {
         let is_current = !self.is_broken && transaction.base == self.newest_id();
         if is_current {
@@ -169,13 +168,14 @@ impl Inner {
         }
     }
 
-    /// Returns the highest change stamp of which a backup at this log index has all pages.
+    /// Returns the log index after which changed pages are missing from a backup taken at `index`. This is `index` itself, unless
+    /// a large transaction was in progress then.
     pub(super) fn stamp_at(&self, index: u64) -> u64 {
         let unfinished = self.large_changes.iter().find(|indexes| indexes.contains(&index));
         unfinished.map_or(index, |indexes| indexes.start - 1)
     }
 
-    /// Replaces the applied state by one that no pending transaction has produced.
+    /// Replaces the applied state, which invalidates all pending transactions. Returns the old state.
     pub(super) fn replace(&mut self, state: State) -> Arc<State> {
         (self.is_broken, self.lineage, self.staged) = (!self.pending.is_empty(), 0, None);
         std::mem::replace(&mut self.state, Arc::new(state))

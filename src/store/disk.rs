@@ -10,7 +10,7 @@ pub(crate) trait Disk: Send + Sync {
     /// Writes consecutive blocks.
     fn write(&self, slot: u32, blocks: &[u8]) -> io::Result<()>;
     fn sync(&self) -> io::Result<()>;
-    /// Gives the space of `count` unused slots back to the file system, if that is possible.
+    /// Returns the disk space of `count` unused blocks from `slot` on to the file system, if possible.
     fn discard(&self, slot: u32, count: u32);
     /// Returns the number of slots in the file.
     fn slots(&self) -> io::Result<u32>;

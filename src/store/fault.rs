@@ -5,10 +5,10 @@ use std::{fmt, io};
 /// How long an operation may wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wait {
-    /// Not at all. The event loop uses this, and repeats the operation on another thread after `Fault::WouldBlock`.
+    /// No waiting. The event loop uses this, and repeats the operation on another thread after `Fault::WouldBlock`.
     No,
     Disk,
-    /// For the disk, and for the repair of a damaged page.
+    /// Waiting for the disk, and also for the repair of a damaged page.
     Repair,
 }
 
@@ -18,18 +18,18 @@ pub(crate) enum Fault {
     NoMemory,
     /// The page with this number does not match its hash.
     DamagedPage(u32),
-    /// A block that lists pages does not match its checksum.
+    /// An inner node of a page tree does not match its checksum.
     DamagedNode,
     DiskFull,
     /// A write failed for another reason than a full disk.
     Write(String),
     /// A sync failed. The kernel may have dropped the data, so the file is never written again.
     Sync(String),
-    /// A snapshot, a log entry or another member's answer makes no sense. The text says which.
+    /// A snapshot, a log entry or another member's answer is malformed. The text names the input.
     Malformed(&'static str),
     /// A limit or the store's state forbids the operation. The text says why.
     Refused(String),
-    /// Another member could not be reached, or has refused a question.
+    /// Another member could not be reached, or has refused a request.
     Peer(String),
 }
 

@@ -1,4 +1,4 @@
-//! Asks another member about its pages, and builds a copy of its databases from the pages in which they differ from ours.
+//! Copies another member's databases by fetching only the pages that differ from the local ones.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ const MALFORMED: Fault = Fault::Malformed("the other member's answer");
 
 /// A connection to another member.
 pub(crate) trait Peer {
-    /// Sends a question to the member's `Store::answer`, and returns the answer.
+    /// Sends a request to the member, where `Store::answer` handles it, and returns the response.
     fn ask(&mut self, question: &[u8]) -> Result<&[u8]>;
 }
 
@@ -32,7 +32,7 @@ fn ask(peer: &mut dyn Peer, words: impl IntoIterator<Item = u64>) -> Result<Read
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     pub(crate) is_in_files: bool,
-    /// The checksum of all databases at the index that was asked for. None if the member has not applied it, or no longer knows.
+    /// The checksum of all databases at the requested log index. None if the member has not applied that index, or it is too old.
     pub(crate) checksum: Option<u64>,
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn page_of(peer: &mut dyn Peer, (number, hash): PageId) -> Result<Opt
     page.map(Some).ok_or(MALFORMED)
 }
 
-/// The databases that a member has offered.
+/// The table of contents of an offer: a state of all databases that another member holds for this node to fetch.
 pub(crate) struct Listing {
     id: u64,
     /// The log index of the offered state.
@@ -66,7 +66,8 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    /// Reads an offer of the member. With None it makes one of its applied state.
+    /// Requests the listing of the offer with this id. If `offer` is None, the member first creates an offer of its current
+    /// state.
     pub(crate) fn of(peer: &mut dyn Peer, offer: Option<u64>) -> Result<Self> {
         let from = &mut ask(peer, [question::TREES].into_iter().chain(offer))?;
         let [id, index, count] = from.words().ok_or(MALFORMED)?;
@@ -90,17 +91,17 @@ struct Transfer<'a> {
     store: &'a Store,
     peer: &'a mut dyn Peer,
     builder: Builder<'a>,
-    /// The offer's id, and the position of the present tree in it.
+    /// The offer's id, and the index within the offer of the tree that is being copied.
     source: [u64; 2],
     name: Name,
     index: u64,
     wanted: Vec<PageId>,
-    /// Is told the number of bytes of each answer, and may end the transfer.
+    /// The progress callback. It receives the size in bytes of each response, and cancels the transfer by returning an error.
     progress: &'a mut dyn FnMut(u64) -> Result<()>,
 }
 
 impl Transfer<'_> {
-    /// Makes the nodes at `height` that begin at `positions` equal to the member's.
+    /// Makes the subtrees of this `height` that begin at the page indexes `positions` equal to the other member's.
     fn equalise(&mut self, tree: &mut Tree, height: u32, positions: &[u64]) -> Result<()> {
         let (blocks, access) = (&self.store.blocks, Access::cached(Wait::Disk));
         let head = [question::SUMS, self.source[0], self.source[1], height.into()];
@@ -180,14 +181,14 @@ impl Transfer<'_> {
 }
 
 impl Store {
-    /// Returns the applied state, to start a `copy_offer` from.
+    /// Returns a copy-on-write snapshot of all databases as of the last applied entry.
     pub(crate) fn image(&self) -> Image {
         self.catalog.lock().image()
     }
 
-    /// Changes `image` into the offered one, by fetching the pages that differ. Blocks.
+    /// Makes `image` equal to the databases in `listing` by fetching the pages that differ. Blocks.
     ///
-    /// After an error `image` keeps what has arrived, so another attempt continues from there, with any offer of any member.
+    /// After an error `image` keeps the fetched pages, so a retry resumes from there, even with another offer or member.
     pub(crate) fn copy_offer(
         &self,
         image: &mut Image,

@@ -12,7 +12,7 @@ use crate::pages::PAGE_SIZE;
 /// The maximum memory, in pages (64 MiB), that earlier trees keep across all databases. A memory limit may lower it.
 const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
 
-/// The maximum number of page changes that are listed for a client. With more it drops its cache.
+/// The maximum number of changed pages that are listed for a client. If more have changed, the client drops its whole cache.
 pub(super) const MOST_LISTED: usize = 4096;
 
 /// The change that one log entry made to a database.
@@ -21,7 +21,7 @@ pub(super) struct Step {
     pub(super) before: Tree,
     /// The pages that were overwritten or cut off, or None if they are too many to list.
     pub(super) numbers: Option<Vec<u32>>,
-    /// The memory, in pages, that `before` keeps.
+    /// The memory that `before` keeps alive, in pages.
     pub(super) cost: usize,
 }
 
@@ -68,9 +68,9 @@ impl Record {
 #[derive(Default)]
 pub(super) struct History {
     records: HashMap<Name, Record>,
-    /// The database of each step, oldest first. Steps leave in this order, so that idle databases cannot crowd out a busy one.
+    /// The database name of each step, oldest first. Evicting in this order keeps idle databases from crowding out busy ones.
     order: VecDeque<Name>,
-    /// The sum of the steps' costs.
+    /// The memory that all steps keep alive, in pages.
     pub(super) kept: usize,
 }
 
@@ -100,7 +100,7 @@ impl History {
         }
     }
 
-    /// Adds a step, and drops the oldest ones beyond the limit. `allowance` is the limit in bytes that the memory limit sets.
+    /// Records a change, and evicts the oldest changes if the history is too large. `allowance` is an additional cap in bytes.
     pub(super) fn add(&mut self, database: &Name, step: Step, allowance: Option<u64>) {
         let allowed = allowance.map_or(usize::MAX, |bytes| bytes as usize / PAGE_SIZE);
         let most = tunable(MOST_KEPT).min(allowed);

@@ -17,19 +17,19 @@ use crate::pages::{Field, LOCK_PAGE, PAGE_SIZE, Page};
 
 pub(crate) type Name = Arc<[u8]>;
 
-/// The trees by name. A large transaction that has arrived in part is a tree of its own, whose name ends with `STAGED`.
+/// The page trees of all databases, by name. An unfinished large transaction has its own tree, whose name ends with `STAGED`.
 pub(crate) type Image = BTreeMap<Name, Tree>;
 
-/// No client can open a name with a control character and a slash.
+/// The name suffix of the tree of an unfinished large transaction. No client can open a database with such a name.
 pub(super) const STAGED: &[u8] = b"\x01/staged";
 
-/// The first word of a snapshot that holds the pages themselves.
+/// The format number at the start of a snapshot that contains the pages themselves.
 pub(crate) const FORMAT: u64 = 1;
 
 const LONGEST_NAME: usize = 1024;
 const MALFORMED: Fault = Fault::Malformed("the snapshot");
 
-/// Returns the name under which SQLite opens a database. A leader of go-dqlite accepts URIs as names.
+/// Strips the `file:` prefix and the parameters from a database name. A go-dqlite leader accepts such URIs as names.
 pub(super) fn plain_name(name: &[u8]) -> &[u8] {
     match name.strip_prefix(b"file:") {
         Some(uri) if !name.ends_with(STAGED) => uri.split(|byte| b"?#".contains(byte)).next().unwrap_or(uri),
@@ -66,10 +66,10 @@ fn name(from: &mut dyn Read) -> Result<Name> {
 /// Builds trees from pages that arrive one by one. In file mode it moves them to the disk as it goes.
 pub(super) struct Builder<'a> {
     blocks: &'a Blocks,
-    /// The log index that the new pages count as changed at.
+    /// The log index that is recorded as the last change of each new page.
     changed: u64,
     writer: Option<Writer<'a>>,
-    /// The number of pages added since the last ones went to the disk.
+    /// The number of pages added since the last flush to disk.
     resident: usize,
 }
 
@@ -118,7 +118,7 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// Reads a snapshot that follows its format number. `index` is its log index.
+/// Reads a snapshot in dqlite's format, whose format number was already consumed. `index` is the snapshot's log index.
 pub(super) fn import(blocks: &Blocks, from: &mut dyn Read, index: u64) -> Result<Image> {
     let (mut image, mut builder) = (Image::new(), Builder::new(blocks, index));
     for _ in 0..word(from)? {
@@ -178,7 +178,7 @@ fn import_wal(builder: &mut Builder<'_>, tree: &mut Tree, from: &mut dyn Read, b
     builder.resize(tree, size)
 }
 
-/// Copies all pages of an image from one set of blocks to another.
+/// Copies all pages of `image` from the storage `from` to the storage `to`, and marks them as changed at log index `index`.
 pub(super) fn copy(image: &Image, from: &Blocks, to: &Blocks, index: u64) -> Result<Image> {
     let (mut copies, mut builder, mut page) = (Image::new(), Builder::new(to, index), [0; PAGE_SIZE]);
     let access = Access::once(Wait::Disk);
@@ -197,7 +197,7 @@ pub(super) fn copy(image: &Image, from: &Blocks, to: &Blocks, index: u64) -> Res
 /// The bytes of a snapshot, in pieces that point to the pages instead of copying them.
 #[derive(Default)]
 pub(crate) struct Export {
-    /// Headers and their following pages, in order.
+    /// The snapshot's sections in order, each as (header bytes, pages).
     parts: Vec<(Vec<u8>, Vec<Frame>)>,
 }
 
@@ -208,7 +208,7 @@ impl Export {
         }
     }
 
-    /// Verifies every page, and loads those that are on the disk.
+    /// Serializes `image` in dqlite's snapshot format. Verifies every page, and loads pages from disk into memory.
     pub(super) fn of_image(blocks: &Blocks, image: &Image) -> Result<Self> {
         let head = [FORMAT, image.len() as u64].map(u64::to_le_bytes);
         let (mut export, mut page) = (Self::of_bytes(head.concat()), [0; PAGE_SIZE]);

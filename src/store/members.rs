@@ -12,7 +12,7 @@ pub(super) struct Members {
     others: Vec<u64>,
     /// The ids of the members whose last answer said that they use file mode.
     in_files: BTreeSet<u64>,
-    /// Whether the last comparison found a member with another checksum, and how often that has begun.
+    /// Whether the last comparison found a member with a different checksum.
     pub(super) differs: bool,
     pub(super) mismatches: u64,
 }
@@ -32,7 +32,7 @@ impl Store {
         self.blocks.damage.has_peers.load(Relaxed)
     }
 
-    /// Records which mode a member has reported. It stays known while the member is down.
+    /// Records the storage mode that a member has reported. The mode is remembered while the member is down.
     pub(crate) fn note_mode(&self, member: u64, is_in_files: bool) {
         let in_files = &mut self.members.lock().in_files;
         match is_in_files {
@@ -41,7 +41,7 @@ impl Store {
         };
     }
 
-    /// Records the result of a comparison of checksums. Returns true if a difference is new.
+    /// Records whether a checksum comparison found a mismatch. Returns true if it did and the previous comparison did not.
     pub(crate) fn note_comparison(&self, differs: bool) -> bool {
         let mut members = self.members.lock();
         let is_new = !std::mem::replace(&mut members.differs, differs) && differs;
@@ -49,7 +49,7 @@ impl Store {
         is_new
     }
 
-    /// Fails unless every member can take a transaction in parts.
+    /// Fails unless all members use file mode, which is required to split a transaction into several log entries.
     pub(crate) fn check_large_transactions(&self) -> Result<()> {
         let members = self.members.lock();
         let who = match members.others.iter().find(|id| !members.in_files.contains(id)) {

@@ -74,9 +74,9 @@ use tree::Tree;
 /// The settings of file mode.
 pub(crate) struct FileMode {
     pub(crate) disk: Arc<dyn Disk>,
-    /// The bytes for cached pages. Cached nodes may take as much again.
+    /// The size in bytes of the page cache, and also of the tree node cache.
     pub(crate) cache: usize,
-    /// The bytes of changed pages at which entries wait for a checkpoint. One begins at half of that.
+    /// The bytes of changed pages in memory at which applying waits for a checkpoint. A checkpoint starts at half this size.
     pub(crate) most_unsaved: usize,
 }
 
@@ -94,7 +94,8 @@ pub(crate) struct Store {
     last_id: AtomicU64,
     /// Whether the databases are known to differ from the other members'.
     is_unsound: AtomicBool,
-    /// After a repair the databases are ahead of the log until this index is applied. 0 afterwards.
+    /// The log index that must be applied before reads resume, because a repair has put the databases ahead of the log. 0 if
+    /// none.
     serves_from: AtomicU64,
 }
 
@@ -145,7 +146,7 @@ impl Store {
         self.last_id.fetch_add(1, Relaxed) + 1
     }
 
-    /// Makes a state of a tree. With None the database does not exist.
+    /// Wraps a tree in a `State` with a new id. None yields the state of a database that does not exist.
     fn state_of(&self, tree: Option<Tree>) -> State {
         State {
             id: self.new_id(),
@@ -154,7 +155,7 @@ impl Store {
         }
     }
 
-    /// Finds a database, or adds one that does not exist yet.
+    /// Returns the database with this name, adding an empty placeholder to the catalog if it is missing.
     fn database(&self, catalog: &mut Catalog, name: &[u8]) -> Arc<Database> {
         if let Some(database) = catalog.databases.get(name) {
             return Arc::clone(database);
@@ -166,7 +167,7 @@ impl Store {
         database
     }
 
-    /// Returns the number of pages that a tree of this size can have in memory.
+    /// Returns the maximum number of pages that a tree of `size` pages can hold in memory.
     fn most_resident(&self, size: u32) -> usize {
         self.most_unsaved.min(size as usize)
     }
@@ -204,7 +205,7 @@ impl Store {
         self.catalog.lock().newest_checksum()
     }
 
-    /// Estimates the bytes of replaced pages that only readers, snapshots and offers keep in memory.
+    /// Estimates the bytes of old page versions that stay in memory only for readers, snapshots and transfers to other members.
     pub(crate) fn surplus(&self) -> u64 {
         let catalog = self.catalog.lock();
         let current = match self.is_in_files() {

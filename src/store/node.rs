@@ -7,7 +7,7 @@ use twox_hash::XxHash3_64;
 use crate::memory::Frame;
 use crate::pages::{LOCK_PAGE, PAGE_SIZE, Page};
 
-/// The number of children of a node. A commit copies a node of each level while a reader holds the former tree.
+/// The maximum number of children of a tree node. It is small because a commit may copy one node per level.
 pub(super) const FANOUT: usize = 64;
 
 const ENCODED_SIZE: usize = 24;
@@ -15,22 +15,23 @@ const NO_SLOT: u32 = u32::MAX;
 
 pub(super) type Node = Arc<Vec<Entry>>;
 
-/// A reference to a page, or to a node and thus to all pages below it.
+/// A reference to a page or to a subtree.
 #[derive(Clone, Default)]
 pub(super) struct Entry {
-    /// The wrapping sum of the pages' hashes. It is the same on every member.
+    /// The wrapping sum of the hashes of all pages under this entry. It is the same on every member.
     pub(super) sum: u64,
-    /// The log index of the last change to any of the pages.
+    /// The log index of the last change to any page under this entry.
     pub(super) changed: u64,
     pub(super) place: Place,
 }
 
 #[derive(Clone, Default)]
 pub(super) enum Place {
-    /// The pages hold only zeros.
+    /// A page or subtree that holds only zeros and takes no space.
     #[default]
     Hole,
-    /// A block of the page file. `check` is a node's checksum; `sum` does not cover the slots of its children.
+    /// A block of the page file. For a tree node, `check` is the block's checksum, which unlike `sum` covers the children's
+    /// slots.
     Stored {
         slot: u32,
         check: u32,
@@ -48,14 +49,14 @@ pub(super) fn hash(number: u32, page: &Page) -> u64 {
     }
 }
 
-/// Hashes any bytes. The seed is mixed in afterwards, because a seeded XXH3 first derives a key, which takes a tenth longer.
+/// Returns a seeded XXH3 hash of `bytes`. The seed is mixed in afterwards, because XXH3's own seeding is 10% slower.
 pub(super) fn checksum(seed: u64, bytes: &[u8]) -> u64 {
     let mixed = (XxHash3_64::oneshot(bytes) ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ mixed >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93)
 }
 
 impl Entry {
-    /// Returns the entry of a page. SQLite never uses the lock page, and other engines may hold any bytes there.
+    /// Returns the tree entry for a page. SQLite's unused lock page becomes a hole, because its bytes may differ between engines.
     pub(super) fn of_page(number: u32, hash: u64, frame: Frame, changed: u64) -> Self {
         let (sum, place) = match number {
             LOCK_PAGE => (0, Place::Hole),
@@ -71,7 +72,7 @@ impl Entry {
         }
     }
 
-    /// Encodes an entry that is stored or a hole.
+    /// Encodes the entry as three words. It must be `Place::Stored` or `Place::Hole`.
     pub(super) fn words(&self) -> [u64; 3] {
         let (slot, check) = match self.place {
             Place::Stored { slot, check } => (slot, check),
@@ -93,7 +94,8 @@ pub(super) fn sum_of(children: &[Entry]) -> u64 {
     children.iter().fold(0, |sum, child| sum.wrapping_add(child.sum))
 }
 
-/// Encodes a node whose children are stored or holes: their number, then three words for each. Returns the block's checksum.
+/// Encodes a tree node into `block` as the child count and three words per child, and returns the block's checksum. No child may
+/// be in memory.
 pub(super) fn encode(children: &[Entry], block: &mut Page) -> u32 {
     block.fill(0);
     let words = children.iter().flat_map(Entry::words);
@@ -104,7 +106,7 @@ pub(super) fn encode(children: &[Entry], block: &mut Page) -> u32 {
     checksum(0, block) as u32
 }
 
-/// Decodes a node. Returns None unless it has this checksum and this sum.
+/// Decodes a tree node. Returns None unless the block's checksum is `check` and its children's hashes add up to `sum`.
 pub(super) fn decode(block: &[u8; PAGE_SIZE], check: u32, sum: u64) -> Option<Node> {
     let (count, rest) = block.split_first_chunk()?;
     let count = usize::try_from(u64::from_le_bytes(*count)).ok()?;

@@ -1,6 +1,6 @@
-//! Answers the questions of other members about this node's pages (REPLICA, docs/reference/protocol.md, 5.12).
+//! Answers other members' requests for this node's pages (REPLICA, docs/reference/protocol.md, 5.12).
 //!
-//! An *offer* is an image that stays fixed while another member fetches the pages in which its own databases differ.
+//! An *offer* is a fixed state of all databases, held while another member fetches the pages in which its own databases differ.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -19,7 +19,7 @@ use super::words::{Reader, Words};
 use crate::net::fork;
 use crate::pages::PAGE_SIZE;
 
-/// The first word of each question.
+/// The type codes of REPLICA requests, sent as the first word.
 pub(super) mod question {
     pub(in crate::store) const CHECKSUM: u64 = 1;
     pub(in crate::store) const TREES: u64 = 2;
@@ -29,11 +29,11 @@ pub(super) mod question {
     pub(in crate::store) const PAGE: u64 = 6;
 }
 
-/// The bits of the first word of the answer to `CHECKSUM`.
+/// The flag in the response to `CHECKSUM` that says that this node uses file mode.
 pub(super) const IN_FILES: u64 = 1;
 pub(super) const HAS_CHECKSUM: u64 = 2;
 
-/// How long an offer stays after its last use.
+/// The idle time after which an offer expires.
 const EXPIRY: Duration = Duration::from_secs(60);
 
 const MALFORMED: Fault = Fault::Malformed("the question");
@@ -42,7 +42,7 @@ pub(crate) struct Offer {
     pub(crate) id: u64,
     index: u64,
     trees: Vec<(Name, Tree)>,
-    /// The size of the databases, and how much of it was sent, in bytes.
+    /// The total size of the offered databases in bytes.
     pub(crate) total: u64,
     pub(crate) sent: AtomicU64,
     pub(crate) is_done: AtomicBool,
@@ -50,14 +50,14 @@ pub(crate) struct Offer {
 }
 
 impl Offer {
-    /// Returns how long ago the other member last asked for something.
+    /// Returns the time since the fetching member's last request.
     pub(crate) fn idle_time(&self) -> Duration {
         self.used.lock().elapsed()
     }
 }
 
 impl Store {
-    /// Holds the applied state for another member until `withdraw` is called. Fails if that state cannot be trusted.
+    /// Pins the current state of all databases for another member to fetch, until `withdraw`. Fails during a repair.
     pub(crate) fn offer(&self) -> Result<Arc<Offer>> {
         let catalog = self.catalog.lock();
         if !self.is_sound() {
@@ -81,7 +81,7 @@ impl Store {
         self.offers.lock().retain(|offer| offer.id != id);
     }
 
-    /// Withdraws the offers that only their member knew of and has given up.
+    /// Drops the offers that have been idle for `EXPIRY` and that nothing else on this node refers to.
     pub(crate) fn withdraw_expired(&self) {
         let is_wanted = |offer: &Arc<Offer>| Arc::strong_count(offer) > 1 || offer.idle_time() < EXPIRY;
         self.offers.lock().retain(is_wanted);
@@ -100,7 +100,7 @@ impl Store {
         Ok(offer)
     }
 
-    /// Returns the answer to another member's question.
+    /// Returns the response to another member's REPLICA request.
     pub(crate) fn answer(&self, question: &[u8]) -> Result<Answer> {
         let from = &mut Reader(question);
         let mut out = Words::default();
@@ -141,7 +141,7 @@ impl Store {
         }))
     }
 
-    /// Answers with a word that is 1 and the page, if any database has a page of this number and hash. Otherwise the word is 0.
+    /// Looks up a page by number and hash in all databases. The response is the word 1 followed by the page, or the word 0.
     fn page_by_hash(&self, from: &mut Reader<'_>) -> Option<Answer> {
         let (number, hash, image) = (from.half()?, from.word()?, self.catalog.lock().image());
         Some(Answer::new(8 + PAGE_SIZE, move |blocks, out, wait| {
@@ -162,7 +162,7 @@ impl Store {
     }
 }
 
-/// Reads the position of a tree in the offer.
+/// Reads a tree index from the request, and returns that tree of the offer.
 fn tree_of(offer: &Offer, from: &mut Reader<'_>) -> Option<Tree> {
     offer.trees.get(from.half()? as usize).map(|(_, tree)| tree.clone())
 }
@@ -171,7 +171,7 @@ fn remaining_words(from: &mut Reader<'_>, most: usize) -> Option<Vec<u64>> {
     (from.0.len() <= 8 * most).then(|| std::iter::from_fn(|| from.word()).collect())
 }
 
-/// Answers with the sums of the children of each listed node.
+/// Answers a `SUMS` request with the children's checksums for each requested tree node. Returns None if it is malformed.
 fn sums(offer: Arc<Offer>, from: &mut Reader<'_>) -> Option<Answer> {
     let (tree, height) = (tree_of(&offer, from)?, from.half()?);
     let positions = remaining_words(from, FANOUT).filter(|_| (1..=tree.height()).contains(&height))?;
@@ -186,7 +186,7 @@ fn sums(offer: Arc<Offer>, from: &mut Reader<'_>) -> Option<Answer> {
     }))
 }
 
-/// Answers with the listed pages.
+/// Answers a `PAGES` request with the contents of the requested pages. Returns None if it is malformed.
 fn pages(offer: Arc<Offer>, from: &mut Reader<'_>) -> Option<Answer> {
     let (tree, numbers) = (tree_of(&offer, from)?, remaining_words(from, PAGES_OF_ANSWER)?);
     Some(Answer::new(numbers.len() * PAGE_SIZE, move |blocks, out, wait| {

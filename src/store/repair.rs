@@ -1,4 +1,4 @@
-//! Finds damage before a reader does, puts repaired pages into the trees, and replaces databases that differ from the others'.
+//! Scans for damaged pages, installs repaired pages, and replaces databases that differ from the other members'.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,11 +12,12 @@ use super::node::{self, Entry, Place};
 use super::tree::{Tree, span};
 use crate::pages::{PAGE_SIZE, Page};
 
-/// Where a scrub continues: a database, and the number of its next page.
+/// The position at which a scrub (a scan for damaged pages) resumes: database name and next page number.
 pub(crate) type ScrubPosition = (Name, u32);
 
 impl Store {
-    /// Verifies about `pages` pages from `position` on, and reports damage as a reader does. Returns None at the end. Blocks.
+    /// Verifies up to `pages` pages from `position` on, and reports damaged ones for repair. Returns the position to resume at,
+    /// or None at the end. Blocks.
     pub(crate) fn scrub(&self, position: Option<ScrubPosition>, mut pages: usize) -> Option<ScrubPosition> {
         let (start, first) = position.unwrap_or_else(|| (Name::default(), 1));
         let (access, mut page) = (Access::once(Wait::Disk), [0; PAGE_SIZE]);
@@ -48,7 +49,7 @@ impl Store {
         self.blocks.damage.unrepaired()
     }
 
-    /// Returns the databases whose applied state has this page and cannot read it. Blocks.
+    /// Returns the names of the databases that currently contain a damaged copy of this page. Blocks.
     pub(crate) fn databases_with(&self, (number, hash): PageId) -> Vec<Name> {
         let (blocks, mut page) = (&self.blocks, [0; PAGE_SIZE]);
         let mut is_damaged = |tree: &Tree| {
@@ -60,7 +61,7 @@ impl Store {
         damaged.map(|(name, _)| name).collect()
     }
 
-    /// Ends an attempt to repair a page. `copy` has the page's hash, and None means that no member supplied one.
+    /// Replaces a damaged page with the intact `copy`, and wakes waiting readers. None records that no member supplied a copy.
     pub(crate) fn mend(&self, id @ (number, hash): PageId, copy: Option<&Page>) {
         let (names, copy) = (
             self.databases_with(id),
@@ -96,7 +97,8 @@ impl Store {
         self.blocks.damage.has_lost_node.load(Relaxed)
     }
 
-    /// Returns the applied state with holes wherever it is known or found to be unreadable. Reads all nodes. Blocks.
+    /// Returns a snapshot of all databases in which known damaged pages and unreadable subtrees are zeroed. Reads all tree nodes,
+    /// so it blocks.
     pub(crate) fn readable_image(&self) -> Image {
         let (mut image, lost) = (self.image(), self.damaged_pages());
         for tree in image.values_mut() {
@@ -107,7 +109,7 @@ impl Store {
         image
     }
 
-    /// Returns the entry without its unreadable parts, or None if it has none.
+    /// Returns a copy of `entry` with holes in place of unreadable nodes and the pages in `lost`, or None if it is intact.
     fn prune(&self, entry: &Entry, height: u32, position: u64, lost: &[(PageId, bool)]) -> Option<Entry> {
         if height == 0 {
             let id = (position as u32 + 1, entry.sum);
@@ -130,20 +132,20 @@ impl Store {
         })
     }
 
-    /// Stops serving, because the databases are wrong. `replace` ends that.
+    /// Marks the databases as wrong, which stops reads until `replace` is called.
     pub(crate) fn mark_unsound(&self) {
         self.is_unsound.store(true, Relaxed);
     }
 
-    /// Makes entries wait, or lets them continue. Returns the log index of the last change.
+    /// Pauses or resumes the applying of log entries. Returns the log index of the last change.
     pub(crate) fn hold(&self, is_held: bool) -> u64 {
         let mut catalog = self.catalog.lock();
         catalog.is_held = is_held;
         catalog.last_write
     }
 
-    /// Replaces the databases by another member's as of the log index `index`, and lets entries continue. Those up to `index` are
-    /// skipped, and the store serves again after them. Returns false if it has changed after `index`.
+    /// Replaces the databases with another member's copy as of log index `index`, and resumes applying entries. Entries up to
+    /// `index` are skipped, and reads resume after them. Returns false if the local databases have changed after `index`.
     pub(crate) fn replace(&self, image: Image, index: u64) -> bool {
         let mut catalog = self.catalog.lock();
         catalog.is_held = false;

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::fault::{Fault, Result};
 
-/// A set of slots.
+/// A set of slots (block positions in the page file).
 #[derive(Clone, Default)]
 pub(super) struct Bitmap(Vec<u64>);
 
@@ -59,7 +59,7 @@ impl Bitmap {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Returns the first slot from `from` on that is in the set, or with `is_in` false the first that is not.
+    /// Returns the first slot at or after `from` whose membership in the set equals `is_in`.
     fn find(&self, from: u64, is_in: bool) -> Option<u64> {
         let flip = if is_in { 0 } else { u64::MAX };
         let mut mask = u64::MAX << (from % 64);
@@ -83,7 +83,7 @@ impl Bitmap {
     }
 }
 
-/// Keeps its slots from being reused until it is dropped.
+/// A reservation that keeps slots of the page file from being reused until it is dropped.
 pub(super) struct Claim(pub(super) Mutex<Bitmap>);
 
 #[derive(Default)]
@@ -93,7 +93,7 @@ pub(super) struct Slots(Mutex<Inner>);
 struct Inner {
     /// The slots of all claims, including claims that were dropped since the last `reclaim`.
     taken: Bitmap,
-    /// All slots before this one are taken.
+    /// The slot at which the search for a free slot starts. All lower slots are taken.
     first_free: u64,
     /// Free slots that still take space on the disk.
     idle: Bitmap,
@@ -111,12 +111,12 @@ impl Inner {
 }
 
 impl Slots {
-    /// Claims slots that are in use. Other claims must cover them until this call returns, unless nothing was written yet.
+    /// Reserves slots that already hold data. Once writing has begun, another claim must cover them until this call returns.
     pub(super) fn claim(&self, slots: Bitmap) -> Arc<Claim> {
         self.0.lock().claim(slots)
     }
 
-    /// Notes that the file has `count` slots, of which earlier runs may have left any filled.
+    /// Marks the file's `count` existing slots as taken at startup, because earlier runs may have left data in any of them.
     pub(super) fn begin_with(&self, count: u32) {
         self.0.lock().taken.insert_run(0..count);
     }

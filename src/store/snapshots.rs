@@ -20,7 +20,7 @@ use super::slots::Claim;
 use super::tree::Tree;
 use crate::limits::tunable;
 
-/// The number of unused pages (64 MiB) that are worth a checkpoint, or giving their space back to the file system.
+/// The number of unused pages (64 MiB) that justifies a checkpoint, or returning their space to the file system.
 const MUCH: usize = 16 << 10;
 
 pub(super) const RETRY_AFTER_MS: usize = 250;
@@ -31,27 +31,28 @@ const KEPT: u32 = 2;
 #[derive(Default)]
 pub(super) struct Snapshots {
     work: Mutex<Work>,
-    /// The claims of the checkpoints whose records may be on the disk, oldest first, each with the id of its snapshot file.
+    /// The (snapshot file id, reserved blocks) of each checkpoint whose snapshot file may still exist, oldest first.
     retained: Mutex<Vec<(u64, Arc<Claim>)>>,
     /// Whether a snapshot is being written, or the last one has failed.
     is_behind: AtomicBool,
-    /// The number of snapshots that are due without any write: to replace those of the other mode, to store a repair, or to free
-    /// space.
+    /// The number of snapshots to take even without new writes. They replace snapshots of the other storage mode, persist a
+    /// repair, or free space.
     pub(super) owed: AtomicU32,
 }
 
 #[derive(Default)]
 struct Work {
-    /// The node's own snapshot that is being written, and the number of pages written since the one before.
+    /// The databases of the snapshot in progress, and the number of pages written since the previous snapshot.
     saving: Option<(Image, usize)>,
-    /// The nodes that its checkpoint has written. None until the pages are durable.
+    /// The tree nodes that the snapshot in progress has written, by slot. None until its pages are durable.
     nodes: Option<HashMap<u32, Node>>,
-    /// Whether the databases were repaired since it began. It has the same checksums as they, and the damaged blocks.
+    /// Whether the databases were repaired after the snapshot in progress began. That snapshot may still refer to damaged blocks,
+    /// although its checksums match.
     is_outdated: bool,
     /// The databases of a snapshot that was loaded or received, for `restore`.
     prepared: Option<Image>,
     last: Option<Checkpoint>,
-    /// The number of pages in `last`.
+    /// The total page count of the databases in the last checkpoint.
     last_pages: u64,
     failure: Option<(Fault, Instant)>,
 }
@@ -62,7 +63,7 @@ impl Store {
         self.is_in_files() && unsaved >= self.most_unsaved && self.snapshots.is_behind.load(Relaxed)
     }
 
-    /// Fails while checkpoints fail and no memory is left for further changes.
+    /// Returns the last checkpoint's error if it failed and too many changed pages are in memory to accept more writes.
     pub(crate) fn check_room(&self) -> Result<()> {
         if !self.is_in_files() || !self.snapshots.is_behind.load(Relaxed) {
             return Ok(());
@@ -72,7 +73,7 @@ impl Store {
         failure.filter(|_| is_full).map_or(Ok(()), |(fault, _)| Err(fault))
     }
 
-    /// Returns true if the store has its own reason for a snapshot. `is_idle` adds the reasons that can wait for a timer.
+    /// Returns true if the store needs a snapshot, regardless of the log's length. With `is_idle`, non-urgent reasons count too.
     pub(crate) fn wants_snapshot(&self, is_idle: bool) -> bool {
         let is_owed = is_idle && self.snapshots.owed.load(Relaxed) > 0;
         if !self.is_in_files() {
@@ -86,7 +87,7 @@ impl Store {
         is_owed || unsaved >= self.most_unsaved / 2 || (is_idle && has_shrunk())
     }
 
-    /// Holds the applied state for a snapshot. Returns false if none can be taken now.
+    /// Starts a snapshot by capturing the current state of all databases. Returns false if no snapshot can be taken now.
     pub(crate) fn begin_snapshot(&self) -> bool {
         let mut catalog = self.catalog.lock();
         let mut work = self.snapshots.work.lock();
@@ -103,12 +104,12 @@ impl Store {
         true
     }
 
-    /// Keeps the snapshot that is being written from taking the place of a repair. Call it with the catalog's lock.
+    /// Marks the snapshot in progress as outdated, so that its blocks do not undo a repair. Requires the catalog's lock.
     pub(super) fn outdate_snapshot(&self) {
         self.snapshots.work.lock().is_outdated = true;
     }
 
-    /// Returns the content of the snapshot that was begun. `id` names its file. Blocks until the pages are durable.
+    /// Returns the content of the snapshot file `id`, after `begin_snapshot`. Blocks until the pages are durable.
     pub(crate) fn write_snapshot(&self, id: u64) -> Result<Export> {
         let saving = self.snapshots.work.lock().saving.clone();
         let (image, _) = saving.ok_or(Fault::Malformed("the order of calls"))?;
@@ -148,7 +149,7 @@ impl Store {
         work.last = Some(checkpoint);
     }
 
-    /// Ends the snapshot that was begun, whether it was written or not. In file mode its pages leave the memory.
+    /// Ends the snapshot in progress, whether it succeeded or not. In file mode this frees the memory of the saved pages.
     pub(crate) fn end_snapshot(&self) {
         let mut catalog = self.catalog.lock();
         let mut work = self.snapshots.work.lock();
@@ -183,7 +184,7 @@ impl Store {
         }
     }
 
-    /// Returns the content of the snapshot file for the leader's databases, and keeps them for `restore`.
+    /// Keeps the leader's databases `image` for `restore`, and returns the content of their snapshot file.
     pub(crate) fn install(&self, image: Image, id: u64) -> Result<Export> {
         let (export, _) = self.export(&image, id)?;
         let mut work = self.snapshots.work.lock();
@@ -191,7 +192,8 @@ impl Store {
         Ok(export)
     }
 
-    /// Protects the blocks of a snapshot on the disk. Call it for each before anything is written. Ignores other formats.
+    /// Keeps the blocks of an existing snapshot from being overwritten. Call it for every snapshot before the first write. Does
+    /// nothing for a snapshot that does not use the page file.
     pub(crate) fn retain(&self, id: u64, from: &mut dyn Read) {
         if format_of(from) == Ok(checkpoint::FORMAT)
             && let Ok(checkpoint) = record(from).and_then(|record| Checkpoint::read(&self.blocks, &record))
@@ -200,9 +202,9 @@ impl Store {
         }
     }
 
-    /// Loads a snapshot of either mode from the directory, and keeps its databases for `restore`.
+    /// Loads a snapshot of either storage mode from the directory, and keeps its databases for `restore`.
     ///
-    /// `pages` opens the page file for a node in memory mode, and `admit` checks whether so many bytes fit into its memory.
+    /// A node in memory mode calls `pages` to open the page file, and `admit` to check that a size in bytes fits into memory.
     pub(crate) fn load(
         &self,
         from: &mut dyn Read,
@@ -235,7 +237,7 @@ impl Store {
         Ok(())
     }
 
-    /// Asks for as many snapshots as replace all that the directory has.
+    /// Schedules enough new snapshots to replace all existing ones in the directory.
     pub(crate) fn owe_snapshots(&self) {
         self.snapshots.owed.store(KEPT, Relaxed);
     }
@@ -261,7 +263,7 @@ impl Store {
         }
     }
 
-    /// Gives the space of blocks that nothing refers to back to the file system. Blocks.
+    /// Returns the disk space of unreferenced blocks to the file system. Blocks.
     pub(crate) fn release_space(&self) {
         self.release_deleted_snapshots();
         if let Some(file) = &self.blocks.file {
@@ -297,7 +299,7 @@ fn open_checkpoint(disk: Arc<dyn Disk>, from: &mut dyn Read) -> Result<(Blocks, 
     Ok((blocks, checkpoint))
 }
 
-/// Checks a checkpoint without a running node, as a start does. `from` follows the record's format number.
+/// Validates a checkpoint offline, with the same checks as at startup. `from` must be positioned after the format number.
 pub(crate) fn check_checkpoint(disk: Arc<dyn Disk>, from: &mut dyn Read) -> Result<()> {
     open_checkpoint(disk, from).map(drop)
 }

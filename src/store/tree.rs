@@ -14,15 +14,15 @@ use crate::pages::Page;
 
 #[derive(Clone, Default)]
 pub(crate) struct Tree {
-    /// The only page if `size` is 1, otherwise a node.
+    /// The root entry: the only page if `size` is 1, otherwise a tree node.
     pub(super) root: Entry,
     /// The number of pages.
     pub(super) size: u32,
-    /// Covers every slot that the tree refers to.
+    /// The reservations that keep this tree's blocks in the page file from being overwritten.
     pub(super) claims: Vec<Arc<Claim>>,
 }
 
-/// Returns the number of levels of nodes above `size` pages.
+/// Returns the height of a tree with `size` pages. A single page has height 0.
 pub(super) fn height_for(size: u32) -> u32 {
     (u32::BITS - size.saturating_sub(1).leading_zeros()).div_ceil(FANOUT.ilog2())
 }
@@ -32,12 +32,12 @@ pub(super) fn span(height: u32) -> u64 {
     1 << (height * FANOUT.ilog2())
 }
 
-/// Returns which child of a node at `height` leads to the page at `position`, which is its number minus 1.
+/// Returns the index of the child that leads to page index `position` (page number minus 1), in a node at `height`.
 fn child_at(position: u64, height: u32) -> usize {
     (position / span(height - 1)) as usize % FANOUT
 }
 
-/// Makes the node of `entry` this tree's own, and returns its children.
+/// Returns the children of `entry` for modification. Loads the node if it is on disk, and copies it if it is shared.
 fn children_mut<'a>(entry: &'a mut Entry, blocks: &Blocks, access: Access) -> Result<&'a mut Vec<Entry>> {
     if !matches!(entry.place, Place::Node(_)) {
         entry.place = Place::Node(blocks.children(entry, access)?);
@@ -53,7 +53,7 @@ impl Tree {
         height_for(self.size)
     }
 
-    /// Returns the entry at `height` whose pages begin at `position`. A tree that is lower counts as extended with holes.
+    /// Returns the entry at `height` that begins at page index `position`. A smaller tree is treated as padded with zero pages.
     pub(super) fn find(&self, blocks: &Blocks, position: u64, height: u32, access: Access) -> Result<Entry> {
         fn descend(
             entry: &Entry,
@@ -132,7 +132,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Sets the number of pages; new ones hold zeros. Only a tree with stored nodes can fail, and must be dropped then.
+    /// Sets the number of pages. New pages hold zeros. This can fail only for a tree with nodes on disk, which must then be
+    /// dropped.
     pub(super) fn resize(&mut self, blocks: &Blocks, size: u32, changed: u64, access: Access) -> Result<()> {
         fn cut(entry: &mut Entry, height: u32, keep: u64, changed: u64, from: (&Blocks, Access)) -> Result<()> {
             if keep >= span(height) {
@@ -159,8 +160,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Calls `visit` with the number and the entry of each page from `first` on, until it returns false. Skips the entries for
-    /// which `enters` returns false. A hole gets its parent's `changed`, because it has no record of its own.
+    /// Calls `visit` with the number and entry of each page from `first` on, until it returns false. Skips subtrees for which
+    /// `enters` returns false. A hole (zero pages) inherits its parent's `changed` index.
     pub(super) fn walk(
         &self,
         (blocks, access): (&Blocks, Access),
@@ -192,8 +193,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Frees memory by referring to the blocks of `saved` wherever the content is equal. `nodes` holds the nodes that were written
-    /// with `saved`, by slot; older nodes cannot cover anything that is still in memory.
+    /// Frees memory by replacing subtrees with their equal on-disk copies in the checkpointed tree `saved`. `nodes` holds the
+    /// tree nodes which that checkpoint wrote, by slot. Older nodes cover nothing that is still in memory.
     pub(super) fn adopt(&mut self, saved: &Self, nodes: &HashMap<u32, Node>) {
         fn adopt(own: &mut Entry, height: u32, saved: &Entry, saved_height: u32, nodes: &HashMap<u32, Node>) {
             if height == saved_height && (own.sum, own.changed) == (saved.sum, saved.changed) {
@@ -223,9 +224,9 @@ impl Tree {
         adopt(&mut self.root, height, &saved.root, saved.height(), nodes);
     }
 
-    /// Adds the claim of a checkpoint, and drops the others if that claim covers the whole tree.
+    /// Adds a checkpoint's reservation of blocks to the tree. Drops the older reservations if the new one covers the whole tree.
     pub(super) fn renew_claims(&mut self, claim: &Arc<Claim>) {
-        /// A checkpoint that has a node also has everything below it.
+        /// Returns true if `slots` has all on-disk blocks under `entry`. A checkpoint that has a node also has its whole subtree.
         fn is_within(entry: &Entry, slots: &Bitmap) -> bool {
             match &entry.place {
                 Place::Stored { slot, .. } => slots.has(*slot),

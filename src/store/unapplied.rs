@@ -24,8 +24,8 @@ pub(super) struct Unapplied {
 }
 
 impl Store {
-    /// Keeps those pages of an entry that no later entry has, so call it for the newest entry first. Returns false when the pages
-    /// have reached `most` bytes, or memory is short.
+    /// Caches the pages of an unapplied log entry. Call it for the newest entry first, because the first version of a page wins.
+    /// Returns false once the cache has reached `most` bytes, or memory is short.
     pub(crate) fn keep_unapplied(&self, entry: &[u8], most: u64) -> bool {
         let Ok(Some(command)) = Command::decode(entry) else {
             return true;
@@ -53,7 +53,7 @@ impl Store {
         true
     }
 
-    /// Drops the pages if none was added for `age`. They outlast an offer that fails, because the next one needs them.
+    /// Drops the cached pages if none was added for `age`. They are kept after a failed catch-up, because the retry needs them.
     pub(crate) fn forget_unapplied(&self, age: Duration) {
         let mut unapplied = self.unapplied.lock();
         if unapplied.since.is_some_and(|since| since.elapsed() >= age) {

@@ -18,7 +18,7 @@ impl Words {
     }
 }
 
-/// The input that is left. Each method returns None if the input ends too early.
+/// A cursor over the remaining input. Each method returns None if the input ends too early.
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -46,7 +46,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Fills a buffer whose size was computed beforehand.
+/// A writer into a buffer whose size was computed beforehand.
 pub(super) struct Room<'a> {
     bytes: &'a mut [u8],
     pub(super) size: usize,

@@ -10,7 +10,7 @@ use super::slots::{Bitmap, Claim};
 use super::tree::{Tree, span};
 use crate::pages::{PAGE_SIZE, Page};
 
-/// The maximum size of one write.
+/// The maximum size of one write, in bytes.
 const BUFFER: usize = 1 << 20;
 
 pub(super) struct Writer<'a> {
@@ -25,7 +25,7 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// Returns None in memory mode.
+    /// Creates a writer for the page file. Returns None in memory mode.
     pub(super) fn new(blocks: &'a Blocks) -> Option<Self> {
         let file = blocks.file.as_ref()?;
         file.slots.reclaim();
@@ -39,7 +39,7 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Returns a tree with the same content that has nothing in memory. It may be read only after `flush`.
+    /// Writes the in-memory parts of `tree`, and returns an equal tree that is entirely on disk. Call `flush` before reading it.
     pub(super) fn write(&mut self, tree: &Tree) -> Result<Tree> {
         let mut written = tree.clone();
         written.root = self.write_entry(&tree.root, tree.height(), 0)?;

@@ -14,7 +14,7 @@ use crate::pages::{Field, Page};
 /// The number of pages (8 MiB) above which a transaction is *large*: it travels in several log entries, if all members allow that.
 const LARGE: usize = 2048;
 
-/// The step in which pages are counted as uncommitted memory.
+/// The batch size, in pages, for updating the counter of uncommitted pages.
 const COUNTED_AT_ONCE: usize = 64;
 
 pub(crate) fn is_large(pages: usize) -> bool {
@@ -25,12 +25,12 @@ pub(crate) fn is_large(pages: usize) -> bool {
 pub(super) struct Item {
     pub(super) number: u32,
     pub(super) hash: u64,
-    /// None if the page is in the temporary file, at `slot`.
+    /// The page's content. None if the page is in the temporary file, at `slot`.
     pub(super) frame: Option<Frame>,
     slot: u32,
 }
 
-/// Adds pages to a node's count of uncommitted pages until it is dropped.
+/// A guard for `COUNTED_AT_ONCE` pages in the store's counter of uncommitted pages. Dropping it subtracts them.
 struct Tally(Arc<AtomicUsize>);
 
 impl Drop for Tally {
@@ -48,7 +48,7 @@ pub(super) struct Written {
 }
 
 impl Written {
-    /// Sets the page at position `at`, which must be at most the number of pages. It goes to the temporary file if it `spills`.
+    /// Overwrites the page at list index `at`, or appends it if `at` is the length. With `spills` it goes to the temporary file.
     pub(super) fn set(&mut self, blocks: &Blocks, at: usize, number: u32, page: &Page, spills: bool) -> Result<()> {
         self.items.try_reserve(1)?;
         let slot = at as u32;
@@ -102,7 +102,7 @@ impl Written {
         self.items.iter().any(|item| item.frame.is_none())
     }
 
-    /// Returns the pages from position `first` on. They stay readable here too.
+    /// Returns a list that shares the pages from index `first` on. They stay readable in `self` too.
     pub(super) fn share_from(&mut self, first: usize) -> Result<Self> {
         let mut items = Vec::new();
         items.try_reserve_exact(self.items.len() - first)?;
@@ -128,7 +128,7 @@ impl Written {
 pub(crate) struct Transaction {
     /// The id of the state that the transaction produces.
     pub(super) id: u64,
-    /// The id of the state that it has read.
+    /// The id of the database state that the transaction builds on.
     pub(super) base: u64,
     pub(super) pages: Written,
     /// The number of pages of the database before and after the transaction.
@@ -158,7 +158,7 @@ impl Transaction {
     }
 }
 
-/// Returns the number of pages that page 1 states. A deleted database states 0 and keeps one page.
+/// Returns the database's page count from the header in page 1. A deleted database stores 0 there, which counts as 1 page.
 pub(super) fn size_in(first_page: &Page) -> u32 {
     Field::Size.get(first_page).max(1)
 }

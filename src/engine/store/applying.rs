@@ -24,7 +24,7 @@ impl Limit for Storage {
     }
 }
 
-/// `struct glue_entry_to_apply` of store_glue.h.
+/// A committed log entry to apply. Mirrors `struct glue_entry_to_apply` in store_glue.h.
 #[repr(C)]
 struct Entry {
     index: u64,
@@ -42,7 +42,7 @@ impl Entry {
     }
 }
 
-/// `struct glue_effect` of store_glue.h.
+/// The changes that an applied log entry has made. Mirrors `struct glue_effect` in store_glue.h.
 #[repr(C)]
 struct Effect {
     is_applied: bool,
@@ -52,7 +52,7 @@ struct Effect {
     pages: u32,
 }
 
-/// Without `node` it returns a store in memory without a limit, for a bare engine (benches/engine.rs).
+/// Returns a counted reference to the node's storage. Without `node` it creates an unlimited in-memory store (benches/engine.rs).
 // SAFETY: the C code defines no function whose name begins with glue_store_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_open(node: Option<&Callbacks>) -> *const Storage {

@@ -1,4 +1,4 @@
-//! Hands a leader's offer from the event loop to the thread that fetches its pages, and the result back.
+//! Passes a leader's offer (a database state to catch up to) from the event loop to the fetching thread, and the result back.
 
 use std::ptr::NonNull;
 use std::slice;
@@ -13,7 +13,7 @@ use crate::store::{Fault, Image, Result};
 
 #[derive(Default)]
 pub(super) struct CatchUp {
-    /// The id of the newest offer, and its leader's address.
+    /// The id of the newest offer. 0 if there is none.
     offer: u64,
     leader: String,
     is_taken: bool,
@@ -21,19 +21,19 @@ pub(super) struct CatchUp {
 }
 
 impl Storage {
-    /// Returns the id and the leader's address of an offer that waits to be fetched.
+    /// Takes the offer that waits to be fetched, if any. Returns its id and the leader's address.
     pub(crate) fn take_offer(&self) -> Option<(u64, String)> {
         let mut catch_up = self.catch_up.lock();
         let waits = catch_up.offer != 0 && !std::mem::replace(&mut catch_up.is_taken, true);
         waits.then(|| (catch_up.offer, catch_up.leader.clone()))
     }
 
-    /// Returns false once the engine has stopped, or another offer has replaced this one.
+    /// Returns true if `offer` is still the newest offer and the engine is running.
     pub(crate) fn wants_offer(&self, offer: u64) -> bool {
         self.catch_up.lock().offer == offer && !self.is_closed()
     }
 
-    /// Ends the fetching of an offer. `Fault::Refused` fails the node, and after other faults the leader offers again.
+    /// Records the result of fetching an offer. `Fault::Refused` fails the node. After other faults the leader offers again.
     pub(crate) fn finish_offer(&self, offer: u64, result: Result<Image>) {
         let mut catch_up = self.catch_up.lock();
         if catch_up.offer == offer {
@@ -41,7 +41,7 @@ impl Storage {
         }
     }
 
-    /// Replaces the databases outside of the log (`Store::replace`).
+    /// Replaces all databases with another member's, bypassing the raft log. Returns false if they have changed after `index`.
     pub(crate) fn replace(&self, image: Image, index: u64) -> bool {
         let is_replaced = self.store.replace(image, index);
         // SAFETY: it only increments an atomic counter.

@@ -22,11 +22,11 @@ const LZ4: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
 
 pub(crate) struct PageFile {
     dir: PathBuf,
-    /// None until `open` and after `close`. Only changing the file's length takes the write lock.
+    /// The open file, or None before `open` and after `close`. The write lock is taken only to change the file's length.
     file: RwLock<Option<File>>,
 }
 
-/// The text in the file's first block, which is no slot. It keeps SQLite from taking the file for a database.
+/// The text in the file's first block, which holds no page. It keeps SQLite from mistaking the file for a database.
 const HEADER: &[u8] = b"dqlitepy page file, storage format 2\n";
 
 fn offset(slot: u32) -> u64 {
@@ -39,7 +39,7 @@ pub(crate) fn is_in_file_mode(dir: &Path) -> bool {
     dir.join(PAGES).exists() || snapshots_in(dir).is_ok_and(|snapshots| snapshots.iter().any(is_checkpoint))
 }
 
-/// Returns true if the page file exists and has any slot.
+/// Returns true if the page file exists and has at least one block after its header.
 pub(crate) fn has_pages(dir: &Path) -> bool {
     fs::metadata(dir.join(PAGES)).is_ok_and(|file| file.len() > offset(0))
 }
@@ -59,7 +59,7 @@ impl PageFile {
         Ok(Arc::new(file))
     }
 
-    /// Opens the file. If it `is_written`, it is created if necessary.
+    /// Opens the page file. With `is_written` it is opened for writing too, and created if it is missing.
     pub(super) fn open(&self, is_written: bool) -> io::Result<()> {
         let (path, mut options) = (self.dir.join(PAGES), File::options());
         let is_new = !path.exists();
@@ -179,7 +179,7 @@ pub(crate) struct SnapshotFile {
     pub(super) path: PathBuf,
     pub(super) term: u64,
     pub(super) index: u64,
-    /// Orders snapshots of the same index. The engine takes it from a clock.
+    /// The ID in the file name, which orders snapshots with the same log index. The engine takes it from a clock.
     pub(super) id: u64,
 }
 
@@ -191,14 +191,14 @@ impl SnapshotFile {
         numbers.next().is_none().then_some(Self { path, term, index, id })
     }
 
-    /// Returns the first word of the content.
+    /// Returns the snapshot's format number, which is the first 64-bit word of its content.
     pub(super) fn format(&self) -> io::Result<u64> {
         let mut word = [0; 8];
         self.open_if_regular()?.read_exact(&mut word)?;
         Ok(u64::from_le_bytes(word))
     }
 
-    /// Opens the file, unless that could block.
+    /// Opens the snapshot if it is a regular file. Opening another kind of file could block.
     pub(super) fn open_if_regular(&self) -> io::Result<Box<dyn Read>> {
         match fs::metadata(&self.path)?.is_file() {
             true => Ok(open_snapshot(&self.path)?.0),

@@ -16,7 +16,8 @@ const WRITE_LOCK: c_int = 0;
 
 const REGION_WORDS: usize = (32 << 10) / 4;
 
-/// The words of the index's header, which exists twice (sqlite.org/walformat.html, 2.1).
+/// The offsets, in 32-bit words, of the fields in the WAL index header (sqlite.org/walformat.html, 2.1). The header is stored
+/// twice.
 mod word {
     pub(super) const VERSION: usize = 0;
     pub(super) const CHANGE: usize = 2;
@@ -25,25 +26,26 @@ mod word {
     pub(super) const PAGES: usize = 5;
     pub(super) const CHECKSUM: usize = 10;
     pub(super) const HEADER: usize = 12;
-    /// The number of frames that count as copied to the database.
+    /// The offset of `nBackfill`, the number of WAL frames that count as copied to the database.
     pub(super) const BACKFILLED: usize = 2 * HEADER;
 }
 
-/// SQLite clears 32 KiB of the index whenever the WAL begins again. But until then each frame makes the next one slower to add.
+/// The minimum number of frames before SQLite may restart the WAL. A restart clears 32 KiB of the index, but each frame in the
+/// WAL makes the next one slower to add.
 const FRAMES_BEFORE_RESTART: u32 = 64;
 
 #[derive(Default)]
 pub(super) struct WalIndex {
-    /// From `Box::into_raw`. SQLite has pointers to them.
+    /// The memory regions of the WAL index. They are leaked boxes, because SQLite holds pointers to them.
     regions: Vec<NonNull<[u32; REGION_WORDS]>>,
-    /// The number of frames, in SQLite's count, before the connection's first one. SQLite no longer reads those.
+    /// The number of WAL frames that SQLite counts before the connection's first stored frame. SQLite no longer reads them.
     pub(super) backfilled: u32,
     /// Whether SQLite is about to release and retake its read lock, because the header has changed.
     retries: bool,
 }
 
 impl WalIndex {
-    /// Returns a region, and adds it if necessary. Returns None if memory is short.
+    /// Returns a region of the WAL index, allocating it if necessary. Returns None if memory is short.
     pub(super) fn map(&mut self, region: usize) -> Option<NonNull<[u32; REGION_WORDS]>> {
         while self.regions.len() <= region {
             let mut words = Vec::new();
@@ -66,7 +68,7 @@ impl WalIndex {
         self.regions.first_mut().map(|region| unsafe { region.as_mut() })
     }
 
-    /// SQLite's `xShmLock`. `deletes` tells whether the transaction that ends is to delete the database.
+    /// Implements SQLite's `xShmLock`. `deletes` returns whether the ending write transaction deletes the database.
     pub(super) fn lock(
         &mut self,
         connection: &mut Connection,
@@ -124,7 +126,7 @@ impl WalIndex {
     }
 }
 
-/// Computes the header's checksum, and copies the header to its second place.
+/// Computes the checksum of the WAL index header, and writes the header's second copy.
 fn seal(first: &mut [u32; REGION_WORDS]) {
     let (mut one, mut two) = (0_u32, 0_u32);
     for [left, right] in first[..word::CHECKSUM].as_chunks().0 {

@@ -50,9 +50,9 @@ pub(crate) struct Storage {
     pub(crate) store: Arc<Store>,
     pub(crate) budget: Budget,
     dir: PathBuf,
-    /// None in memory mode.
+    /// The page file. None in memory mode.
     file: Option<Arc<PageFile>>,
-    /// The index and the term of the snapshot that the store has prepared.
+    /// The log index and term of the snapshot that was loaded or received and is about to be restored.
     prepared: Mutex<(u64, u64)>,
     catch_up: Mutex<catch_up::CatchUp>,
     /// When a statement last had to wait for the disk, in seconds since the machine's boot. 0: never.
@@ -62,7 +62,7 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    /// Creates an empty store. Without a `mode` the directory keeps the one that it has. Changes no file.
+    /// Creates an empty store without changing any file. If `mode` is None, the mode is detected from the directory.
     pub(super) fn new(address: &str, dir: &Path, mode: Option<StorageMode>, limit: Option<u64>) -> Result<Arc<Self>> {
         const MOST_CACHED: u64 = 64 << 20;
         const MOST_UNSAVED: u64 = 32 << 20;
@@ -93,7 +93,8 @@ impl Storage {
         }))
     }
 
-    /// Opens the page file in file mode, and protects the blocks of all snapshots. Call it with the directory's lock.
+    /// Opens the page file in file mode, and keeps the blocks of all snapshots from being overwritten. The caller must hold the
+    /// directory's lock.
     pub(super) fn open_files(&self) -> Result<()> {
         // A switch of the mode may have been interrupted after its first snapshot.
         let is_of_other_mode = |snapshot: &files::SnapshotFile| {
@@ -115,7 +116,7 @@ impl Storage {
         Ok(())
     }
 
-    /// Tells the budget the size of the databases.
+    /// Reports the current size of the databases to the memory budget.
     pub(crate) fn count_data(&self) {
         self.budget.set_data(self.store.bytes());
     }

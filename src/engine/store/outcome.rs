@@ -10,7 +10,7 @@ use crate::store::{Fault, Result};
 /// A C buffer of `GLUE_ERRMSG_SIZE` bytes for the message of a failure.
 pub(super) type Reason = Option<NonNull<c_char>>;
 
-/// `enum glue_fault` of store_glue.h.
+/// The result code of a store operation. Mirrors `enum glue_fault` in store_glue.h.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
 pub(super) enum Outcome {
@@ -20,7 +20,7 @@ pub(super) enum Outcome {
     Damaged,
     DiskFull,
     WriteFailed,
-    /// The node must not continue.
+    /// An error after which the node must stop.
     Fatal,
     Malformed,
     Refused,
@@ -55,7 +55,7 @@ pub(super) fn sqlite_code(fault: &Fault) -> c_int {
     }
 }
 
-/// Runs `body` for C. Writes the message of a fault or a panic to `reason`.
+/// Runs `body` and converts its result to a code for C. Writes the message of a fault or a panic to `reason`.
 #[inline]
 pub(super) fn reported(reason: Reason, body: impl FnOnce() -> Result<()>) -> Outcome {
     let (outcome, message) = match caught(body) {

@@ -1,4 +1,4 @@
-//! Gives the glue the store's answers to requests for pages, and checks the pages that a client commits.
+//! Exports to the C glue the functions that answer requests for pages and check the pages that a client commits.
 
 use std::ffi::{CStr, c_char};
 use std::ptr::{self, NonNull};
@@ -97,7 +97,7 @@ extern "C" fn glue_store_report(storage: &Storage) -> Option<Box<Answer>> {
     or_default(|| Some(Box::new(storage.store.report(storage.budget.room()))))
 }
 
-/// Returns the answer to another member's question, which has `size` bytes.
+/// Returns the answer to another member's REPLICA request, whose body has `size` bytes.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_answer(

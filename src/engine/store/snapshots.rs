@@ -15,7 +15,7 @@ use crate::engine::snapshot_trailer::{self, Summed, Trailer};
 use crate::pages::{OFFER_FORMAT, offer_in};
 use crate::store::{CHECKPOINT_FORMAT, Export, Fault, Offer, Result};
 
-/// The maximum size of a piece into which adjacent pages are merged.
+/// The size in bytes up to which pages that are adjacent in memory are merged into one `Piece`.
 const LARGEST_PIECE: usize = 1 << 20;
 
 const DAMAGED: Fault = Fault::Malformed("the snapshot");
@@ -27,13 +27,13 @@ struct Piece {
     size: usize,
 }
 
-/// The bytes of a snapshot for the disk or for a member.
+/// A serialized snapshot, to be written to disk or sent to another member.
 #[derive(Default)]
 struct Image {
     /// Owns the bytes that `pieces` point to.
     export: Export,
     pieces: Vec<Piece>,
-    /// The state for a member. It stays offered until the image is dropped.
+    /// The database state that is offered to another member, and its store. The offer is withdrawn when the image is dropped.
     offer: Option<(Arc<Offer>, Arc<crate::store::Store>)>,
 }
 
@@ -60,8 +60,7 @@ impl Drop for Image {
     }
 }
 
-/// Reads a snapshot that was received into one buffer, and gives back the memory of what it has read. The data is thus not in memory
-/// twice.
+/// A reader over a received snapshot that frees the buffer as it goes, so that the data is not in memory twice.
 struct Consumed<'a> {
     bytes: &'a mut [u8],
     read: usize,
@@ -122,7 +121,8 @@ impl Storage {
         Ok(())
     }
 
-    /// Returns the content of a snapshot from the leader, which is a whole one or names an offer that was fetched.
+    /// Prepares to restore a snapshot from the leader, and returns the content for the local snapshot file. `bytes` holds either
+    /// all pages or the id of an offer whose pages were already fetched.
     fn install(&self, bytes: &mut [u8], (index, term): (u64, u64), id: u64) -> Result<Export> {
         let image = match offer_in(bytes) {
             Some(offer) => self.take_fetched(offer).ok_or(DAMAGED)?,
@@ -132,7 +132,7 @@ impl Storage {
         self.store.install(image, id)
     }
 
-    /// Gives unused memory and disk space back. In memory mode that is the page file, once no snapshot needs it.
+    /// Returns unused memory and disk space to the system. In memory mode it deletes the page file once no snapshot needs it.
     pub(crate) fn release_space(&self) {
         self.store.release_space();
         // Large entries come and go on several threads, and each thread's heap would keep their memory.
@@ -157,7 +157,7 @@ impl Storage {
         self.is_closed.load(Relaxed)
     }
 
-    /// Ends all access to the directory, and wakes the thread that waits for the store's work.
+    /// Stops all access to the data directory, and wakes the repair thread.
     pub(in crate::engine) fn close(&self) {
         self.is_closed.store(true, Relaxed);
         self.file.iter().for_each(|file| file.close());
@@ -203,7 +203,7 @@ extern "C" fn glue_store_end_snapshot(storage: &Storage) {
     or_fail_node(|| storage.store.end_snapshot());
 }
 
-/// `struct glue_snapshot_job` of store_glue.h.
+/// A request to write a snapshot file. Mirrors `struct glue_snapshot_job` in store_glue.h.
 #[repr(C)]
 struct Job {
     index: u64,
@@ -285,7 +285,7 @@ extern "C" fn glue_image_pieces(image: &mut Image, count: &mut usize) -> *mut Pi
     })
 }
 
-/// `struct glue_fetching` of store_glue.h.
+/// The progress of a member that is fetching a snapshot's pages. Mirrors `struct glue_fetching` in store_glue.h.
 #[derive(Default)]
 #[repr(C)]
 struct Fetching {

@@ -16,22 +16,22 @@ use crate::net::sys::since_boot;
 use crate::pages::{PAGE_SIZE, Page};
 use crate::store::{self, Connection, Fault, Result, Transaction, Wait};
 
-/// The number of pages between two checks of a growing transaction. A small one is checked only when it is complete.
+/// The number of pages between two memory checks of a growing transaction. A smaller transaction is checked only at its end.
 const PAGES_PER_CHECK: usize = 64;
 
-/// For so many seconds after a read from the disk, statements that cannot start again stay off the event loop.
+/// The seconds after a disk read during which statements that cannot be restarted run off the event loop.
 const COLD_SECONDS: u64 = 10;
 
-/// The values of `enum glue_patience` in store_glue.h, except that of a statement that blocks its thread.
+/// The results of `glue_statement_must_wait` (`enum glue_patience` in store_glue.h). Any other value means "block on the disk".
 const RESTARTS: c_int = 0;
 const MAY_WAIT: c_int = 1;
 
 unsafe extern "C" {
-    /// Defined in vendor/glue/leader/interrupt.c.
+    /// Returns how the connection's statement handles a page that is not in memory. Defined in vendor/glue/leader/interrupt.c.
     fn glue_statement_must_wait(connection: *mut c_void) -> c_int;
 }
 
-/// `struct glue_file` of store_glue.h.
+/// A database file that one SQLite connection has open. C knows it as `struct glue_file` (store_glue.h).
 pub(super) struct File {
     pub(super) connection: Connection,
     pub(super) index: WalIndex,
@@ -61,7 +61,7 @@ impl File {
         }
     }
 
-    /// Returns SQLite's code, and keeps the cause of a failure.
+    /// Converts `result` to an SQLite result code, and saves the cause of a failure in `self.fault`.
     pub(super) fn code(&mut self, result: Result<()>) -> c_int {
         result.map_or_else(|fault| sqlite_code(self.fault.insert(fault)), |()| ffi::SQLITE_OK)
     }
@@ -156,7 +156,7 @@ extern "C" fn glue_file_has_committed(file: &File) -> bool {
     or_fail_node(|| file.connection.has_committed())
 }
 
-/// `struct vfsTransaction` of the engine.
+/// The page numbers and pages of a committed transaction. Mirrors the engine's `struct vfsTransaction`.
 #[repr(C)]
 struct Polled {
     count: u32,
@@ -164,7 +164,8 @@ struct Polled {
     pages: *mut *const Page,
 }
 
-/// Allocates the lists of a transaction with SQLite's allocator, because the engine frees them. Returns false if memory is short.
+/// Fills `polled` with the transaction's page numbers and page pointers. Returns false if memory is short. The arrays come from
+/// SQLite's allocator, because the engine frees them.
 fn list(transaction: &Transaction, polled: &mut Polled) -> bool {
     let count = transaction.resident_pages().count().max(1);
     // SAFETY: both lists get room for `count` items, and are filled within it.

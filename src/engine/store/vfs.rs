@@ -19,11 +19,11 @@ const WAL_HEADER: i64 = 32;
 const FRAME_HEADER: i64 = 24;
 
 unsafe extern "C" {
-    /// Defined in vendor/glue/store/database_deletion.c.
+    /// Returns true if a database's deletion is being committed. Defined in vendor/glue/store/database_deletion.c.
     safe fn glue_deletion_is_committed() -> bool;
 }
 
-/// What SQLite holds for a database file or its WAL. Both point to the same `File`, which the database file owns.
+/// The `sqlite3_file` of a database file or of its WAL. Both handles point to one `File`, which the database's handle owns.
 #[repr(C)]
 struct Handle {
     base: ffi::sqlite3_file,
@@ -121,7 +121,7 @@ extern "C" fn delete(_: *mut ffi::sqlite3_vfs, _: *const c_char, _: c_int) -> c_
     or_default(|| ffi::SQLITE_OK)
 }
 
-/// Every database has a WAL and no journal.
+/// Implements `xAccess`. Reports that a file exists only if it is a WAL, because no database has a rollback journal.
 extern "C" fn access(_: *mut ffi::sqlite3_vfs, name: *const c_char, _: c_int, exists: *mut c_int) -> c_int {
     // SAFETY: SQLite passes a name and a place for the result.
     or_default(|| unsafe { *exists = CStr::from_ptr(name).to_bytes().ends_with(b"-wal").into() });
@@ -172,7 +172,7 @@ static WAL: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     xUnfetch: None,
 };
 
-/// Returns SQLITE_OK, or the default sector size.
+/// Returns 0, which means SQLITE_OK for `xClose` and the default sector size for `xSectorSize`.
 extern "C" fn zero(_: Raw) -> c_int {
     or_default(|| 0)
 }
@@ -195,7 +195,7 @@ extern "C" fn no_control(_: Raw, _: c_int, _: *mut c_void) -> c_int {
     or_default(|| ffi::SQLITE_NOTFOUND)
 }
 
-/// With these SQLite neither pads a commit nor syncs the WAL's header.
+/// Implements `xDeviceCharacteristics`. The flags keep SQLite from padding commits and from syncing the WAL header.
 extern "C" fn characteristics(_: Raw) -> c_int {
     or_default(|| ffi::SQLITE_IOCAP_SAFE_APPEND | ffi::SQLITE_IOCAP_SEQUENTIAL | ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE)
 }
@@ -244,14 +244,15 @@ extern "C" fn read_database(raw: Raw, into: *mut c_void, size: c_int, offset: i6
     })
 }
 
-/// Returns the position of a frame among the connection's, and the offset within the frame. None for earlier bytes.
+/// Converts a WAL file offset to (index among the connection's frames, offset within that frame). Returns None for an offset
+/// before the first frame.
 fn place_in_wal(file: &File, offset: i64) -> Option<(usize, i64)> {
     const FRAME: i64 = FRAME_HEADER + PAGE_SIZE as i64;
     let offset = offset - WAL_HEADER - i64::from(file.index.backfilled) * FRAME;
     (offset >= 0).then_some(((offset / FRAME) as usize, offset % FRAME))
 }
 
-/// SQLite reads headers only to compute the frames' checksums, which nobody verifies here.
+/// Implements `xRead` for the WAL. Headers read as zeros, because SQLite needs them only for checksums that are never verified.
 extern "C" fn read_wal(raw: Raw, into: *mut c_void, size: c_int, offset: i64) -> c_int {
     with(raw, |file| {
         // SAFETY: SQLite passes `size` bytes of room.

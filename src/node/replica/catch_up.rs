@@ -1,4 +1,4 @@
-//! Fetches the pages that a leader offers in place of the log entries that it has discarded.
+//! Catches up with a leader that has discarded the log entries this node needs, by fetching the pages that differ.
 
 use std::time::{Duration, Instant};
 
@@ -8,12 +8,12 @@ use crate::engine::{Owner, Progress, Stage};
 use crate::store::{Fault, Image, Listing, Peer, Result};
 
 const REPORT_EVERY: Duration = Duration::from_secs(5);
-/// How long the pages of a broken transfer wait for another offer.
+/// How long the pages of an interrupted transfer are kept for the next attempt.
 const KEPT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct CatchUp {
-    /// The databases after the last attempt, which has failed, and when that was.
+    /// The partly fetched databases of the last failed attempt, and the time of the failure.
     unfinished: Option<(Image, Instant)>,
 }
 
@@ -57,7 +57,8 @@ impl CatchUp {
     }
 }
 
-/// Changes `image` into the databases that a member has offered, within the memory limit, for as long as that `is_wanted`.
+/// Fetches pages from `peer` until `image` equals the databases in `listing`. Fails if the memory limit is exceeded or
+/// `is_wanted` returns false.
 pub(super) fn fetch(
     peers: &Peers<'_>,
     storage: &Storage,

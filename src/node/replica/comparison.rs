@@ -9,21 +9,21 @@ use crate::engine::store::Storage;
 use crate::store::{Report, report_of};
 
 const EVERY: Duration = Duration::from_secs(5);
-/// The interval while a node in file mode waits for the other members to use it too.
+/// The polling interval while this node uses file mode and some other member is not yet known to.
 const WHILE_SWITCHING: Duration = Duration::from_secs(1);
-/// The pause before a member is asked again that has not applied this node's last change yet.
+/// The delay before asking a member again if it has not yet applied this node's last change.
 const LAG: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(super) struct Comparison {
     last: Option<Instant>,
-    /// The last change, and the checksum after it, that all members have confirmed.
+    /// The latest (log index, checksum) that all members have confirmed.
     confirmed: (u64, u64),
     allows_large_transactions: bool,
 }
 
 impl Comparison {
-    /// Returns when it is due again.
+    /// Compares checksums with the other members if that is due. Returns the time of the next run, or None without other members.
     pub(super) fn run(&mut self, peers: &Peers<'_>, storage: &Storage) -> Option<Instant> {
         let store = &storage.store;
         if !store.has_peers() {
@@ -98,7 +98,8 @@ impl Comparison {
     }
 }
 
-/// Returns the member's report on the log index, and whether it runs a version without checksums. None: it has not answered.
+/// Asks a member for its storage mode and its checksum at log index `index`. The flag is true if the member's version has no
+/// checksums. Returns None if the member does not answer.
 fn ask(peers: &Peers<'_>, member: &Member, index: u64) -> Option<(Report, bool)> {
     let mut link = peers.link(&member.address, QUICK).ok()?;
     let mut report = report_of(&mut link, index);

@@ -1,5 +1,5 @@
-//! Runs the thread that keeps this node's copy of the databases right: it fetches what a leader offers, repairs damaged pages,
-//! compares checksums with the other members, and reads all pages from time to time.
+//! Runs the background thread that keeps this node's databases correct. It catches up with the leader, repairs damaged pages,
+//! compares checksums with the other members, and periodically verifies all pages.
 
 mod catch_up;
 mod comparison;
@@ -18,9 +18,9 @@ use crate::node::instance::background::Background;
 use crate::store::Store;
 use peers::Peers;
 
-/// The longest sleep. Offers that nobody uses expire in this time.
+/// The maximum time that the thread sleeps, so that it regularly releases expired offers (states held for other members).
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// The pause while the node has no engine, because it is joining another cluster.
+/// The polling interval while the node has no engine because it is joining another cluster.
 const WITHOUT_ENGINE: Duration = Duration::from_millis(100);
 
 /// The main loop of the thread. Returns when the node stops.

@@ -11,18 +11,18 @@ use crate::node::instance::Instance;
 use crate::store::{Fault, Peer, Result};
 use crate::wire::{Request, Response};
 
-/// The time for a connection, and for an answer that a member has in memory.
+/// The timeout for connecting, and for an answer that a member can give from memory.
 pub(super) const QUICK: Duration = Duration::from_secs(2);
-/// The time for an answer with a megabyte of pages from a busy disk.
+/// The timeout for an answer that may need a megabyte of pages from a busy disk.
 pub(super) const PATIENT: Duration = Duration::from_secs(30);
 
-/// The FAILURE code with which go-dqlite and 0.2 answer REPLICA.
+/// The FAILURE code with which go-dqlite and dqlitepy 0.2 reject a REPLICA request.
 const UNKNOWN_REQUEST: u64 = 1005;
 
 pub(super) struct Peers<'a> {
     pub(super) node: &'a Instance,
     pub(super) connector: Connector,
-    /// Interrupts all requests when the node stops.
+    /// The wake slot that interrupts all requests when the node stops.
     pub(super) call: &'a Arc<WakeSlot>,
 }
 
@@ -38,14 +38,14 @@ impl<'a> Peers<'a> {
         members
     }
 
-    /// Returns the other members that hold the databases.
+    /// Returns the other members that store the databases, which excludes spares.
     pub(super) fn holders(&self) -> Vec<Member> {
         let mut members = self.others();
         members.retain(|member| member.role != Role::Spare);
         members
     }
 
-    /// Connects to a member, which then has `patience` for each answer.
+    /// Connects to a member. `patience` is the timeout for each answer.
     pub(super) fn link(&self, address: &str, patience: Duration) -> Result<Link> {
         let conn = self.connector.dial(address, Instant::now() + QUICK);
         let conn = conn.map_err(|error| Fault::Peer(error.message().into()))?;
@@ -70,7 +70,7 @@ impl<'a> Peers<'a> {
 pub(super) struct Link {
     conn: Conn,
     patience: Duration,
-    /// Whether the member has answered that it does not know the request.
+    /// Whether the member has rejected REPLICA as an unknown request, as older versions do.
     pub(super) is_old: bool,
 }
 

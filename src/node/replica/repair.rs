@@ -1,4 +1,4 @@
-//! Fetches damaged pages from the other members, or all that differs if single pages do not suffice.
+//! Repairs damaged pages with copies from other members. If that is not enough, it resynchronizes the whole databases.
 
 use std::time::{Duration, Instant};
 
@@ -9,17 +9,17 @@ use crate::engine::store::Storage;
 use crate::store::{Fault, Image, Listing, Result, page_of};
 
 const AGAIN: Duration = Duration::from_secs(1);
-/// How often, and at which interval, a member is asked until it has applied as much as this node.
+/// The number of attempts, and the delay between them, while waiting for a member to apply as many entries as this node.
 const ATTEMPTS: (u32, Duration) = (50, Duration::from_millis(100));
 
 #[derive(Default)]
 pub(super) struct Repair {
-    /// When the pages that no member could supply were last asked for.
+    /// The time of the last retry for pages that no member could supply.
     last: Option<Instant>,
 }
 
 impl Repair {
-    /// Returns when it is due again.
+    /// Tries to repair all known damage. Returns the time of the next retry, or None if there is no damage or no member to ask.
     pub(super) fn run(&mut self, peers: &Peers<'_>, storage: &Storage) -> Option<Instant> {
         let store = &storage.store;
         let is_due = self.last.is_none_or(|last| last.elapsed() >= AGAIN);
@@ -67,7 +67,7 @@ impl Repair {
     }
 }
 
-/// Makes the databases equal to those of the first of `sources` that supplies them.
+/// Replaces this node's databases with a copy from the first member in `sources` that can supply one.
 pub(super) fn replace_databases(peers: &Peers<'_>, storage: &Storage, sources: &[Member]) {
     // A leader that fails to hand over is repaired all the same, and its clients wait meanwhile.
     if peers.node.status().is_ok_and(|status| status.leads) {

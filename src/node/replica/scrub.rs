@@ -8,19 +8,19 @@ use crate::store::{ScrubPosition, Store};
 const IN_MEMORY: Duration = Duration::from_secs(60 * 60);
 const IN_FILES: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A pass reads 4 MiB at a time, and at most 40 MiB in a second.
+/// The number of pages (4 MiB) verified in one step. With `BETWEEN_STEPS` this limits a pass to 40 MiB per second.
 const PAGES_PER_STEP: usize = 1024;
 const BETWEEN_STEPS: Duration = Duration::from_millis(100);
 
 pub(super) struct Scrub {
     interval: Duration,
-    /// None: never.
+    /// The time of the next step. None if scrubbing is off.
     next: Option<Instant>,
     position: Option<ScrubPosition>,
 }
 
 impl Scrub {
-    /// An `interval` of zero turns the scrub off.
+    /// Schedules the first pass. An `interval` of None selects the default, and zero turns scrubbing off.
     pub(super) fn new(interval: Option<Duration>, store: &Store) -> Self {
         let interval = interval.unwrap_or(if store.is_in_files() { IN_FILES } else { IN_MEMORY });
         Self {
@@ -30,7 +30,7 @@ impl Scrub {
         }
     }
 
-    /// Returns when it is due again.
+    /// Verifies the next batch of pages if that is due. Returns the time of the next step, or None if scrubbing is off.
     pub(super) fn run(&mut self, store: &Store) -> Option<Instant> {
         if self.next? <= Instant::now() {
             self.position = store.scrub(self.position.take(), PAGES_PER_STEP);

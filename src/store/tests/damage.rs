@@ -18,7 +18,8 @@ impl Member {
         }
     }
 
-    /// Flips a bit in a random page or node of a tree. Returns None if that has no block, otherwise whether it is in memory.
+    /// Flips a bit in a random page or tree node of a database. Returns whether that block is in memory, or None if there is no
+    /// block.
     fn flip(&self, name: &[u8]) -> Option<bool> {
         let (tree, bit) = (&self.store.image()[name], below(8 * PAGE_SIZE));
         let height = if chance(70) {
@@ -48,7 +49,8 @@ impl Member {
         }
     }
 
-    /// Both members must have applied the whole log, and the database must exist.
+    /// Damages a database and repairs it from `source`. Both members must have applied the whole log, and the database must
+    /// exist.
     pub(super) fn damage_and_repair(&mut self, source: &Self, database: usize, log: &Log) {
         self.check_and_end_views();
         // The source need not have the pages of an earlier state.
@@ -128,7 +130,7 @@ impl Member {
         assert_eq!(restarted.store.figures().damaged, 0, "the damage is still on the disk");
     }
 
-    /// Applies another entry than the log's last one, as after a bit has flipped in the log.
+    /// Applies a wrong version of the last log entry, as after a bit flip in the log, and then repairs this member from `source`.
     pub(super) fn diverge_and_repair(&mut self, source: &Self, database: usize, log: &Log) {
         note("wrong entry");
         self.finish_snapshot().unwrap();

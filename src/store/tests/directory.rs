@@ -9,7 +9,7 @@ use super::model::{below, chance, note};
 use crate::pages::{PAGE_SIZE, Page};
 use crate::store::Disk;
 
-/// None for a slot that takes no space.
+/// The content of one block of the page file. None if it takes no disk space.
 type Block = Option<Arc<Page>>;
 
 #[derive(Clone)]
@@ -21,18 +21,18 @@ pub(super) struct SnapshotFile {
 
 #[derive(Default)]
 pub(super) struct Files {
-    /// The page file as the kernel shows it, and as of the last sync.
+    /// The page file's blocks as reads see them, including unsynced writes.
     blocks: Vec<Block>,
     durable: Vec<Block>,
     unsynced: Vec<(usize, Block)>,
-    /// Oldest first.
+    /// The snapshot files, oldest first.
     pub(super) snapshots: Vec<SnapshotFile>,
-    /// The number of blocks that can still be written. None: any number.
+    /// The number of blocks that can be written before the disk is full. None means unlimited.
     pub(super) room: Option<usize>,
     pub(super) fails_next_sync: bool,
     pub(super) has_failed_sync: bool,
     pub(super) syncs: usize,
-    /// If it is not None, it collects what a loss of power at each request would leave.
+    /// The directory states that a power loss at each disk request would leave. None turns the recording off.
     pub(super) crashes: Option<Vec<Self>>,
 }
 
@@ -138,7 +138,7 @@ impl Disk for Directory {
         }
     }
 
-    /// Like Linux, it forgets the writes after a failure, so that the next sync succeeds without them.
+    /// Makes the writes durable. Like Linux, a failed sync forgets them, so that the next sync succeeds without them.
     fn sync(&self) -> io::Result<()> {
         let mut files = self.0.lock();
         files.syncs += 1;

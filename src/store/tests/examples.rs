@@ -30,7 +30,7 @@ fn a_database_grows_beyond_the_lock_page_and_shrinks_again() {
     }
 }
 
-/// Returns a snapshot of a database of two pages. Each frame of its WAL has a page number, a stamp, and for a commit the size.
+/// Returns a snapshot of a two-page database with a WAL. Each frame is (page number, content, database size or 0 if no commit).
 fn snapshot_with_wal(frames: &[(u32, u64, u32)]) -> Vec<u8> {
     let mut wal = vec![0; 32];
     for (number, stamp, size) in frames {
@@ -58,7 +58,7 @@ fn the_wal_of_an_old_snapshot_is_applied_only_if_it_is_whole() {
     }
 }
 
-/// Cuts the bytes off, or replaces one of their first words.
+/// Returns a corrupted copy of `bytes`: truncated, or with one of the first words replaced.
 fn spoilt(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     let word = [0, 1, 64, 1 << 31, u32::MAX.into(), 1 << 32, u64::MAX][below(7)];

@@ -1,4 +1,4 @@
-//! Takes the views that a store offers, and checks them after any number of later commits and checkpoints.
+//! Opens each kind of read snapshot of a store, and checks that it stays correct across later commits and checkpoints.
 
 use std::rc::Rc;
 
@@ -8,14 +8,14 @@ use crate::pages::{PAGE_SIZE, Position, UNKNOWN, Version};
 use crate::store::words::Reader;
 use crate::store::{Connection, LARGEST_VERSION, Pin, Result, Store};
 
-/// Reads a view, and panics if it gets a wrong page.
+/// A closure that reads a held snapshot of a database, and panics on a wrong page.
 pub(super) type Check = Box<dyn FnMut(&Store) -> Result<()>>;
 
 #[derive(Default)]
 pub(super) struct Holders {
     pub(super) views: Vec<Check>,
     backups: [Backup; NAMES.len()],
-    /// The lineage and the log index at which the extension has last read each database.
+    /// The (history id, log index) at which the simulated SQLite extension last read each database.
     versions: [(u64, u64); NAMES.len()],
 }
 
@@ -23,7 +23,7 @@ pub(super) struct Holders {
 struct Backup {
     version: Version,
     stamps: Vec<Stamp>,
-    /// The pin that is still to be read, and its expected content.
+    /// The database state that the backup in progress has yet to read, and its expected content.
     running: Option<(Pin, Stamps)>,
 }
 
@@ -34,7 +34,7 @@ fn pages_in(from: &mut Reader<'_>) -> Vec<(u32, Stamp)> {
     pages.map(|(number, page)| (number, stamp_of(number, page))).collect()
 }
 
-/// Compares the pages of a connection's view, or of a large database some of them.
+/// Asserts that the pages a connection sees match `expected`. Checks only a sample of a large database.
 pub(super) fn check_connection(connection: &Connection, expected: &[Stamp]) -> Result<()> {
     assert_eq!(connection.size() as usize, expected.len().max(1));
     let mut page = [0; PAGE_SIZE];
@@ -77,7 +77,7 @@ impl Backup {
 impl Member {
     pub(super) const KINDS_OF_VIEWS: usize = 5;
 
-    /// Takes a view of a database that exists.
+    /// Opens a read snapshot of an existing database, and returns the closure that checks it. `kind` selects the type of reader.
     pub(super) fn view(&self, kind: usize, database: usize, log: &Log) -> Check {
         let (name, all) = (NAMES[database], log.at(self.index()).after.clone());
         let expected = Rc::clone(&all[database]);
@@ -134,7 +134,7 @@ impl Member {
         }
     }
 
-    /// Checks one of the views, and perhaps ends it.
+    /// Checks one of the open read snapshots, and sometimes closes it.
     pub(super) fn check_a_view(&mut self) {
         let views = &mut self.holders.views;
         if !views.is_empty() {
@@ -162,7 +162,7 @@ impl Member {
         backup.running = Some((self.store.pin(NAMES[database], backup.version).unwrap(), expected));
     }
 
-    /// Does what the extension does: reads its earlier version again, and asks which pages have changed since.
+    /// Simulates the SQLite extension: rereads the version it last saw, and asks which pages have changed since.
     pub(super) fn follow(&mut self, database: usize, log: &Log) {
         let (store, name) = (&self.store, NAMES[database]);
         let (lineage, oldest) = store.open_history(name).unwrap();

@@ -1,4 +1,4 @@
-//! Does with one store what the engine does: starts it from a directory, applies the log, and takes snapshots.
+//! Simulates the engine for one store: starts it from a directory, applies the log, and takes snapshots.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ impl Limit for NoLimit {
     }
 }
 
-/// Runs an operation as the event loop does, and if necessary again as the thread pool does.
+/// Runs an operation without waiting, like the event loop. If it would block, runs it again with waiting, like the thread pool.
 pub(super) fn patiently<T>(mut operation: impl FnMut(Wait) -> Result<T>) -> Result<T> {
     match operation(Wait::No) {
         Err(Fault::WouldBlock) => operation(Wait::Repair),
@@ -44,7 +44,7 @@ pub(super) fn joined(export: &Export) -> Vec<u8> {
     export.pieces().collect::<Vec<_>>().concat()
 }
 
-/// Reads a whole tree past the caches, and without repaired copies.
+/// Reads all pages of a tree, bypassing the caches and repaired copies.
 pub(super) fn stamps_in(store: &Store, tree: &Tree) -> Vec<Stamp> {
     let (blocks, access) = (&store.blocks, Access::once(Wait::Disk));
     let (mut stamps, mut page) = (Vec::new(), [0; PAGE_SIZE]);
@@ -64,7 +64,7 @@ pub(super) fn stamps_in(store: &Store, tree: &Tree) -> Vec<Stamp> {
     stamps
 }
 
-/// How far the member's own snapshot is.
+/// The progress of the snapshot that the member is taking.
 pub(super) enum Saving {
     No,
     Begun { index: u64 },
@@ -76,7 +76,7 @@ pub(super) struct Member {
     pub(super) store: Arc<Store>,
     pub(super) directory: Arc<Directory>,
     pub(super) applied: u64,
-    /// The index of the state by which the databases were last replaced.
+    /// The log index of the copy that last replaced this member's databases.
     pub(super) replaced: u64,
     pub(super) saving: Saving,
     pub(super) holders: Holders,
@@ -123,12 +123,12 @@ impl Member {
         }
     }
 
-    /// Returns the log index of the state that the databases have.
+    /// Returns the log index that the databases' content corresponds to.
     pub(super) fn index(&self) -> u64 {
         self.applied.max(self.replaced)
     }
 
-    /// Applies the next entry, which holds `own` of this member's pending transactions.
+    /// Applies the next log entry. `own` is the number of this member's pending transactions that it commits.
     pub(super) fn apply(&mut self, bytes: &[u8], term: u64, own: usize) {
         let (index, checksum, mut wait) = (self.applied + 1, self.store.checksum(), Wait::No);
         while !bytes.is_empty() {

@@ -1,4 +1,4 @@
-//! Defines the model: a log, and after each entry a full copy of all databases, in which a page is one number.
+//! Defines the reference model: a log with a full copy of all databases after each entry. One number stands for each page.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -41,10 +41,10 @@ pub(super) fn take_events() -> Vec<&'static str> {
     EVENTS.take()
 }
 
-/// The content of a page. 0 stands for zeros, and the low half of page 1's stamp is the database's size.
+/// A number that stands for a page's content. 0 means all zeros. For page 1, the low 32 bits are the database's page count.
 pub(super) type Stamp = u64;
 
-/// The stamps of one database. It is empty if the database does not exist.
+/// The content of one database, with one `Stamp` per page. It is empty if the database does not exist.
 pub(super) type Stamps = Rc<Vec<Stamp>>;
 
 pub(super) fn page_of(number: u32, stamp: Stamp) -> Page {
@@ -83,7 +83,8 @@ pub(super) fn assert_same(found: &[Stamp], expected: &[Stamp], what: &str) {
 pub(super) struct Writes(pub(super) Vec<(u32, Stamp)>);
 
 impl Writes {
-    /// Draws about `count` writes, and sometimes one of `sizes`. Unless it `leaves_holes` it writes every page that it adds.
+    /// Generates about `count` random page writes, and sometimes resizes the database to one of `sizes`. With `leaves_holes`,
+    /// some added pages may stay unwritten.
     pub(super) fn draw(before: &[Stamp], sizes: &[u32], count: usize, leaves_holes: bool) -> Self {
         let old = before.len() as u32;
         let size = match below(10) {
@@ -125,7 +126,7 @@ impl Writes {
         Rc::new(stamps)
     }
 
-    /// Returns the FRAMES entry.
+    /// Encodes the writes as a FRAMES log entry for this database.
     pub(super) fn encode(&self, database: usize) -> Vec<u8> {
         let mut out = Words([&[1, FRAMES, 0, 0, 0, 0, 0, 0], NAMES[database], &[0]].concat());
         out.0.resize(out.0.len().next_multiple_of(8), 0);
@@ -141,16 +142,16 @@ impl Writes {
 #[derive(Default)]
 pub(super) struct Entry {
     pub(super) term: u64,
-    /// Empty for an entry that is not for the store.
+    /// The encoded entry. Empty for an entry that the store does not handle.
     pub(super) bytes: Vec<u8>,
     pub(super) after: [Stamps; NAMES.len()],
 }
 
 pub(super) struct Log {
-    /// By index. The first one stands for the empty log.
+    /// The entries by log index. Entry 0 is a placeholder for the empty log.
     pub(super) entries: Vec<Entry>,
     pub(super) term: u64,
-    /// The checksum that the first member to reach an index has reported.
+    /// The expected checksum for each log index, as reported by the first member that reached it.
     checksums: RefCell<BTreeMap<u64, u64>>,
 }
 

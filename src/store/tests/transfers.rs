@@ -1,4 +1,4 @@
-//! Brings one member's databases to another: as a whole snapshot, as differing pages, or as a repair.
+//! Copies one member's databases to another: as a whole snapshot, as differing pages, or as a repair.
 
 use super::member::{Member, bytes_of, joined};
 use super::model::{Log, below, chance, note};
@@ -9,7 +9,7 @@ use crate::store::{Fault, Image, Listing, Peer, Result, Store};
 pub(super) struct Link<'a> {
     source: &'a Store,
     answer: Vec<u8>,
-    /// The number of questions after which the connection breaks.
+    /// The number of requests after which the connection breaks.
     pub(super) lasts: usize,
     pages_sent: usize,
 }
@@ -44,7 +44,7 @@ impl Peer for Link<'_> {
     }
 }
 
-/// Counts the pages of the state `to` that the state `from` lacks, apart from those that hold zeros.
+/// Counts the non-zero pages at log index `to` that differ from those at log index `from`.
 fn differing(log: &Log, from: u64, to: u64) -> usize {
     let pairs = log.at(from).after.iter().zip(&log.at(to).after);
     let pages = pairs.flat_map(|(old, new)| new.iter().enumerate().map(|(at, stamp)| (old.get(at), stamp)));

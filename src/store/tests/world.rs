@@ -1,4 +1,4 @@
-//! Holds three members that apply one log at their own pace, and draws what happens next.
+//! Simulates three members that apply one log at their own pace, with randomly chosen events.
 
 use super::directory::Files;
 use super::member::{Member, Saving};
@@ -10,11 +10,11 @@ use crate::store::{Wait, snapshots};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Faults {
-    /// Starts in either mode after a loss of power, full disks and failed syncs.
+    /// Restarts in either storage mode after a power loss, full disks, and failed syncs.
     Ordinary,
-    /// Also a loss of power at each disk request.
+    /// The ordinary faults, plus a simulated power loss at each disk request.
     Crashes,
-    /// Also flipped bits.
+    /// The ordinary faults, plus flipped bits.
     Damage,
 }
 
@@ -22,7 +22,7 @@ pub(super) struct World {
     pub(super) log: Log,
     pub(super) members: [Member; 3],
     pub(super) large: Option<Large>,
-    /// The sizes that databases jump to. They lie around those at which a tree gets another level.
+    /// The page counts that databases are resized to. They are near the sizes at which a tree gains a level.
     pub(super) sizes: &'static [u32],
     faults: Faults,
     /// The percentage of starts in file mode.
@@ -203,7 +203,7 @@ impl World {
         }
     }
 
-    /// Checks that all members reach the end of the log, and then keep nothing but their databases.
+    /// Checks that all members reach the end of the log, and then hold no pages except those of their databases.
     pub(super) fn finish(&mut self) {
         self.large = None;
         self.log.term += 1;

@@ -8,12 +8,12 @@ use super::model::{NAMES, Stamp, Stamps, Writes, below, chance, note, page_of};
 use super::world::World;
 use crate::store::{Busy, Connection, Transaction};
 
-/// A large transaction whose parts are going to the log.
+/// A large transaction that is being appended to the log in several entries.
 pub(super) struct Large {
     pub(super) database: usize,
     parts: VecDeque<Vec<u8>>,
     result: Stamps,
-    /// None if the member that has written it has started again.
+    /// The connection that wrote the transaction. None if its member has restarted since.
     pub(super) connection: Option<Connection>,
 }
 
@@ -38,7 +38,7 @@ fn write(connection: &mut Connection, before: &[Stamp], writes: &Writes) -> Arc<
 }
 
 impl World {
-    /// Applies the newest entry at the first member, as one with `own` of its transactions.
+    /// Applies the newest log entry on the first member. `own` is the number of that member's pending transactions in the entry.
     fn apply_own(&mut self, own: usize) {
         let entry = self.log.at(self.log.last());
         self.members[0].apply(&entry.bytes, entry.term, own);
@@ -49,7 +49,7 @@ impl World {
         Connection::open(&self.members[0].store, NAMES[database])
     }
 
-    /// Runs transactions on top of each other. They end in single or shared entries, or are aborted.
+    /// Runs several transactions on top of each other. Each is then committed, alone or batched with others, or aborted.
     pub(super) fn write_own(&mut self, database: usize) {
         self.large.take_if(|large| large.database == database);
         let (mut pending, mut seen) = (VecDeque::new(), self.log.newest(database));
