@@ -42,7 +42,7 @@ mod tests {
         fn byteCrc32(data: *const u8, size: usize, crc: u32) -> u32;
     }
 
-    /// The checksum must match the engine's, because it is part of the storage format.
+    /// `checksum` gives the same results as the C engine's checksum, which is part of the storage format.
     #[test]
     fn checksums_are_the_engines() {
         let bytes: Vec<u8> = (0..5016_u32)

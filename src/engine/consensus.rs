@@ -34,7 +34,7 @@ struct Member {
 const STAND_BY: c_int = 0;
 const VOTER: c_int = 1;
 
-/// Asserts that `STORED_SIZE` equals `GLUE_STARTS_SIZE` in rules.h.
+/// Asserts that the size of the file `starts` matches `GLUE_STARTS_SIZE` in rules.h.
 const _: () = assert!(STORED_SIZE == 784);
 
 /// Raft's current state and member list, with the layout of C's `struct glue_view`.

@@ -34,7 +34,7 @@ pub(crate) struct Mark {
     pub(crate) reason: String,
     /// True if raft's stored term and vote may have been lost as well as log entries.
     pub(crate) lost_term: bool,
-    /// The index of the last log entry that the member is known to have stored, or 0 if unknown.
+    /// The index of the last log entry that the member is known to have stored before the loss, or 0 if unknown.
     pub(crate) known_end: u64,
 }
 
@@ -59,8 +59,8 @@ pub(crate) fn read(dir: &Path) -> Option<Mark> {
     })
 }
 
-/// Writes the `in-doubt` file durably. Call this before dropping any data. If the file exists, its reason is kept, and
-/// `lost_term` never changes back to false.
+/// Durably writes the `in-doubt` file, which records a possible loss of log entries. Call this before dropping any data. If the
+/// file exists, its reason is kept, and `lost_term` never changes back to false.
 pub(crate) fn mark(dir: &Path, reason: &str, lost_term: bool) -> Result<()> {
     mark_with_end(dir, reason, lost_term, 0)
 }

@@ -1,5 +1,5 @@
-//! Gives the files that root creates in a data directory to the directory's owner, as SQLite does with its journals. Otherwise one
-//! start of a node by root would lock that user out.
+//! Changes the owner of files that root creates in a data directory to the directory's owner, as SQLite does with its journals.
+//! Otherwise running a node once as root would lock that user out.
 
 use std::ffi::{CStr, CString, OsStr, c_char, c_int};
 use std::fs::File;
@@ -11,10 +11,10 @@ use std::path::Path;
 
 use super::boundary::or_default;
 
-/// The file that makes a directory a data directory.
+/// The name of the lock file, whose presence identifies a data directory.
 const LOCK: &CStr = c"dqlite-lock";
 
-/// Takes a file that the library may just have created. `path` is the directory if the file has no name.
+/// Transfers a file that root has just created to the data directory's owner. For an unnamed file, `path` is its directory.
 ///
 /// # Safety
 /// `fd` is open, and `path` is a string.
@@ -47,7 +47,7 @@ fn give_away(file: &File, path: &Path) -> Option<()> {
     fchown(file, Some(owner.uid()), Some(owner.gid())).ok()
 }
 
-/// Returns the device and the inode of a directory's entry, without following a link.
+/// Returns the device and inode numbers of the file `name` in `folder`, without following a symbolic link.
 fn entry(folder: &File, name: &CStr) -> Option<(u64, u64)> {
     let mut found = MaybeUninit::<libc::stat>::zeroed();
     // SAFETY: the descriptor is open, the name is a string, and `found` is writable. All zeros are a valid `stat`.

@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_micros(100);
 
 static INITIALIZED: Once = Once::new();
 
-/// The pthread id of the thread that is initializing SQLite or forking, or 0. It acts as a lock between the two operations.
+/// The pthread id of the thread that is initializing SQLite or forking, or 0. It keeps these two operations from overlapping.
 static OWNER: AtomicUsize = AtomicUsize::new(0);
 
 /// True while the `OWNER` thread holds all of `MUTEXES`.
@@ -152,7 +152,7 @@ unsafe extern "C" fn fstat(fd: c_int, out: *mut libc::stat64) -> c_int {
     unsafe { mark_device(libc::fstat64(fd, out), out) }
 }
 
-/// Mixes the fork generation into the device number of a successful `stat` result. Returns `code` unchanged.
+/// Changes the device number in a successful `stat` result to a value that differs after each fork. Returns `code` unchanged.
 ///
 /// # Safety
 /// `out` is the output of a call that returned `code`.

@@ -79,9 +79,10 @@ pub(crate) struct Options<'a> {
     pub(crate) weight: u64,
     /// The memory limit in bytes. None selects the cgroup's limit.
     pub(crate) memory_limit: Option<u64>,
-    /// None keeps the mode that the directory has.
+    /// The storage mode. None keeps the data directory's current mode.
     pub(crate) storage: Option<StorageMode>,
-    /// Whether a thread fetches the pages that a leader offers (`Storage::take_offer`).
+    /// Whether this node catches up by fetching only differing pages from the leader. A thread must then call
+    /// `Storage::take_offer`.
     pub(crate) fetches_pages: bool,
     pub(crate) strangers: visit::Limits,
     pub(crate) sessions: Limits,
@@ -97,9 +98,9 @@ pub(crate) struct Snapshots {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trailing {
-    /// The log always keeps `trailing` entries.
+    /// A fixed retention: the log always keeps `Snapshots::trailing` entries after a snapshot.
     Static,
-    /// The log keeps fewer than `trailing` entries if they would take more space than the snapshot.
+    /// A size-based retention: the log keeps fewer than `Snapshots::trailing` entries if they would be larger than the snapshot.
     Dynamic,
 }
 
@@ -194,7 +195,7 @@ pub(crate) enum Stage {
     /// This node is sending the log entries that follow the snapshot.
     Following(u64),
     CaughtUp(u64),
-    /// This node receives a snapshot.
+    /// This node is receiving a snapshot.
     Receiving,
     /// This node has installed the snapshot.
     Installed,
@@ -203,9 +204,9 @@ pub(crate) enum Stage {
 /// A part of a received raft message, to be validated. The `u16` is raft's message type or entry type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Piece<'a> {
-    /// A message without its preamble and its payload.
+    /// A raft message's header, without the preamble (type and length) and the payload.
     Message(u16, &'a [u8]),
-    /// An entry of the log.
+    /// The data of a log entry.
     Entry(u16, &'a [u8]),
     Snapshot(&'a [u8]),
 }
@@ -214,7 +215,7 @@ pub(crate) enum Piece<'a> {
 pub(crate) struct Dialled {
     /// The socket, in blocking mode.
     pub(crate) socket: OwnedFd,
-    /// A duplicate of the socket for monitoring the connection, or None if no descriptor was available.
+    /// A duplicate of the socket's descriptor, for monitoring the connection. None if duplicating failed.
     pub(crate) copy: Option<OwnedFd>,
     /// The TLS session, or None for a plain connection.
     pub(crate) session: Option<SharedSession>,
@@ -226,7 +227,7 @@ pub(crate) enum Reach {
     Connected(Dialled),
     /// All of the peer's addresses refused the connection, so the peer's process or its proxy is down.
     Refused,
-    /// Any other failure. The cause may be on this host.
+    /// The connection failed for a reason other than a refusal. The cause may be on this host.
     Failed,
 }
 
@@ -243,7 +244,7 @@ pub(crate) trait Owner: Send + Sync {
     fn lost(&self, reason: &str);
     /// Reports the progress of a member that catches up.
     fn progress(&self, progress: &Progress);
-    /// Returns true if this part of a member's message is well-formed. False closes the member's connection.
+    /// Returns true if this part of a raft message from `peer` is well-formed. Returning false closes the connection.
     fn is_whole(&self, peer: u64, piece: Piece<'_>) -> bool;
     /// Reports that a Raft message from `peer` was dropped, because it is impossible in a correctly working cluster.
     fn left_out(&self, peer: u64, what: &str);
@@ -376,7 +377,7 @@ impl Engine {
         self.ask(sys::glue_node_inspect, timeout)
     }
 
-    /// Returns the measurements of the node's work, or None after `stop`.
+    /// Returns the monitor that records the node's activity, or None after `stop`.
     pub(crate) fn monitor(&self) -> Option<Arc<Monitor>> {
         self.callbacks.lock().as_ref().map(|it| Arc::clone(&it.monitor))
     }

@@ -119,7 +119,8 @@ unsafe extern "C" fn glue_receipts_outcome(
     found: &mut RawReceipt,
 ) -> c_int {
     or_fail_node(|| {
-        /// A dummy command without write results. It stands in for log entries that are not commands, such as membership changes.
+        /// A placeholder command that carries no write results. It is used for log entries that are not commands, such as
+        /// membership changes.
         const NO_COMMAND: &[u8] = &[0; 8];
         // SAFETY: the glue passes a function for this log, whose entries stay while the caller has the loop lock.
         let command =

@@ -125,7 +125,7 @@ unsafe extern "C" fn regexp(context: *mut ffi::sqlite3_context, _: c_int, values
     }
 }
 
-/// Returns a value as text; None for NULL.
+/// Returns an SQL value as text, or None if it is NULL.
 ///
 /// # Safety
 /// `value` is an argument of the running function, and the result is not used after its end.

@@ -21,7 +21,7 @@ const PROBE: usize = 256 << 10;
 
 /// The retry interval of a small allocation while both malloc and the emergency reserve are exhausted.
 const PAUSE: Duration = Duration::from_millis(1);
-/// The maximum number of retries of a small allocation while memory is exhausted. If the last one fails, the process aborts.
+/// The maximum number of retries of a small allocation while memory is exhausted. After that the process aborts.
 const PAUSES: u32 = 2_000;
 
 /// Returns true if the process is out of memory: the emergency reserve is in use and malloc still fails. New API calls must then
@@ -73,7 +73,7 @@ pub(crate) fn thread_is_ready() -> bool {
     unsafe { sys::glue_thread_is_ready() }
 }
 
-/// Allocates from the reserve after malloc has failed. Returns NULL if the block is too large or no memory is freed in
+/// Allocates from the emergency reserve after malloc has failed. Returns NULL if `size` is too large or no memory is freed in
 /// time.
 #[cold]
 pub(crate) fn take(size: usize) -> *mut u8 {

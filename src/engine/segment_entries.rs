@@ -37,13 +37,13 @@ pub(crate) fn read(segment: &[u8]) -> (Vec<LogEntry<'_>>, usize) {
     (entries, end)
 }
 
-/// The parsed header of a batch.
+/// The parsed header of a batch (the log entries of one write).
 pub(super) struct Outline {
     /// The header's checksum in the low 32 bits, and the data's checksum in the high 32 bits.
     pub(super) checksums: u64,
     /// The number of entries.
     pub(super) count: usize,
-    /// The offset of the data in the batch.
+    /// The byte offset of the entries' data within the batch.
     pub(super) data: usize,
     pub(super) size: usize,
 }
@@ -132,8 +132,8 @@ pub(crate) fn differ(one: &[u8], other: &[u8]) -> bool {
     read(one).0.iter().zip(&read(other).0).any(|(one, other)| one != other)
 }
 
-/// Returns true if two log segment files hold different entries. An unreadable file counts as different, because the caller
-/// deletes one of two equal files. vendor/glue/storage/storage_glue.h declares this function with hidden visibility.
+/// Returns true if two log segment files hold different entries. An unreadable file counts as different, so that the caller does
+/// not delete it as a duplicate. vendor/glue/storage/storage_glue.h declares this function with hidden visibility.
 ///
 /// # Safety
 /// All three are NUL-terminated.

@@ -13,18 +13,18 @@ use super::checksum::checksum;
 use super::segment_entries::word;
 use super::write_text;
 
-/// The byte range in a segment of the first batch's header checksum.
+/// The position, within a segment file, of the checksum of the first batch's header.
 const CHECKSUM: Range<usize> = 8..12;
-/// The byte range in a segment of the first batch's entry count.
+/// The position, within a segment file, of the first batch's entry count.
 const COUNT: Range<usize> = 16..24;
-/// The byte range in a segment that stores the first entry's index.
+/// The position, within a segment file, of the stored log index of the first entry.
 const INDEX: Range<usize> = 33..36;
 const ENTRY_HEADER: usize = 16;
 
 /// The modulus of the stored index. The stored value is 1 + index % MODULUS, because 0 means that no index was stored.
 const MODULUS: u64 = (1 << 24) - 1;
 
-/// Stores `index` in the segment's first batch header. Does nothing if that header is incomplete.
+/// Stores `index` in the segment's first batch header. Returns None, and changes nothing, if that header is incomplete.
 fn store(segment: &mut [u8], index: u64) -> Option<()> {
     let count = word(segment, COUNT.start)?;
     let size = usize::try_from(count).ok()?.checked_mul(ENTRY_HEADER)?;

@@ -27,7 +27,8 @@ const SECTOR: usize = 512;
 const PREPARED: usize = 8 << 20;
 /// The byte offset of the first batch of entries in a log segment.
 const FIRST_BATCH: usize = 8;
-/// The byte range in a batch's header that stores the number of non-zero data sectors plus 1. A stored 0 means no count.
+/// The position, within a batch's header, of the sector count. The value is 1 + the number of non-zero data sectors, or 0 if
+/// unset.
 const COUNT: Range<usize> = 25..28;
 /// The size of the header of a batch with one entry.
 const SHORTEST_HEADER: usize = 32;
@@ -39,7 +40,7 @@ const SMALL: usize = 32 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) enum Tail {
-    /// Sectors of the last write were never written, so it was not acknowledged.
+    /// An interrupted write. Some of its sectors never reached the disk, so it was not acknowledged.
     Torn,
     /// The last write may have been interrupted, or damaged after its acknowledgement.
     Unclear,
@@ -150,7 +151,7 @@ fn wrong_byte_of_data(bytes: &[u8], batch: &Outline) -> Option<usize> {
     Some(bit.checked_sub(32).map_or(CHECKSUM, |bit| batch.size - 1 - bit / 8))
 }
 
-/// Copies the unreadable end of a segment into a file of its own, and returns that file's name.
+/// Copies the unreadable end of a segment, from offset `at` on, to a separate file. Returns that file's name.
 fn keep(dir: &Path, segment: &str, at: usize) -> io::Result<String> {
     let bytes = fs::read(dir.join(segment))?;
     let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);

@@ -19,11 +19,11 @@ type Node<'a> = Option<&'a Callbacks>;
 
 type Message = [c_char; sys::GLUE_ERRMSG_SIZE as usize];
 
-/// GLUE_SESSION_SIZE. The texts of a session fit even if each byte becomes a replacement character.
+/// The buffer size for one encoded session (GLUE_SESSION_SIZE in C). It suffices even if every byte of text is invalid UTF-8.
 const SESSION_SIZE: usize = 8192;
 
-/// A session, with the layout of C's `struct glue_session_view`. The glue's pointers are NULL or lead to strings, and the descriptor is
-/// open or -1.
+/// A client session, with the layout of C's `struct glue_session_view`. Each pointer is NULL or a C string, and `fd` is open or
+/// -1.
 #[repr(C)]
 struct View {
     facts: Facts,
@@ -58,7 +58,7 @@ impl View {
         }
     }
 
-    /// Returns the beginning of the statement. The whole text may have gigabytes.
+    /// Returns the beginning of the session's SQL text. The whole text could be gigabytes long.
     fn statement(&self) -> String {
         let own = self.tail.addr().checked_sub(self.sql.addr()).unwrap_or(usize::MAX);
         // SAFETY: `sql` is a string, and strnlen counts only its bytes.
@@ -69,7 +69,7 @@ impl View {
     }
 }
 
-/// Returns the process at the other end of a Unix socket. Returns None for TCP, and for a process outside this one's namespace.
+/// Returns the pid of a Unix socket's peer. Returns None for TCP, and for a peer outside this process's pid namespace.
 fn peer_process(socket: BorrowedFd<'_>) -> Option<u32> {
     let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
     let (fd, mut size) = (socket.as_raw_fd(), size_of_val(&peer) as libc::socklen_t);
@@ -86,7 +86,7 @@ fn peer_process(socket: BorrowedFd<'_>) -> Option<u32> {
     u32::try_from(peer.pid).ok().filter(|id| *id != 0)
 }
 
-/// Converts C's `enum glue_cause`.
+/// Converts a value of C's `enum glue_cause` to a `Cause`.
 fn cause_of(number: c_uint) -> Cause {
     match number {
         1 => Cause::Cancelled,
@@ -95,7 +95,7 @@ fn cause_of(number: c_uint) -> Cause {
     }
 }
 
-/// Calls `body` with the node's monitor. Returns the default without a node or after a panic.
+/// Calls `body` with the node's activity monitor. Returns the default value if `node` is NULL or `body` panics.
 #[inline(always)]
 fn with<T: Default>(node: Node, body: impl FnOnce(&Monitor) -> T) -> T {
     node.and_then(|node| caught(|| body(&node.monitor))).unwrap_or_default()

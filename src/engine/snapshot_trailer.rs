@@ -13,7 +13,7 @@ use super::segment_entries::word;
 const MAGIC: u64 = u64::from_le_bytes(*b"snapsum1");
 const SIZE: usize = 40;
 
-/// The size and the checksum of a snapshot's databases, without compression.
+/// The uncompressed size and the checksum of a snapshot's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Content {
     size: u64,
@@ -27,11 +27,11 @@ impl Content {
     }
 }
 
-/// A reader that computes the `Content` of what passes through it.
+/// A reader that computes the size and checksum of the bytes read through it.
 pub(crate) struct Summed<R>(R, Content);
 
 impl<R: Read> Summed<R> {
-    /// The checksum is much faster on large pieces.
+    /// Wraps `from` in a checksumming reader with a large buffer, because the checksum is much faster on large chunks.
     pub(crate) fn buffered(from: R) -> BufReader<Self> {
         BufReader::with_capacity(1 << 18, Self(from, Content::default()))
     }
@@ -66,7 +66,7 @@ fn encode(term: u64, index: u64, content: Content) -> [u8; SIZE] {
     bytes
 }
 
-/// Reads the trailer of a `.meta` file whose name has this term and index.
+/// Parses the trailer in the content of a `.meta` file, and checks it against the `term` and `index` from the file's name.
 pub(crate) fn read(meta: &[u8], term: u64, index: u64) -> Trailer {
     let parse = || {
         let rest = meta.get(32..)?.get(usize::try_from(word(meta, 24)?).ok()?..)?;

@@ -1,4 +1,4 @@
-//! Logs a snapshot that could not be taken, which the engine does not log itself. The submodule decides when snapshots are taken.
+//! Logs failed snapshots, which the engine does not log itself. The submodule `schedule` decides when snapshots are taken.
 
 mod schedule;
 

@@ -75,7 +75,7 @@ static FUNCTIONS: [Function; 6] = [
 ];
 
 enum Answer<'a> {
-    /// The function returns NULL. Also used when a conversion runs out of memory, because SQLite then fails the statement itself.
+    /// An SQL NULL result. Also used when a conversion runs out of memory, because SQLite then fails the statement itself.
     Null,
     Number(usize),
     Text(&'a [u8]),

@@ -19,7 +19,7 @@ use crate::error::{Error, Kind, Result};
 use crate::memory;
 use crate::net::fork;
 
-/// How long to wait while another process writes to the file.
+/// The busy timeout in milliseconds: how long to wait while another process writes to the file.
 const BUSY_MS: c_int = 5_000;
 
 /// The number of SQLite VM steps between two checks for cancellation. That many steps take a few milliseconds.
@@ -28,7 +28,7 @@ const STEPS: c_int = 100_000;
 /// Whether a file is opened read-only as untrusted input, or read-write.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// A user's file. It is only read, and its schema is not trusted.
+    /// A file supplied by the user. It is opened read-only, and its schema is not trusted.
     Foreign,
     /// A private file that the library has created.
     Own,
@@ -104,7 +104,7 @@ impl SqliteFile {
         Ok(file)
     }
 
-    /// Runs statements one after the other; their rows are dropped.
+    /// Runs all statements in `sql`, and discards their result rows.
     pub(crate) fn run(&self, sql: &str) -> Result<()> {
         let sql = c_string(sql.as_bytes(), "SQL")?;
         // SAFETY: the connection is open and the SQL a string; no callback, no place for a message.

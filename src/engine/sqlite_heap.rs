@@ -128,8 +128,8 @@ unsafe fn header_of(block: *mut c_void) -> (*mut u64, u64) {
     }
 }
 
-/// Implements SQLite's `xMalloc`. SQLite passes only positive sizes and only this allocator's blocks to this function and those
-/// below.
+/// Implements SQLite's `xMalloc`. In all the allocator's callbacks, SQLite passes only positive sizes and blocks from this
+/// allocator.
 unsafe extern "C" fn allocate(size: c_int) -> *mut c_void {
     or_default(|| {
         let size = size.unsigned_abs();

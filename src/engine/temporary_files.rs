@@ -32,8 +32,8 @@ struct Directories {
     /// The data directories of the running nodes. All temporary files go to the first usable one, because SQLite does not say
     /// which database a file is for.
     usable: Vec<PathBuf>,
-    /// The temporary file name for each directory used so far. One name is enough, because SQLite unlinks the file right after
-    /// opening it. Entries are never removed, because SQLite keeps a pointer to the name.
+    /// The path used for temporary files in each directory. One per directory is enough, because SQLite unlinks the file right
+    /// after opening it. Entries are never removed, because SQLite keeps a pointer to the path.
     names: BTreeMap<PathBuf, CString>,
 }
 
@@ -72,7 +72,7 @@ pub(super) unsafe fn install() {
     }
 }
 
-/// SQLite's `xOpen`. A NULL `name` asks for a temporary file.
+/// Implements SQLite's `xOpen`, redirecting temporary files to a data directory if needed. A NULL `name` means a temporary file.
 unsafe extern "C" fn open(
     vfs: *mut ffi::sqlite3_vfs,
     name: *const c_char,

@@ -23,7 +23,7 @@ pub(crate) struct Limits {
     pub(crate) arriving: u64,
     /// The maximum time that a client may pause in the middle of sending a request.
     pub(crate) pause: Duration,
-    /// How long a client may leave its answer unread.
+    /// The timeout for a client to read its response.
     pub(crate) unread: Duration,
     /// The timeout for a client's TCP acknowledgement of sent data. If the client has merely stopped reading, `unread` applies
     /// instead.
@@ -35,9 +35,9 @@ pub(crate) struct Limits {
 pub(crate) enum Event<'a> {
     /// A request's header has arrived, but not its body.
     Header(&'a [u8; 8]),
-    /// The body that belongs to the last header.
+    /// The body of a request has arrived, after its `Header` event.
     Body(&'a [u8]),
-    /// The client has paused too long inside a request.
+    /// The client has paused for longer than `Limits::pause` in the middle of a request.
     Paused,
     /// The incomplete requests of all connections exceed `Limits::arriving`.
     Flooded,
@@ -46,7 +46,8 @@ pub(crate) enum Event<'a> {
 /// The request validator and access rights for the connection of a client in another process. The engine drops this value when it
 /// has finished with the connection.
 pub(crate) struct Check {
-    /// Checks an event on the engine's event loop, so it must be quick. False closes the connection.
+    /// The callback that validates each event, and returns false to close the connection. It runs on the event loop, so it must
+    /// be quick.
     pub(crate) ask: Box<dyn FnMut(Event<'_>) -> bool + Send>,
     /// The restriction of a read-only client, or None if the client may write.
     pub(crate) read_only: Option<ReadOnly>,
@@ -202,8 +203,8 @@ impl Path {
         asked.then_some(room)
     }
 
-    /// Returns the node's last applied log index, or None if finding it out would take a request to the engine. If `needs_lease`
-    /// is true, also returns None unless the node is the leader.
+    /// Returns the node's last applied log index if it is available without a request to the engine. With `needs_lease`, returns
+    /// None unless the node is the leader.
     pub(crate) fn settled(&self, needs_lease: bool) -> Option<u64> {
         let node = self.engine.node.read();
         let Raw(raw) = (*node)?;

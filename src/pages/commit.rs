@@ -9,7 +9,7 @@ use super::{LOCK_PAGE, PAGE_SIZE, Page};
 /// MiB.
 pub(crate) const LARGEST_COMMIT: u32 = (480 << 20) / PAGE_SIZE as u32;
 
-/// A page that a client is about to commit. It may lie in a temporary file.
+/// The source of a page that a client is about to commit: either memory or a temporary file.
 pub(crate) trait PageSource {
     fn in_memory(&self) -> Option<&Page>;
     fn copy_to(&self, into: &mut Page) -> crate::error::Result<()>;

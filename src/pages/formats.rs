@@ -1,6 +1,6 @@
-//! Defines the numbers that the page store and the protocol share (docs/reference/protocol.md, 5.8 and 5.12).
+//! Defines the constants and types that the page store and the protocol share (docs/reference/protocol.md, 5.8 and 5.12).
 
-/// The types of the log entries that carry pages: a whole transaction, and the parts of a large one.
+/// The command type of a log entry that holds a whole transaction. The next two types are for the parts of a large transaction.
 pub(crate) const FRAMES: u8 = 2;
 pub(crate) const PART: u8 = 5;
 pub(crate) const LAST_PART: u8 = 6;
@@ -11,10 +11,10 @@ pub(crate) const MOST_FETCHED: u32 = 64;
 /// The value sent as the number of changed pages if the node does not know which pages have changed.
 pub(crate) const UNKNOWN: u64 = u64::MAX;
 
-/// The first word of a snapshot that holds only the id of an offer, whose pages the member has to fetch.
+/// The format number of a snapshot that holds no pages, only the id of a state (an *offer*) for the receiver to fetch.
 pub(crate) const OFFER_FORMAT: u64 = 3;
 
-/// Returns the id of the offer that a snapshot names, or None for any other snapshot.
+/// Returns the offer id in a snapshot of `OFFER_FORMAT`, or None for any other snapshot.
 pub(crate) fn offer_in(snapshot: &[u8]) -> Option<u64> {
     let id = snapshot.strip_prefix(&OFFER_FORMAT.to_le_bytes())?.try_into().ok()?;
     Some(u64::from_le_bytes(id)).filter(|id| *id != 0)
@@ -30,20 +30,20 @@ pub(crate) struct Version {
     pub(crate) index: u64,
 }
 
-/// The state and the counters of a node's page store, for STORE and the metrics.
+/// The state and the counters of a node's page store, for the STORE response and the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoreFigures {
     pub(crate) is_in_files: bool,
-    /// Whether the node does not serve, because its databases are being replaced by another member's.
+    /// Whether the node refuses reads, because its databases are being replaced by another member's.
     pub(crate) is_unsound: bool,
-    /// Whether the last comparison found a member with another checksum.
+    /// Whether the last comparison found a member whose databases have a different checksum.
     pub(crate) differs: bool,
-    /// The number of damaged pages found since the start, and of those that were repaired one by one.
+    /// The number of damaged pages found since the node started.
     pub(crate) damaged: u64,
     pub(crate) repaired: u64,
     /// The number of pages that are known to be damaged now.
     pub(crate) unrepaired: u64,
-    /// The number of times since the start that the node's checksum has begun to differ from another member's.
+    /// The number of checksum mismatches with other members since the node started. A lasting mismatch counts once.
     pub(crate) mismatches: u64,
 }
 
@@ -68,19 +68,20 @@ impl StoreFigures {
     }
 }
 
-/// How much more data a node can take.
+/// The remaining capacity of a node for new data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Room {
-    /// The bytes by which its databases may grow.
+    /// The number of bytes by which the node's databases may grow.
     pub(crate) growth: u64,
-    /// The bytes of memory for the growth and the three copies of a transaction that goes into one log entry.
+    /// The bytes of memory available to a single-entry transaction. They must cover the database's growth and three copies of its
+    /// pages.
     pub(crate) transaction: u64,
     /// Whether a transaction may have any size, because every member uses file mode.
     pub(crate) takes_large: bool,
 }
 
 impl Room {
-    /// The room of a node in memory mode without a memory limit.
+    /// The capacity of a node in memory mode without a memory limit.
     pub(crate) const UNLIMITED: Self = Self {
         growth: u64::MAX,
         transaction: u64::MAX,

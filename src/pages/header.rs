@@ -8,7 +8,7 @@ const JOURNAL_MODE: std::ops::Range<usize> = 18..20;
 /// The position and values of the three payload fractions, which are the same in every database.
 pub(super) const FRACTIONS: (std::ops::Range<usize>, [u8; 3]) = (21..24, [64, 32, 32]);
 
-/// The 32-bit fields, by their offsets.
+/// The 32-bit fields of the database header. Each value is the field's byte offset.
 #[derive(Clone, Copy)]
 pub(crate) enum Field {
     ChangeCounter = 24,
@@ -77,7 +77,8 @@ pub(crate) fn is_unused(page: &Page) -> bool {
         && (Field::UserVersion.get(page), Field::ApplicationId.get(page)) == (0, 0)
 }
 
-/// Patches the header to show rollback-journal mode and the given values. `bytes` starts at `offset` within page 1.
+/// Patches a part of page 1 to show rollback-journal mode and the given header values. `bytes` starts at `offset` within the
+/// page.
 pub(crate) fn show_as_file(bytes: &mut [u8], offset: usize, counter: u32, size: u32, schema_version: u32) {
     let [counter, size, schema_version] = [counter, size, schema_version].map(u32::to_be_bytes);
     for (start, values) in [

@@ -30,8 +30,8 @@ pub(crate) struct Position {
     /// The short id of the cluster that owns the log, or 0 if the node did not know it. It is not part of a position on the wire:
     /// a client requests it once per connection.
     pub(crate) cluster: u64,
-    /// The random id of the page change history that issued this position. It is valid only on the issuing node;
-    /// other members identify the position by its index and term.
+    /// The random id of the change history on the node that issued this position. Other members ignore it, and identify the
+    /// position by its index and term.
     pub(crate) lineage: u64,
     pub(crate) index: u64,
     pub(crate) term: u64,

@@ -4,54 +4,56 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
-/// How long before the end of a lease its readers send requests again. Only a request makes the leader renew the lease, and it does
-/// so in the lease's last 50 ms.
+/// The time before the leader's lease ends at which readers fall back to sending requests. This triggers the renewal, which
+/// happens only on a request in the lease's last 50 ms.
 const RENEWAL_MS: u64 = 40;
-/// The longest validity of a state. The lease of a sole voter never ends.
+/// The maximum time for which a published state is valid. The cap is needed because a sole voter's lease never ends.
 const LONGEST_MS: u64 = 1000;
-/// The values of `index` while the node's state may be changing, and while the node cannot vouch for it.
+/// The value of `SharedState::index` while the node's state may be changing.
 const CHANGING: u64 = 0;
 const UNKNOWN: u64 = u64::MAX;
-/// The bits of `owner` that hold a thread id. [linux/futex.h]
+/// The mask for the thread id in `SharedState::owner` (FUTEX_TID_MASK in linux/futex.h).
 const THREAD_ID: u32 = 0x3fff_ffff;
 
-/// Only the node writes it, with its loop lock. Times are milliseconds since boot.
+/// A node's applied log index and its expiry time, in shared memory. Only the node writes it, while holding the event loop's
+/// lock. Times are milliseconds since boot.
 #[derive(Default)]
 #[repr(C)]
 pub(crate) struct SharedState {
-    /// A random number that tells this state from other shared memory.
+    /// A random number that distinguishes this state from unrelated shared memory.
     pub(crate) token: AtomicU64,
     /// The last applied log index.
     index: AtomicU64,
     valid_until: AtomicU64,
-    /// The id of the node's thread. The kernel clears it when that thread ends, which is before another node can lock the directory.
+    /// The id of the node's event loop thread. The kernel clears it when the thread ends, before another node can lock the
+    /// directory.
     pub(crate) owner: AtomicU32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Seen {
-    /// No write beyond this log index has been acknowledged or read anywhere.
+    /// The up-to-date log index. No later write has been acknowledged or read anywhere in the cluster.
     Current(u64),
-    /// The node is working. That usually takes microseconds.
+    /// The node is processing an event, so its state may be changing. That usually takes microseconds.
     Changing,
     Unknown,
 }
 
 impl SharedState {
-    /// Call it before the node does anything.
+    /// Marks the state as changing. Call it before the node processes any event.
     pub(crate) fn withdraw(&self) {
         self.index.store(CHANGING, SeqCst);
     }
 
-    /// Call it when the node rests. `lease_ms` is what is left of its lease at `now`, or 0 if it does not lead or has not applied all
-    /// committed entries.
+    /// Publishes the applied log index. Call it when the node becomes idle. `lease_ms` is the remaining time of the leader's
+    /// lease at `now`, or 0 if the node is not the leader or has not applied all committed entries.
     pub(crate) fn publish(&self, applied: u64, lease_ms: u64, now: u64) {
         let valid_ms = lease_ms.saturating_sub(RENEWAL_MS).min(LONGEST_MS);
         self.valid_until.store(now + valid_ms, SeqCst);
         self.index.store(if valid_ms > 0 { applied } else { UNKNOWN }, SeqCst);
     }
 
-    /// `now` must not be earlier than the beginning of the read that needs the answer.
+    /// Reads the published state. `now` must not be earlier than the start of the database read that needs the result.
     pub(crate) fn look(&self, now: u64) -> Seen {
         let index = self.index.load(SeqCst);
         let is_valid = now < self.valid_until.load(SeqCst);

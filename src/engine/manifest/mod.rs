@@ -23,7 +23,7 @@ const TOKEN: &str = ".probe";
 /// The size of a manifest line in bytes. It divides the sector size, so a power loss cannot leave a line half written.
 const LINE: usize = 128;
 
-/// The two files in which Raft alternately stores its term and vote. A record with an odd `Vote::version` goes to the first.
+/// The two files in which Raft alternately stores its term and vote. Odd values of `Vote::version` go to `metadata1`.
 pub(crate) const VOTE_FILES: [&str; 2] = ["metadata1", "metadata2"];
 
 /// Returns the random token that seeds the manifest's checksums. Returns None if its file is missing or invalid, as after
@@ -54,7 +54,7 @@ impl Vote {
         (bytes.len() == Self::SIZE && word(bytes, 0)? == 1 && vote.version > 0).then_some(vote)
     }
 
-    /// Returns the name of the file that the engine writes this version to.
+    /// Returns the name of the metadata file that stores this vote, which depends on its version number.
     pub(crate) fn file(self) -> &'static str {
         VOTE_FILES[usize::from(self.version.is_multiple_of(2))]
     }
@@ -65,7 +65,7 @@ impl Vote {
 struct Run {
     first: u64,
     last: u64,
-    /// A hash of the checksums of the batches.
+    /// A hash over the checksums of all write batches in the prefix.
     digest: u64,
     /// The N in the segment's original file name `open-N`, or 0 if unknown.
     open: u64,
@@ -94,10 +94,10 @@ impl Run {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fact {
-    /// The log or a snapshot on disk reaches at least this index.
+    /// A log index that the log or a snapshot on disk is known to reach.
     End(u64),
     Vote(Vote),
-    /// A log segment on disk begins with the entries that this fingerprint describes.
+    /// The fingerprint of the first entries of a log segment on disk.
     Log(Run),
 }
 

@@ -17,7 +17,7 @@ use super::{Fact, LINE, MANIFEST, Manifest, Run, TOKEN, VOTE_FILES, Vote, token}
 use crate::memory;
 use crate::net::fork;
 
-/// The time between two updates of the file while the log grows.
+/// The interval between writes of the manifest file while the log grows.
 const PAUSE: Duration = Duration::from_millis(25);
 
 const STACK: usize = 256 << 10;
@@ -40,7 +40,7 @@ struct Shared {
     /// The content that the manifest should have. This lock is never held during I/O, because every log write takes it.
     facts: Mutex<Facts>,
     wake: Condvar,
-    /// What the manifest file currently contains. To avoid deadlock, take this lock before `facts`.
+    /// The current content of the manifest file. To avoid deadlock, take this lock before `facts`.
     stored: Mutex<Stored>,
 }
 
@@ -62,7 +62,7 @@ struct Facts {
 struct Stored {
     /// The random token that seeds the lines' checksums, or None if the directory has none yet.
     token: Option<u32>,
-    /// The lines of the file. None marks one whose content is unknown.
+    /// The lines of the file. None marks a line whose content is unknown.
     lines: Vec<Option<Fact>>,
 }
 
@@ -202,7 +202,7 @@ impl Recorder {
         })
     }
 
-    /// Stops the writer thread. If `wait` is true, waits until the remaining facts are written.
+    /// Stops the writer thread. If `wait` is true, waits until the pending changes are written to the manifest.
     pub(super) fn close(&self, wait: bool) {
         let mut facts = self.shared.facts.lock();
         facts.is_closed = true;
@@ -285,7 +285,7 @@ impl Shared {
     }
 }
 
-/// Returns the lowest first index of the closed segments.
+/// Returns the first log index of the oldest closed segment in `dir`, if there is one.
 fn oldest_segment(dir: &Path) -> Option<u64> {
     let first = |entry: fs::DirEntry| entry.file_name().to_str()?.split_once('-')?.0.parse().ok();
     fs::read_dir(dir).ok()?.flatten().filter_map(first).min()

@@ -15,8 +15,8 @@ const SEGMENT: u64 = 8 * MB;
 /// The free space in bytes below which a log segment counts as full.
 const LAST_ROOM: u64 = MB / 4;
 
-/// The upper bound of the slack before a snapshot is due. The slack is the number of bytes by which the last snapshot plus the
-/// log may exceed 120% of the database size. Small databases get less slack, so that they start quickly.
+/// The maximum slack in bytes. A snapshot is due when the last snapshot plus the log exceed 120% of the database size plus the
+/// slack. Small databases get less slack, so that they start quickly.
 const MOST_BASE: u64 = 32 * MB;
 /// The lower bound of the slack, in bytes, before a snapshot is due (see `MOST_BASE`).
 const LEAST_BASE: u64 = 4 * MB;
@@ -25,8 +25,8 @@ const LEAST_BASE: u64 = 4 * MB;
 /// (`MOST_BASE`).
 const FEW_ENTRIES: u64 = 1024;
 
-/// The minimum log size at which a snapshot is due even if the log wastes no space, as when it only adds data. The log must also
-/// be as large as the last snapshot. The reason is that a log loads more slowly than a snapshot.
+/// The log size in bytes at which a snapshot is due even if the log only adds data, because a log loads more slowly than a
+/// snapshot. The log must also be as large as the last snapshot.
 const LEAST_GROWTH: u64 = 64 * MB;
 
 /// The sizes that decide whether a snapshot is due, in uncompressed bytes (`entries` is a count). `struct glue_sizes` in

@@ -1,7 +1,7 @@
-//! Keeps a `SharedState` in memory that a node writes and other processes of its host read.
+//! Publishes a node's `SharedState` in shared memory, for other processes on the same host to read.
 //!
 //! The memory is a System V segment. Unlike a file it cannot be truncated, which would kill its readers with SIGBUS. It needs no
-//! path that all users can reach, and it ends with the last process that has it.
+//! path that all users can reach, and it is freed when the last process detaches.
 
 use std::ffi::{c_int, c_void};
 use std::mem::MaybeUninit;
@@ -12,10 +12,10 @@ use crate::engine::boundary::{or_default, or_fail_node};
 use crate::net::fork;
 use crate::pages::SharedState;
 
-/// Everybody may read it: it tells only how many entries the log has.
+/// The segment's permissions. Everybody may read it, because it reveals only the length of the log.
 const MODE: c_int = 0o644;
 
-/// A segment in this process's address space.
+/// A shared memory segment that is attached to this process.
 pub(crate) struct Segment(*const SharedState);
 
 // SAFETY: the state consists of atomics, and any thread may detach it.
@@ -24,8 +24,8 @@ unsafe impl Send for Segment {}
 unsafe impl Sync for Segment {}
 
 impl Segment {
-    /// Attaches a node's segment for reading. Returns None if the node is on another host or in another IPC namespace.
-    /// `token` and `user` are what the node has said about the segment.
+    /// Attaches a node's shared memory for reading. Returns None if the node is on another host or in another IPC namespace. The
+    /// segment must contain `token` and have been created by the uid `user`, both as reported by the node.
     pub(crate) fn open(id: u64, token: u64, user: u64) -> Option<Self> {
         let id = c_int::try_from(id).ok()?;
         let mut status = MaybeUninit::<libc::shmid_ds>::zeroed();
@@ -61,23 +61,24 @@ impl Drop for Segment {
     }
 }
 
-/// The kernel's list of words that it clears when a thread ends, here with one entry. [set_robust_list(2)]
+/// The head of a robust futex list, which names the words that the kernel clears when a thread ends. See set_robust_list(2).
 #[repr(C)]
 struct RobustList {
     first: *const c_void,
-    /// The distance from an entry to its word.
+    /// The byte offset from a list entry to its futex word.
     offset: isize,
     pending: *const c_void,
 }
 
-/// The node's side of a segment. It is created and dropped on the event loop's thread.
+/// The node's writable handle to the shared memory. It is created and dropped on the event loop's thread.
 struct Publisher {
     segment: Segment,
-    /// The arguments of `Segment::open`.
+    /// The segment's id, random token and creator's uid, which readers pass to `Segment::open`.
     location: [u64; 3],
     list: RobustList,
     entry: *const RobustList,
-    /// The C library's list for this thread, which holds no robust mutex.
+    /// The thread's previous robust futex list, restored on drop. It is libc's, and is unused because the thread holds no robust
+    /// mutex.
     former_list: *const RobustList,
 }
 
