@@ -43,8 +43,8 @@ extern "C" {
 #define DQLITEPY_OK 0
 
 /**
- * There is no memory for the call or its result. Nothing was changed. While memory is short, every call that needs some
- * returns this at once: free memory, then try again.
+ * Out of memory for the call or its result. Nothing was changed. While memory is low, every call that needs memory returns this
+ * code at once. Free some memory, then try again.
  */
 #define DQLITEPY_NOMEM 1
 
@@ -59,7 +59,8 @@ extern "C" {
 #define DQLITEPY_NOTFOUND 3
 
 /**
- * The call is not allowed now: the node does not run or runs already, no database is open, or the handle is from before a fork.
+ * The call is not allowed in the current state. For example, the node is not running or is already running, no database is open,
+ * or the handle was created before a fork.
  */
 #define DQLITEPY_MISUSE 4
 
@@ -91,17 +92,17 @@ extern "C" {
 #define DQLITEPY_TIMEOUT 100
 
 /**
- * The outcome is unknown: check the data before you repeat the statement. A write that loses its leader asks the next
- * one, and returns this code only if it gets no answer in time (docs/reference/errors.md). The message says what ended
- * the call. The code also reports partial success: a statement of a text could not run after earlier ones were
- * applied, or a change was applied but its rows cannot be returned. After a COMMIT with this code, every call returns
+ * The outcome is unknown, so check the data before you repeat the statement. If the leader is lost during a write, the library
+ * asks the next leader for the outcome, and returns this code only if no answer comes in time (docs/reference/errors.md). The
+ * message says what ended the call. The code also reports partial success: one of several statements could not run after earlier
+ * ones were applied, or a change was applied but its rows cannot be returned. After a COMMIT with this code, every call returns
  * it until ROLLBACK. Since 0.2.0.
  */
 #define DQLITEPY_UNKNOWN 101
 
 /**
- * The connection was lost while rows were being read, or each time that the library repeated the statement. Nothing was changed,
- * and a retry is safe. Since 0.2.0.
+ * The connection was lost while rows were being read, or on every automatic retry of the statement. Nothing was changed, and a
+ * retry is safe. Since 0.2.0.
  */
 #define DQLITEPY_RETRY 102
 
@@ -130,8 +131,8 @@ extern "C" {
 #define DQLITEPY_SETTINGS_LOST 106
 
 /**
- * The node's own copy of the database cannot answer a read in its mode, and DQLITEPY_READ_LOCAL_ONLY forbids asking the
- * leader. Nothing was changed, and a retry is safe. Since 0.2.0.
+ * The node's local replica is too stale for the requested read mode, and DQLITEPY_READ_LOCAL_ONLY forbids asking the leader.
+ * Nothing was changed, and a retry is safe. Since 0.2.0.
  */
 #define DQLITEPY_STALE 107
 
@@ -146,8 +147,8 @@ extern "C" {
 #define DQLITEPY_DONE 201
 
 /**
- * All rows that have arrived were read, and more will come: call dqlitepy_queue_rows_more. Only for rows from a queue.
- * Since 0.2.0.
+ * All rows received so far have been read, but the query has more. Call dqlitepy_queue_rows_more to get them. Returned only for
+ * rows from a queue. Since 0.2.0.
  */
 #define DQLITEPY_MORE 202
 
@@ -204,22 +205,22 @@ extern "C" {
 #define DQLITEPY_BOOLEAN 11
 
 /**
- * Transaction that takes its locks when it needs them. Since 0.2.0.
+ * Transaction mode: takes locks only when they are needed. Since 0.2.0.
  */
 #define DQLITEPY_DEFERRED 0
 
 /**
- * Transaction that holds the write lock from its beginning. Since 0.2.0.
+ * Transaction mode: takes the write lock at the start. Since 0.2.0.
  */
 #define DQLITEPY_IMMEDIATE 1
 
 /**
- * The same as DQLITEPY_IMMEDIATE, because readers never wait for writers here. Since 0.2.0.
+ * Transaction mode: the same as DQLITEPY_IMMEDIATE, because readers never wait for writers in dqlite. Since 0.2.0.
  */
 #define DQLITEPY_EXCLUSIVE 2
 
 /**
- * Transaction that only reads, from one state of the database. Since 0.2.0.
+ * Transaction mode: only reads, from one snapshot of the database. Since 0.2.0.
  */
 #define DQLITEPY_READ_ONLY 3
 
@@ -246,12 +247,12 @@ extern "C" {
 #define DQLITEPY_READ_LOCAL_ONLY 256
 
 /**
- * Metrics as JSON. Since 0.2.0.
+ * Metrics format: JSON. Since 0.2.0.
  */
 #define DQLITEPY_METRICS_JSON 0
 
 /**
- * Metrics in Prometheus' text format. Since 0.2.0.
+ * Metrics format: Prometheus' text format. Since 0.2.0.
  */
 #define DQLITEPY_METRICS_PROMETHEUS 1
 
@@ -271,96 +272,98 @@ extern "C" {
 #define DQLITEPY_SPARE 2
 
 /**
- * For dqlitepy_set_default_timeout: calls on nodes and sessions (default: 30000 ms). Since 0.2.0.
+ * Selects the timeout of calls on nodes and sessions (default: 30000 ms) in dqlitepy_set_default_timeout. Since 0.2.0.
  */
 #define DQLITEPY_FOR_CALLS 1
 
 /**
- * For dqlitepy_set_default_timeout: calls on clients (default: 10000 ms). Since 0.2.0.
+ * Selects the timeout of calls on clients (default: 10000 ms) in dqlitepy_set_default_timeout. Since 0.2.0.
  */
 #define DQLITEPY_FOR_CLIENTS 2
 
 /**
- * For dqlitepy_set_default_timeout: dqlitepy_node_start and its relatives (default: 30000 ms). Since 0.2.0.
+ * Selects the timeout for starting a node (default: 30000 ms) in dqlitepy_set_default_timeout. It applies to dqlitepy_node_start
+ * and the other functions that start a node. Since 0.2.0.
  */
 #define DQLITEPY_FOR_START 3
 
 /**
- * For dqlitepy_set_default_timeout: dqlitepy_node_stop, and dqlitepy_node_destroy of a running node (default: 30000 ms).
- * Since 0.2.0.
+ * Selects the timeout for stopping a node (default: 30000 ms) in dqlitepy_set_default_timeout. It applies to dqlitepy_node_stop,
+ * and to dqlitepy_node_destroy of a running node. Since 0.2.0.
  */
 #define DQLITEPY_FOR_STOP 4
 
 /**
- * The node starts or its engine answers, with or without a majority. Since 0.2.0.
+ * Liveness probe: passes if the node is starting or its engine responds, even without a quorum. Since 0.2.0.
  */
 #define DQLITEPY_PROBE_LIVE 0
 
 /**
- * The node reaches a leader that lists it as a member. Since 0.2.0.
+ * Membership probe: passes if the node reaches a leader that lists it as a member. Since 0.2.0.
  */
 #define DQLITEPY_PROBE_MEMBER 1
 
 /**
- * As DQLITEPY_PROBE_MEMBER, and the node has its role and has applied what the leader has committed. A node whose
- * databases are being replaced by another member's is not ready. Since 0.2.0.
+ * Readiness probe: passes if DQLITEPY_PROBE_MEMBER passes, the node has been assigned its role, and it has applied all that the
+ * leader has committed. Fails while the node's databases are being replaced with another member's copy. Since 0.2.0.
  */
 #define DQLITEPY_PROBE_READY 2
 
 /**
- * Always keeps the same number of the log entries that a snapshot covers. Since 0.2.0.
+ * Log retention strategy: keeps a fixed number of Raft log entries after a snapshot has covered them. Since 0.2.0.
  */
 #define DQLITEPY_TRAILING_STATIC 0
 
 /**
- * Keeps fewer log entries where they are larger than the snapshot. Since 0.2.0.
+ * Log retention strategy: keeps fewer Raft log entries after a snapshot if they are larger than the snapshot. Since 0.2.0.
  */
 #define DQLITEPY_TRAILING_DYNAMIC 1
 
 /**
- * A node without a cluster list, and the first node of a list, create a cluster. Since 0.2.0.
+ * Bootstrap mode: the node creates a cluster if it has no member list or is the first node in that list. Since 0.2.0.
  */
 #define DQLITEPY_BOOTSTRAP_AUTO 0
 
 /**
- * The node waits until it is a member of an existing cluster. Since 0.2.0.
+ * Bootstrap mode: the node never creates a cluster, and waits until it is a member of an existing one. Since 0.2.0.
  */
 #define DQLITEPY_BOOTSTRAP_NEVER 1
 
 /**
- * The node creates a cluster wherever it is in its list. Since 0.2.0.
+ * Bootstrap mode: the node creates a cluster regardless of its position in the member list. Since 0.2.0.
  */
 #define DQLITEPY_BOOTSTRAP_FORCE 2
 
 /**
- * The first node of a list creates a cluster when all other listed nodes have said that they are empty. Since 0.2.0.
+ * Bootstrap mode: the first node in the member list creates a cluster only after all other listed nodes have confirmed that they
+ * have no data. Since 0.2.0.
  */
 #define DQLITEPY_BOOTSTRAP_UNANIMOUS 3
 
 /**
- * The environment variable DQLITEPY_STORAGE decides. Without it the directory keeps its mode, and a new one gets memory mode.
- * Since 0.3.
+ * Storage mode: taken from the environment variable DQLITEPY_STORAGE. If that is unset, an existing data directory keeps its
+ * mode, and a new one uses DQLITEPY_STORAGE_MEMORY. Since 0.3.
  */
 #define DQLITEPY_STORAGE_DEFAULT 0
 
 /**
- * The node holds all databases in memory. Since 0.3.
+ * Storage mode: the node holds all databases in memory. Since 0.3.
  */
 #define DQLITEPY_STORAGE_MEMORY 1
 
 /**
- * The node keeps the databases in its data directory, and uses memory as a cache. Since 0.3.
+ * Storage mode: the node keeps the databases in its data directory, and uses memory as a cache. Since 0.3.
  */
 #define DQLITEPY_STORAGE_FILE 2
 
 /**
- * Flag of dqlitepy_session_restore: the database may have tables, which are replaced.
+ * Flag for dqlitepy_session_restore: allows restoring into a database that already has tables, and replaces them.
  */
 #define DQLITEPY_RESTORE_REPLACE 1
 
 /**
- * Flag of dqlitepy_session_restore: a database may be emptied first if the file is too large to replace it in one commit.
- * Other sessions then see it empty until the restore is done. It needs DQLITEPY_RESTORE_REPLACE and a safety copy.
+ * Flag for dqlitepy_session_restore: allows emptying the database first if the file is too large to restore in one commit. Other
+ * sessions then see an empty database until the restore is done. Requires DQLITEPY_RESTORE_REPLACE and `safety_copy`.
  */
 #define DQLITEPY_RESTORE_EMPTY_FIRST 2
 
@@ -375,7 +378,7 @@ extern "C" {
 #define DQLITEPY_LOG_INFO 2
 
 /**
- * Log level: an operator should look at this. Since 0.2.0.
+ * Log level: a problem that an operator should look at. Since 0.2.0.
  */
 #define DQLITEPY_LOG_WARN 3
 
@@ -396,12 +399,12 @@ typedef unsigned long long dqlitepy_node_id;
 typedef unsigned long long dqlitepy_handle;
 
 /**
- * One SQL value, as a parameter or in a row. The member `type` decides which other members count.
+ * One SQL value, as a parameter or in a row. The member `type` determines which other members are valid.
  */
 typedef struct {
   /**
-   * DQLITEPY_INTEGER, DQLITEPY_FLOAT, DQLITEPY_TEXT, DQLITEPY_BLOB, DQLITEPY_NULL, DQLITEPY_UNIXTIME, DQLITEPY_ISO8601
-   * or DQLITEPY_BOOLEAN.
+   * The value's type: DQLITEPY_INTEGER, DQLITEPY_FLOAT, DQLITEPY_TEXT, DQLITEPY_BLOB, DQLITEPY_NULL, DQLITEPY_UNIXTIME,
+   * DQLITEPY_ISO8601 or DQLITEPY_BOOLEAN.
    */
   int type;
   int64_t integer;
@@ -428,29 +431,31 @@ typedef struct {
 typedef int (*dqlitepy_progress_callback)(void *data, uint64_t done, uint64_t total);
 
 /**
- * Consecutive pages of one state of a database. Pages have 4096 bytes and are numbered from 1.
+ * A run of consecutive pages from one snapshot of a database. Pages have 4096 bytes and are numbered from 1.
  *
  * @since 0.2.0
  */
 typedef struct {
   /**
-   * Bytes of this struct; later versions may add members at its end.
+   * The size of this struct in bytes. Later versions may add members at its end.
    */
   uint64_t size;
   /**
-   * With `index`, the version of this state. Pass both to the next call to get only the pages that have changed.
+   * The first half of this snapshot's version; `index` is the second. Pass both to the next dqlitepy_session_read_pages to get
+   * only the pages that have changed.
    */
   uint64_t lineage;
   /**
-   * The last entry of the cluster's log that this state includes.
+   * The index of the last Raft log entry that this snapshot includes.
    */
   uint64_t index;
   /**
-   * Pages of the whole database. A copy that has more has to be cut to this size.
+   * The number of pages in the whole database. The caller must truncate a longer copy to this size.
    */
   uint32_t database_pages;
   /**
-   * 1: the call delivers all pages, because the leader does not know the version that was named. 0: only changed ones.
+   * A flag: 1 if the call delivers all pages, because the leader does not know the requested version; 0 if it delivers only
+   * the changed pages.
    */
   uint32_t is_complete;
   /**
@@ -458,18 +463,18 @@ typedef struct {
    */
   uint32_t first_page;
   /**
-   * Pages in `bytes`; 0 if none has changed.
+   * The number of pages in `bytes`; 0 if no page has changed.
    */
   uint32_t page_count;
   /**
-   * Valid until the callback returns. Page 1 says that the database is in WAL mode.
+   * The content of the pages, valid until the callback returns. The header in page 1 marks the database as being in WAL mode.
    */
   const uint8_t *bytes;
 } dqlitepy_page_run;
 
 /**
- * Takes pages from dqlitepy_session_read_pages, on the thread that made the call. It must not throw, and must not use the
- * session except for dqlitepy_session_interrupt.
+ * Receives pages from dqlitepy_session_read_pages, on the thread that made the call. The callback must not throw, and must not
+ * use the session except for dqlitepy_session_interrupt.
  *
  * @param data the pointer that was given with the callback
  * @param run valid until the callback returns
@@ -487,7 +492,7 @@ typedef struct {
    */
   uint64_t token;
   /**
-   * DQLITEPY_OK or the code of the failure, as for the function that does the same and blocks.
+   * The request's return code: DQLITEPY_OK, or the error code that the equivalent blocking function would return.
    */
   int code;
   /**
@@ -495,23 +500,24 @@ typedef struct {
    */
   int sqlite_code;
   /**
-   * What failed, where, why, and what to do; NULL without a failure. The caller frees it with dqlitepy_free.
+   * The error message, or NULL if the request succeeded. The caller frees it with dqlitepy_free.
    */
   char *message;
   /**
-   * The requested session, statement or rows, which the caller closes; otherwise 0.
+   * The handle of the session, statement or rows that the request created, or 0 if it created none. The caller closes it.
    */
   dqlitepy_handle handle;
   /**
-   * As last_insert_id_out of dqlitepy_session_exec.
+   * The rowid of the last inserted row, as in `last_insert_id_out` of dqlitepy_session_exec.
    */
   int64_t last_insert_id;
   /**
-   * As rows_affected_out of dqlitepy_session_exec; for a batch, the sum.
+   * The number of changed rows, as in `rows_affected_out` of dqlitepy_session_exec. For a batch, the sum over all sets.
    */
   int64_t rows_affected;
   /**
-   * As tail_out of dqlitepy_session_prepare.
+   * The number of SQL bytes that a prepare request consumed, as in `tail_out` of dqlitepy_session_prepare. For
+   * dqlitepy_queue_session_await_change, the database's new version.
    */
   uint64_t tail;
 } dqlitepy_completion;
@@ -533,7 +539,7 @@ typedef struct {
   dqlitepy_node_id id;
   char *address;
   /**
-   * DQLITEPY_VOTER, DQLITEPY_STANDBY or DQLITEPY_SPARE.
+   * The member's role: DQLITEPY_VOTER, DQLITEPY_STANDBY or DQLITEPY_SPARE.
    */
   int role;
 } dqlitepy_node_info;
@@ -543,8 +549,8 @@ typedef struct {
 /**
  * Returns the message of the last failed call of this thread: what failed, where, why, and what to do.
  *
- * Reading does not clear it, and success does not change it, with one exception: a dqlitepy_node_start that set damaged
- * files aside leaves a warning with code 0.
+ * Reading the message does not clear it. A successful call does not change it, except that dqlitepy_node_start leaves a warning
+ * with code 0 if it has moved damaged files aside.
  *
  * @return a copy, which the caller frees with dqlitepy_free; NULL if no call of this thread has failed yet
  * @since 0.1.0
@@ -559,15 +565,15 @@ char *dqlitepy_last_error(void);
 int dqlitepy_last_error_code(void);
 
 /**
- * Returns SQLite's extended result code of the last failed call of this thread, such as 2067 for a UNIQUE constraint; 0
- * if SQLite did not refuse it.
+ * Returns SQLite's extended result code of this thread's last failed call, such as 2067 for a UNIQUE constraint. Returns 0 if
+ * the error did not come from SQLite.
  *
  * @since 0.2.0
  */
 int dqlitepy_last_sqlite_code(void);
 
 /**
- * Returns the versions of dqlite and SQLite inside, such as "dqlite 1.18.7, SQLite 3.54.1".
+ * Returns the versions of the embedded dqlite and SQLite, such as "dqlite 1.18.7, SQLite 3.54.1".
  *
  * @return a static string, which must not be freed
  * @since 0.2.0
@@ -575,8 +581,8 @@ int dqlitepy_last_sqlite_code(void);
 const char *dqlitepy_engine_version(void);
 
 /**
- * Sets how long calls may take in the whole process, except on handles with a timeout of their own
- * (dqlitepy_node_set_timeout and its relatives). It applies to calls that begin later.
+ * Sets a process-wide default timeout for later calls. A handle's own timeout, such as one set with dqlitepy_node_set_timeout,
+ * takes precedence.
  *
  * @param what DQLITEPY_FOR_CALLS, DQLITEPY_FOR_CLIENTS, DQLITEPY_FOR_START or DQLITEPY_FOR_STOP
  * @param msecs milliseconds; 0 restores the default
@@ -624,10 +630,10 @@ char *dqlitepy_version_string(void);
 /* ======== Nodes: create, start, stop, and SQL on one database ======== */
 
 /**
- * Creates a node that is a cluster of its own. It does not run yet, and the data directory is not changed.
+ * Creates a node that forms a single-node cluster. This neither starts the node nor changes the data directory.
  *
- * A data directory that already belongs to a node decides who the node is: another id fails at start. Another address
- * fails too, unless the node is the only member of its cluster (dqlitepy_node_change_address).
+ * If the data directory already belongs to a node, starting with a different id fails. Starting with a different address fails
+ * too, unless the node is the only member of its cluster (dqlitepy_node_change_address).
  *
  * @param id the node's raft id: not 0, and the same at every start
  * @param address NUL-terminated UTF-8 "host:port" at which other nodes and clients reach the node. With port 0 the
@@ -641,10 +647,10 @@ char *dqlitepy_version_string(void);
 int dqlitepy_node_create(dqlitepy_node_id id, const char *address, const char *data_dir, dqlitepy_handle *handle_out);
 
 /**
- * Creates a node of a cluster whose members are listed. It does not run yet.
+ * Creates a node for the cluster whose member addresses are in `cluster_csv`. This does not start the node.
  *
  * @param id as for dqlitepy_node_create
- * @param address as for dqlitepy_node_create. A first member of a new cluster needs the same text in the list
+ * @param address as for dqlitepy_node_create. For an initial member of a new cluster, the same text must appear in `cluster_csv`
  * @param data_dir as for dqlitepy_node_create
  * @param cluster_csv NUL-terminated UTF-8 list such as "10.0.0.1:9001,10.0.0.2:9001", the same for every member
  * @param handle_out receives the node, which the caller releases with dqlitepy_node_destroy; 0 on failure
@@ -659,7 +665,7 @@ int dqlitepy_node_create_with_cluster(dqlitepy_node_id id,
                                       dqlitepy_handle *handle_out);
 
 /**
- * Starts the node. If it already runs in this process under another handle, this handle joins it.
+ * Starts the node. If the same node already runs in this process under another handle, both handles share it.
  *
  * A start that fails leaves the data directory as it was. After DQLITEPY_TIMEOUT (loading the log takes longer, or the
  * disk does not answer), DQLITEPY_NOLEADER (the node has not joined yet) and DQLITEPY_INTERRUPTED the node continues in
@@ -679,10 +685,10 @@ int dqlitepy_node_start(dqlitepy_handle handle);
  * Starts the node as the only member of its cluster, with the data in its directory. Use it when a majority of the
  * voters is lost for good.
  *
- * Of the remaining members, choose the one with the newest log: the highest `last_term` in dqlitepy_node_metrics, and
- * among those the highest `last_index`. Writes that only the lost members had are gone. Start the other members with
- * empty directories and the cluster list. With their old data, they and the lost members would still belong to the
- * former cluster and must not be started. The address may differ from the former one.
+ * Of the remaining members, choose the one with the newest log: the highest `last_term` in dqlitepy_node_metrics, and among
+ * those the highest `last_index`. Writes that only the lost members had are gone. Start the other members with empty directories
+ * and the cluster list. Never start them or the lost members with their old data, because they would still belong to the former
+ * cluster. The address may differ from the former one.
  *
  * @param handle the node, which must not run; later starts use dqlitepy_node_start
  * @note Blocks as dqlitepy_node_start.
@@ -710,7 +716,7 @@ int dqlitepy_node_recover(dqlitepy_handle handle);
 int dqlitepy_node_change_address(dqlitepy_handle handle);
 
 /**
- * Hands the node's leadership and its vote to other members. A node without other members succeeds at once.
+ * Transfers the node's leadership and its voter role to other members. In a single-node cluster this succeeds at once.
  *
  * @param handle the node
  * @note Blocks for the node's timeout at most.
@@ -746,8 +752,8 @@ int dqlitepy_node_stop(dqlitepy_handle handle);
 void dqlitepy_node_destroy(dqlitepy_handle handle);
 
 /**
- * Interrupts the calls that other threads make on the node's handle, including those that wait for each other. Sessions
- * and other handles are not affected.
+ * Interrupts the calls that other threads make on this node handle, including calls that are queued behind another. Sessions and
+ * other handles are not affected.
  *
  * The calls return DQLITEPY_INTERRUPTED (nothing was changed), DQLITEPY_UNKNOWN, or inside a transaction
  * DQLITEPY_TRANSACTION_LOST, because the connection is closed. A call that already has its answer keeps it. A statement
@@ -778,8 +784,8 @@ int dqlitepy_node_interrupt(dqlitepy_handle handle);
 int dqlitepy_node_open_db(dqlitepy_handle handle, const char *db_name);
 
 /**
- * Sets where later calls of dqlitepy_node_query on this handle are answered, as dqlitepy_session_set_read_mode does for a
- * session.
+ * Sets the read mode (leader or local replica) for later calls of dqlitepy_node_query on this handle. See
+ * dqlitepy_session_set_read_mode.
  *
  * @param handle the node, whether it runs or not
  * @param mode as for dqlitepy_session_set_read_mode
@@ -793,7 +799,7 @@ int dqlitepy_node_set_read_mode(dqlitepy_handle handle,
                                 unsigned int max_age_ms);
 
 /**
- * Executes any number of SQL statements. Rows are dropped.
+ * Executes any number of SQL statements. Result rows are discarded.
  *
  * Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. Calls of
  * several threads on one handle wait for each other, and writes that wait are committed together, each with its own
@@ -832,7 +838,7 @@ int dqlitepy_node_exec(dqlitepy_handle handle,
 int dqlitepy_node_query(dqlitepy_handle handle, const char *sql, char **json_out);
 
 /**
- * Returns what a node knows about itself.
+ * Returns a node's lifecycle state and cluster id as JSON.
  *
  * The result is a JSON object such as `{"state": "running", "error": null, "founded": false, "cluster_id": "5f0c..."}`.
  * `state` is stopped, starting, joining, running, removed (from its cluster) or failed. A failed node does not serve
@@ -849,9 +855,10 @@ int dqlitepy_node_state(dqlitepy_handle handle,
                         char **json_out);
 
 /**
- * Checks a node for a liveness or readiness probe. If the node does not pass, the last error says why.
+ * Runs a liveness, membership or readiness probe on a node. If the probe fails, dqlitepy_last_error says why.
  *
- * A spare holds no data. It is ready if the cluster has all the voters and stand-bys that it should have.
+ * A spare (a member without data) is ready if the cluster has its configured number of voters and stand-bys (non-voting
+ * replicas).
  *
  * @param handle the node
  * @param probe DQLITEPY_PROBE_LIVE, DQLITEPY_PROBE_MEMBER or DQLITEPY_PROBE_READY
@@ -868,10 +875,11 @@ int dqlitepy_node_probe(dqlitepy_handle handle, int probe, char **leader_out);
 /* ======== Options of nodes, before their start ======== */
 
 /**
- * Sets where the node listens, if not at its own address: another interface, or "0.0.0.0:9001" for all of them.
+ * Sets the address on which the node listens, if that differs from its advertised address. Use "0.0.0.0:9001", for example, to
+ * listen on all interfaces.
  *
- * With a host name the node listens on all addresses that the name has on this host. Connections to the node's own
- * address have to arrive here: a start that is to join a cluster fails while another node answers there.
+ * With a host name the node listens on all addresses that the name has on this host. Connections to the advertised address must
+ * reach this listener. Joining a cluster fails while another node answers at the advertised address.
  *
  * @param handle a node that does not run
  * @param address NUL-terminated UTF-8 "host:port"; port 0 means the port of the node's address
@@ -882,10 +890,10 @@ int dqlitepy_node_probe(dqlitepy_handle handle, int probe, char **leader_out);
 int dqlitepy_node_set_bind_address(dqlitepy_handle handle, const char *address);
 
 /**
- * Sets whether a start sets damaged files of raft aside (default: 1) or fails and names them.
+ * Sets whether a starting node moves damaged Raft files aside (default: 1). If disabled, the start fails and names the files.
  *
- * A node drops log entries only if another member votes; otherwise its start fails with either value.
- * The remains of a write that a crash interrupted are not damage.
+ * A node drops log entries only if the cluster has another voter; otherwise its start fails regardless of this setting. The
+ * remains of a write that a crash interrupted are not damage.
  *
  * @param handle a node that does not run
  * @param enabled 0 or another value
@@ -896,7 +904,7 @@ int dqlitepy_node_set_bind_address(dqlitepy_handle handle, const char *address);
 int dqlitepy_node_set_auto_recovery(dqlitepy_handle handle, int enabled);
 
 /**
- * Sets how long a write on this node waits for the transaction of another connection.
+ * Sets the busy timeout: how long a write on this node waits for another connection's transaction to end.
  *
  * @param handle a node that does not run
  * @param msecs milliseconds (default: 5000); 0: it does not wait
@@ -918,11 +926,11 @@ int dqlitepy_node_set_busy_timeout(dqlitepy_handle handle, unsigned int msecs);
 int dqlitepy_node_set_snapshot_compression(dqlitepy_handle handle, int enabled);
 
 /**
- * Sets the one-way network latency that raft's timers are derived from: elections after 15 times the latency, heartbeats
- * every 1.5 times.
+ * Sets the one-way network latency from which Raft's timers are derived. The election timeout is 15 times the latency, and the
+ * heartbeat interval is 1.5 times the latency.
  *
- * Use the same value on every member: a leader that is cut off answers reads as long as its own timer allows, which must
- * not be longer than another member's.
+ * Use the same value on every member. A partitioned leader keeps answering reads until its own election timeout, so that timeout
+ * must not be longer than another member's.
  *
  * @param handle a node that does not run
  * @param ms milliseconds, 1 to 3600000. Without this call, elections begin after 3 s and heartbeats come every 0.5 s
@@ -934,7 +942,7 @@ int dqlitepy_node_set_network_latency_ms(dqlitepy_handle handle,
                                          unsigned int ms);
 
 /**
- * Sets how long a call on the node may take. Start and stop have their own limits.
+ * Sets the timeout of calls on the node. Starting and stopping have their own timeouts.
  *
  * @param handle a node that does not run
  * @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
@@ -945,7 +953,7 @@ int dqlitepy_node_set_network_latency_ms(dqlitepy_handle handle,
 int dqlitepy_node_set_timeout(dqlitepy_handle handle, unsigned int msecs);
 
 /**
- * Sets how long each later start may take.
+ * Sets the timeout for starting the node. It applies to later starts.
  *
  * @param handle the node
  * @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
@@ -956,7 +964,7 @@ int dqlitepy_node_set_timeout(dqlitepy_handle handle, unsigned int msecs);
 int dqlitepy_node_set_start_timeout(dqlitepy_handle handle, unsigned int msecs);
 
 /**
- * Sets how long each later stop, or destroy of the running node, may take.
+ * Sets the timeout for stopping the node, or for destroying it while it runs. It applies to later calls.
  *
  * @param handle the node
  * @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
@@ -981,8 +989,8 @@ int dqlitepy_node_set_stop_timeout(dqlitepy_handle handle, unsigned int msecs);
 int dqlitepy_node_set_voters(dqlitepy_handle handle, unsigned int voters);
 
 /**
- * Sets how many members of the cluster are stand-bys: they hold the databases and replace a voter that fails. Further
- * members are spares without data. Use the same number on every member.
+ * Sets the cluster's number of stand-bys: non-voting members that replicate the databases and can replace a failed voter.
+ * Further members are spares, which hold no data. Use the same number on every member.
  *
  * @param handle a node that does not run
  * @param standbys the number (default: 3)
@@ -993,8 +1001,8 @@ int dqlitepy_node_set_voters(dqlitepy_handle handle, unsigned int voters);
 int dqlitepy_node_set_standbys(dqlitepy_handle handle, unsigned int standbys);
 
 /**
- * Sets the failure domain of the node. Nodes that can fail together, in one rack for example, have the same number. The
- * leader spreads voters and stand-bys over the domains.
+ * Sets the failure domain of the node. Nodes that can fail together, in one rack for example, have the same number. The leader
+ * spreads voters and stand-bys (non-voting replicas) over the domains.
  *
  * @param handle a node that does not run
  * @param domain any number (default: 0)
@@ -1005,8 +1013,8 @@ int dqlitepy_node_set_standbys(dqlitepy_handle handle, unsigned int standbys);
 int dqlitepy_node_set_failure_domain(dqlitepy_handle handle, unsigned long long domain);
 
 /**
- * Sets the weight with which the node starts. Of several suitable nodes, the lightest is promoted and the heaviest is
- * demoted. dqlitepy_client_set_weight changes it until the node stops.
+ * Sets the node's initial weight. When the leader assigns roles, it promotes the suitable node with the lowest weight and
+ * demotes the one with the highest. dqlitepy_client_set_weight overrides the weight until the node stops.
  *
  * @param handle a node that does not run
  * @param weight any number (default: 0)
@@ -1019,9 +1027,9 @@ int dqlitepy_node_set_weight(dqlitepy_handle handle, unsigned long long weight);
 /**
  * Sets whether the node may create a cluster if its data directory is empty.
  *
- * A node with data always continues with it, and where a listed node already belongs to a cluster, this one joins that.
- * Use DQLITEPY_BOOTSTRAP_UNANIMOUS on several hosts, at every start: the first node of a list that has lost its data then
- * waits for the others, where by default it creates a second cluster if none of them answers. In this mode the first
+ * A node with data always keeps its cluster. An empty node joins the cluster of any listed node that already has one. For a
+ * cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. If the first listed node loses its data, it then
+ * waits for the other nodes. By default it would create a second cluster if none of them answers. In unanimous mode, the first
  * start of that node returns only when all listed nodes are being started.
  *
  * @param handle a node that does not run
@@ -1055,11 +1063,11 @@ int dqlitepy_node_set_cluster_id(dqlitepy_handle handle,
  *
  * In file mode a snapshot writes only the changed pages, and is also taken when they fill their share of the memory.
  *
- * In memory mode each snapshot writes all databases. With this call, all log between two snapshots stays in memory.
- * Without it the library decides by size: it writes a snapshot when the last one and the log exceed the data by a fifth and
- * 8 to 40 MB, or when the log is larger than the last one and 64 MB. It then keeps a sixteenth of the data's size as log
+ * In memory mode each snapshot writes all databases. With this call, all log between two snapshots stays in memory. Without this
+ * call, the library decides by size. It writes a snapshot when the last snapshot plus the log exceed the data by a fifth and 8
+ * to 40 MB, or when the log is larger than both the last snapshot and 64 MB. It then keeps a sixteenth of the data's size as log
  * in memory, between 32 and 256 MB and at most 8192 entries. A member that lacks no more than the kept entries catches up from
- * them; any other one fetches the pages that differ.
+ * them; a member that lags further fetches the pages that differ.
  *
  * @param handle a node that does not run
  * @param threshold log entries between two snapshots, 1 or more
@@ -1076,7 +1084,7 @@ int dqlitepy_node_set_snapshot_params(dqlitepy_handle handle,
                                       int strategy);
 
 /**
- * Sets the unit in which the log is written to the disk. Each write is padded to a multiple of it.
+ * Sets the block size for writing the Raft log to disk. Each write is padded to a multiple of this size.
  *
  * @param handle a node that does not run
  * @param bytes a power of 2 from 512 to 262144 (default: what suits the file system)
@@ -1104,11 +1112,11 @@ int dqlitepy_node_set_caller_threads(dqlitepy_handle handle, int enabled);
 /**
  * Sets how much memory the node may use.
  *
- * In file mode (dqlitepy_node_set_storage) the limit sizes the cache, and does not limit the databases. In memory mode
- * the databases may grow to the limit less 64 MiB and a sixteenth of it, and at least to half of it. The leader refuses a write
- * that would grow them further with SQLITE_FULL (code 1013); reads and deletes go on. A member that cannot hold what its leader
- * sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the host needs more than
- * about 30 MiB for itself.
+ * In file mode (dqlitepy_node_set_storage) the limit sizes the cache, and does not limit the databases. In memory mode the
+ * databases may grow to the limit minus 64 MiB and minus a sixteenth of the limit, but at least to half of the limit. The leader
+ * refuses a write that would grow them further with SQLITE_FULL (code 1013); reads and deletes go on. A member that cannot hold
+ * what its leader sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the host
+ * needs more than about 30 MiB for itself.
  *
  * @param handle a node that does not run
  * @param bytes at least 16 MiB; 0 (default): the limit of the process's cgroup, if it has one; ULLONG_MAX: no limit
@@ -1122,8 +1130,9 @@ int dqlitepy_node_set_memory_limit(dqlitepy_handle handle,
 /**
  * Sets where the node keeps its databases: in memory, or in a file of its data directory.
  *
- * A start converts a directory of the other mode. Members of one cluster may differ. go-dqlite and 0.2 cannot open a
- * directory in file mode. A handle that joins a node which already runs in this process does not change that node's mode.
+ * Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes.
+ * go-dqlite and 0.2 cannot open a directory in file mode. A handle that joins a node which already runs in this process does not
+ * change that node's mode.
  *
  * @param handle a node that does not run
  * @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE
@@ -1135,11 +1144,11 @@ int dqlitepy_node_set_storage(dqlitepy_handle handle,
                               int mode);
 
 /**
- * Makes the clients of other processes wait, so that this process can restore the databases of a new cluster first.
+ * Blocks other processes from opening databases on this node, so that this process can restore a new cluster's databases first.
  *
- * The node answers their requests to open a database as if it were not the leader, so they retry until their timeout.
- * Sessions of dqlitepy_session_open, databases that are open already, and requests about members are not affected.
- * Call this on every member that may become the leader.
+ * The node answers requests to open a database as if it were not the leader, so those clients retry until their timeout.
+ * Sessions of dqlitepy_session_open, databases that are open already, and requests about members are not affected. Call this on
+ * every member that may become the leader.
  *
  * @param handle a node that does not run
  * @param exception NUL-terminated UTF-8: one database that clients may still open, or "" for none
@@ -1150,7 +1159,7 @@ int dqlitepy_node_set_storage(dqlitepy_handle handle,
 int dqlitepy_node_hold_clients(dqlitepy_handle handle, const char *exception);
 
 /**
- * Ends the wait that dqlitepy_node_hold_clients has begun. Without one it does nothing.
+ * Lets other processes open databases again after dqlitepy_node_hold_clients. Does nothing if they are not blocked.
  *
  * @param handle the handle that was passed to dqlitepy_node_hold_clients
  * @note Does not block.
@@ -1164,9 +1173,9 @@ int dqlitepy_node_release_clients(dqlitepy_handle handle);
 /**
  * Creates a client for managing the cluster that the given nodes belong to. It does not connect yet.
  *
- * If the listed nodes belong to different clusters, the cluster of most of them is used, and a tie is an error. An entry
- * "cluster_id=ID" in the list pins the cluster: nodes of any other one are refused. This holds for the list of every client
- * and session. dqlitepy_client_status and dqlitepy_node_state return the id.
+ * If the listed nodes belong to different clusters, the client uses the cluster with the most listed nodes. A tie is an error.
+ * An entry "cluster_id=ID" in the list pins the cluster: nodes of other clusters are refused. These rules apply to the address
+ * list of every client and session. dqlitepy_client_status and dqlitepy_node_state return the id.
  *
  * @param addresses_csv NUL-terminated UTF-8 list such as "10.0.0.1:9001,10.0.0.2:9001"
  * @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
@@ -1178,7 +1187,7 @@ int dqlitepy_client_create(const char *addresses_csv,
                            dqlitepy_handle *handle_out);
 
 /**
- * Sets how long each later call on the client may take.
+ * Sets the timeout of later calls on the client.
  *
  * @param handle the client
  * @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 10000)
@@ -1202,7 +1211,7 @@ int dqlitepy_client_set_timeout(dqlitepy_handle handle, unsigned int msecs);
 int dqlitepy_client_interrupt(dqlitepy_handle handle);
 
 /**
- * Closes a client. Its running calls end by their own deadline.
+ * Closes a client. Calls that are still running on it continue until they finish or time out.
  *
  * @param handle the client
  * @note Does not block.
@@ -1212,13 +1221,12 @@ int dqlitepy_client_interrupt(dqlitepy_handle handle);
 int dqlitepy_client_close(dqlitepy_handle handle);
 
 /**
- * Adds a node to the cluster, as a voter if it answers. If the cluster then has more voters than it should
+ * Adds a node to the cluster. A reachable node is added as a voter. If the cluster then has more voters than configured
  * (dqlitepy_node_set_voters, default: 3), the leader demotes one of them.
  *
- * An address that does not answer is added as a spare, so the majority is unchanged, and the call succeeds;
- * dqlitepy_client_cluster shows the role. Adding a member again succeeds. An empty node that runs leaves its own
- * cluster and joins this one. A node that holds data, has an open database, or has other members in its cluster is
- * refused.
+ * An unreachable node is added as a spare (a member without a vote or data), so the majority is unchanged, and the call
+ * succeeds; dqlitepy_client_cluster shows the role. Adding a member again succeeds. A running node without data leaves its own
+ * cluster and joins this one. A node that holds data, has an open database, or has other members in its cluster is refused.
  *
  * @param handle the client
  * @param id the node's id
@@ -1270,19 +1278,19 @@ int dqlitepy_client_leader(dqlitepy_handle handle, char **address_out);
 int dqlitepy_client_cluster(dqlitepy_handle handle, char **json_out);
 
 /**
- * Gives a member a role. If it already has that role, the call succeeds.
+ * Assigns a role to a cluster member. If the member already has that role, the call succeeds.
  *
- * A leader that loses its vote hands leadership to another voter first. The leader of the cluster may change roles again
- * to reach its own targets (dqlitepy_node_set_voters).
+ * A leader that is demoted transfers leadership to another voter first. The leader may later change roles again to reach the
+ * configured number of members in each role (dqlitepy_node_set_voters).
  *
  * @param handle the client
  * @param id the member's id
  * @param role DQLITEPY_VOTER, DQLITEPY_STANDBY or DQLITEPY_SPARE
  * @note Blocks until the cluster has agreed, which for a new voter includes catching up with the log, for the client's
  *   timeout at most. DQLITEPY_UNKNOWN then means that the change continues.
- * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle, or no such member), DQLITEPY_INVALID (handle or role), DQLITEPY_MISUSE
- *   (the only voter, or a voter without which the reachable voters are no majority), DQLITEPY_NOLEADER,
- *   DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (a vote for a node that does not answer) or DQLITEPY_INTERNAL
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle, or no such member), DQLITEPY_INVALID (handle or role), DQLITEPY_MISUSE (the
+ *   only voter, or a voter without which the reachable voters are no majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
+ *   DQLITEPY_UNKNOWN, DQLITEPY_RETRY (the node to be made a voter does not answer) or DQLITEPY_INTERNAL
  * @since 0.2.0
  */
 int dqlitepy_client_assign(dqlitepy_handle handle,
@@ -1322,8 +1330,8 @@ int dqlitepy_client_describe(dqlitepy_handle handle,
                              unsigned long long *weight_out);
 
 /**
- * Sets the weight of a node until it stops. Nodes with less weight are promoted first, those with more are demoted
- * first.
+ * Sets a running node's weight, which lasts until the node stops. When the leader assigns roles, it promotes nodes with a lower
+ * weight first, and demotes nodes with a higher weight first.
  *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node
@@ -1338,13 +1346,14 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
                                unsigned long long weight);
 
 /**
- * Asks a node for its position in the log, its databases and its version. The node answers for itself, whether it leads
- * or not.
+ * Asks a node for its position in the Raft log, its databases and its version. The node reports its own state, whether or not it
+ * is the leader.
  *
- * The result is a JSON object such as `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index":
- * 30, "applied_index": 30, "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of
- * the leader that the node knows, or 0. Nodes of go-dqlite and of some builds of 0.2 do not know the request:
- * all members but the first two are null then.
+ * The result is a JSON object such as
+ * `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index": 30, "applied_index": 30,
+ * "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`.
+ * `leader` is the id of the leader that the node knows, or 0. Nodes of go-dqlite and of some builds of 0.2 do not know the
+ * request: all fields except `failure_domain` and `weight` are then null.
  *
  * The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
  * "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
@@ -1379,7 +1388,7 @@ int dqlitepy_client_status(dqlitepy_handle handle,
 /* ======== Operators: list, end and limit the sessions of a cluster ======== */
 
 /**
- * Lists the connections of clients to all members, with who holds a write lock and who waits for it.
+ * Lists the client sessions on all cluster members, and shows which ones hold or wait for a write lock.
  *
  * The result is a JSON object with two lists. `members` has objects such as `{"id": 1, "address": "10.0.0.1:9001", "leader":
  * true, "error": null}`. `error` says why a member's sessions are missing: it does not answer, or it runs go-dqlite or
@@ -1401,8 +1410,8 @@ int dqlitepy_client_sessions(dqlitepy_handle handle,
 /**
  * Ends a session on any member: its statement fails, its transaction is rolled back, and its write lock is released.
  *
- * A commit that has reached the raft log completes. The session's client may connect again. With TLS the client of this call needs a
- * member's certificate.
+ * A commit that has reached the raft log completes. The session's client may connect again. With TLS, `handle` must use a
+ * cluster member's certificate.
  *
  * @param handle the client
  * @param session_id an id from dqlitepy_client_sessions
@@ -1415,7 +1424,8 @@ int dqlitepy_client_end_session(dqlitepy_handle handle,
                                 unsigned long long session_id);
 
 /**
- * Cancels the statement that a session runs now. It fails with SQLite's code 9, unless it ends first or is being committed.
+ * Cancels the statement that a session is running. The statement fails with SQLITE_INTERRUPT (9), unless it finishes first or is
+ * already being committed.
  *
  * As after sqlite3_interrupt, a write that has begun to run rolls back its whole transaction. The session stays open.
  *
@@ -1429,7 +1439,8 @@ int dqlitepy_client_cancel_statement(dqlitepy_handle handle,
                                      unsigned long long session_id);
 
 /**
- * Makes the node end each session whose transaction is open and whose client has sent nothing for this time.
+ * Sets the idle timeout of transactions. The node ends a session that has an open transaction and has sent nothing for this
+ * long.
  *
  * The transaction is rolled back, and the client's next statement fails with the reason. The leader's value applies to transactions that
  * write, so use the same one on every member.
@@ -1444,9 +1455,10 @@ int dqlitepy_node_set_idle_transaction_timeout(dqlitepy_handle handle,
                                                unsigned int msecs);
 
 /**
- * Makes the node log a warning for each statement that takes at least this time, including its wait for the write lock and its commit.
+ * Sets the slow-statement threshold. The node logs a warning for each statement that takes at least this long, including its
+ * wait for the write lock and its commit.
  *
- * The line shows no parameters, and a `?` for each string, blob and number in the statement's text.
+ * The warning omits bound parameters, and replaces each string, blob and number in the SQL with `?`.
  *
  * @param handle a node that does not run
  * @param msecs milliseconds; 0 (default): no statement is logged
@@ -1479,8 +1491,8 @@ int dqlitepy_node_set_slow_statement_threshold(dqlitepy_handle handle,
 int dqlitepy_session_open(dqlitepy_handle node, const char *db_name, dqlitepy_handle *session_out);
 
 /**
- * Opens a session on a cluster without a node in this process. The session finds the leader through any of the
- * addresses, also after it has changed.
+ * Opens a session on a remote cluster, which needs no node in this process. The session finds the leader through any of the
+ * addresses, and finds it again after a change of leader.
  *
  * @param addresses_csv NUL-terminated UTF-8 list of members such as "10.0.0.1:9001,10.0.0.2:9001"
  * @param db_name as for dqlitepy_session_open
@@ -1505,7 +1517,7 @@ int dqlitepy_session_open_addresses(const char *addresses_csv, const char *db_na
 int dqlitepy_session_close(dqlitepy_handle session);
 
 /**
- * Executes any number of SQL statements. Rows are dropped.
+ * Executes any number of SQL statements. Result rows are discarded.
  *
  * Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. A
  * statement outside a transaction that finds the database locked by another session is retried
@@ -1547,10 +1559,10 @@ int dqlitepy_session_exec(dqlitepy_handle session,
 int dqlitepy_session_query(dqlitepy_handle session, const char *sql, int64_t sql_size, dqlitepy_handle *rows_out);
 
 /**
- * Prepares the first statement of a text.
+ * Prepares the first statement in `sql`.
  *
- * The statement stays usable after a change of the leader: it is prepared again when it is needed. A session keeps its
- * last statements, so preparing the same text again needs no round trip.
+ * The statement stays usable after a change of the leader: it is prepared again when it is needed. A session caches its recent
+ * statements, so preparing the same text again needs no round trip.
  *
  * @param session the session
  * @param sql as for dqlitepy_session_exec
@@ -1601,7 +1613,7 @@ int dqlitepy_session_begin(dqlitepy_handle session,
 int dqlitepy_session_commit(dqlitepy_handle session);
 
 /**
- * Rolls back the transaction, also one that was lost with its connection, which needs no round trip.
+ * Rolls back the transaction. This also clears a transaction that was lost with its connection, without a round trip.
  *
  * @param session the session
  * @note Blocks as dqlitepy_session_exec.
@@ -1634,7 +1646,7 @@ int dqlitepy_session_savepoint(dqlitepy_handle session, const char *name);
 int dqlitepy_session_release(dqlitepy_handle session, const char *name);
 
 /**
- * Rolls back the changes since a savepoint, which stays.
+ * Rolls back the changes made since a savepoint. The savepoint itself stays set.
  *
  * @param session the session
  * @param name as for dqlitepy_session_savepoint
@@ -1670,7 +1682,7 @@ int dqlitepy_session_in_transaction(dqlitepy_handle session, int *inside_out);
 int dqlitepy_session_interrupt(dqlitepy_handle session);
 
 /**
- * Sets how long each later call on the session may take. For rows it applies to each call that reads.
+ * Sets the timeout of later calls on the session. While reading rows, the timeout applies to each call separately.
  *
  * @param session the session
  * @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
@@ -1696,14 +1708,14 @@ int dqlitepy_session_set_timeout(dqlitepy_handle session, unsigned int msecs);
 int dqlitepy_session_set_busy_timeout(dqlitepy_handle session, unsigned int msecs);
 
 /**
- * Sets where the session's later reads are answered.
+ * Sets the session's read mode, which decides whether the leader or the local node answers later reads.
  *
- * With DQLITEPY_READ_LINEARIZABLE and DQLITEPY_READ_BOUNDED the node of this process answers from its own copy of the
- * database, also if it does not lead. In every mode a session sees its own writes. Writes, transactions, and reads that
- * depend on the connection (temporary tables, last_insert_rowid(), PRAGMA) still go to the leader, and so does a read
- * whose mode the copy cannot fulfil, because the node has just started, is cut off, lags behind or is a spare; with
- * DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE. Sessions without a node in this process always read from
- * the leader. docs/using/reads.md helps to choose a mode.
+ * With DQLITEPY_READ_LINEARIZABLE and DQLITEPY_READ_BOUNDED the node of this process answers from its own copy of the database,
+ * also if it does not lead. In every mode a session sees its own writes. Writes, transactions, and reads that depend on the
+ * connection (temporary tables, last_insert_rowid(), PRAGMA) still go to the leader. So does a read for which the local copy is
+ * not fresh enough, because the node has just started, is cut off, lags behind or is a spare (holds no data). With
+ * DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE. Sessions without a node in this process always read from the
+ * leader. docs/using/reads.md helps to choose a mode.
  *
  * @param session the session
  * @param mode DQLITEPY_READ_LEADER (default), DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, plus
@@ -1725,8 +1737,8 @@ int dqlitepy_session_set_read_mode(dqlitepy_handle session,
  * need: no change is missed, also across a change of the leader or a restart of the node. A call may return without a
  * change after the node has received a snapshot.
  *
- * The node of this process learns of a change when it applies it; a read that the leader answers, or this node in any read
- * mode, sees it then. Other calls on the session run meanwhile.
+ * The node of this process reports a change once it has applied it. From then on, reads in every read mode see the change. Other
+ * calls on the session run meanwhile.
  *
  * A session without a node, or on a spare or a removed member, asks the leader every 50 ms instead. Its versions may be
  * higher than those of the members, and its first call, and the first with a new leader, may return without a change.
@@ -1744,8 +1756,8 @@ int dqlitepy_session_await_change(dqlitepy_handle session,
                                   uint64_t *version_out);
 
 /**
- * Returns the version of the session's database, as dqlitepy_session_await_change reports it. The version covers every
- * write that was acknowledged before the call.
+ * Returns the current version of the session's database, a number that grows with each change (see
+ * dqlitepy_session_await_change). The version covers every write that was acknowledged before the call.
  *
  * @param session the session
  * @param version_out receives the version; 0 on failure
@@ -1761,11 +1773,10 @@ int dqlitepy_session_database_version(dqlitepy_handle session,
 /**
  * Limits the size of the rows that one statement may return.
  *
- * A query with a larger result fails with DQLITEPY_SQL + 18 (SQLITE_TOOBIG), at once or at the step that exceeds the
- * limit, and the session stays usable. Its transaction stays too if the rest can be read within the session's timeout
- * and no single message of it, about 64 KiB or one row, exceeds the limit; otherwise the code is
- * DQLITEPY_TRANSACTION_LOST. A change whose RETURNING rows are too large returns DQLITEPY_UNKNOWN, and the message says
- * whether it was applied.
+ * A query with a larger result fails with DQLITEPY_SQL + 18 (SQLITE_TOOBIG), at once or at the step that exceeds the limit, and
+ * the session stays usable. Its transaction stays open if the remaining rows can be read within the session's timeout and no
+ * single message of rows, about 64 KiB or one row, exceeds the limit; otherwise the code is DQLITEPY_TRANSACTION_LOST. A change
+ * whose RETURNING rows are too large returns DQLITEPY_UNKNOWN, and the message says whether it was applied.
  *
  * @param session the session
  * @param bytes the limit, for the rows as the protocol encodes them; 0 (default): none
@@ -1813,7 +1824,7 @@ int dqlitepy_session_error_code(dqlitepy_handle session);
  *
  * @param session the session
  * @note Does not block.
- * @return the code; 0 if SQLite did not refuse it, no call has failed yet, or the handle is not a session
+ * @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not a session
  * @since 0.2.0
  */
 int dqlitepy_session_sqlite_code(dqlitepy_handle session);
@@ -1835,7 +1846,7 @@ int dqlitepy_statement_parameter_count(dqlitepy_handle statement, int *count_out
  * Returns the index of a named parameter.
  *
  * @param statement the statement
- * @param name NUL-terminated UTF-8 name with its first character, such as ":id", "@id" or "$id"
+ * @param name NUL-terminated UTF-8 name including its prefix, such as ":id", "@id" or "$id"
  * @param index_out receives the index; 0 on failure
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (statement or name) or DQLITEPY_INVALID
@@ -1844,7 +1855,7 @@ int dqlitepy_statement_parameter_count(dqlitepy_handle statement, int *count_out
 int dqlitepy_statement_parameter_index(dqlitepy_handle statement, const char *name, int *index_out);
 
 /**
- * Returns the name of a parameter with its first character.
+ * Returns the name of a parameter, including its prefix (":", "@" or "$").
  *
  * @param statement the statement
  * @param index counts from 1
@@ -1941,20 +1952,20 @@ int dqlitepy_statement_bind_blob(dqlitepy_handle statement, int index, const voi
  * @param seconds seconds since 1970, negative before, in the years 0 to 9999
  * @param nanoseconds nanoseconds after that
  * @note Does not block.
- * @return as dqlitepy_statement_bind_null; DQLITEPY_INVALID also for another year
+ * @return as dqlitepy_statement_bind_null; DQLITEPY_INVALID also for a year outside that range
  * @since 0.2.0
  */
 int dqlitepy_statement_bind_time(dqlitepy_handle statement, int index, int64_t seconds, unsigned int nanoseconds);
 
 /**
- * Binds all parameters in one call, or none if one value is refused.
+ * Binds all parameters in one call. If any value is invalid, no parameter is changed.
  *
  * @param statement the statement
  * @param values `count` values, whose bytes are copied. DQLITEPY_UNIXTIME binds as dqlitepy_statement_bind_time,
  *   DQLITEPY_ISO8601 as a text
  * @param count the number of parameters of the statement
  * @note Does not block.
- * @return as the functions that bind one value; DQLITEPY_INVALID also for another `count`
+ * @return as the functions that bind one value; DQLITEPY_INVALID also if `count` is not the number of parameters
  * @since 0.2.0
  */
 int dqlitepy_statement_bind_values(dqlitepy_handle statement, const dqlitepy_value *values, uint64_t count);
@@ -1970,8 +1981,8 @@ int dqlitepy_statement_bind_values(dqlitepy_handle statement, const dqlitepy_val
 int dqlitepy_statement_clear_bindings(dqlitepy_handle statement);
 
 /**
- * Forgets the sets that dqlitepy_statement_add_batch has kept. Bound values stay. A statement needs no reset between two
- * executions.
+ * Discards the parameter sets added with dqlitepy_statement_add_batch. The currently bound values stay bound. A statement needs
+ * no reset between two executions.
  *
  * @param statement the statement
  * @note Does not block.
@@ -1991,7 +2002,7 @@ int dqlitepy_statement_reset(dqlitepy_handle statement);
 int dqlitepy_statement_finalize(dqlitepy_handle statement);
 
 /**
- * Executes the statement with its bound values. Rows are dropped.
+ * Executes the statement with its bound values. Result rows are discarded.
  *
  * @param statement the statement
  * @param last_insert_id_out receives the rowid of an INSERT or REPLACE, else 0; may be NULL
@@ -2014,7 +2025,7 @@ int dqlitepy_statement_exec(dqlitepy_handle statement, int64_t *last_insert_id_o
 int dqlitepy_statement_query(dqlitepy_handle statement, dqlitepy_handle *rows_out);
 
 /**
- * Keeps the bound values as one set for dqlitepy_statement_exec_batch. They stay bound.
+ * Adds the currently bound values as one parameter set for dqlitepy_statement_exec_batch. The values stay bound.
  *
  * @param statement the statement
  * @note Does not block.
@@ -2024,7 +2035,8 @@ int dqlitepy_statement_query(dqlitepy_handle statement, dqlitepy_handle *rows_ou
 int dqlitepy_statement_add_batch(dqlitepy_handle statement);
 
 /**
- * Executes the statement once for each set that was kept: all of them or none. The sets are used up in any case.
+ * Executes the statement once for each parameter set added with dqlitepy_statement_add_batch. The batch is atomic. The sets are
+ * consumed even if it fails.
  *
  * The batch runs in a transaction of its own, or inside a savepoint of the open one. Without sets nothing happens.
  *
@@ -2128,7 +2140,7 @@ int dqlitepy_rows_column_double(dqlitepy_handle rows, int column, double *value_
 int dqlitepy_rows_column_text(dqlitepy_handle rows, int column, const char **text_out, uint64_t *size_out);
 
 /**
- * Does the same as dqlitepy_rows_column_text, with the pointer type of a blob.
+ * Returns the bytes of a value in the current row, like dqlitepy_rows_column_text but as a void pointer.
  *
  * @param rows the rows
  * @param column counts from 0
@@ -2147,7 +2159,7 @@ int dqlitepy_rows_column_blob(dqlitepy_handle rows, int column, const void **dat
  * @param values room for `count` values. Pointers in them are valid until the next step, fetch or close of these rows
  * @param count the number of columns
  * @note Does not block.
- * @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also for another `count`
+ * @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also if `count` is not the number of columns
  * @since 0.2.0
  */
 int dqlitepy_rows_row(dqlitepy_handle rows, dqlitepy_value *values, uint64_t count);
@@ -2167,7 +2179,7 @@ int dqlitepy_rows_row(dqlitepy_handle rows, dqlitepy_value *values, uint64_t cou
 int dqlitepy_rows_fetch(dqlitepy_handle rows, dqlitepy_value *values, uint64_t max_rows, uint64_t *rows_out);
 
 /**
- * Closes rows, also before the last one was read. Borrowed values become invalid.
+ * Closes a query's rows, even if some are unread. Borrowed values become invalid.
  *
  * Remaining rows are read and dropped if they are few, belong to a write, or if the session has a transaction, temporary
  * tables or settings. Otherwise the connection is closed, and the session opens a new one when it needs it.
@@ -2185,16 +2197,16 @@ int dqlitepy_rows_close(dqlitepy_handle rows);
 /**
  * Writes a copy of the session's database to a file that any SQLite can open.
  *
- * The copy is the database at one moment after the call began: everything that was committed until then, and nothing of
- * an open transaction. It is a single file, readable by its owner only. A file of that name is replaced only when the copy is
- * complete, on the disk, and has passed the check of dqlitepy_session_restore; a failure leaves the old one.
+ * The copy is the database at one moment after the call began: everything that was committed until then, and nothing of an open
+ * transaction. It is a single file, readable by its owner only. A file of that name is replaced only when the copy is complete,
+ * on the disk, and has passed the check of dqlitepy_session_restore; a failure leaves the old file.
  *
  * @param session the session, whose other calls wait until the copy is done
  * @param path NUL-terminated UTF-8 path
- * @param progress counts bytes; may be NULL
+ * @param progress reports progress in bytes; may be NULL
  * @param data passed to `progress`
- * @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. A leader of go-dqlite
- *   or of some builds of 0.2 needs as much memory again as the database has, and sends at most 2 GiB.
+ * @note Blocks without an overall timeout, but fails when nothing arrives for the session's timeout. A leader of go-dqlite or of
+ *   some builds of 0.2 needs as much memory again as the database has, and sends at most 2 GiB.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
  *   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
@@ -2206,27 +2218,27 @@ int dqlitepy_session_dump(dqlitepy_handle session,
                           void *data);
 
 /**
- * Makes the session's database a copy of a SQLite file, with everything that the file contains.
+ * Replaces the session's database with the complete content of a SQLite file.
  *
  * The file is checked first and never written. It may have virtual tables, statistics, and collations or modules that this
  * library lacks. Other page sizes than 4096 are converted, and a WAL is merged, in a temporary copy beside the file. Other
  * sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
  *
- * A database without tables takes a file of any size. One with tables is replaced in one commit, which has to fit into the
- * leader's memory limit and into 480 MiB unless every member uses file mode. A file for which the memory limit of a member has no
- * room is refused with DQLITEPY_SQL + 13 before anything changes. A leader
- * of go-dqlite or of some builds of 0.2 gets rows instead of pages, with the limits of dqlitepy_session_load_file, and
- * atomically only up to that size.
+ * A file of any size can be restored into a database without tables. A database with tables is replaced in one commit, which has
+ * to fit into the leader's memory limit and into 480 MiB unless every member uses file mode. A file that would exceed a member's
+ * memory limit is refused with DQLITEPY_SQL + 13 before anything changes. A leader of go-dqlite or of some builds of 0.2 gets
+ * rows instead of pages, with the limits of dqlitepy_session_load_file, and atomically only up to that size.
  *
  * @param session the session, whose other calls wait until the restore is done
  * @param path NUL-terminated UTF-8 path
  * @param flags 0, or DQLITEPY_RESTORE_... joined with |
  * @param safety_copy NULL, or the NUL-terminated UTF-8 path of a file that does not exist. A database with tables is copied
  *   there first, and nobody can write between the copy and the restore
- * @param progress counts bytes, of the safety copy and then of the file; rows under an older leader; may be NULL
+ * @param progress reports bytes, first of the safety copy and then of the file (rows if the leader is an older version); may be
+ *   NULL
  * @param data passed to `progress`
- * @note Blocks without a limit on the whole; each step has the session's timeout. Writers wait as for any transaction. The
- *   leader needs about four times the size of a commit in free memory.
+ * @note Blocks without an overall timeout; each step has the session's timeout. Writers wait as for any transaction. The leader
+ *   needs about four times the size of a commit in free memory.
  * @return as dqlitepy_session_dump; DQLITEPY_MISUSE also if a transaction is open, the database has tables and
  *   DQLITEPY_RESTORE_REPLACE is missing, or this process has locked the file through another SQLite; DQLITEPY_INVALID also
  *   if the file is empty, damaged or no database, `safety_copy` exists, or an older member could not start with the file's
@@ -2245,20 +2257,20 @@ int dqlitepy_session_restore(dqlitepy_handle session,
  * Adds the content of a SQLite file to the session's database, row by row: tables with all rows, indexes, views, triggers,
  * AUTOINCREMENT counters, user_version and application_id. To bring back a backup, use dqlitepy_session_restore.
  *
- * The file is checked first and never written. Foreign keys are not checked during the load, and the statistics of
- * ANALYZE are not loaded. Rows are committed in transactions of about 4 MiB, and each index in one transaction. A file
- * with less than 4 MiB of rows is loaded completely or not at all. Of a larger one, the transactions before a failure
- * stay, and the message says how much that is.
+ * The file is checked first and never written. Foreign keys are not checked during the load, and the statistics of ANALYZE are
+ * not loaded. Rows are committed in transactions of about 4 MiB, and each index in one transaction. A file with less than 4 MiB
+ * of rows is loaded completely or not at all. If loading a larger file fails, the earlier transactions stay committed, and the
+ * error message says how much was loaded.
  *
  * @param session the session, whose other calls wait until the load is done
  * @param path NUL-terminated UTF-8 path
- * @param progress counts rows; may be NULL
+ * @param progress reports progress in rows; may be NULL
  * @param data passed to `progress`
- * @note Blocks without a limit on the whole; each transaction has the session's timeout.
- * @return as dqlitepy_session_dump; DQLITEPY_MISUSE also if a transaction is open, the database already has an object of
- *   the same name, or this process has locked the file through another SQLite; DQLITEPY_INVALID also if the file is
- *   damaged, is no database, or has virtual tables; DQLITEPY_UNKNOWN if the last transaction may have been applied, or
- *   if transactions stay where another code would say that nothing was changed
+ * @note Blocks without an overall timeout; each transaction has the session's timeout.
+ * @return as dqlitepy_session_dump; DQLITEPY_MISUSE also if a transaction is open, the database already has an object of the
+ *   same name, or this process has locked the file through another SQLite; DQLITEPY_INVALID also if the file is damaged, is no
+ *   database, or has virtual tables; DQLITEPY_UNKNOWN if the last transaction may have been applied, or in place of a code that
+ *   means "nothing was changed" if earlier transactions stay committed
  * @since 0.2.0
  */
 int dqlitepy_session_load_file(dqlitepy_handle session,
@@ -2269,18 +2281,18 @@ int dqlitepy_session_load_file(dqlitepy_handle session,
 /**
  * Runs a SQL script, such as the output of sqlite3's .dump.
  *
- * Statements outside of the script's own transactions are put into transactions of about 4 MiB of SQL. After an error
- * the transactions before it stay, and the message names the line and how many statements were kept. A script that ends
- * inside a transaction is an error, and that transaction is rolled back. Rows are dropped. Settings and temporary tables
- * of the script end with it. As in sqlite3, foreign keys are not checked and delete no rows, unless the script sets
- * PRAGMA foreign_keys = ON outside a transaction; PRAGMA foreign_key_check lists rows without a parent row.
+ * Statements outside of the script's own transactions are put into transactions of about 4 MiB of SQL. After an error the
+ * transactions before it stay, and the message names the line and how many statements were kept. A script that ends inside a
+ * transaction is an error, and that transaction is rolled back. Result rows are discarded. Settings and temporary tables of the
+ * script end with it. As in sqlite3, foreign keys are not checked and delete no rows, unless the script sets PRAGMA foreign_keys
+ * = ON outside a transaction; PRAGMA foreign_key_check lists rows without a parent row.
  *
  * @param session the session, whose other calls wait until the script is done
  * @param sql UTF-8
  * @param sql_size bytes of `sql`; negative: `sql` ends with a NUL
- * @param progress counts bytes of the script; may be NULL
+ * @param progress reports progress in bytes of the script; may be NULL
  * @param data passed to `progress`
- * @note Blocks without a limit on the whole; each statement has the session's timeout.
+ * @note Blocks without an overall timeout; each statement has the session's timeout.
  * @return as dqlitepy_session_load_file
  * @since 0.2.0
  */
@@ -2293,17 +2305,17 @@ int dqlitepy_session_load_script(dqlitepy_handle session,
 /**
  * Executes a long SQL script as if each statement were passed to dqlitepy_session_exec, and reports how much has run.
  *
- * Unlike dqlitepy_session_load_script, it uses the session's own settings and transaction, and begins and ends no
- * transaction. Inside a transaction, consecutive INSERT, REPLACE, UPDATE and DELETE statements share requests, which makes
- * them several times faster. Rows are dropped. The script ends at its first error.
+ * Unlike dqlitepy_session_load_script, it uses the session's own settings and transaction, and begins and ends no transaction.
+ * Inside a transaction, consecutive INSERT, REPLACE, UPDATE and DELETE statements share requests, which makes them several times
+ * faster. Result rows are discarded. The script ends at its first error.
  *
  * @param session the session, whose other calls wait until the script is done
  * @param sql UTF-8 without a NUL inside
  * @param sql_size bytes of `sql`; negative: `sql` ends with a NUL
- * @param progress counts bytes of the script; may be NULL. After a failed statement it is called once more, with the
- *   offset at which the last successful statement ends, or 0
+ * @param progress reports progress in bytes of the script; may be NULL. After a failed statement it is called once more, with
+ *   the offset at which the last successful statement ends, or 0
  * @param data passed to `progress`
- * @note Blocks without a limit on the whole; each statement has the session's timeout.
+ * @note Blocks without an overall timeout; each statement has the session's timeout.
  * @return as dqlitepy_session_exec
  * @since 0.2.0
  */
@@ -2316,17 +2328,17 @@ int dqlitepy_session_exec_script(dqlitepy_handle session,
 /**
  * Reads the pages of the session's database that have changed since a version, or all pages.
  *
- * All pages belong to one state, which has everything that was committed before the call and nothing of an open transaction.
- * They arrive in rising order, and `take` is called at least once. The leader knows changes only since it was first asked;
- * after a change of leader, a restart, a deletion or a restore it sends all pages.
+ * All pages belong to one snapshot, which has everything that was committed before the call and nothing of an open transaction.
+ * They arrive in rising order, and `take` is called at least once. The leader tracks changes only from the first such call on.
+ * After a change of leader, a restart, a deletion or a restore it sends all pages.
  *
  * @param session the session, whose other calls wait until this one is done
  * @param lineage from an earlier call; 0 for all pages
  * @param index from the same call
  * @param take gets the pages
  * @param data passed to `take`
- * @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. Writers continue;
- *   the leader keeps their changes in memory until the call ends.
+ * @note Blocks without an overall timeout, but fails when nothing arrives for the session's timeout. Writers continue; the
+ *   leader keeps their changes in memory until the call ends.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (`take` is NULL), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `take` or dqlitepy_session_interrupt),
  *   DQLITEPY_INTERNAL, or DQLITEPY_SQL + SQLite's code: 12 if the leader is go-dqlite or another node without this call.
@@ -2349,13 +2361,12 @@ int dqlitepy_session_read_pages(dqlitepy_handle session,
  * submitted request gives exactly one result. Requests on one session, its statements and its rows run in the order of
  * submission. Sessions run in parallel, up to 64 at a time, and more if they are inside a transaction.
  *
- * All functions dqlitepy_queue_session_..., dqlitepy_queue_statement_... and dqlitepy_queue_rows_... copy their
- * arguments, do not block, and return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_FULL, DQLITEPY_SHUTDOWN
- * (the queue was closed) or DQLITEPY_INTERNAL (no thread). Only with DQLITEPY_OK a request was submitted. A request for
- * closing something is executed even if no thread is available. The result has the codes of the function that does the
- * same and blocks.
+ * All functions dqlitepy_queue_session_..., dqlitepy_queue_statement_... and dqlitepy_queue_rows_... copy their arguments, do
+ * not block, and return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_FULL, DQLITEPY_SHUTDOWN (the queue was
+ * closed) or DQLITEPY_INTERNAL (no thread). The request was submitted only if they return DQLITEPY_OK. A request for closing
+ * something is executed even if no thread is available. The result has the codes of the equivalent blocking function.
  *
- * @param capacity requests that the queue takes until their results are polled: 1 to 1048576; 0: 4096
+ * @param capacity the maximum number of requests whose results have not been polled yet: 1 to 1048576; 0: 4096
  * @param queue_out receives the queue, which the caller closes with dqlitepy_queue_close; 0 on failure
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_INTERNAL (no descriptor is left)
@@ -2365,8 +2376,8 @@ int dqlitepy_queue_open(uint64_t capacity,
                         dqlitepy_handle *queue_out);
 
 /**
- * Returns a descriptor that is readable while results wait, for select, poll, epoll, or an event loop such as asyncio or
- * libuv.
+ * Returns a file descriptor that is readable while results are waiting to be polled. Use it with select, poll, epoll, or an
+ * event loop such as asyncio or libuv.
  *
  * @param queue the queue
  * @param fd_out receives the descriptor, -1 on failure. It belongs to the queue and must not be read, written or closed.
@@ -2379,7 +2390,7 @@ int dqlitepy_queue_fd(dqlitepy_handle queue,
                       int *fd_out);
 
 /**
- * Fetches results in the order in which they arrived.
+ * Fetches the results of finished requests, oldest first.
  *
  * @param queue the queue
  * @param completions room for `max` results. The caller frees their messages and closes their handles
@@ -2410,7 +2421,7 @@ int dqlitepy_queue_cancel(dqlitepy_handle queue, uint64_t token);
  * Closes a queue. Waiting requests never run, running ones are cancelled, and results that were not polled are dropped
  * with everything they hold.
  *
- * Sessions, statements and rows that the caller has stay open, except those whose closing was submitted.
+ * The caller's sessions, statements and rows stay open, unless a request to close them was submitted.
  *
  * @param queue the queue
  * @note Blocks until the cancelled requests have ended.
@@ -2420,7 +2431,7 @@ int dqlitepy_queue_cancel(dqlitepy_handle queue, uint64_t token);
 int dqlitepy_queue_close(dqlitepy_handle queue);
 
 /**
- * Submits dqlitepy_session_open. The result's handle is the session.
+ * Queues an asynchronous dqlitepy_session_open. The result's `handle` is the new session.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2433,7 +2444,7 @@ int dqlitepy_queue_close(dqlitepy_handle queue);
 int dqlitepy_queue_session_open(dqlitepy_handle queue, uint64_t token, dqlitepy_handle node, const char *db_name);
 
 /**
- * Submits dqlitepy_session_open_addresses. The result's handle is the session.
+ * Queues an asynchronous dqlitepy_session_open_addresses. The result's `handle` is the new session.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2449,7 +2460,7 @@ int dqlitepy_queue_session_open_addresses(dqlitepy_handle queue,
                                           const char *db_name);
 
 /**
- * Submits dqlitepy_session_open_tls. The result's handle is the session.
+ * Queues an asynchronous dqlitepy_session_open_tls. The result's `handle` is the new session.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2471,7 +2482,7 @@ int dqlitepy_queue_session_open_tls(dqlitepy_handle queue,
                                     const char *pool);
 
 /**
- * Submits dqlitepy_session_close, after the session's earlier requests.
+ * Queues an asynchronous dqlitepy_session_close, which runs after the session's earlier requests.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2483,7 +2494,8 @@ int dqlitepy_queue_session_open_tls(dqlitepy_handle queue,
 int dqlitepy_queue_session_close(dqlitepy_handle queue, uint64_t token, dqlitepy_handle session);
 
 /**
- * Submits dqlitepy_session_exec, or with values dqlitepy_statement_exec of a statement to which they are bound.
+ * Queues an asynchronous dqlitepy_session_exec. If `values` are given, they are bound to the statement's parameters, and it runs
+ * as with dqlitepy_statement_exec.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2505,8 +2517,8 @@ int dqlitepy_queue_session_exec(dqlitepy_handle queue,
                                 uint64_t count);
 
 /**
- * Waits for a change of the session's database, as dqlitepy_session_await_change. The result has the new version as its
- * tail.
+ * Queues an asynchronous dqlitepy_session_await_change, which completes when the session's database changes. The result's `tail`
+ * member holds the database's new version.
  *
  * The request has no time limit and occupies no thread, and other requests on the session run meanwhile. It ends with a
  * change, with dqlitepy_queue_cancel, with DQLITEPY_SHUTDOWN when the node stops or a session without a node is closed,
@@ -2524,7 +2536,8 @@ int dqlitepy_queue_session_exec(dqlitepy_handle queue,
 int dqlitepy_queue_session_await_change(dqlitepy_handle queue, uint64_t token, dqlitepy_handle session, uint64_t since);
 
 /**
- * Submits dqlitepy_session_query, or with values dqlitepy_statement_query. The result's handle is the rows.
+ * Queues an asynchronous dqlitepy_session_query. If `values` are given, they are bound to the statement's parameters, and it
+ * runs as with dqlitepy_statement_query. The result's `handle` refers to the rows.
  *
  * The first rows arrive with the result. Reading them does not block: after the last one that has arrived,
  * dqlitepy_rows_step and dqlitepy_rows_fetch return DQLITEPY_MORE, and dqlitepy_queue_rows_more requests the next ones.
@@ -2550,7 +2563,7 @@ int dqlitepy_queue_session_query(dqlitepy_handle queue,
                                  uint64_t count);
 
 /**
- * Submits dqlitepy_statement_exec_batch for a statement that is given as text.
+ * Queues an asynchronous dqlitepy_statement_exec_batch, which executes `sql` once for each set of parameter values.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2574,7 +2587,8 @@ int dqlitepy_queue_session_exec_batch(dqlitepy_handle queue,
                                       uint64_t sets);
 
 /**
- * Submits dqlitepy_session_prepare. The result has the statement as its handle, and the tail.
+ * Queues an asynchronous dqlitepy_session_prepare. The result's `handle` is the statement, and its `tail` is the number of SQL
+ * bytes consumed.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2592,8 +2606,8 @@ int dqlitepy_queue_session_prepare(dqlitepy_handle queue,
                                    int64_t sql_size);
 
 /**
- * Submits dqlitepy_statement_exec with the values that are bound now. The statement can be bound, submitted again or
- * finalized at once.
+ * Queues an asynchronous dqlitepy_statement_exec with the currently bound values. The statement can be rebound, submitted again
+ * or finalized at once.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2605,8 +2619,8 @@ int dqlitepy_queue_session_prepare(dqlitepy_handle queue,
 int dqlitepy_queue_statement_exec(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement);
 
 /**
- * Submits dqlitepy_statement_query with the values that are bound now. The result's handle is the rows, which behave as
- * those of dqlitepy_queue_session_query.
+ * Queues an asynchronous dqlitepy_statement_query with the currently bound values. The result's `handle` refers to the rows,
+ * which behave as those of dqlitepy_queue_session_query.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2618,7 +2632,8 @@ int dqlitepy_queue_statement_exec(dqlitepy_handle queue, uint64_t token, dqlitep
 int dqlitepy_queue_statement_query(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement);
 
 /**
- * Submits dqlitepy_statement_exec_batch with the sets that were kept, which are used up.
+ * Queues an asynchronous dqlitepy_statement_exec_batch. This consumes the parameter sets added with
+ * dqlitepy_statement_add_batch.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2630,7 +2645,8 @@ int dqlitepy_queue_statement_query(dqlitepy_handle queue, uint64_t token, dqlite
 int dqlitepy_queue_statement_exec_batch(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement);
 
 /**
- * Requests the next rows after DQLITEPY_MORE. When the result DQLITEPY_OK arrives, reading continues.
+ * Requests the next rows of a query after a read has returned DQLITEPY_MORE. The caller can continue reading once this request
+ * completes with DQLITEPY_OK.
  *
  * At most one message of rows, about 64 KiB or one row, is in memory.
  *
@@ -2644,8 +2660,8 @@ int dqlitepy_queue_statement_exec_batch(dqlitepy_handle queue, uint64_t token, d
 int dqlitepy_queue_rows_more(dqlitepy_handle queue, uint64_t token, dqlitepy_handle rows);
 
 /**
- * Submits dqlitepy_rows_close. Rows that were read to DQLITEPY_DONE can also be closed with dqlitepy_rows_close without
- * blocking.
+ * Queues an asynchronous dqlitepy_rows_close. Rows that were read to DQLITEPY_DONE can also be closed directly with
+ * dqlitepy_rows_close, which then does not block.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2659,7 +2675,7 @@ int dqlitepy_queue_rows_close(dqlitepy_handle queue, uint64_t token, dqlitepy_ha
 /* ======== Data directories, log, metrics ======== */
 
 /**
- * Examines a node's data directory without changing it, also while its node runs. go-dqlite's directories are supported.
+ * Inspects a node's data directory without changing it. The node may be running. go-dqlite's directories are supported.
  *
  * The result is a JSON object with these members: `running` (a process holds the directory); `node` (id and address, or
  * null); `members` (id, address and role, from the newest list in the log); `term` and `voted_for`; `last_index` and
@@ -2693,13 +2709,13 @@ int dqlitepy_directory_inspect(const char *path,
 int dqlitepy_directory_addresses(const char *path, char **csv_out);
 
 /**
- * Sets the function that receives the library's log messages. There is one for the process. Without it nothing is
- * logged, and the library never writes to stdout or stderr.
+ * Sets the process-wide callback that receives the library's log messages. Without a callback nothing is logged. The library
+ * never writes to stdout or stderr.
  *
- * The calls come from one thread of the library, one at a time, and may use any function of this library. A slow
- * callback misses messages, is told how many, and delays nothing else. When this function returns, the former callback
- * was called for the last time and has received everything that was logged until then (for a second at most). Called
- * from inside a callback, it returns at once, and the running call is the last one. A forked child begins without a callback.
+ * The calls come from one thread of the library, one at a time, and may use any function of this library. A slow callback does
+ * not delay the library: messages are dropped instead, and their number is logged. The previous callback gets up to one second
+ * to receive the pending messages, and is never called after this function returns. Called from inside a callback, this function
+ * returns at once, and the running call is the last one. A forked child begins without a callback.
  *
  * @param callback the function; NULL removes the current one
  * @param data passed to each call; must stay valid until the callback is replaced or removed
@@ -2711,8 +2727,8 @@ int dqlitepy_set_log_callback(dqlitepy_log_callback callback,
                               void *data);
 
 /**
- * Returns the metrics of the process: everything that nodes, clients and sessions have done since the library was
- * loaded, the number of handles, and the metrics of each node with a handle.
+ * Returns the metrics of the whole process. They cover all activity of nodes, clients and sessions since the library was loaded,
+ * the number of handles, and each node that has a handle.
  *
  * JSON is an object with a member for each metric: `{"type": ..., "help": ..., "samples": [{"labels": {...}, "value":
  * ...}]}`; a histogram has count, sum and buckets instead of value. The other format is Prometheus' text format 0.0.4
@@ -2754,8 +2770,8 @@ int dqlitepy_client_metrics(dqlitepy_handle handle, int format, char **text_out)
 /* ======== TLS: who may connect ======== */
 
 /**
- * Sets the certificate of this process. Clients, sessions and nodes that are created later use TLS with it, unless they get
- * their own.
+ * Sets the default TLS certificate of this process. Clients, sessions and nodes that are created later use it, unless they are
+ * given their own.
  *
  * Each string is the path of a PEM file or PEM text. Files are read again when they change.
  *
@@ -2795,8 +2811,8 @@ int dqlitepy_node_set_tls(dqlitepy_handle handle,
                           const char *clients);
 
 /**
- * Sets whether a node with TLS also accepts connections without it (default: 0), and connects without it to members that do not
- * use TLS. This is for the time in which a cluster moves to TLS: docs/operating/security.md lists the steps.
+ * Sets whether a node with TLS also allows unencrypted connections (default: 0). If so, the node accepts them, and uses them to
+ * reach members without TLS. Enable this while a cluster migrates to TLS; docs/operating/security.md lists the steps.
  *
  * @param handle a node that does not run
  * @param accepted 0 or another value
@@ -2852,8 +2868,8 @@ int dqlitepy_session_open_tls(const char *addresses_csv,
  * docs/using/extension.md.
  *
  * It registers the VFS "dqlitepy" as the default. Connections that are opened later use a replicated database if their file is a
- * marker or their URI has vfs=dqlitepy, address or cluster; all other files work as before. Further calls do nothing, except
- * that they make it the default again after sqlite3_shutdown.
+ * marker (a small file that names the cluster), or if their URI has the parameter vfs=dqlitepy, address or cluster. All other
+ * files work as before. Further calls do nothing, except that they make the VFS the default again after sqlite3_shutdown.
  *
  * @param connection the sqlite3 connection that loads the extension; it may be closed afterwards
  * @param message_out NULL, or receives the reason for a failure, which the caller frees with sqlite3_free

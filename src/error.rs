@@ -21,7 +21,7 @@ pub(crate) enum Kind {
     Internal,
     /// The deadline passed; nothing was changed, a retry is safe.
     Timeout,
-    /// It is not known whether the change was applied.
+    /// The outcome is unknown: the change may or may not have been applied.
     Unknown,
     /// The connection was lost; nothing was changed, a retry is safe.
     Retry,
@@ -66,7 +66,7 @@ impl Kind {
     ];
 }
 
-/// An error: its kind, a message for people, and SQLite's extended code (0 = none).
+/// The library's error type: a kind, a human-readable message, and SQLite's extended result code (0 = none).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Error {
     kind: Kind,
@@ -109,7 +109,7 @@ impl Error {
         Self::new(Kind::Misuse, message)
     }
 
-    /// Prefixes the message with `place`.
+    /// Prefixes the message with `place`, which says where the error happened: "place: message".
     pub(crate) fn at(mut self, place: impl fmt::Display) -> Self {
         self.message = format!("{place}: {}", self.message);
         self

@@ -1,5 +1,5 @@
-//! Puts dqlite behind a C ABI. docs/internals/architecture.md describes the modules, and tests/architecture.rs checks which of
-//! them may use which.
+//! Exposes dqlite (SQLite replicated with Raft) through a C ABI. docs/internals/architecture.md describes the modules, and
+//! tests/architecture.rs checks the dependencies between them.
 
 mod client;
 mod consensus;

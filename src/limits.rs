@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// Returns `limit` unchanged. The simulation tests replace this function with one that lowers limits at random, so that small
-/// test databases reach them.
+/// Marks `limit` as a value that tests may lower, so that small test databases reach it. In normal builds this returns `limit`
+/// unchanged. The simulation tests lower such limits at random.
 #[cfg(not(test))]
 pub(crate) const fn tunable(limit: usize) -> usize {
     limit
@@ -12,7 +12,7 @@ pub(crate) const fn tunable(limit: usize) -> usize {
 
 #[cfg(test)]
 thread_local! {
-    /// The limits that the unit test on this thread has lowered, each with its new value.
+    /// The limit overrides of the unit test on this thread, as (default value, lowered value) pairs. `tunable` applies them.
     pub(crate) static LOWERED: std::cell::RefCell<Vec<(usize, usize)>> = const { std::cell::RefCell::new(Vec::new()) };
 }
 
@@ -28,7 +28,7 @@ pub(crate) fn tunable(limit: usize) -> usize {
 /// A process-wide timeout that the host application can override.
 pub(crate) struct Settable {
     usual_ms: u32,
-    /// The overriding value, or 0 to use the default `usual_ms`.
+    /// The overriding timeout in milliseconds, or 0 to use the default.
     set_ms: AtomicU32,
 }
 
@@ -100,37 +100,38 @@ pub(crate) static CLIENT_CALL: Settable = Settable::new(10_000);
 /// continues in the background.
 pub(crate) static START: Settable = Settable::new(30_000);
 
-/// The timeout for asking one node who the leader is. It keeps an unreachable host from using up the caller's whole timeout.
+/// The timeout for asking one node who the leader is. Without it, an unreachable host could use up the caller's whole timeout.
 pub(crate) const PROBE: Duration = Duration::from_secs(2);
 
 /// A short timeout for a node that should answer at once. For example, a leader search waits this long for the likeliest node
 /// before it asks all others.
 pub(crate) const QUICK: Duration = Duration::from_millis(300);
 
-/// The interval at which a session that waits for a response checks whether the leader was replaced. It is well below the 0.9 s
-/// needed to replace a leader whose machine has vanished. Each check costs a few round trips.
+/// The interval at which a session checks for a leader change while it waits for a response. The interval is well below the 0.9 s
+/// that replacing an unreachable leader takes. Each check costs a few round trips.
 pub(crate) const LEADER_LOOK: Duration = Duration::from_millis(100);
 
-/// How long a local read waits for this node's replica to catch up before the read is sent to the leader. This allows several
-/// round trips but is shorter than an election.
+/// The maximum time that a local read waits for this node's replica to catch up. After that, the read is sent to the leader. The
+/// time allows several round trips but is shorter than an election.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
 
-/// How long after the last local read a node keeps polling the leader for its commit index.
+/// The idle timeout for polling the leader's commit index, which local reads need. A node stops polling this long after its last
+/// local read.
 pub(crate) const READS_IDLE: Duration = Duration::from_secs(10);
 
 /// The maximum number of nodes that a leader search queries concurrently.
 pub(crate) const PROBES: usize = 10;
 
-/// The timeout of one attempt at a membership change in which no member has to catch up with the log. The change takes two round
-/// trips to a majority, so a leader that needs longer has lost its followers and may have been replaced.
+/// The timeout of one attempt to change the cluster's membership, if no member has to catch up with the log first. Such a change
+/// takes two round trips to a majority. A leader that needs longer has lost its followers and may have been replaced.
 pub(crate) const CHANGE: Duration = Duration::from_secs(5);
 
-/// How long a stopping leader may take to transfer leadership. Writes are blocked during the transfer, so after this long it is
-/// faster to let the others hold an election.
+/// The timeout for transferring leadership when a leader stops. Writes are blocked during the transfer, so after this time an
+/// election is faster.
 pub(crate) const GIVE_LEAD: Duration = Duration::from_millis(500);
 
-/// The maximum replication lag, in bytes, at which a stopping leader still transfers leadership to a voter. Writes are blocked
-/// while the voter catches up, so with more lag an election (about 0.1 s) is faster.
+/// The maximum replication lag, in bytes, of a voter to which a stopping leader transfers leadership. Writes are blocked while
+/// the voter catches up, so with more lag an election (about 0.1 s) is faster.
 pub(crate) const HEIR_LACKS: u64 = 1 << 20;
 
 /// The timeout for stopping a node.
@@ -159,7 +160,8 @@ pub(crate) const NO_DATABASE: [&str; 2] = ["-wal", "-journal"];
 /// announce 32 GiB.
 pub(crate) const RESPONSE: u64 = 2 << 30;
 
-/// The maximum number of idle sessions kept for reuse, per database. They serve concurrent reads and the SQLite extension.
+/// The maximum number of idle sessions kept for reuse, per database. Concurrent reads and the SQLite extension use these
+/// sessions.
 pub(crate) const SPARES: usize = 16;
 
 /// The maximum number of messages queued for the log callback. Further messages are dropped, and their count is logged.
@@ -171,7 +173,7 @@ pub(crate) const LOG_MESSAGE: usize = 4096;
 /// The timeout for reading a data directory while collecting metrics, in case the disk hangs.
 pub(crate) const DIRECTORY_LOOK: Duration = Duration::from_secs(1);
 
-/// How long removing the log callback waits for queued messages to be delivered.
+/// The timeout for delivering the queued log messages when the log callback is removed.
 pub(crate) const LOG_DRAIN: Duration = Duration::from_secs(1);
 
 /// The largest SQL value, in bytes. This is SQLite's default limit, which the engine keeps.
@@ -190,13 +192,13 @@ pub(crate) const CACHED_STATEMENTS: usize = 16;
 pub(crate) const GROUP: usize = 64;
 pub(crate) const GROUP_BYTES: usize = PIPELINE_BYTES;
 
-/// The minimum time until its deadline that a call must have left to run a group commit on behalf of other callers.
+/// The minimum remaining timeout that a call needs to run a group commit, which also commits other callers' statements.
 pub(crate) const GROUP_TIME: Duration = Duration::from_secs(2);
 
-/// How long past its deadline a call waits for a group commit that already contains its statement.
+/// The grace period after a call's deadline, if the call's statement is already part of a running group commit.
 pub(crate) const GROUP_GRACE: Duration = Duration::from_millis(100);
 
-/// The default time that a session retries while another session holds the write lock. It exceeds `BUSY_TIMEOUT_MS`.
+/// The default timeout for retrying a statement while another session holds the write lock. It exceeds `BUSY_TIMEOUT_MS`.
 pub(crate) const SESSION_BUSY: Duration = Duration::from_secs(10);
 
 /// The maximum bytes of unread rows that are drained when a result is closed, so that the connection can be reused. Beyond this
@@ -212,8 +214,8 @@ pub(crate) const PIPELINE_BYTES: usize = 64 << 10;
 /// The maximum bytes of values or SQL in one bulk request, which carries many statements or parameter sets. That is a few
 /// milliseconds of work for the leader.
 pub(crate) const BULK_BYTES: usize = 64 << 10;
-/// The minimum number of parameter sets for which a batch is sent as one (bulk) request. Smaller batches are faster as one
-/// request per set, because a bulk request is always handed to the leader's thread pool.
+/// The minimum number of parameter sets at which a batch is sent as a single bulk request. Smaller batches are faster with one
+/// request per set, because a bulk request always pays for a switch to the leader's thread pool.
 pub(crate) const BULK_SETS: usize = 16;
 
 /// The highest parameter number that the engine's SQLite allows.
@@ -241,8 +243,8 @@ pub(crate) const QUEUE_MOST: usize = 1 << 20;
 /// The maximum number of worker threads, shared by all request queues. Each busy session needs one.
 pub(crate) const QUEUE_THREADS: usize = 64;
 
-/// The worker thread limit for sessions inside a transaction. It is higher than `QUEUE_THREADS`, because all other threads may be
-/// blocked on that transaction's lock.
+/// The maximum number of worker threads, including those for sessions inside a transaction. It exceeds `QUEUE_THREADS`, because
+/// all ordinary threads may be blocked on such a transaction's lock.
 pub(crate) const QUEUE_THREADS_URGENT: usize = 256;
 
 /// The idle time after which a queue's thread exits.

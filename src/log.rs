@@ -28,22 +28,22 @@ pub(crate) enum Level {
     Error,
 }
 
-/// The callback that receives the messages.
+/// The log callback, which receives each message with its severity.
 pub(crate) type Sink = Box<dyn Fn(Level, &str) + Send + Sync>;
 
-/// A fast check for whether a log callback may be installed. It can be wrong in a forked child, which inherits the flag but not
-/// the callback.
+/// A flag that is true if a log callback may be installed, for a fast check before logging. A forked child inherits the flag but
+/// not the callback.
 static WANTED: AtomicBool = AtomicBool::new(false);
 
 static STATE: PerProcess<Mutex<State>> = PerProcess::new();
 
 thread_local! {
-    /// True on the thread that delivers messages to the sink. Comparing thread ids would not work, because `thread::current` is
-    /// unavailable while a thread exits.
+    /// A flag that is true on the thread that calls the log callback. Comparing thread ids would not work, because
+    /// `thread::current` is unavailable while a thread exits.
     static HANDS_OVER: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Notified when a message is queued, a call of the sink returns, or the sink is replaced.
+/// The condition variable of the log state. It is notified when a message is queued, or the log callback returns or is replaced.
 static CHANGED: PerProcess<Condvar> = PerProcess::new();
 
 #[derive(Default)]
@@ -84,8 +84,9 @@ fn write(level: Level, message: fmt::Arguments<'_>) {
     }
 }
 
-/// Replaces the sink. The old sink receives the queued messages for up to `LOG_DRAIN`, and is never called after this returns.
-/// Called from inside the sink, this drops the queued messages and returns at once. `spawn` starts a named thread.
+/// Replaces the log callback (`sink`). The old callback receives the queued messages for up to `LOG_DRAIN`, and is never called
+/// after this returns. A call from inside the callback drops the queued messages and returns at once. `spawn` starts a named
+/// thread.
 pub(crate) fn set(sink: Option<Sink>, spawn: fn(&str, fn()) -> io::Result<()>) -> Result<()> {
     let mut state = STATE.get().lock();
     if HANDS_OVER.get() {
@@ -111,7 +112,8 @@ pub(crate) fn set(sink: Option<Sink>, spawn: fn(&str, fn()) -> io::Result<()>) -
     Ok(())
 }
 
-/// Waits up to `LOG_DRAIN` for the queue to empty, then without limit for the sink's current call.
+/// Waits until the log callback has finished. Queued messages get up to `LOG_DRAIN` to be delivered, and the rest are dropped. A
+/// running call of the callback is awaited without a timeout.
 fn wait_for_last_call(state: &mut MutexGuard<'_, State>) {
     let deadline = Instant::now() + limits::LOG_DRAIN;
     state.ending += 1;
@@ -186,7 +188,7 @@ mod tests {
 
     use super::*;
 
-    /// Serializes these tests, because the log callback is process-wide.
+    /// A lock that serializes this module's tests, because the log callback is process-wide.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     const SOON: Duration = Duration::from_secs(10);
 

@@ -56,8 +56,8 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Returns a key file's path for use in messages, or a placeholder if the file does not exist and the path looks like a key. A
-/// user may have passed the key itself, in any encoding, instead of a path.
+/// Returns a key file's path for use in messages. Returns a placeholder instead if the file does not exist and the path looks
+/// like a key, because a user may have passed the key itself by mistake.
 pub(crate) fn file_name(path: &Path) -> Cow<'_, str> {
     let text = path.to_string_lossy();
     let is_random = |word: &str| {

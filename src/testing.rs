@@ -1,4 +1,4 @@
-//! Provides what the tests of all modules share: addresses, deadlines, waiting and temporary directories.
+//! Provides shared test helpers for addresses, deadlines, waiting and temporary directories.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -81,8 +81,8 @@ impl Drop for Dir {
     }
 }
 
-/// Runs `body`, which returns a duration that it has measured. Durations depend on the machine's load, so only `make bench-counts`
-/// checks that it is below `most` (CHECK_BENCHMARKS=1). The names of such tests begin with `timed_`.
+/// Runs the benchmark `body`, which returns the duration that it measured. Asserts that the duration is below `most` only under
+/// `make bench-counts` (CHECK_BENCHMARKS=1), because timing depends on the machine's load. Name such tests `timed_...`.
 #[cfg(test)]
 pub(crate) fn benchmark(most: Duration, body: impl FnOnce() -> Duration) {
     let taken = body();

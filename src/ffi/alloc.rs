@@ -1,7 +1,7 @@
 //! Defines the global allocator, and hands memory over to C callers.
 //!
-//! The library allocates with libc's malloc, so a finished `Vec` can be handed over without a copy and freed with
-//! `dqlitepy_free` or `free`. Only a block from the emergency reserve has to be copied first.
+//! The library allocates with libc's malloc, so a finished `Vec` can be handed over without a copy and freed with `dqlitepy_free`
+//! or `free`. The exception is a block from the emergency memory reserve (used when malloc fails), which is copied first.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::{c_char, c_void};
@@ -23,12 +23,12 @@ const NATURAL: usize = 16;
 /// `render::text` relies on. The unused pages cost no memory unless the application has called mlockall.
 const LARGE: usize = 1 << 20;
 
-/// The minimum capacity of a large buffer. It exceeds glibc's DEFAULT_MMAP_THRESHOLD_MAX, so the block is memory-mapped. A
-/// mapping grows without a copy, whereas each resize on the heap would leave a hole.
+/// The minimum capacity of a large buffer, in bytes. The value exceeds glibc's DEFAULT_MMAP_THRESHOLD_MAX, so the block is
+/// memory-mapped. A mapping grows without a copy, whereas each resize on the heap would leave a hole.
 const ROOM: usize = (32 << 20) + HUGE;
 
-/// The size of a huge page. One huge-page fault costs as much as 25 normal page faults. Faulting in 10 MB of normal pages takes 5
-/// ms.
+/// The size of a huge page, in bytes. Huge pages make large buffers cheaper: one fault costs only as much as 25 normal page
+/// faults, and faulting in 10 MB of normal pages takes 5 ms.
 const HUGE: usize = 2 << 20;
 
 // SAFETY: malloc, calloc, realloc and free keep the promises of GlobalAlloc for alignments up to NATURAL; beyond that
@@ -136,7 +136,7 @@ fn roomy(size: usize) -> *mut c_void {
 /// Copies `size` bytes and releases each source page once it is copied, so that the data is never in memory twice.
 ///
 /// # Safety
-/// Both blocks have `size` bytes and are distinct; those of `from` are lost.
+/// Both blocks have `size` bytes and are distinct. The content of `from` is lost.
 unsafe fn carry(from: *mut u8, to: *mut u8, size: usize) {
     for start in (0..size).step_by(HUGE) {
         let piece = HUGE.min(size - start);
@@ -167,7 +167,7 @@ pub(super) fn into_c_string(mut bytes: Vec<u8>) -> *mut c_char {
     if shrunk.is_null() { block.cast() } else { shrunk.cast() }
 }
 
-/// Like `into_c_string`, but returns an error if memory runs out.
+/// Converts bytes without a NUL into a C string that the caller owns. Returns an error if memory runs out.
 pub(super) fn handed_over(bytes: Vec<u8>) -> Result<*mut c_char> {
     let size = bytes.len();
     let text = into_c_string(bytes);
@@ -189,8 +189,8 @@ fn from_reserve(bytes: &[u8]) -> *mut c_char {
     block.cast()
 }
 
-/// Returns the largest capacity worth keeping for a string of `size` bytes that is handed to the caller. Large strings are
-/// rounded up to whole huge pages, because splitting one costs more than it saves.
+/// Returns the maximum capacity that a string of `size` bytes may keep when it is handed to the C caller. For large strings this
+/// is rounded up to whole huge pages, because splitting a huge page costs more than it saves.
 fn worth(size: usize) -> usize {
     const SHORT: usize = 128;
     if size < HUGE / 4 {
@@ -199,7 +199,7 @@ fn worth(size: usize) -> usize {
     size.next_multiple_of(HUGE)
 }
 
-/// Frees what `into_c_string` handed out.
+/// Frees a string that `into_c_string` returned.
 ///
 /// # Safety
 /// `block` is NULL or came from `into_c_string` (or malloc) and is not used again.

@@ -1,4 +1,4 @@
-//! Reads callers' arguments; all unsafe access to their memory is here.
+//! Converts the arguments of C callers to Rust values. All unsafe access to the callers' memory is here.
 
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub(super) fn read_mode(mode: c_int, max_age_ms: c_uint) -> Result<(ReadMode, bo
     Ok((where_to, local_only))
 }
 
-/// Borrows a required output parameter. It is cleared at once, so that a failure leaves no garbage in it.
+/// Borrows a required output parameter and clears it, so that a failed call leaves no garbage there.
 ///
 /// # Safety
 /// `pointer` is NULL or points to a writable place that nobody else uses through the call.
@@ -53,7 +53,7 @@ pub(super) unsafe fn out<'a, T: Default>(pointer: *mut T, name: &str) -> Result<
     }
 }
 
-/// Like `out`, for a string that the caller will own.
+/// Borrows a required output parameter for a string that the caller will own, and sets it to NULL.
 ///
 /// # Safety
 /// As for `out`.
@@ -80,7 +80,7 @@ pub(super) unsafe fn optional_out<'a, T: Default>(pointer: *mut T) -> Option<&'a
     })
 }
 
-/// Like `out`, for a pointer that the caller will borrow.
+/// Borrows a required output parameter for a pointer that the caller will only borrow, and sets it to NULL.
 ///
 /// # Safety
 /// As for `out`.
@@ -132,7 +132,7 @@ impl Numbers<'_> {
     }
 }
 
-/// Borrows a caller's text of `length` bytes, or up to its NUL if the length is negative. A NUL inside is refused.
+/// Borrows a caller's text of `length` bytes, or up to its NUL if `length` is negative. Fails if the text has an embedded NUL.
 ///
 /// # Safety
 /// `pointer` is NULL or points to `length` bytes, or to a NUL-terminated string, that stay unchanged through the call.

@@ -21,7 +21,7 @@ use crate::ffi::{args, dqlitepy_handle, object};
 /// @since 0.2.0
 pub type dqlitepy_progress_callback = Option<unsafe extern "C" fn(data: *mut c_void, done: u64, total: u64) -> c_int>;
 
-/// Runs `call` on the session with `progress` wrapped in a closure, and records any error in the session.
+/// Runs `call` on the session, passing it the C callback `progress` as a closure. Records any error in the session.
 ///
 /// # Safety
 /// `progress` is NULL or safe to call with `data` until this returns.
@@ -42,16 +42,16 @@ unsafe fn watched(
 
 /// Writes a copy of the session's database to a file that any SQLite can open.
 ///
-/// The copy is the database at one moment after the call began: everything that was committed until then, and nothing of
-/// an open transaction. It is a single file, readable by its owner only. A file of that name is replaced only when the copy is
-/// complete, on the disk, and has passed the check of dqlitepy_session_restore; a failure leaves the old one.
+/// The copy is the database at one moment after the call began: everything that was committed until then, and nothing of an open
+/// transaction. It is a single file, readable by its owner only. A file of that name is replaced only when the copy is complete,
+/// on the disk, and has passed the check of dqlitepy_session_restore; a failure leaves the old file.
 ///
 /// @param session the session, whose other calls wait until the copy is done
 /// @param path NUL-terminated UTF-8 path
-/// @param progress counts bytes; may be NULL
+/// @param progress reports progress in bytes; may be NULL
 /// @param data passed to `progress`
-/// @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. A leader of go-dqlite
-///   or of some builds of 0.2 needs as much memory again as the database has, and sends at most 2 GiB.
+/// @note Blocks without an overall timeout, but fails when nothing arrives for the session's timeout. A leader of go-dqlite or of
+///   some builds of 0.2 needs as much memory again as the database has, and sends at most 2 GiB.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
 ///   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
@@ -74,33 +74,33 @@ pub unsafe extern "C" fn dqlitepy_session_dump(
     })
 }
 
-/// Flag of dqlitepy_session_restore: the database may have tables, which are replaced.
+/// Flag for dqlitepy_session_restore: allows restoring into a database that already has tables, and replaces them.
 pub const DQLITEPY_RESTORE_REPLACE: c_uint = 1;
-/// Flag of dqlitepy_session_restore: a database may be emptied first if the file is too large to replace it in one commit.
-/// Other sessions then see it empty until the restore is done. It needs DQLITEPY_RESTORE_REPLACE and a safety copy.
+/// Flag for dqlitepy_session_restore: allows emptying the database first if the file is too large to restore in one commit. Other
+/// sessions then see an empty database until the restore is done. Requires DQLITEPY_RESTORE_REPLACE and `safety_copy`.
 pub const DQLITEPY_RESTORE_EMPTY_FIRST: c_uint = 2;
 
-/// Makes the session's database a copy of a SQLite file, with everything that the file contains.
+/// Replaces the session's database with the complete content of a SQLite file.
 ///
 /// The file is checked first and never written. It may have virtual tables, statistics, and collations or modules that this
 /// library lacks. Other page sizes than 4096 are converted, and a WAL is merged, in a temporary copy beside the file. Other
 /// sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
 ///
-/// A database without tables takes a file of any size. One with tables is replaced in one commit, which has to fit into the
-/// leader's memory limit and into 480 MiB unless every member uses file mode. A file for which the memory limit of a member has no
-/// room is refused with DQLITEPY_SQL + 13 before anything changes. A leader
-/// of go-dqlite or of some builds of 0.2 gets rows instead of pages, with the limits of dqlitepy_session_load_file, and
-/// atomically only up to that size.
+/// A file of any size can be restored into a database without tables. A database with tables is replaced in one commit, which has
+/// to fit into the leader's memory limit and into 480 MiB unless every member uses file mode. A file that would exceed a member's
+/// memory limit is refused with DQLITEPY_SQL + 13 before anything changes. A leader of go-dqlite or of some builds of 0.2 gets
+/// rows instead of pages, with the limits of dqlitepy_session_load_file, and atomically only up to that size.
 ///
 /// @param session the session, whose other calls wait until the restore is done
 /// @param path NUL-terminated UTF-8 path
 /// @param flags 0, or DQLITEPY_RESTORE_... joined with |
 /// @param safety_copy NULL, or the NUL-terminated UTF-8 path of a file that does not exist. A database with tables is copied
 ///   there first, and nobody can write between the copy and the restore
-/// @param progress counts bytes, of the safety copy and then of the file; rows under an older leader; may be NULL
+/// @param progress reports bytes, first of the safety copy and then of the file (rows if the leader is an older version); may be
+///   NULL
 /// @param data passed to `progress`
-/// @note Blocks without a limit on the whole; each step has the session's timeout. Writers wait as for any transaction. The
-///   leader needs about four times the size of a commit in free memory.
+/// @note Blocks without an overall timeout; each step has the session's timeout. Writers wait as for any transaction. The leader
+///   needs about four times the size of a commit in free memory.
 /// @return as dqlitepy_session_dump; DQLITEPY_MISUSE also if a transaction is open, the database has tables and
 ///   DQLITEPY_RESTORE_REPLACE is missing, or this process has locked the file through another SQLite; DQLITEPY_INVALID also
 ///   if the file is empty, damaged or no database, `safety_copy` exists, or an older member could not start with the file's
@@ -147,20 +147,20 @@ pub unsafe extern "C" fn dqlitepy_session_restore(
 /// Adds the content of a SQLite file to the session's database, row by row: tables with all rows, indexes, views, triggers,
 /// AUTOINCREMENT counters, user_version and application_id. To bring back a backup, use dqlitepy_session_restore.
 ///
-/// The file is checked first and never written. Foreign keys are not checked during the load, and the statistics of
-/// ANALYZE are not loaded. Rows are committed in transactions of about 4 MiB, and each index in one transaction. A file
-/// with less than 4 MiB of rows is loaded completely or not at all. Of a larger one, the transactions before a failure
-/// stay, and the message says how much that is.
+/// The file is checked first and never written. Foreign keys are not checked during the load, and the statistics of ANALYZE are
+/// not loaded. Rows are committed in transactions of about 4 MiB, and each index in one transaction. A file with less than 4 MiB
+/// of rows is loaded completely or not at all. If loading a larger file fails, the earlier transactions stay committed, and the
+/// error message says how much was loaded.
 ///
 /// @param session the session, whose other calls wait until the load is done
 /// @param path NUL-terminated UTF-8 path
-/// @param progress counts rows; may be NULL
+/// @param progress reports progress in rows; may be NULL
 /// @param data passed to `progress`
-/// @note Blocks without a limit on the whole; each transaction has the session's timeout.
-/// @return as dqlitepy_session_dump; DQLITEPY_MISUSE also if a transaction is open, the database already has an object of
-///   the same name, or this process has locked the file through another SQLite; DQLITEPY_INVALID also if the file is
-///   damaged, is no database, or has virtual tables; DQLITEPY_UNKNOWN if the last transaction may have been applied, or
-///   if transactions stay where another code would say that nothing was changed
+/// @note Blocks without an overall timeout; each transaction has the session's timeout.
+/// @return as dqlitepy_session_dump; DQLITEPY_MISUSE also if a transaction is open, the database already has an object of the
+///   same name, or this process has locked the file through another SQLite; DQLITEPY_INVALID also if the file is damaged, is no
+///   database, or has virtual tables; DQLITEPY_UNKNOWN if the last transaction may have been applied, or in place of a code that
+///   means "nothing was changed" if earlier transactions stay committed
 /// @since 0.2.0
 ///
 /// # Safety
@@ -186,18 +186,18 @@ pub unsafe extern "C" fn dqlitepy_session_load_file(
 
 /// Runs a SQL script, such as the output of sqlite3's .dump.
 ///
-/// Statements outside of the script's own transactions are put into transactions of about 4 MiB of SQL. After an error
-/// the transactions before it stay, and the message names the line and how many statements were kept. A script that ends
-/// inside a transaction is an error, and that transaction is rolled back. Rows are dropped. Settings and temporary tables
-/// of the script end with it. As in sqlite3, foreign keys are not checked and delete no rows, unless the script sets
-/// PRAGMA foreign_keys = ON outside a transaction; PRAGMA foreign_key_check lists rows without a parent row.
+/// Statements outside of the script's own transactions are put into transactions of about 4 MiB of SQL. After an error the
+/// transactions before it stay, and the message names the line and how many statements were kept. A script that ends inside a
+/// transaction is an error, and that transaction is rolled back. Result rows are discarded. Settings and temporary tables of the
+/// script end with it. As in sqlite3, foreign keys are not checked and delete no rows, unless the script sets PRAGMA foreign_keys
+/// = ON outside a transaction; PRAGMA foreign_key_check lists rows without a parent row.
 ///
 /// @param session the session, whose other calls wait until the script is done
 /// @param sql UTF-8
 /// @param sql_size bytes of `sql`; negative: `sql` ends with a NUL
-/// @param progress counts bytes of the script; may be NULL
+/// @param progress reports progress in bytes of the script; may be NULL
 /// @param data passed to `progress`
-/// @note Blocks without a limit on the whole; each statement has the session's timeout.
+/// @note Blocks without an overall timeout; each statement has the session's timeout.
 /// @return as dqlitepy_session_load_file
 /// @since 0.2.0
 ///
@@ -225,17 +225,17 @@ pub unsafe extern "C" fn dqlitepy_session_load_script(
 
 /// Executes a long SQL script as if each statement were passed to dqlitepy_session_exec, and reports how much has run.
 ///
-/// Unlike dqlitepy_session_load_script, it uses the session's own settings and transaction, and begins and ends no
-/// transaction. Inside a transaction, consecutive INSERT, REPLACE, UPDATE and DELETE statements share requests, which makes
-/// them several times faster. Rows are dropped. The script ends at its first error.
+/// Unlike dqlitepy_session_load_script, it uses the session's own settings and transaction, and begins and ends no transaction.
+/// Inside a transaction, consecutive INSERT, REPLACE, UPDATE and DELETE statements share requests, which makes them several times
+/// faster. Result rows are discarded. The script ends at its first error.
 ///
 /// @param session the session, whose other calls wait until the script is done
 /// @param sql UTF-8 without a NUL inside
 /// @param sql_size bytes of `sql`; negative: `sql` ends with a NUL
-/// @param progress counts bytes of the script; may be NULL. After a failed statement it is called once more, with the
-///   offset at which the last successful statement ends, or 0
+/// @param progress reports progress in bytes of the script; may be NULL. After a failed statement it is called once more, with
+///   the offset at which the last successful statement ends, or 0
 /// @param data passed to `progress`
-/// @note Blocks without a limit on the whole; each statement has the session's timeout.
+/// @note Blocks without an overall timeout; each statement has the session's timeout.
 /// @return as dqlitepy_session_exec
 /// @since 0.2.0
 ///

@@ -18,9 +18,9 @@ fn client<T>(handle: dqlitepy_handle, call: impl FnOnce(&Client) -> Result<T>) -
 
 /// Creates a client for managing the cluster that the given nodes belong to. It does not connect yet.
 ///
-/// If the listed nodes belong to different clusters, the cluster of most of them is used, and a tie is an error. An entry
-/// "cluster_id=ID" in the list pins the cluster: nodes of any other one are refused. This holds for the list of every client
-/// and session. dqlitepy_client_status and dqlitepy_node_state return the id.
+/// If the listed nodes belong to different clusters, the client uses the cluster with the most listed nodes. A tie is an error.
+/// An entry "cluster_id=ID" in the list pins the cluster: nodes of other clusters are refused. These rules apply to the address
+/// list of every client and session. dqlitepy_client_status and dqlitepy_node_state return the id.
 ///
 /// @param addresses_csv NUL-terminated UTF-8 list such as "10.0.0.1:9001,10.0.0.2:9001"
 /// @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
@@ -44,7 +44,7 @@ pub unsafe extern "C" fn dqlitepy_client_create(
     }))
 }
 
-/// Sets how long each later call on the client may take.
+/// Sets the timeout of later calls on the client.
 ///
 /// @param handle the client
 /// @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 10000)
@@ -76,7 +76,7 @@ pub extern "C" fn dqlitepy_client_interrupt(handle: dqlitepy_handle) -> c_int {
     })
 }
 
-/// Closes a client. Its running calls end by their own deadline.
+/// Closes a client. Calls that are still running on it continue until they finish or time out.
 ///
 /// @param handle the client
 /// @note Does not block.
@@ -87,13 +87,12 @@ pub extern "C" fn dqlitepy_client_close(handle: dqlitepy_handle) -> c_int {
     guard_always(|| handle::remove::<Client>(handle).map(drop))
 }
 
-/// Adds a node to the cluster, as a voter if it answers. If the cluster then has more voters than it should
+/// Adds a node to the cluster. A reachable node is added as a voter. If the cluster then has more voters than configured
 /// (dqlitepy_node_set_voters, default: 3), the leader demotes one of them.
 ///
-/// An address that does not answer is added as a spare, so the majority is unchanged, and the call succeeds;
-/// dqlitepy_client_cluster shows the role. Adding a member again succeeds. An empty node that runs leaves its own
-/// cluster and joins this one. A node that holds data, has an open database, or has other members in its cluster is
-/// refused.
+/// An unreachable node is added as a spare (a member without a vote or data), so the majority is unchanged, and the call
+/// succeeds; dqlitepy_client_cluster shows the role. Adding a member again succeeds. A running node without data leaves its own
+/// cluster and joins this one. A node that holds data, has an open database, or has other members in its cluster is refused.
 ///
 /// @param handle the client
 /// @param id the node's id
@@ -176,19 +175,19 @@ pub unsafe extern "C" fn dqlitepy_client_cluster(handle: dqlitepy_handle, json_o
     }))
 }
 
-/// Gives a member a role. If it already has that role, the call succeeds.
+/// Assigns a role to a cluster member. If the member already has that role, the call succeeds.
 ///
-/// A leader that loses its vote hands leadership to another voter first. The leader of the cluster may change roles again
-/// to reach its own targets (dqlitepy_node_set_voters).
+/// A leader that is demoted transfers leadership to another voter first. The leader may later change roles again to reach the
+/// configured number of members in each role (dqlitepy_node_set_voters).
 ///
 /// @param handle the client
 /// @param id the member's id
 /// @param role DQLITEPY_VOTER, DQLITEPY_STANDBY or DQLITEPY_SPARE
 /// @note Blocks until the cluster has agreed, which for a new voter includes catching up with the log, for the client's
 ///   timeout at most. DQLITEPY_UNKNOWN then means that the change continues.
-/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle, or no such member), DQLITEPY_INVALID (handle or role), DQLITEPY_MISUSE
-///   (the only voter, or a voter without which the reachable voters are no majority), DQLITEPY_NOLEADER,
-///   DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (a vote for a node that does not answer) or DQLITEPY_INTERNAL
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle, or no such member), DQLITEPY_INVALID (handle or role), DQLITEPY_MISUSE (the
+///   only voter, or a voter without which the reachable voters are no majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
+///   DQLITEPY_UNKNOWN, DQLITEPY_RETRY (the node to be made a voter does not answer) or DQLITEPY_INTERNAL
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_assign(handle: dqlitepy_handle, id: dqlitepy_node_id, role: c_int) -> c_int {
@@ -252,8 +251,8 @@ pub unsafe extern "C" fn dqlitepy_client_describe(
     ))
 }
 
-/// Sets the weight of a node until it stops. Nodes with less weight are promoted first, those with more are demoted
-/// first.
+/// Sets a running node's weight, which lasts until the node stops. When the leader assigns roles, it promotes nodes with a lower
+/// weight first, and demotes nodes with a higher weight first.
 ///
 /// @param handle the client
 /// @param address NUL-terminated UTF-8 "host:port" of the node

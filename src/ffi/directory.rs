@@ -8,7 +8,7 @@ use crate::ffi::{alloc, args};
 use crate::node::{self, Entry};
 use crate::render::Tree;
 
-/// Examines a node's data directory without changing it, also while its node runs. go-dqlite's directories are supported.
+/// Inspects a node's data directory without changing it. The node may be running. go-dqlite's directories are supported.
 ///
 /// The result is a JSON object with these members: `running` (a process holds the directory); `node` (id and address, or
 /// null); `members` (id, address and role, from the newest list in the log); `term` and `voted_for`; `last_index` and

@@ -24,8 +24,8 @@ thread_local! {
     static INSIDE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs the body of an exported function and turns its result into a code. Fails without running it while memory is
-/// short.
+/// Runs the body of an exported function and converts its result to a C return code. If memory is low, fails without running the
+/// body.
 pub(super) fn guard(body: impl FnOnce() -> Result<()>) -> c_int {
     guard_always(|| {
         check_memory()?;
@@ -33,12 +33,13 @@ pub(super) fn guard(body: impl FnOnce() -> Result<()>) -> c_int {
     })
 }
 
-/// Like `guard`, but also runs while memory is short. For functions that release resources or need almost no memory.
+/// Like `guard`, but runs the body even if memory is low. Use it for functions that release resources or need almost no memory.
 pub(super) fn guard_always(body: impl FnOnce() -> Result<()>) -> c_int {
     guard_code(|| body().map(|()| ret::DQLITEPY_OK))
 }
 
-/// Like `guard_always`, for a function with several success codes.
+/// Runs the body of an exported function that chooses its own success code, even if memory is low. Converts an error to a C
+/// return code.
 pub(super) fn guard_code(body: impl FnOnce() -> Result<c_int>) -> c_int {
     // Without memory for the message the code has to be enough.
     if !reserve::thread_is_ready() {
@@ -53,7 +54,8 @@ pub(super) fn guard_code(body: impl FnOnce() -> Result<c_int>) -> c_int {
     }
 }
 
-/// Like `guard_always`, for a function that returns a value instead of a code. Returns `otherwise` on failure.
+/// Runs the body of an exported function that returns a value instead of a code, even if memory is low. Returns `otherwise` on
+/// failure.
 pub(super) fn guard_value<T>(otherwise: T, body: impl FnOnce() -> Result<T>) -> T {
     if !reserve::thread_is_ready() {
         return otherwise;
@@ -64,7 +66,7 @@ pub(super) fn guard_value<T>(otherwise: T, body: impl FnOnce() -> Result<T>) -> 
     })
 }
 
-/// Rejects a new call while memory is short, so that the emergency memory reserve is left for calls already running.
+/// Fails if memory is low. This rejects new calls, and leaves the emergency memory reserve to calls that are already running.
 pub(super) fn check_memory() -> Result<()> {
     if !reserve::is_short() {
         return Ok(());
@@ -76,8 +78,8 @@ pub(super) fn check_memory() -> Result<()> {
     ))
 }
 
-/// Binds the output parameters `outputs` to `body`, and returns a closure to pass to `guard`. This way the outputs are cleared
-/// before `guard` runs, and so have defined values even if `guard` rejects the call.
+/// Returns a closure for `guard` that calls `body` with the output parameters `outputs`. Evaluating `outputs` first clears them,
+/// so they have defined values even if `guard` rejects the call.
 pub(super) fn with<O, T>(outputs: Result<O>, body: impl FnOnce(O) -> Result<T>) -> impl FnOnce() -> Result<T> {
     move || body(outputs?)
 }
@@ -102,7 +104,7 @@ fn last<T>(read: impl FnOnce(&Last) -> T) -> Option<T> {
         .flatten()
 }
 
-/// Returns the message for the caller: without NUL bytes and without secret keys.
+/// Returns the error's message for a C caller, with NUL bytes and secret keys removed.
 pub(super) fn message_of(error: &Error) -> String {
     secret::redact(error.message()).replace('\0', " ")
 }

@@ -1,4 +1,4 @@
-//! Exports the state of a node, and probes for supervisors and load balancers.
+//! Exports the functions that report a node's state and run health probes for supervisors and load balancers.
 
 use std::ffi::{c_char, c_int};
 
@@ -8,15 +8,15 @@ use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::node::{Node, Probe};
 use crate::render::Tree;
 
-/// The node starts or its engine answers, with or without a majority. Since 0.2.0.
+/// Liveness probe: passes if the node is starting or its engine responds, even without a quorum. Since 0.2.0.
 pub const DQLITEPY_PROBE_LIVE: c_int = 0;
-/// The node reaches a leader that lists it as a member. Since 0.2.0.
+/// Membership probe: passes if the node reaches a leader that lists it as a member. Since 0.2.0.
 pub const DQLITEPY_PROBE_MEMBER: c_int = 1;
-/// As DQLITEPY_PROBE_MEMBER, and the node has its role and has applied what the leader has committed. A node whose
-/// databases are being replaced by another member's is not ready. Since 0.2.0.
+/// Readiness probe: passes if DQLITEPY_PROBE_MEMBER passes, the node has been assigned its role, and it has applied all that the
+/// leader has committed. Fails while the node's databases are being replaced with another member's copy. Since 0.2.0.
 pub const DQLITEPY_PROBE_READY: c_int = 2;
 
-/// Returns what a node knows about itself.
+/// Returns a node's lifecycle state and cluster id as JSON.
 ///
 /// The result is a JSON object such as `{"state": "running", "error": null, "founded": false, "cluster_id": "5f0c..."}`.
 /// `state` is stopped, starting, joining, running, removed (from its cluster) or failed. A failed node does not serve
@@ -48,9 +48,10 @@ pub unsafe extern "C" fn dqlitepy_node_state(handle: dqlitepy_handle, json_out: 
     }))
 }
 
-/// Checks a node for a liveness or readiness probe. If the node does not pass, the last error says why.
+/// Runs a liveness, membership or readiness probe on a node. If the probe fails, dqlitepy_last_error says why.
 ///
-/// A spare holds no data. It is ready if the cluster has all the voters and stand-bys that it should have.
+/// A spare (a member without data) is ready if the cluster has its configured number of voters and stand-bys (non-voting
+/// replicas).
 ///
 /// @param handle the node
 /// @param probe DQLITEPY_PROBE_LIVE, DQLITEPY_PROBE_MEMBER or DQLITEPY_PROBE_READY

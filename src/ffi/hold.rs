@@ -6,11 +6,11 @@ use crate::ffi::guard::guard;
 use crate::ffi::{args, dqlitepy_handle, object};
 use crate::node::Node;
 
-/// Makes the clients of other processes wait, so that this process can restore the databases of a new cluster first.
+/// Blocks other processes from opening databases on this node, so that this process can restore a new cluster's databases first.
 ///
-/// The node answers their requests to open a database as if it were not the leader, so they retry until their timeout.
-/// Sessions of dqlitepy_session_open, databases that are open already, and requests about members are not affected.
-/// Call this on every member that may become the leader.
+/// The node answers requests to open a database as if it were not the leader, so those clients retry until their timeout.
+/// Sessions of dqlitepy_session_open, databases that are open already, and requests about members are not affected. Call this on
+/// every member that may become the leader.
 ///
 /// @param handle a node that does not run
 /// @param exception NUL-terminated UTF-8: one database that clients may still open, or "" for none
@@ -33,7 +33,7 @@ pub unsafe extern "C" fn dqlitepy_node_hold_clients(handle: dqlitepy_handle, exc
     })
 }
 
-/// Ends the wait that dqlitepy_node_hold_clients has begun. Without one it does nothing.
+/// Lets other processes open databases again after dqlitepy_node_hold_clients. Does nothing if they are not blocked.
 ///
 /// @param handle the handle that was passed to dqlitepy_node_hold_clients
 /// @note Does not block.

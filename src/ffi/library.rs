@@ -15,8 +15,8 @@ const VERSION: &CStr = match CStr::from_bytes_with_nul(concat!(env!("CARGO_PKG_V
 
 /// Returns the message of the last failed call of this thread: what failed, where, why, and what to do.
 ///
-/// Reading does not clear it, and success does not change it, with one exception: a dqlitepy_node_start that set damaged
-/// files aside leaves a warning with code 0.
+/// Reading the message does not clear it. A successful call does not change it, except that dqlitepy_node_start leaves a warning
+/// with code 0 if it has moved damaged files aside.
 ///
 /// @return a copy, which the caller frees with dqlitepy_free; NULL if no call of this thread has failed yet
 /// @since 0.1.0
@@ -33,8 +33,8 @@ pub extern "C" fn dqlitepy_last_error_code() -> c_int {
     last_codes().0
 }
 
-/// Returns SQLite's extended result code of the last failed call of this thread, such as 2067 for a UNIQUE constraint; 0
-/// if SQLite did not refuse it.
+/// Returns SQLite's extended result code of this thread's last failed call, such as 2067 for a UNIQUE constraint. Returns 0 if
+/// the error did not come from SQLite.
 ///
 /// @since 0.2.0
 #[unsafe(no_mangle)]
@@ -42,7 +42,7 @@ pub extern "C" fn dqlitepy_last_sqlite_code() -> c_int {
     last_codes().1
 }
 
-/// Returns the versions of dqlite and SQLite inside, such as "dqlite 1.18.7, SQLite 3.54.1".
+/// Returns the versions of the embedded dqlite and SQLite, such as "dqlite 1.18.7, SQLite 3.54.1".
 ///
 /// @return a static string, which must not be freed
 /// @since 0.2.0
@@ -51,18 +51,19 @@ pub extern "C" fn dqlitepy_engine_version() -> *const c_char {
     guard_value(std::ptr::null(), || Ok(engine::version().as_ptr()))
 }
 
-/// For dqlitepy_set_default_timeout: calls on nodes and sessions (default: 30000 ms). Since 0.2.0.
+/// Selects the timeout of calls on nodes and sessions (default: 30000 ms) in dqlitepy_set_default_timeout. Since 0.2.0.
 pub const DQLITEPY_FOR_CALLS: c_int = 1;
-/// For dqlitepy_set_default_timeout: calls on clients (default: 10000 ms). Since 0.2.0.
+/// Selects the timeout of calls on clients (default: 10000 ms) in dqlitepy_set_default_timeout. Since 0.2.0.
 pub const DQLITEPY_FOR_CLIENTS: c_int = 2;
-/// For dqlitepy_set_default_timeout: dqlitepy_node_start and its relatives (default: 30000 ms). Since 0.2.0.
+/// Selects the timeout for starting a node (default: 30000 ms) in dqlitepy_set_default_timeout. It applies to dqlitepy_node_start
+/// and the other functions that start a node. Since 0.2.0.
 pub const DQLITEPY_FOR_START: c_int = 3;
-/// For dqlitepy_set_default_timeout: dqlitepy_node_stop, and dqlitepy_node_destroy of a running node (default: 30000 ms).
-/// Since 0.2.0.
+/// Selects the timeout for stopping a node (default: 30000 ms) in dqlitepy_set_default_timeout. It applies to dqlitepy_node_stop,
+/// and to dqlitepy_node_destroy of a running node. Since 0.2.0.
 pub const DQLITEPY_FOR_STOP: c_int = 4;
 
-/// Sets how long calls may take in the whole process, except on handles with a timeout of their own
-/// (dqlitepy_node_set_timeout and its relatives). It applies to calls that begin later.
+/// Sets a process-wide default timeout for later calls. A handle's own timeout, such as one set with dqlitepy_node_set_timeout,
+/// takes precedence.
 ///
 /// @param what DQLITEPY_FOR_CALLS, DQLITEPY_FOR_CLIENTS, DQLITEPY_FOR_START or DQLITEPY_FOR_STOP
 /// @param msecs milliseconds; 0 restores the default

@@ -10,7 +10,7 @@ use crate::net;
 pub const DQLITEPY_LOG_DEBUG: c_int = 1;
 /// Log level: normal operation, such as a node that started, stopped or joined. Since 0.2.0.
 pub const DQLITEPY_LOG_INFO: c_int = 2;
-/// Log level: an operator should look at this. Since 0.2.0.
+/// Log level: a problem that an operator should look at. Since 0.2.0.
 pub const DQLITEPY_LOG_WARN: c_int = 3;
 /// Log level: something no longer works. Since 0.2.0.
 pub const DQLITEPY_LOG_ERROR: c_int = 4;
@@ -31,13 +31,13 @@ unsafe impl Send for Data {}
 // SAFETY: as above; the calls are serialised.
 unsafe impl Sync for Data {}
 
-/// Sets the function that receives the library's log messages. There is one for the process. Without it nothing is
-/// logged, and the library never writes to stdout or stderr.
+/// Sets the process-wide callback that receives the library's log messages. Without a callback nothing is logged. The library
+/// never writes to stdout or stderr.
 ///
-/// The calls come from one thread of the library, one at a time, and may use any function of this library. A slow
-/// callback misses messages, is told how many, and delays nothing else. When this function returns, the former callback
-/// was called for the last time and has received everything that was logged until then (for a second at most). Called
-/// from inside a callback, it returns at once, and the running call is the last one. A forked child begins without a callback.
+/// The calls come from one thread of the library, one at a time, and may use any function of this library. A slow callback does
+/// not delay the library: messages are dropped instead, and their number is logged. The previous callback gets up to one second
+/// to receive the pending messages, and is never called after this function returns. Called from inside a callback, this function
+/// returns at once, and the running call is the last one. A forked child begins without a callback.
 ///
 /// @param callback the function; NULL removes the current one
 /// @param data passed to each call; must stay valid until the callback is replaced or removed

@@ -62,15 +62,15 @@ pub type dqlitepy_handle = c_ulonglong;
 pub struct dqlitepy_node_info {
     pub id: dqlitepy_node_id,
     pub address: *mut c_char,
-    /// DQLITEPY_VOTER, DQLITEPY_STANDBY or DQLITEPY_SPARE.
+    /// The member's role: DQLITEPY_VOTER, DQLITEPY_STANDBY or DQLITEPY_SPARE.
     pub role: c_int,
 }
 
-/// One SQL value, as a parameter or in a row. The member `type` decides which other members count.
+/// One SQL value, as a parameter or in a row. The member `type` determines which other members are valid.
 #[repr(C)]
 pub struct dqlitepy_value {
-    /// DQLITEPY_INTEGER, DQLITEPY_FLOAT, DQLITEPY_TEXT, DQLITEPY_BLOB, DQLITEPY_NULL, DQLITEPY_UNIXTIME, DQLITEPY_ISO8601
-    /// or DQLITEPY_BOOLEAN.
+    /// The value's type: DQLITEPY_INTEGER, DQLITEPY_FLOAT, DQLITEPY_TEXT, DQLITEPY_BLOB, DQLITEPY_NULL, DQLITEPY_UNIXTIME,
+    /// DQLITEPY_ISO8601 or DQLITEPY_BOOLEAN.
     pub r#type: c_int,
     pub integer: i64,
     pub real: f64,
@@ -84,19 +84,20 @@ pub struct dqlitepy_value {
 pub struct dqlitepy_completion {
     /// The token that the caller gave with the request.
     pub token: u64,
-    /// DQLITEPY_OK or the code of the failure, as for the function that does the same and blocks.
+    /// The request's return code: DQLITEPY_OK, or the error code that the equivalent blocking function would return.
     pub code: c_int,
     /// SQLite's extended result code of the failure; 0 if the error is not SQLite's.
     pub sqlite_code: c_int,
-    /// What failed, where, why, and what to do; NULL without a failure. The caller frees it with dqlitepy_free.
+    /// The error message, or NULL if the request succeeded. The caller frees it with dqlitepy_free.
     pub message: *mut c_char,
-    /// The requested session, statement or rows, which the caller closes; otherwise 0.
+    /// The handle of the session, statement or rows that the request created, or 0 if it created none. The caller closes it.
     pub handle: dqlitepy_handle,
-    /// As last_insert_id_out of dqlitepy_session_exec.
+    /// The rowid of the last inserted row, as in `last_insert_id_out` of dqlitepy_session_exec.
     pub last_insert_id: i64,
-    /// As rows_affected_out of dqlitepy_session_exec; for a batch, the sum.
+    /// The number of changed rows, as in `rows_affected_out` of dqlitepy_session_exec. For a batch, the sum over all sets.
     pub rows_affected: i64,
-    /// As tail_out of dqlitepy_session_prepare.
+    /// The number of SQL bytes that a prepare request consumed, as in `tail_out` of dqlitepy_session_prepare. For
+    /// dqlitepy_queue_session_await_change, the database's new version.
     pub tail: u64,
 }
 

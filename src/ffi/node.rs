@@ -10,10 +10,10 @@ use crate::handle;
 use crate::net::{Address, parse_csv};
 use crate::node::Node;
 
-/// Creates a node that is a cluster of its own. It does not run yet, and the data directory is not changed.
+/// Creates a node that forms a single-node cluster. This neither starts the node nor changes the data directory.
 ///
-/// A data directory that already belongs to a node decides who the node is: another id fails at start. Another address
-/// fails too, unless the node is the only member of its cluster (dqlitepy_node_change_address).
+/// If the data directory already belongs to a node, starting with a different id fails. Starting with a different address fails
+/// too, unless the node is the only member of its cluster (dqlitepy_node_change_address).
 ///
 /// @param id the node's raft id: not 0, and the same at every start
 /// @param address NUL-terminated UTF-8 "host:port" at which other nodes and clients reach the node. With port 0 the
@@ -40,10 +40,10 @@ pub unsafe extern "C" fn dqlitepy_node_create(
     }))
 }
 
-/// Creates a node of a cluster whose members are listed. It does not run yet.
+/// Creates a node for the cluster whose member addresses are in `cluster_csv`. This does not start the node.
 ///
 /// @param id as for dqlitepy_node_create
-/// @param address as for dqlitepy_node_create. A first member of a new cluster needs the same text in the list
+/// @param address as for dqlitepy_node_create. For an initial member of a new cluster, the same text must appear in `cluster_csv`
 /// @param data_dir as for dqlitepy_node_create
 /// @param cluster_csv NUL-terminated UTF-8 list such as "10.0.0.1:9001,10.0.0.2:9001", the same for every member
 /// @param handle_out receives the node, which the caller releases with dqlitepy_node_destroy; 0 on failure
@@ -88,7 +88,7 @@ unsafe fn create(
     Ok(())
 }
 
-/// Starts the node. If it already runs in this process under another handle, this handle joins it.
+/// Starts the node. If the same node already runs in this process under another handle, both handles share it.
 ///
 /// A start that fails leaves the data directory as it was. After DQLITEPY_TIMEOUT (loading the log takes longer, or the
 /// disk does not answer), DQLITEPY_NOLEADER (the node has not joined yet) and DQLITEPY_INTERRUPTED the node continues in
@@ -121,10 +121,10 @@ fn tell_warning(node: &Node) {
 /// Starts the node as the only member of its cluster, with the data in its directory. Use it when a majority of the
 /// voters is lost for good.
 ///
-/// Of the remaining members, choose the one with the newest log: the highest `last_term` in dqlitepy_node_metrics, and
-/// among those the highest `last_index`. Writes that only the lost members had are gone. Start the other members with
-/// empty directories and the cluster list. With their old data, they and the lost members would still belong to the
-/// former cluster and must not be started. The address may differ from the former one.
+/// Of the remaining members, choose the one with the newest log: the highest `last_term` in dqlitepy_node_metrics, and among
+/// those the highest `last_index`. Writes that only the lost members had are gone. Start the other members with empty directories
+/// and the cluster list. Never start them or the lost members with their old data, because they would still belong to the former
+/// cluster. The address may differ from the former one.
 ///
 /// @param handle the node, which must not run; later starts use dqlitepy_node_start
 /// @note Blocks as dqlitepy_node_start.
@@ -164,7 +164,7 @@ pub extern "C" fn dqlitepy_node_change_address(handle: dqlitepy_handle) -> c_int
     })
 }
 
-/// Hands the node's leadership and its vote to other members. A node without other members succeeds at once.
+/// Transfers the node's leadership and its voter role to other members. In a single-node cluster this succeeds at once.
 ///
 /// @param handle the node
 /// @note Blocks for the node's timeout at most.
@@ -206,8 +206,8 @@ pub extern "C" fn dqlitepy_node_destroy(handle: dqlitepy_handle) {
     });
 }
 
-/// Interrupts the calls that other threads make on the node's handle, including those that wait for each other. Sessions
-/// and other handles are not affected.
+/// Interrupts the calls that other threads make on this node handle, including calls that are queued behind another. Sessions and
+/// other handles are not affected.
 ///
 /// The calls return DQLITEPY_INTERRUPTED (nothing was changed), DQLITEPY_UNKNOWN, or inside a transaction
 /// DQLITEPY_TRANSACTION_LOST, because the connection is closed. A call that already has its answer keeps it. A statement
@@ -250,8 +250,8 @@ pub unsafe extern "C" fn dqlitepy_node_open_db(handle: dqlitepy_handle, db_name:
     })
 }
 
-/// Sets where later calls of dqlitepy_node_query on this handle are answered, as dqlitepy_session_set_read_mode does for a
-/// session.
+/// Sets the read mode (leader or local replica) for later calls of dqlitepy_node_query on this handle. See
+/// dqlitepy_session_set_read_mode.
 ///
 /// @param handle the node, whether it runs or not
 /// @param mode as for dqlitepy_session_set_read_mode
@@ -268,7 +268,7 @@ pub extern "C" fn dqlitepy_node_set_read_mode(handle: dqlitepy_handle, mode: c_i
     })
 }
 
-/// Executes any number of SQL statements. Rows are dropped.
+/// Executes any number of SQL statements. Result rows are discarded.
 ///
 /// Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. Calls of
 /// several threads on one handle wait for each other, and writes that wait are committed together, each with its own

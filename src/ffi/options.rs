@@ -13,32 +13,34 @@ use crate::memory;
 use crate::net::Address;
 use crate::node::{Bootstrap, Config, Node};
 
-/// Always keeps the same number of the log entries that a snapshot covers. Since 0.2.0.
+/// Log retention strategy: keeps a fixed number of Raft log entries after a snapshot has covered them. Since 0.2.0.
 pub const DQLITEPY_TRAILING_STATIC: c_int = 0;
-/// Keeps fewer log entries where they are larger than the snapshot. Since 0.2.0.
+/// Log retention strategy: keeps fewer Raft log entries after a snapshot if they are larger than the snapshot. Since 0.2.0.
 pub const DQLITEPY_TRAILING_DYNAMIC: c_int = 1;
 
-/// A node without a cluster list, and the first node of a list, create a cluster. Since 0.2.0.
+/// Bootstrap mode: the node creates a cluster if it has no member list or is the first node in that list. Since 0.2.0.
 pub const DQLITEPY_BOOTSTRAP_AUTO: c_int = 0;
-/// The node waits until it is a member of an existing cluster. Since 0.2.0.
+/// Bootstrap mode: the node never creates a cluster, and waits until it is a member of an existing one. Since 0.2.0.
 pub const DQLITEPY_BOOTSTRAP_NEVER: c_int = 1;
-/// The node creates a cluster wherever it is in its list. Since 0.2.0.
+/// Bootstrap mode: the node creates a cluster regardless of its position in the member list. Since 0.2.0.
 pub const DQLITEPY_BOOTSTRAP_FORCE: c_int = 2;
-/// The first node of a list creates a cluster when all other listed nodes have said that they are empty. Since 0.2.0.
+/// Bootstrap mode: the first node in the member list creates a cluster only after all other listed nodes have confirmed that they
+/// have no data. Since 0.2.0.
 pub const DQLITEPY_BOOTSTRAP_UNANIMOUS: c_int = 3;
 
-/// The environment variable DQLITEPY_STORAGE decides. Without it the directory keeps its mode, and a new one gets memory mode.
-/// Since 0.3.
+/// Storage mode: taken from the environment variable DQLITEPY_STORAGE. If that is unset, an existing data directory keeps its
+/// mode, and a new one uses DQLITEPY_STORAGE_MEMORY. Since 0.3.
 pub const DQLITEPY_STORAGE_DEFAULT: c_int = 0;
-/// The node holds all databases in memory. Since 0.3.
+/// Storage mode: the node holds all databases in memory. Since 0.3.
 pub const DQLITEPY_STORAGE_MEMORY: c_int = 1;
-/// The node keeps the databases in its data directory, and uses memory as a cache. Since 0.3.
+/// Storage mode: the node keeps the databases in its data directory, and uses memory as a cache. Since 0.3.
 pub const DQLITEPY_STORAGE_FILE: c_int = 2;
 
-/// Sets where the node listens, if not at its own address: another interface, or "0.0.0.0:9001" for all of them.
+/// Sets the address on which the node listens, if that differs from its advertised address. Use "0.0.0.0:9001", for example, to
+/// listen on all interfaces.
 ///
-/// With a host name the node listens on all addresses that the name has on this host. Connections to the node's own
-/// address have to arrive here: a start that is to join a cluster fails while another node answers there.
+/// With a host name the node listens on all addresses that the name has on this host. Connections to the advertised address must
+/// reach this listener. Joining a cluster fails while another node answers at the advertised address.
 ///
 /// @param handle a node that does not run
 /// @param address NUL-terminated UTF-8 "host:port"; port 0 means the port of the node's address
@@ -58,10 +60,10 @@ pub unsafe extern "C" fn dqlitepy_node_set_bind_address(handle: dqlitepy_handle,
     })
 }
 
-/// Sets whether a start sets damaged files of raft aside (default: 1) or fails and names them.
+/// Sets whether a starting node moves damaged Raft files aside (default: 1). If disabled, the start fails and names the files.
 ///
-/// A node drops log entries only if another member votes; otherwise its start fails with either value.
-/// The remains of a write that a crash interrupted are not damage.
+/// A node drops log entries only if the cluster has another voter; otherwise its start fails regardless of this setting. The
+/// remains of a write that a crash interrupted are not damage.
 ///
 /// @param handle a node that does not run
 /// @param enabled 0 or another value
@@ -76,7 +78,7 @@ pub extern "C" fn dqlitepy_node_set_auto_recovery(handle: dqlitepy_handle, enabl
     })
 }
 
-/// Sets how long a write on this node waits for the transaction of another connection.
+/// Sets the busy timeout: how long a write on this node waits for another connection's transaction to end.
 ///
 /// @param handle a node that does not run
 /// @param msecs milliseconds (default: 5000); 0: it does not wait
@@ -106,11 +108,11 @@ pub extern "C" fn dqlitepy_node_set_snapshot_compression(handle: dqlitepy_handle
     })
 }
 
-/// Sets the one-way network latency that raft's timers are derived from: elections after 15 times the latency, heartbeats
-/// every 1.5 times.
+/// Sets the one-way network latency from which Raft's timers are derived. The election timeout is 15 times the latency, and the
+/// heartbeat interval is 1.5 times the latency.
 ///
-/// Use the same value on every member: a leader that is cut off answers reads as long as its own timer allows, which must
-/// not be longer than another member's.
+/// Use the same value on every member. A partitioned leader keeps answering reads until its own election timeout, so that timeout
+/// must not be longer than another member's.
 ///
 /// @param handle a node that does not run
 /// @param ms milliseconds, 1 to 3600000. Without this call, elections begin after 3 s and heartbeats come every 0.5 s
@@ -130,7 +132,7 @@ pub extern "C" fn dqlitepy_node_set_network_latency_ms(handle: dqlitepy_handle, 
     })
 }
 
-/// Sets how long a call on the node may take. Start and stop have their own limits.
+/// Sets the timeout of calls on the node. Starting and stopping have their own timeouts.
 ///
 /// @param handle a node that does not run
 /// @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
@@ -145,7 +147,7 @@ pub extern "C" fn dqlitepy_node_set_timeout(handle: dqlitepy_handle, msecs: c_ui
     })
 }
 
-/// Sets how long each later start may take.
+/// Sets the timeout for starting the node. It applies to later starts.
 ///
 /// @param handle the node
 /// @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
@@ -160,7 +162,7 @@ pub extern "C" fn dqlitepy_node_set_start_timeout(handle: dqlitepy_handle, msecs
     })
 }
 
-/// Sets how long each later stop, or destroy of the running node, may take.
+/// Sets the timeout for stopping the node, or for destroying it while it runs. It applies to later calls.
 ///
 /// @param handle the node
 /// @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
@@ -198,8 +200,8 @@ pub extern "C" fn dqlitepy_node_set_voters(handle: dqlitepy_handle, voters: c_ui
     })
 }
 
-/// Sets how many members of the cluster are stand-bys: they hold the databases and replace a voter that fails. Further
-/// members are spares without data. Use the same number on every member.
+/// Sets the cluster's number of stand-bys: non-voting members that replicate the databases and can replace a failed voter.
+/// Further members are spares, which hold no data. Use the same number on every member.
 ///
 /// @param handle a node that does not run
 /// @param standbys the number (default: 3)
@@ -214,8 +216,8 @@ pub extern "C" fn dqlitepy_node_set_standbys(handle: dqlitepy_handle, standbys: 
     })
 }
 
-/// Sets the failure domain of the node. Nodes that can fail together, in one rack for example, have the same number. The
-/// leader spreads voters and stand-bys over the domains.
+/// Sets the failure domain of the node. Nodes that can fail together, in one rack for example, have the same number. The leader
+/// spreads voters and stand-bys (non-voting replicas) over the domains.
 ///
 /// @param handle a node that does not run
 /// @param domain any number (default: 0)
@@ -230,8 +232,8 @@ pub extern "C" fn dqlitepy_node_set_failure_domain(handle: dqlitepy_handle, doma
     })
 }
 
-/// Sets the weight with which the node starts. Of several suitable nodes, the lightest is promoted and the heaviest is
-/// demoted. dqlitepy_client_set_weight changes it until the node stops.
+/// Sets the node's initial weight. When the leader assigns roles, it promotes the suitable node with the lowest weight and
+/// demotes the one with the highest. dqlitepy_client_set_weight overrides the weight until the node stops.
 ///
 /// @param handle a node that does not run
 /// @param weight any number (default: 0)
@@ -248,9 +250,9 @@ pub extern "C" fn dqlitepy_node_set_weight(handle: dqlitepy_handle, weight: c_ul
 
 /// Sets whether the node may create a cluster if its data directory is empty.
 ///
-/// A node with data always continues with it, and where a listed node already belongs to a cluster, this one joins that.
-/// Use DQLITEPY_BOOTSTRAP_UNANIMOUS on several hosts, at every start: the first node of a list that has lost its data then
-/// waits for the others, where by default it creates a second cluster if none of them answers. In this mode the first
+/// A node with data always keeps its cluster. An empty node joins the cluster of any listed node that already has one. For a
+/// cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. If the first listed node loses its data, it then
+/// waits for the other nodes. By default it would create a second cluster if none of them answers. In unanimous mode, the first
 /// start of that node returns only when all listed nodes are being started.
 ///
 /// @param handle a node that does not run
@@ -305,11 +307,11 @@ pub unsafe extern "C" fn dqlitepy_node_set_cluster_id(handle: dqlitepy_handle, c
 ///
 /// In file mode a snapshot writes only the changed pages, and is also taken when they fill their share of the memory.
 ///
-/// In memory mode each snapshot writes all databases. With this call, all log between two snapshots stays in memory.
-/// Without it the library decides by size: it writes a snapshot when the last one and the log exceed the data by a fifth and
-/// 8 to 40 MB, or when the log is larger than the last one and 64 MB. It then keeps a sixteenth of the data's size as log
+/// In memory mode each snapshot writes all databases. With this call, all log between two snapshots stays in memory. Without this
+/// call, the library decides by size. It writes a snapshot when the last snapshot plus the log exceed the data by a fifth and 8
+/// to 40 MB, or when the log is larger than both the last snapshot and 64 MB. It then keeps a sixteenth of the data's size as log
 /// in memory, between 32 and 256 MB and at most 8192 entries. A member that lacks no more than the kept entries catches up from
-/// them; any other one fetches the pages that differ.
+/// them; a member that lags further fetches the pages that differ.
 ///
 /// @param handle a node that does not run
 /// @param threshold log entries between two snapshots, 1 or more
@@ -341,7 +343,7 @@ pub extern "C" fn dqlitepy_node_set_snapshot_params(
     })
 }
 
-/// Sets the unit in which the log is written to the disk. Each write is padded to a multiple of it.
+/// Sets the block size for writing the Raft log to disk. Each write is padded to a multiple of this size.
 ///
 /// @param handle a node that does not run
 /// @param bytes a power of 2 from 512 to 262144 (default: what suits the file system)
@@ -382,11 +384,11 @@ pub extern "C" fn dqlitepy_node_set_caller_threads(handle: dqlitepy_handle, enab
 
 /// Sets how much memory the node may use.
 ///
-/// In file mode (dqlitepy_node_set_storage) the limit sizes the cache, and does not limit the databases. In memory mode
-/// the databases may grow to the limit less 64 MiB and a sixteenth of it, and at least to half of it. The leader refuses a write
-/// that would grow them further with SQLITE_FULL (code 1013); reads and deletes go on. A member that cannot hold what its leader
-/// sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the host needs more than
-/// about 30 MiB for itself.
+/// In file mode (dqlitepy_node_set_storage) the limit sizes the cache, and does not limit the databases. In memory mode the
+/// databases may grow to the limit minus 64 MiB and minus a sixteenth of the limit, but at least to half of the limit. The leader
+/// refuses a write that would grow them further with SQLITE_FULL (code 1013); reads and deletes go on. A member that cannot hold
+/// what its leader sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the host
+/// needs more than about 30 MiB for itself.
 ///
 /// @param handle a node that does not run
 /// @param bytes at least 16 MiB; 0 (default): the limit of the process's cgroup, if it has one; ULLONG_MAX: no limit
@@ -403,8 +405,9 @@ pub extern "C" fn dqlitepy_node_set_memory_limit(handle: dqlitepy_handle, bytes:
 
 /// Sets where the node keeps its databases: in memory, or in a file of its data directory.
 ///
-/// A start converts a directory of the other mode. Members of one cluster may differ. go-dqlite and 0.2 cannot open a
-/// directory in file mode. A handle that joins a node which already runs in this process does not change that node's mode.
+/// Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes.
+/// go-dqlite and 0.2 cannot open a directory in file mode. A handle that joins a node which already runs in this process does not
+/// change that node's mode.
 ///
 /// @param handle a node that does not run
 /// @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE

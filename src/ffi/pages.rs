@@ -9,31 +9,33 @@ use crate::ffi::guard::guard;
 use crate::ffi::{dqlitepy_handle, object};
 use crate::pages::{PAGE_SIZE, Version};
 
-/// Consecutive pages of one state of a database. Pages have 4096 bytes and are numbered from 1.
+/// A run of consecutive pages from one snapshot of a database. Pages have 4096 bytes and are numbered from 1.
 ///
 /// @since 0.2.0
 #[repr(C)]
 pub struct dqlitepy_page_run {
-    /// Bytes of this struct; later versions may add members at its end.
+    /// The size of this struct in bytes. Later versions may add members at its end.
     pub size: u64,
-    /// With `index`, the version of this state. Pass both to the next call to get only the pages that have changed.
+    /// The first half of this snapshot's version; `index` is the second. Pass both to the next dqlitepy_session_read_pages to get
+    /// only the pages that have changed.
     pub lineage: u64,
-    /// The last entry of the cluster's log that this state includes.
+    /// The index of the last Raft log entry that this snapshot includes.
     pub index: u64,
-    /// Pages of the whole database. A copy that has more has to be cut to this size.
+    /// The number of pages in the whole database. The caller must truncate a longer copy to this size.
     pub database_pages: u32,
-    /// 1: the call delivers all pages, because the leader does not know the version that was named. 0: only changed ones.
+    /// A flag: 1 if the call delivers all pages, because the leader does not know the requested version; 0 if it delivers only
+    /// the changed pages.
     pub is_complete: u32,
     /// The number of the first page in `bytes`.
     pub first_page: u32,
-    /// Pages in `bytes`; 0 if none has changed.
+    /// The number of pages in `bytes`; 0 if no page has changed.
     pub page_count: u32,
-    /// Valid until the callback returns. Page 1 says that the database is in WAL mode.
+    /// The content of the pages, valid until the callback returns. The header in page 1 marks the database as being in WAL mode.
     pub bytes: *const u8,
 }
 
-/// Takes pages from dqlitepy_session_read_pages, on the thread that made the call. It must not throw, and must not use the
-/// session except for dqlitepy_session_interrupt.
+/// Receives pages from dqlitepy_session_read_pages, on the thread that made the call. The callback must not throw, and must not
+/// use the session except for dqlitepy_session_interrupt.
 ///
 /// @param data the pointer that was given with the callback
 /// @param run valid until the callback returns
@@ -44,17 +46,17 @@ pub type dqlitepy_pages_callback =
 
 /// Reads the pages of the session's database that have changed since a version, or all pages.
 ///
-/// All pages belong to one state, which has everything that was committed before the call and nothing of an open transaction.
-/// They arrive in rising order, and `take` is called at least once. The leader knows changes only since it was first asked;
-/// after a change of leader, a restart, a deletion or a restore it sends all pages.
+/// All pages belong to one snapshot, which has everything that was committed before the call and nothing of an open transaction.
+/// They arrive in rising order, and `take` is called at least once. The leader tracks changes only from the first such call on.
+/// After a change of leader, a restart, a deletion or a restore it sends all pages.
 ///
 /// @param session the session, whose other calls wait until this one is done
 /// @param lineage from an earlier call; 0 for all pages
 /// @param index from the same call
 /// @param take gets the pages
 /// @param data passed to `take`
-/// @note Blocks without a limit on the whole, but fails when nothing arrives for the session's timeout. Writers continue;
-///   the leader keeps their changes in memory until the call ends.
+/// @note Blocks without an overall timeout, but fails when nothing arrives for the session's timeout. Writers continue; the
+///   leader keeps their changes in memory until the call ends.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (`take` is NULL), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `take` or dqlitepy_session_interrupt),
 ///   DQLITEPY_INTERNAL, or DQLITEPY_SQL + SQLite's code: 12 if the leader is go-dqlite or another node without this call.

@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::queue::{Completion, Outcome, Queue, Work};
 use crate::tls;
 
-/// Reserves room in the queue, then submits the request that `work` creates.
+/// Reserves a slot in the queue, then submits the request that the closure `work` creates.
 fn submit(queue: dqlitepy_handle, token: u64, work: impl FnOnce() -> Result<Work>) -> Result<()> {
     let place = object::<Queue>(queue)?.reserve()?;
     place.submit(token, work()?)
@@ -28,13 +28,12 @@ fn submit(queue: dqlitepy_handle, token: u64, work: impl FnOnce() -> Result<Work
 /// submitted request gives exactly one result. Requests on one session, its statements and its rows run in the order of
 /// submission. Sessions run in parallel, up to 64 at a time, and more if they are inside a transaction.
 ///
-/// All functions dqlitepy_queue_session_..., dqlitepy_queue_statement_... and dqlitepy_queue_rows_... copy their
-/// arguments, do not block, and return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_FULL, DQLITEPY_SHUTDOWN
-/// (the queue was closed) or DQLITEPY_INTERNAL (no thread). Only with DQLITEPY_OK a request was submitted. A request for
-/// closing something is executed even if no thread is available. The result has the codes of the function that does the
-/// same and blocks.
+/// All functions dqlitepy_queue_session_..., dqlitepy_queue_statement_... and dqlitepy_queue_rows_... copy their arguments, do
+/// not block, and return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_FULL, DQLITEPY_SHUTDOWN (the queue was
+/// closed) or DQLITEPY_INTERNAL (no thread). The request was submitted only if they return DQLITEPY_OK. A request for closing
+/// something is executed even if no thread is available. The result has the codes of the equivalent blocking function.
 ///
-/// @param capacity requests that the queue takes until their results are polled: 1 to 1048576; 0: 4096
+/// @param capacity the maximum number of requests whose results have not been polled yet: 1 to 1048576; 0: 4096
 /// @param queue_out receives the queue, which the caller closes with dqlitepy_queue_close; 0 on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_INTERNAL (no descriptor is left)
@@ -51,8 +50,8 @@ pub unsafe extern "C" fn dqlitepy_queue_open(capacity: u64, queue_out: *mut dqli
     }))
 }
 
-/// Returns a descriptor that is readable while results wait, for select, poll, epoll, or an event loop such as asyncio or
-/// libuv.
+/// Returns a file descriptor that is readable while results are waiting to be polled. Use it with select, poll, epoll, or an
+/// event loop such as asyncio or libuv.
 ///
 /// @param queue the queue
 /// @param fd_out receives the descriptor, -1 on failure. It belongs to the queue and must not be read, written or closed.
@@ -78,7 +77,7 @@ pub unsafe extern "C" fn dqlitepy_queue_fd(queue: dqlitepy_handle, fd_out: *mut 
     ))
 }
 
-/// Fetches results in the order in which they arrived.
+/// Fetches the results of finished requests, oldest first.
 ///
 /// @param queue the queue
 /// @param completions room for `max` results. The caller frees their messages and closes their handles
@@ -135,7 +134,7 @@ pub extern "C" fn dqlitepy_queue_cancel(queue: dqlitepy_handle, token: u64) -> c
 /// Closes a queue. Waiting requests never run, running ones are cancelled, and results that were not polled are dropped
 /// with everything they hold.
 ///
-/// Sessions, statements and rows that the caller has stay open, except those whose closing was submitted.
+/// The caller's sessions, statements and rows stay open, unless a request to close them was submitted.
 ///
 /// @param queue the queue
 /// @note Blocks until the cancelled requests have ended.
@@ -149,7 +148,7 @@ pub extern "C" fn dqlitepy_queue_close(queue: dqlitepy_handle) -> c_int {
     })
 }
 
-/// Submits dqlitepy_session_open. The result's handle is the session.
+/// Queues an asynchronous dqlitepy_session_open. The result's `handle` is the new session.
 ///
 /// @param queue the queue
 /// @param token is returned with the result
@@ -177,7 +176,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open(
     })
 }
 
-/// Submits dqlitepy_session_open_addresses. The result's handle is the session.
+/// Queues an asynchronous dqlitepy_session_open_addresses. The result's `handle` is the new session.
 ///
 /// @param queue the queue
 /// @param token is returned with the result
@@ -208,7 +207,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_addresses(
     })
 }
 
-/// Submits dqlitepy_session_open_tls. The result's handle is the session.
+/// Queues an asynchronous dqlitepy_session_open_tls. The result's `handle` is the new session.
 ///
 /// @param queue the queue
 /// @param token is returned with the result
@@ -249,7 +248,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_tls(
     })
 }
 
-/// Submits dqlitepy_session_close, after the session's earlier requests.
+/// Queues an asynchronous dqlitepy_session_close, which runs after the session's earlier requests.
 ///
 /// @param queue the queue
 /// @param token is returned with the result
@@ -266,7 +265,8 @@ pub extern "C" fn dqlitepy_queue_session_close(queue: dqlitepy_handle, token: u6
     })
 }
 
-/// Submits dqlitepy_session_exec, or with values dqlitepy_statement_exec of a statement to which they are bound.
+/// Queues an asynchronous dqlitepy_session_exec. If `values` are given, they are bound to the statement's parameters, and it runs
+/// as with dqlitepy_statement_exec.
 ///
 /// @param queue the queue
 /// @param token is returned with the result
@@ -304,8 +304,8 @@ pub unsafe extern "C" fn dqlitepy_queue_session_exec(
     })
 }
 
-/// Waits for a change of the session's database, as dqlitepy_session_await_change. The result has the new version as its
-/// tail.
+/// Queues an asynchronous dqlitepy_session_await_change, which completes when the session's database changes. The result's `tail`
+/// member holds the database's new version.
 ///
 /// The request has no time limit and occupies no thread, and other requests on the session run meanwhile. It ends with a
 /// change, with dqlitepy_queue_cancel, with DQLITEPY_SHUTDOWN when the node stops or a session without a node is closed,
@@ -332,7 +332,8 @@ pub extern "C" fn dqlitepy_queue_session_await_change(
     })
 }
 
-/// Submits dqlitepy_session_query, or with values dqlitepy_statement_query. The result's handle is the rows.
+/// Queues an asynchronous dqlitepy_session_query. If `values` are given, they are bound to the statement's parameters, and it
+/// runs as with dqlitepy_statement_query. The result's `handle` refers to the rows.
 ///
 /// The first rows arrive with the result. Reading them does not block: after the last one that has arrived,
 /// dqlitepy_rows_step and dqlitepy_rows_fetch return DQLITEPY_MORE, and dqlitepy_queue_rows_more requests the next ones.
@@ -373,7 +374,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_query(
     })
 }
 
-/// Submits dqlitepy_statement_exec_batch for a statement that is given as text.
+/// Queues an asynchronous dqlitepy_statement_exec_batch, which executes `sql` once for each set of parameter values.
 ///
 /// @param queue the queue
 /// @param token is returned with the result
@@ -413,7 +414,8 @@ pub unsafe extern "C" fn dqlitepy_queue_session_exec_batch(
     })
 }
 
-/// Submits dqlitepy_session_prepare. The result has the statement as its handle, and the tail.
+/// Queues an asynchronous dqlitepy_session_prepare. The result's `handle` is the statement, and its `tail` is the number of SQL
+/// bytes consumed.
 ///
 /// @param queue the queue
 /// @param token is returned with the result
@@ -446,8 +448,8 @@ pub unsafe extern "C" fn dqlitepy_queue_session_prepare(
     })
 }
 
-/// Submits dqlitepy_statement_exec with the values that are bound now. The statement can be bound, submitted again or
-/// finalized at once.
+/// Queues an asynchronous dqlitepy_statement_exec with the currently bound values. The statement can be rebound, submitted again
+/// or finalized at once.
 ///
 /// @param queue the queue
 /// @param token is returned with the result
@@ -468,8 +470,8 @@ pub extern "C" fn dqlitepy_queue_statement_exec(
     })
 }
 
-/// Submits dqlitepy_statement_query with the values that are bound now. The result's handle is the rows, which behave as
-/// those of dqlitepy_queue_session_query.
+/// Queues an asynchronous dqlitepy_statement_query with the currently bound values. The result's `handle` refers to the rows,
+/// which behave as those of dqlitepy_queue_session_query.
 ///
 /// @param queue the queue
 /// @param token is returned with the result
@@ -490,7 +492,8 @@ pub extern "C" fn dqlitepy_queue_statement_query(
     })
 }
 
-/// Submits dqlitepy_statement_exec_batch with the sets that were kept, which are used up.
+/// Queues an asynchronous dqlitepy_statement_exec_batch. This consumes the parameter sets added with
+/// dqlitepy_statement_add_batch.
 ///
 /// @param queue the queue
 /// @param token is returned with the result
@@ -511,7 +514,8 @@ pub extern "C" fn dqlitepy_queue_statement_exec_batch(
     })
 }
 
-/// Requests the next rows after DQLITEPY_MORE. When the result DQLITEPY_OK arrives, reading continues.
+/// Requests the next rows of a query after a read has returned DQLITEPY_MORE. The caller can continue reading once this request
+/// completes with DQLITEPY_OK.
 ///
 /// At most one message of rows, about 64 KiB or one row, is in memory.
 ///
@@ -526,8 +530,8 @@ pub extern "C" fn dqlitepy_queue_rows_more(queue: dqlitepy_handle, token: u64, r
     guard(|| submit(queue, token, || Ok(Work::LoadRows(object::<ResultRows>(rows)?))))
 }
 
-/// Submits dqlitepy_rows_close. Rows that were read to DQLITEPY_DONE can also be closed with dqlitepy_rows_close without
-/// blocking.
+/// Queues an asynchronous dqlitepy_rows_close. Rows that were read to DQLITEPY_DONE can also be closed directly with
+/// dqlitepy_rows_close, which then does not block.
 ///
 /// @param queue the queue
 /// @param token is returned with the result
@@ -544,8 +548,8 @@ pub extern "C" fn dqlitepy_queue_rows_close(queue: dqlitepy_handle, token: u64, 
     })
 }
 
-/// Reads the caller's SQL and parameter values. Returns the SQL text, and also a statement bound to the values unless there are
-/// none.
+/// Reads the caller's SQL and parameter values. Returns the SQL text and a statement bound to the values. The statement is None
+/// if there are no values.
 ///
 /// # Safety
 /// As for dqlitepy_queue_session_exec_batch.

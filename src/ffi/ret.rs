@@ -6,14 +6,15 @@ use crate::error::{Error, Kind};
 
 /// The call succeeded.
 pub const DQLITEPY_OK: c_int = 0;
-/// There is no memory for the call or its result. Nothing was changed. While memory is short, every call that needs some
-/// returns this at once: free memory, then try again.
+/// Out of memory for the call or its result. Nothing was changed. While memory is low, every call that needs memory returns this
+/// code at once. Free some memory, then try again.
 pub const DQLITEPY_NOMEM: c_int = 1;
 /// An argument, a file or a configuration is not valid.
 pub const DQLITEPY_INVALID: c_int = 2;
 /// The handle, node or object does not exist.
 pub const DQLITEPY_NOTFOUND: c_int = 3;
-/// The call is not allowed now: the node does not run or runs already, no database is open, or the handle is from before a fork.
+/// The call is not allowed in the current state. For example, the node is not running or is already running, no database is open,
+/// or the handle was created before a fork.
 pub const DQLITEPY_MISUSE: c_int = 4;
 /// No leader was found before the deadline. The message lists each node that was asked, with its reason.
 pub const DQLITEPY_NOLEADER: c_int = 5;
@@ -27,14 +28,14 @@ pub const DQLITEPY_STOPPED: c_int = 7;
 pub const DQLITEPY_INTERNAL: c_int = 8;
 /// The deadline passed. Nothing was changed, and a retry is safe. Since 0.2.0.
 pub const DQLITEPY_TIMEOUT: c_int = 100;
-/// The outcome is unknown: check the data before you repeat the statement. A write that loses its leader asks the next
-/// one, and returns this code only if it gets no answer in time (docs/reference/errors.md). The message says what ended
-/// the call. The code also reports partial success: a statement of a text could not run after earlier ones were
-/// applied, or a change was applied but its rows cannot be returned. After a COMMIT with this code, every call returns
+/// The outcome is unknown, so check the data before you repeat the statement. If the leader is lost during a write, the library
+/// asks the next leader for the outcome, and returns this code only if no answer comes in time (docs/reference/errors.md). The
+/// message says what ended the call. The code also reports partial success: one of several statements could not run after earlier
+/// ones were applied, or a change was applied but its rows cannot be returned. After a COMMIT with this code, every call returns
 /// it until ROLLBACK. Since 0.2.0.
 pub const DQLITEPY_UNKNOWN: c_int = 101;
-/// The connection was lost while rows were being read, or each time that the library repeated the statement. Nothing was changed,
-/// and a retry is safe. Since 0.2.0.
+/// The connection was lost while rows were being read, or on every automatic retry of the statement. Nothing was changed, and a
+/// retry is safe. Since 0.2.0.
 pub const DQLITEPY_RETRY: c_int = 102;
 /// The transaction was rolled back, and nothing of it was kept. Every call fails until ROLLBACK. Since 0.2.0.
 pub const DQLITEPY_TRANSACTION_LOST: c_int = 103;
@@ -48,15 +49,15 @@ pub const DQLITEPY_FULL: c_int = 105;
 /// was changed. The code is returned once: restore what the session needs, because the next call runs without it. Since
 /// 0.2.0.
 pub const DQLITEPY_SETTINGS_LOST: c_int = 106;
-/// The node's own copy of the database cannot answer a read in its mode, and DQLITEPY_READ_LOCAL_ONLY forbids asking the
-/// leader. Nothing was changed, and a retry is safe. Since 0.2.0.
+/// The node's local replica is too stale for the requested read mode, and DQLITEPY_READ_LOCAL_ONLY forbids asking the leader.
+/// Nothing was changed, and a retry is safe. Since 0.2.0.
 pub const DQLITEPY_STALE: c_int = 107;
 /// A row is available. Since 0.2.0.
 pub const DQLITEPY_ROW: c_int = 200;
 /// There are no more rows. Since 0.2.0.
 pub const DQLITEPY_DONE: c_int = 201;
-/// All rows that have arrived were read, and more will come: call dqlitepy_queue_rows_more. Only for rows from a queue.
-/// Since 0.2.0.
+/// All rows received so far have been read, but the query has more. Call dqlitepy_queue_rows_more to get them. Returned only for
+/// rows from a queue. Since 0.2.0.
 pub const DQLITEPY_MORE: c_int = 202;
 /// SQLite refused the statement. The code is this constant plus SQLite's primary result code: 1001 is a syntax error or a
 /// missing table, 1005 "database is locked", 1019 a constraint. Since 0.2.0.
@@ -85,14 +86,14 @@ pub const DQLITEPY_ISO8601: c_int = 10;
 /// Type of a value: an integer in a column declared BOOLEAN, as it is stored, in the member `integer`. Since 0.2.0.
 pub const DQLITEPY_BOOLEAN: c_int = 11;
 
-/// Transaction that takes its locks when it needs them. Since 0.2.0.
+/// Transaction mode: takes locks only when they are needed. Since 0.2.0.
 pub const DQLITEPY_DEFERRED: c_int = 0;
-/// Transaction that holds the write lock from its beginning. Since 0.2.0.
+/// Transaction mode: takes the write lock at the start. Since 0.2.0.
 pub const DQLITEPY_IMMEDIATE: c_int = 1;
-/// The same as DQLITEPY_IMMEDIATE, because readers never wait for writers here. Since 0.2.0.
+/// Transaction mode: the same as DQLITEPY_IMMEDIATE, because readers never wait for writers in dqlite. Since 0.2.0.
 pub const DQLITEPY_EXCLUSIVE: c_int = 2;
 
-/// Transaction that only reads, from one state of the database. Since 0.2.0.
+/// Transaction mode: only reads, from one snapshot of the database. Since 0.2.0.
 pub const DQLITEPY_READ_ONLY: c_int = 3;
 
 /// Read mode: the leader answers (default). Since 0.2.0.
@@ -106,9 +107,9 @@ pub const DQLITEPY_READ_BOUNDED: c_int = 2;
 /// Since 0.2.0.
 pub const DQLITEPY_READ_LOCAL_ONLY: c_int = 256;
 
-/// Metrics as JSON. Since 0.2.0.
+/// Metrics format: JSON. Since 0.2.0.
 pub const DQLITEPY_METRICS_JSON: c_int = 0;
-/// Metrics in Prometheus' text format. Since 0.2.0.
+/// Metrics format: Prometheus' text format. Since 0.2.0.
 pub const DQLITEPY_METRICS_PROMETHEUS: c_int = 1;
 
 /// Role of a member that votes and holds the databases.

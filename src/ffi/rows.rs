@@ -14,7 +14,7 @@ fn rows<T>(handle: dqlitepy_handle, call: impl FnOnce(&ResultRows) -> Result<T>)
     call(&rows).inspect_err(|error| rows.session().note(error))
 }
 
-/// Calls `look` with the value of `column` in the current row.
+/// Calls the closure `look` with the value of `column` in the current row.
 fn value<T>(handle: dqlitepy_handle, column: c_int, look: impl FnOnce(Value<'_>) -> Result<T>) -> Result<T> {
     rows(handle, |rows| {
         rows.look(|part| look(ResultRows::value(part, column.into())?))
@@ -190,7 +190,7 @@ pub unsafe extern "C" fn dqlitepy_rows_column_text(
     guard_always(unsafe { bytes(rows, column, text_out.cast(), size_out) })
 }
 
-/// Does the same as dqlitepy_rows_column_text, with the pointer type of a blob.
+/// Returns the bytes of a value in the current row, like dqlitepy_rows_column_text but as a void pointer.
 ///
 /// @param rows the rows
 /// @param column counts from 0
@@ -246,7 +246,7 @@ unsafe fn bytes(
 /// @param values room for `count` values. Pointers in them are valid until the next step, fetch or close of these rows
 /// @param count the number of columns
 /// @note Does not block.
-/// @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also for another `count`
+/// @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also if `count` is not the number of columns
 /// @since 0.2.0
 ///
 /// # Safety
@@ -280,7 +280,7 @@ pub unsafe extern "C" fn dqlitepy_rows_row(rows: dqlitepy_handle, values: *mut d
 /// @since 0.2.0
 ///
 /// # Safety
-/// `values` points to so many writable places, or is NULL; `rows_out` is NULL or writable.
+/// `values` points to `max_rows` times the number of columns writable places, or is NULL; `rows_out` is NULL or writable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_rows_fetch(
     rows: dqlitepy_handle,
@@ -306,7 +306,7 @@ pub unsafe extern "C" fn dqlitepy_rows_fetch(
     }))
 }
 
-/// Closes rows, also before the last one was read. Borrowed values become invalid.
+/// Closes a query's rows, even if some are unread. Borrowed values become invalid.
 ///
 /// Remaining rows are read and dropped if they are few, belong to a write, or if the session has a transaction, temporary
 /// tables or settings. Otherwise the connection is closed, and the session opens a new one when it needs it.

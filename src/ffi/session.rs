@@ -1,4 +1,4 @@
-//! Exports the functions of sessions.
+//! Exports the functions that open SQL sessions and run statements and transactions on them.
 
 use std::ffi::{c_char, c_int, c_uint};
 use std::sync::Arc;
@@ -53,8 +53,8 @@ pub unsafe extern "C" fn dqlitepy_session_open(
     }))
 }
 
-/// Opens a session on a cluster without a node in this process. The session finds the leader through any of the
-/// addresses, also after it has changed.
+/// Opens a session on a remote cluster, which needs no node in this process. The session finds the leader through any of the
+/// addresses, and finds it again after a change of leader.
 ///
 /// @param addresses_csv NUL-terminated UTF-8 list of members such as "10.0.0.1:9001,10.0.0.2:9001"
 /// @param db_name as for dqlitepy_session_open
@@ -109,7 +109,7 @@ pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
     })
 }
 
-/// Executes any number of SQL statements. Rows are dropped.
+/// Executes any number of SQL statements. Result rows are discarded.
 ///
 /// Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. A
 /// statement outside a transaction that finds the database locked by another session is retried
@@ -180,10 +180,10 @@ pub unsafe extern "C" fn dqlitepy_session_query(
     }))
 }
 
-/// Prepares the first statement of a text.
+/// Prepares the first statement in `sql`.
 ///
-/// The statement stays usable after a change of the leader: it is prepared again when it is needed. A session keeps its
-/// last statements, so preparing the same text again needs no round trip.
+/// The statement stays usable after a change of the leader: it is prepared again when it is needed. A session caches its recent
+/// statements, so preparing the same text again needs no round trip.
 ///
 /// @param session the session
 /// @param sql as for dqlitepy_session_exec
@@ -268,7 +268,7 @@ pub extern "C" fn dqlitepy_session_commit(session: dqlitepy_handle) -> c_int {
     guard(|| self::session(session, |session| session.commit()))
 }
 
-/// Rolls back the transaction, also one that was lost with its connection, which needs no round trip.
+/// Rolls back the transaction. This also clears a transaction that was lost with its connection, without a round trip.
 ///
 /// @param session the session
 /// @note Blocks as dqlitepy_session_exec.
@@ -318,7 +318,7 @@ pub unsafe extern "C" fn dqlitepy_session_release(session: dqlitepy_handle, name
     })
 }
 
-/// Rolls back the changes since a savepoint, which stays.
+/// Rolls back the changes made since a savepoint. The savepoint itself stays set.
 ///
 /// @param session the session
 /// @param name as for dqlitepy_session_savepoint
@@ -371,7 +371,7 @@ pub extern "C" fn dqlitepy_session_interrupt(session: dqlitepy_handle) -> c_int 
     guard_always(|| self::session(session, |session| session.interrupt()))
 }
 
-/// Sets how long each later call on the session may take. For rows it applies to each call that reads.
+/// Sets the timeout of later calls on the session. While reading rows, the timeout applies to each call separately.
 ///
 /// @param session the session
 /// @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
@@ -402,14 +402,14 @@ pub extern "C" fn dqlitepy_session_set_busy_timeout(session: dqlitepy_handle, ms
     })
 }
 
-/// Sets where the session's later reads are answered.
+/// Sets the session's read mode, which decides whether the leader or the local node answers later reads.
 ///
-/// With DQLITEPY_READ_LINEARIZABLE and DQLITEPY_READ_BOUNDED the node of this process answers from its own copy of the
-/// database, also if it does not lead. In every mode a session sees its own writes. Writes, transactions, and reads that
-/// depend on the connection (temporary tables, last_insert_rowid(), PRAGMA) still go to the leader, and so does a read
-/// whose mode the copy cannot fulfil, because the node has just started, is cut off, lags behind or is a spare; with
-/// DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE. Sessions without a node in this process always read from
-/// the leader. docs/using/reads.md helps to choose a mode.
+/// With DQLITEPY_READ_LINEARIZABLE and DQLITEPY_READ_BOUNDED the node of this process answers from its own copy of the database,
+/// also if it does not lead. In every mode a session sees its own writes. Writes, transactions, and reads that depend on the
+/// connection (temporary tables, last_insert_rowid(), PRAGMA) still go to the leader. So does a read for which the local copy is
+/// not fresh enough, because the node has just started, is cut off, lags behind or is a spare (holds no data). With
+/// DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE. Sessions without a node in this process always read from the
+/// leader. docs/using/reads.md helps to choose a mode.
 ///
 /// @param session the session
 /// @param mode DQLITEPY_READ_LEADER (default), DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, plus
@@ -433,8 +433,8 @@ pub extern "C" fn dqlitepy_session_set_read_mode(session: dqlitepy_handle, mode:
 /// need: no change is missed, also across a change of the leader or a restart of the node. A call may return without a
 /// change after the node has received a snapshot.
 ///
-/// The node of this process learns of a change when it applies it; a read that the leader answers, or this node in any read
-/// mode, sees it then. Other calls on the session run meanwhile.
+/// The node of this process reports a change once it has applied it. From then on, reads in every read mode see the change. Other
+/// calls on the session run meanwhile.
 ///
 /// A session without a node, or on a spare or a removed member, asks the leader every 50 ms instead. Its versions may be
 /// higher than those of the members, and its first call, and the first with a new leader, may return without a change.
@@ -462,8 +462,8 @@ pub unsafe extern "C" fn dqlitepy_session_await_change(
     }))
 }
 
-/// Returns the version of the session's database, as dqlitepy_session_await_change reports it. The version covers every
-/// write that was acknowledged before the call.
+/// Returns the current version of the session's database, a number that grows with each change (see
+/// dqlitepy_session_await_change). The version covers every write that was acknowledged before the call.
 ///
 /// @param session the session
 /// @param version_out receives the version; 0 on failure
@@ -486,11 +486,10 @@ pub unsafe extern "C" fn dqlitepy_session_database_version(session: dqlitepy_han
 
 /// Limits the size of the rows that one statement may return.
 ///
-/// A query with a larger result fails with DQLITEPY_SQL + 18 (SQLITE_TOOBIG), at once or at the step that exceeds the
-/// limit, and the session stays usable. Its transaction stays too if the rest can be read within the session's timeout
-/// and no single message of it, about 64 KiB or one row, exceeds the limit; otherwise the code is
-/// DQLITEPY_TRANSACTION_LOST. A change whose RETURNING rows are too large returns DQLITEPY_UNKNOWN, and the message says
-/// whether it was applied.
+/// A query with a larger result fails with DQLITEPY_SQL + 18 (SQLITE_TOOBIG), at once or at the step that exceeds the limit, and
+/// the session stays usable. Its transaction stays open if the remaining rows can be read within the session's timeout and no
+/// single message of rows, about 64 KiB or one row, exceeds the limit; otherwise the code is DQLITEPY_TRANSACTION_LOST. A change
+/// whose RETURNING rows are too large returns DQLITEPY_UNKNOWN, and the message says whether it was applied.
 ///
 /// @param session the session
 /// @param bytes the limit, for the rows as the protocol encodes them; 0 (default): none
@@ -557,7 +556,7 @@ pub extern "C" fn dqlitepy_session_error_code(session: dqlitepy_handle) -> c_int
 ///
 /// @param session the session
 /// @note Does not block.
-/// @return the code; 0 if SQLite did not refuse it, no call has failed yet, or the handle is not a session
+/// @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not a session
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_sqlite_code(session: dqlitepy_handle) -> c_int {

@@ -10,7 +10,7 @@ use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::render::Tree;
 use crate::sessions::Limits;
 
-/// Lists the connections of clients to all members, with who holds a write lock and who waits for it.
+/// Lists the client sessions on all cluster members, and shows which ones hold or wait for a write lock.
 ///
 /// The result is a JSON object with two lists. `members` has objects such as `{"id": 1, "address": "10.0.0.1:9001", "leader":
 /// true, "error": null}`. `error` says why a member's sessions are missing: it does not answer, or it runs go-dqlite or
@@ -81,8 +81,8 @@ fn session_tree(member: &str, session: &SessionInfo) -> Tree {
 
 /// Ends a session on any member: its statement fails, its transaction is rolled back, and its write lock is released.
 ///
-/// A commit that has reached the raft log completes. The session's client may connect again. With TLS the client of this call needs a
-/// member's certificate.
+/// A commit that has reached the raft log completes. The session's client may connect again. With TLS, `handle` must use a
+/// cluster member's certificate.
 ///
 /// @param handle the client
 /// @param session_id an id from dqlitepy_client_sessions
@@ -95,7 +95,8 @@ pub extern "C" fn dqlitepy_client_end_session(handle: dqlitepy_handle, session_i
     guard(|| object::<Client>(handle)?.counted(|client| client.stop_session(session_id, Stop::Session)))
 }
 
-/// Cancels the statement that a session runs now. It fails with SQLite's code 9, unless it ends first or is being committed.
+/// Cancels the statement that a session is running. The statement fails with SQLITE_INTERRUPT (9), unless it finishes first or is
+/// already being committed.
 ///
 /// As after sqlite3_interrupt, a write that has begun to run rolls back its whole transaction. The session stays open.
 ///
@@ -109,7 +110,8 @@ pub extern "C" fn dqlitepy_client_cancel_statement(handle: dqlitepy_handle, sess
     guard(|| object::<Client>(handle)?.counted(|client| client.stop_session(session_id, Stop::Statement)))
 }
 
-/// Makes the node end each session whose transaction is open and whose client has sent nothing for this time.
+/// Sets the idle timeout of transactions. The node ends a session that has an open transaction and has sent nothing for this
+/// long.
 ///
 /// The transaction is rolled back, and the client's next statement fails with the reason. The leader's value applies to transactions that
 /// write, so use the same one on every member.
@@ -127,9 +129,10 @@ pub extern "C" fn dqlitepy_node_set_idle_transaction_timeout(handle: dqlitepy_ha
     })
 }
 
-/// Makes the node log a warning for each statement that takes at least this time, including its wait for the write lock and its commit.
+/// Sets the slow-statement threshold. The node logs a warning for each statement that takes at least this long, including its
+/// wait for the write lock and its commit.
 ///
-/// The line shows no parameters, and a `?` for each string, blob and number in the statement's text.
+/// The warning omits bound parameters, and replaces each string, blob and number in the SQL with `?`.
 ///
 /// @param handle a node that does not run
 /// @param msecs milliseconds; 0 (default): no statement is logged

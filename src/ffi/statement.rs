@@ -44,7 +44,7 @@ pub unsafe extern "C" fn dqlitepy_statement_parameter_count(
 /// Returns the index of a named parameter.
 ///
 /// @param statement the statement
-/// @param name NUL-terminated UTF-8 name with its first character, such as ":id", "@id" or "$id"
+/// @param name NUL-terminated UTF-8 name including its prefix, such as ":id", "@id" or "$id"
 /// @param index_out receives the index; 0 on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (statement or name) or DQLITEPY_INVALID
@@ -68,7 +68,7 @@ pub unsafe extern "C" fn dqlitepy_statement_parameter_index(
     }))
 }
 
-/// Returns the name of a parameter with its first character.
+/// Returns the name of a parameter, including its prefix (":", "@" or "$").
 ///
 /// @param statement the statement
 /// @param index counts from 1
@@ -215,7 +215,7 @@ pub unsafe extern "C" fn dqlitepy_statement_bind_blob(
 /// @param seconds seconds since 1970, negative before, in the years 0 to 9999
 /// @param nanoseconds nanoseconds after that
 /// @note Does not block.
-/// @return as dqlitepy_statement_bind_null; DQLITEPY_INVALID also for another year
+/// @return as dqlitepy_statement_bind_null; DQLITEPY_INVALID also for a year outside that range
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_bind_time(
@@ -231,14 +231,14 @@ pub extern "C" fn dqlitepy_statement_bind_time(
     })
 }
 
-/// Binds all parameters in one call, or none if one value is refused.
+/// Binds all parameters in one call. If any value is invalid, no parameter is changed.
 ///
 /// @param statement the statement
 /// @param values `count` values, whose bytes are copied. DQLITEPY_UNIXTIME binds as dqlitepy_statement_bind_time,
 ///   DQLITEPY_ISO8601 as a text
 /// @param count the number of parameters of the statement
 /// @note Does not block.
-/// @return as the functions that bind one value; DQLITEPY_INVALID also for another `count`
+/// @return as the functions that bind one value; DQLITEPY_INVALID also if `count` is not the number of parameters
 /// @since 0.2.0
 ///
 /// # Safety
@@ -271,8 +271,8 @@ pub extern "C" fn dqlitepy_statement_clear_bindings(statement: dqlitepy_handle) 
     guard_always(|| self::statement(statement, PreparedStatement::clear_bindings))
 }
 
-/// Forgets the sets that dqlitepy_statement_add_batch has kept. Bound values stay. A statement needs no reset between two
-/// executions.
+/// Discards the parameter sets added with dqlitepy_statement_add_batch. The currently bound values stay bound. A statement needs
+/// no reset between two executions.
 ///
 /// @param statement the statement
 /// @note Does not block.
@@ -294,7 +294,7 @@ pub extern "C" fn dqlitepy_statement_finalize(statement: dqlitepy_handle) -> c_i
     guard_always(|| handle::remove::<PreparedStatement>(statement).map(drop))
 }
 
-/// Executes the statement with its bound values. Rows are dropped.
+/// Executes the statement with its bound values. Result rows are discarded.
 ///
 /// @param statement the statement
 /// @param last_insert_id_out receives the rowid of an INSERT or REPLACE, else 0; may be NULL
@@ -337,7 +337,7 @@ pub unsafe extern "C" fn dqlitepy_statement_query(statement: dqlitepy_handle, ro
     }))
 }
 
-/// Keeps the bound values as one set for dqlitepy_statement_exec_batch. They stay bound.
+/// Adds the currently bound values as one parameter set for dqlitepy_statement_exec_batch. The values stay bound.
 ///
 /// @param statement the statement
 /// @note Does not block.
@@ -348,7 +348,8 @@ pub extern "C" fn dqlitepy_statement_add_batch(statement: dqlitepy_handle) -> c_
     guard(|| self::statement(statement, PreparedStatement::add_batch))
 }
 
-/// Executes the statement once for each set that was kept: all of them or none. The sets are used up in any case.
+/// Executes the statement once for each parameter set added with dqlitepy_statement_add_batch. The batch is atomic. The sets are
+/// consumed even if it fails.
 ///
 /// The batch runs in a transaction of its own, or inside a savepoint of the open one. Without sets nothing happens.
 ///

@@ -9,13 +9,14 @@ use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::net::Address;
 use crate::render::Tree;
 
-/// Asks a node for its position in the log, its databases and its version. The node answers for itself, whether it leads
-/// or not.
+/// Asks a node for its position in the Raft log, its databases and its version. The node reports its own state, whether or not it
+/// is the leader.
 ///
-/// The result is a JSON object such as `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index":
-/// 30, "applied_index": 30, "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of
-/// the leader that the node knows, or 0. Nodes of go-dqlite and of some builds of 0.2 do not know the request:
-/// all members but the first two are null then.
+/// The result is a JSON object such as
+/// `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index": 30, "applied_index": 30,
+/// "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`.
+/// `leader` is the id of the leader that the node knows, or 0. Nodes of go-dqlite and of some builds of 0.2 do not know the
+/// request: all fields except `failure_domain` and `weight` are then null.
 ///
 /// The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
 /// "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
@@ -119,7 +120,8 @@ pub unsafe extern "C" fn dqlitepy_client_status(
     }))
 }
 
-/// Returns text, because many readers of JSON round numbers of 64 bits.
+/// Formats a checksum as a JSON string of 16 hexadecimal digits. A JSON number would not do, because many parsers round 64-bit
+/// integers.
 fn checksum(sum: u64) -> Tree {
     Tree::Text(format!("{sum:016x}"))
 }

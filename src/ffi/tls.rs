@@ -1,4 +1,4 @@
-//! Exports the functions that configure TLS. docs/operating/security.md says what that protects.
+//! Exports the functions that configure TLS. docs/operating/security.md describes what TLS protects.
 
 use std::ffi::{c_char, c_int};
 use std::ptr;
@@ -35,8 +35,8 @@ pub(super) unsafe fn settings(
     })
 }
 
-/// Sets the certificate of this process. Clients, sessions and nodes that are created later use TLS with it, unless they get
-/// their own.
+/// Sets the default TLS certificate of this process. Clients, sessions and nodes that are created later use it, unless they are
+/// given their own.
 ///
 /// Each string is the path of a PEM file or PEM text. Files are read again when they change.
 ///
@@ -100,8 +100,8 @@ pub unsafe extern "C" fn dqlitepy_node_set_tls(
     })
 }
 
-/// Sets whether a node with TLS also accepts connections without it (default: 0), and connects without it to members that do not
-/// use TLS. This is for the time in which a cluster moves to TLS: docs/operating/security.md lists the steps.
+/// Sets whether a node with TLS also allows unencrypted connections (default: 0). If so, the node accepts them, and uses them to
+/// reach members without TLS. Enable this while a cluster migrates to TLS; docs/operating/security.md lists the steps.
 ///
 /// @param handle a node that does not run
 /// @param accepted 0 or another value

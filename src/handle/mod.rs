@@ -5,7 +5,7 @@
 
 mod table;
 
-/// The synchronisation types of `table`. tests/handles_loom.rs substitutes loom's.
+/// The synchronisation types that the `table` module uses. tests/handles_loom.rs replaces them with the `loom` crate's types.
 mod sync {
     pub(super) use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -71,8 +71,8 @@ objects! {
 static TABLE: PerProcess<Table<Slot>> = PerProcess::new();
 
 impl Default for Table<Slot> {
-    /// Creates the process's table. A forked child continues its parent's serial numbers, so that it can recognize the parent's
-    /// handles.
+    /// Creates the process's handle table. A forked child continues its parent's serial numbers, so that it can recognize the
+    /// parent's handles.
     fn default() -> Self {
         TABLE.newest().map_or_else(Self::new, Self::successor)
     }

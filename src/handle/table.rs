@@ -4,8 +4,8 @@ use slab::Slab;
 
 use super::sync::{AtomicU64, Mutex, Ordering};
 
-/// The number of low bits of a handle that hold its slab index. Above them are the serial number, the type tag, and a zero sign
-/// bit.
+/// The number of low bits of a handle that hold its slab index. The higher bits hold the serial number, the type tag, and a zero
+/// sign bit.
 const PLACE_BITS: u32 = 22;
 const SERIAL_BITS: u32 = 38;
 pub(crate) const KIND_SHIFT: u32 = PLACE_BITS + SERIAL_BITS;
@@ -45,7 +45,7 @@ impl<T: Clone> Table<T> {
         }
     }
 
-    /// Stores a value and returns its handle, or None if no handle is left.
+    /// Stores a value and returns its handle, which includes the type tag `kind`. Returns None if no handle is left.
     pub(crate) fn insert(&self, kind: u64, value: T) -> Option<u64> {
         let serial = self.serial.fetch_add(1, Ordering::Relaxed);
         let mut entries = self.entries.lock();
@@ -59,7 +59,7 @@ impl<T: Clone> Table<T> {
         Some(handle)
     }
 
-    /// Returns how many bytes the next insert may allocate. It is 0 unless the table must grow.
+    /// Returns the number of bytes that the next insert may allocate: 0 unless the table must grow.
     pub(crate) fn growth(&self) -> usize {
         let entries = self.entries.lock();
         let grows = entries.len() == entries.capacity();
@@ -81,7 +81,7 @@ impl<T: Clone> Table<T> {
         entries.iter().map(|(_, entry)| entry.value.clone()).collect()
     }
 
-    /// Invalidates the handle and returns its value. Of several concurrent callers only one gets it.
+    /// Invalidates the handle and returns its value. If several threads remove the same handle, only one gets the value.
     pub(crate) fn remove(&self, handle: u64) -> Option<T> {
         let mut entries = self.entries.lock();
         entries.get(place(handle)).filter(|entry| entry.handle == handle)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// A label and its value.
+/// A metric label, as (name, value).
 pub(crate) type Label = (&'static str, String);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -16,7 +16,8 @@ pub(crate) enum Type {
 pub(crate) enum Number {
     Whole(u64),
     Seconds(f64),
-    /// The cumulative count for each upper bound in seconds (None is infinity), and the sum of all observations.
+    /// A histogram sample. `buckets` holds (upper bound in seconds, cumulative count), where None means infinity. `sum` is the
+    /// total of all observations.
     Histogram {
         buckets: Vec<(Option<f64>, u64)>,
         sum: f64,
@@ -51,7 +52,7 @@ impl Families {
         self.add(Type::Gauge, name, help, labels, Number::Whole(number));
     }
 
-    /// Adds a sample of a duration that goes up and down.
+    /// Adds a sample of a gauge whose value is a duration.
     pub(crate) fn seconds(&mut self, name: &str, help: &'static str, labels: Vec<Label>, time: Duration) {
         self.add(Type::Gauge, name, help, labels, Number::Seconds(time.as_secs_f64()));
     }

@@ -4,14 +4,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::family::{Families, Label};
 
-/// The upper bounds of the buckets, in microseconds. One more bucket takes longer durations.
+/// The upper bounds of the histogram buckets, in microseconds. A final, unbounded bucket counts all longer durations.
 pub(super) const BOUNDS: [u64; 16] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
     10_000_000,
 ];
 pub(super) const BUCKETS: usize = BOUNDS.len() + 1;
 
-/// A histogram that any thread may read, and one thread at a time adds to.
+/// A lock-free histogram of durations. Any thread may read it, but only one thread at a time may add to it.
 #[derive(Default)]
 pub(crate) struct Histogram {
     buckets: [AtomicU64; BUCKETS],
@@ -35,7 +35,7 @@ impl Histogram {
     }
 }
 
-/// Returns each upper bound in seconds with the number of durations up to it. The last bound is None.
+/// Converts per-bucket counts to (upper bound in seconds, cumulative count) pairs. The last bound is None, meaning infinity.
 pub(super) fn cumulative(counts: [u64; BUCKETS]) -> Vec<(Option<f64>, u64)> {
     let mut upto = 0;
     let buckets = counts.into_iter().enumerate().map(|(at, count)| {

@@ -17,7 +17,7 @@ pub(crate) use family::{Families, Family, Label, Number, Sample, Type};
 pub(crate) use histogram::Histogram;
 use histogram::{BOUNDS, BUCKETS, cumulative};
 
-/// The categories in which calls are counted.
+/// The category of an API call, by which the metrics count calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Call {
     /// Statements that only read.
@@ -34,7 +34,7 @@ pub(crate) enum Call {
 
 const CALLS: [&str; 5] = ["read", "write", "transaction", "prepare", "members"];
 
-/// The plain counters. `COUNTS` has the metric name and help text of each.
+/// Identifies a simple counter metric. `COUNTS` has the metric name and help text of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Count {
     Retries,
@@ -127,7 +127,7 @@ type Scopes = (Vec<Arc<Metrics>>, Option<Snapshot>);
 
 static SCOPES: PerProcess<Mutex<Scopes>> = PerProcess::new();
 
-/// The counters at one moment.
+/// A copy of the values of all counters at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Snapshot {
     calls: [u64; CALLS.len()],
@@ -233,7 +233,7 @@ impl Snapshot {
         }
     }
 
-    /// Adds the counters to `into`, under names that begin with `prefix`.
+    /// Adds the counters as metric samples to `into`, under names that begin with `prefix`.
     pub(crate) fn describe(&self, prefix: &str, labels: &[(&'static str, String)], into: &mut Families) {
         let name = |rest: &str| format!("{prefix}_{rest}");
         let mut labelled = |family: &str, help: &'static str, label: &'static str, value: &str, number: u64| {

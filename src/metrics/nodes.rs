@@ -1,4 +1,4 @@
-//! Sums the counters of all handles of a node, including destroyed ones, so that they never decrease while the process lives.
+//! Keeps per-node totals of the counters of all handles to a node. Destroyed handles are included, so a total never decreases.
 
 use std::sync::Arc;
 
@@ -26,8 +26,8 @@ impl Counted {
         self.id == id && self.address == address
     }
 
-    /// Moves the counts of destroyed handles into `past`. A handle is destroyed once its `Arc<Metrics>` is held only by `handles`
-    /// and the process-wide registry `SCOPES`.
+    /// Moves the counts of destroyed node handles into the running total `self.past`. A handle counts as destroyed once only
+    /// `self.handles` and the process-wide registry `SCOPES` refer to its `Metrics`.
     fn settle(&mut self) {
         let past = &mut self.past;
         self.handles.retain(|handle| {
@@ -40,7 +40,7 @@ impl Counted {
     }
 }
 
-/// Includes the counters `handle` in the total of the node identified by `id` and `address`.
+/// Registers the counters of a node handle, so that they count towards the totals of the node with this `id` and `address`.
 pub(crate) fn count_for(id: u64, address: &str, handle: &Arc<Metrics>) {
     let mut nodes = NODES.get().lock();
     nodes.iter_mut().for_each(Counted::settle);

@@ -44,21 +44,21 @@ impl Default for Workers {
 /// The next request id, shared by all queues.
 static IDS: AtomicU64 = AtomicU64::new(1);
 
-/// The maximum number of results that `Queue::poll` returns when memory is short.
+/// The maximum number of results that `Queue::poll` returns when memory is low.
 const FEW: usize = 64;
 
-/// The bit that marks the lane id of a request without a session. The pool runs the tasks of one lane in order. A session's
-/// requests share a lane, whose id is the session's memory address; any other request gets its own lane.
+/// A flag bit in lane ids that marks a request without a session. A lane is a sequence of requests that the thread pool runs in
+/// order. Each session has one lane, identified by its memory address; a request without a session gets its own.
 const ALONE: u64 = 1 << 63;
 
-/// The object behind a queue handle.
+/// A queue of asynchronous requests and their results. A C queue handle refers to this object.
 pub(crate) struct Queue(Arc<QueueState>);
 
 struct QueueState {
     state: Mutex<State>,
     /// An eventfd that is readable while results are waiting to be polled.
     ready: EventFd,
-    /// Notified when the last pending request has ended.
+    /// A condition variable that is notified when the last pending request has ended.
     ended: Condvar,
     capacity: usize,
 }
@@ -87,13 +87,13 @@ enum Completer {
     Change(Subscription),
 }
 
-/// Completes a request when a database changes or its node stops.
+/// A change listener that completes the pending request `id` when a database changes or its node stops.
 struct Notice {
     id: u64,
     queue: Arc<QueueState>,
 }
 
-/// The result of a request, with the caller's token.
+/// The result of a request, with the token by which the caller identifies that request.
 pub(crate) struct Completion {
     pub(crate) token: u64,
     pub(crate) outcome: Result<Outcome>,
@@ -132,7 +132,7 @@ impl Queue {
         })))
     }
 
-    /// Returns a descriptor that is readable while results wait.
+    /// Returns a file descriptor that is readable while results are waiting to be polled.
     pub(crate) fn fd(&self) -> i32 {
         self.0.ready.as_fd().as_raw_fd()
     }
@@ -162,7 +162,7 @@ impl Queue {
         Ok(Place(Some(Arc::clone(&self.0))))
     }
 
-    /// Takes up to `most` results, oldest first.
+    /// Removes and returns up to `most` results, oldest first.
     pub(crate) fn poll(&self, most: usize) -> Vec<Completion> {
         let mut state = self.0.state.lock();
         let mut count = most.min(state.done.len());
@@ -180,8 +180,8 @@ impl Queue {
         taken
     }
 
-    /// Cancels the requests with this token: a waiting one never runs, and a running one is interrupted. Requests that close a
-    /// session or rows cannot be cancelled. Returns false if there is nothing to cancel.
+    /// Cancels the requests submitted with `token`. A waiting request never runs, and a running one is interrupted. Requests that
+    /// close a session or a result set cannot be cancelled. Returns false if there is nothing to cancel.
     pub(crate) fn cancel(&self, token: u64) -> bool {
         let mut state = self.0.state.lock();
         let found = state.pending.values().any(|it| it.token == token && !it.closes);
@@ -220,8 +220,8 @@ impl Queue {
 }
 
 impl State {
-    /// Cancels the thread pool requests that match the predicate `meant`. Interrupts the running ones, and removes and returns
-    /// the waiting ones. Requests that close a session or a result are never cancelled.
+    /// Cancels the thread pool's requests that match the predicate `meant`. Running requests are interrupted; waiting requests
+    /// are removed and returned. Requests that close a session or a result set are never cancelled.
     fn end(&self, meant: impl Fn(&Pending) -> bool) -> Vec<Request> {
         let meant = |pending: &&Pending| meant(pending) && !pending.closes;
         // All of them before the first is taken out: its place would be free, and what stood behind it would run without it.
@@ -277,7 +277,7 @@ impl QueueState {
 }
 
 impl Place {
-    /// Submits a request. Its result will carry `token`.
+    /// Submits a request into this reserved slot. Its result will carry `token`, by which the caller identifies it.
     pub(crate) fn submit(mut self, token: u64, work: Work) -> Result<()> {
         let Some(queue) = self.0.take() else {
             return Err(closed());
@@ -312,7 +312,8 @@ impl Place {
 }
 
 impl Place {
-    /// Submits a request that needs no thread: it ends when the session's database has a version above `since`.
+    /// Submits a request that completes when the version (change counter) of the session's database exceeds `since`. The request
+    /// occupies no thread.
     pub(crate) fn await_change(mut self, token: u64, session: &SharedSession, since: u64) -> Result<()> {
         let Some(queue) = self.0.take() else {
             return Err(closed());

@@ -13,7 +13,7 @@ use crate::memory;
 use crate::net::sys;
 
 pub(super) trait Task: Send + 'static {
-    /// Returns the task's lane. Tasks of the same lane run one after the other.
+    /// Returns the id of the task's lane, a sequence of tasks that run one after the other.
     fn lane(&self) -> u64;
     /// Returns true if other tasks may be blocked until this one has run. Urgent tasks run first and have a higher thread limit.
     fn is_urgent(&self) -> bool;
@@ -23,17 +23,18 @@ pub(super) trait Task: Send + 'static {
 
 pub(super) struct Pool<T> {
     inner: Mutex<Inner<T>>,
-    /// Notified once each time that a task becomes runnable, to wake an idle thread.
+    /// The condition variable on which idle threads wait. It is notified once for each task that becomes runnable.
     work: Condvar,
     idle: Duration,
 }
 
 struct Inner<T> {
     lanes: HashMap<u64, Lane<T>>,
-    /// The lanes (per-session task sequences) that are ready to run an urgent task, by id. An entry is stale if its lane has
-    /// since been removed or started.
+    /// The ids of the lanes (per-session task sequences) whose next task is urgent and ready to run. An id is stale if its lane
+    /// has since been removed or started.
     urgent: VecDeque<u64>,
-    /// The lanes that are ready to run a task of normal priority, by id. Entries may be stale, as in `urgent`.
+    /// The ids of the lanes (per-session task sequences) whose next task has normal priority and is ready to run. An id is stale
+    /// if its lane has since been removed or started.
     ready: VecDeque<u64>,
     threads: usize,
     ordinary_running: usize,
@@ -46,7 +47,7 @@ struct Lane<T> {
 }
 
 impl<T: Task> Pool<T> {
-    /// Creates a pool whose threads exit after `idle` without work.
+    /// Creates a thread pool whose threads exit after being idle for the duration `idle`.
     pub(super) fn new(idle: Duration) -> Arc<Self> {
         Arc::new(Self {
             inner: Mutex::new(Inner {
@@ -62,7 +63,7 @@ impl<T: Task> Pool<T> {
         })
     }
 
-    /// Appends a task to its lane. Returns the task with an error if there is no memory or no thread for it.
+    /// Queues a task behind the others of its lane (task sequence). If memory or threads run out, returns the error and the task.
     pub(super) fn push(self: &Arc<Self>, task: T) -> Result<(), (Error, T)> {
         let mut inner = self.inner.lock();
         let key = task.lane();
@@ -108,8 +109,8 @@ impl<T: Task> Pool<T> {
         Ok(())
     }
 
-    /// Removes and returns the waiting tasks for which `meant` returns true, in order within each lane. If memory runs out, the
-    /// remaining tasks stay queued.
+    /// Removes and returns the waiting tasks that match the predicate `meant`. Tasks of the same lane keep their order. If memory
+    /// runs out, the remaining tasks stay queued.
     pub(super) fn remove(&self, meant: impl Fn(&T) -> bool) -> Vec<T> {
         let mut taken = Vec::new();
         self.inner.lock().lanes.retain(|_, lane| {
@@ -150,7 +151,7 @@ impl<T: Task> Pool<T> {
 }
 
 impl<T> Lane<T> {
-    /// Moves the tasks for which `meant` returns true to `taken`, and keeps the order of the others.
+    /// Moves this lane's tasks that match the predicate `meant` to `taken`. The remaining tasks keep their order.
     fn sift(&mut self, meant: impl Fn(&T) -> bool, taken: &mut Vec<T>) {
         for _ in 0..self.tasks.len() {
             let Some(task) = self.tasks.pop_front() else { return };
@@ -198,7 +199,7 @@ impl<T: Task> Inner<T> {
         !self.urgent.is_empty() || (!self.ready.is_empty() && self.ordinary_running < limits::QUEUE_THREADS)
     }
 
-    /// Takes the next runnable task and marks its lane as running. Returns (task, lane id, whether the task is urgent).
+    /// Takes the next runnable task and marks its lane (task sequence) as running. Returns (task, lane id, whether it is urgent).
     fn next(&mut self) -> Option<(T, u64, bool)> {
         loop {
             let urgent = !self.urgent.is_empty();
@@ -217,7 +218,8 @@ impl<T: Task> Inner<T> {
         }
     }
 
-    /// Marks a lane's task as finished, and queues the lane behind the others if it has more tasks.
+    /// Records that the running task of the lane (task sequence) `key` has finished. If the lane has more tasks, it is queued
+    /// again behind the other lanes.
     fn has_run(&mut self, key: u64) {
         let Some(lane) = self.lanes.get_mut(&key) else { return };
         lane.running = false;

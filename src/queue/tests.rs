@@ -1,4 +1,4 @@
-//! Tests queues on a real node, and the pool alone.
+//! Tests request queues against a real node, and the thread pool in isolation.
 
 use std::net::TcpListener;
 use std::sync::mpsc;
@@ -163,7 +163,7 @@ fn rows_are_loaded_part_by_part_and_never_waited_for() {
     assert_eq!(kind(next(&queue)), (6, None));
 }
 
-/// Submits a request, and waits until its call is running.
+/// Submits a request, and waits until a pool thread has started to execute it on `session`.
 fn running(queue: &Queue, session: &Arc<SharedSession>, token: u64, work: Work) {
     submit(queue, token, work);
     until(|| session.wake().is_under_way());
@@ -371,7 +371,7 @@ fn what_waits_behind_a_direct_call_is_cancelled_at_once() {
     });
 }
 
-/// A task that sends its id on `began` and then blocks until it can lock `gate`.
+/// A test task that reports its start by sending its id on the channel `began`. It then blocks until it can lock `gate`.
 #[derive(Debug)]
 struct Step {
     id: u64,

@@ -8,7 +8,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits::{self, Timeout};
 use crate::node::Node;
 
-/// A request. It owns all its data, and borrows nothing from the caller.
+/// A request for the queue to execute. It owns all its data, and borrows nothing from the caller.
 pub(crate) enum Work {
     OpenOnNode(Arc<Node>, String),
     OpenAt(Arc<Connector>, String),
@@ -36,7 +36,7 @@ pub(crate) enum Outcome {
     /// The prepared statement (None if the SQL text held none), and the byte offset at which the unparsed text begins.
     Prepared(Option<PreparedStatement>, usize),
     Rows(ResultRows),
-    /// The database has changed, and this is its version.
+    /// The new version (change counter) of a database that has changed.
     Version(u64),
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Cancellation {
 }
 
 impl Work {
-    /// Returns the session whose requests must run in order with this one.
+    /// Returns the session that this request uses, or None if the request opens a session. A session's requests run in order.
     pub(super) fn session(&self) -> Option<&Arc<SharedSession>> {
         match self {
             Self::OpenOnNode(..) | Self::OpenAt(..) => None,
@@ -113,8 +113,7 @@ impl Work {
     }
 }
 
-/// Makes `rows` non-blocking and wraps them in an `Outcome`. A queue's caller must never block, not even when it reads further
-/// rows.
+/// Makes `rows` non-blocking and wraps them in an `Outcome`. A queue's caller must never block, even when it reads further rows.
 fn loaded(rows: ResultRows) -> Outcome {
     rows.never_wait();
     Outcome::Rows(rows)

@@ -5,21 +5,22 @@ const MARK: u32 = u32::from_le_bytes(*b"rcpt");
 const WORD: usize = 8;
 /// The size of a receipt without its payload, in bytes.
 const FIXED: usize = 5 * WORD;
-/// The sentinel length for a payload that was too large to store.
+/// The sentinel value of the length field that marks a receipt's payload as too large to store.
 const LOST: u32 = u32::MAX;
 
-/// The result of a request that has committed a transaction.
+/// The result of a write request that committed a transaction. It is kept in case the client loses the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Receipt<'a> {
-    /// The random id that the leader gave to the connection.
+    /// The random id that the leader assigned to the client connection that sent the write.
     pub(crate) writer: u64,
-    /// The number of the request on that connection.
+    /// The sequence number of the write request on its client connection.
     pub(crate) request: u64,
     pub(crate) last_rowid: i64,
     pub(crate) changes: u64,
     /// SQLite's extended result code. It can be an error, because INSERT OR FAIL commits even when it fails.
     pub(crate) code: u32,
-    /// The error message, or the body of the query's response without its end marker. None if the rows were too large to store.
+    /// The error message, or a query's encoded rows (the response body without its end marker). None if the rows were too large
+    /// to store.
     pub(crate) payload: Option<&'a [u8]>,
 }
 
@@ -74,8 +75,8 @@ pub(crate) fn trailer_size<'a>(receipts: impl Iterator<Item = Receipt<'a>>) -> u
     WORD + receipts.map(|receipt| receipt.size()).sum::<usize>()
 }
 
-/// Encodes the receipts that follow a log entry's pages into `out`, which must be `trailer_size` bytes long. The first 8 bytes
-/// hold the magic number `MARK` and the number of receipts.
+/// Encodes `receipts` as the trailer that follows the database pages in a Raft log entry. `out` must be `trailer_size` bytes
+/// long. Its first 8 bytes receive the magic number `MARK` and the number of receipts.
 pub(crate) fn write_trailer<'a>(receipts: impl ExactSizeIterator<Item = Receipt<'a>>, out: &mut [u8]) {
     let (head, mut out) = out.split_at_mut(WORD);
     head.copy_from_slice(&(u64::from(MARK) | (receipts.len() as u64) << 32).to_le_bytes());
@@ -99,10 +100,10 @@ pub(super) fn read_command<'a>(command: &'a [u8], mut take: impl FnMut(Receipt<'
     Some(())
 }
 
-/// Returns the bytes after the last database page in a log entry's payload, or None if the payload is malformed. It parses from
-/// the start, because page content could imitate a trailer.
+/// Returns the bytes after the last database page in a Raft log entry's payload, or None if the payload is malformed. The payload
+/// is parsed from its start, because page content could imitate a trailer.
 fn trailer(command: &[u8]) -> Option<&[u8]> {
-    /// A whole transaction, and the last part of a large one.
+    /// The Raft command types that commit a transaction: 2 holds a whole transaction, and 6 the last part of a large one.
     const COMMITS: [u8; 2] = [2, 6];
     let (header, rest) = command.split_first_chunk::<WORD>()?;
     if !COMMITS.contains(&header[1]) {

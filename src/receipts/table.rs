@@ -14,7 +14,7 @@ const OVERHEAD: usize = 128;
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Question {
-    /// The term of the leader that the write was sent to. If the write was committed, its log entry has this term.
+    /// The Raft term of the leader that the write was sent to. If the write was committed, its log entry has this term.
     pub(crate) term: u64,
     pub(crate) writer: u64,
     pub(crate) request: u64,
@@ -31,7 +31,7 @@ pub(crate) struct Standing {
     pub(crate) applied_index: u64,
     pub(crate) applied_term: u64,
     pub(crate) last_index: u64,
-    /// The term in which the node is the leader, or 0.
+    /// The node's Raft term if it is the leader, otherwise 0.
     pub(crate) leads_in: u64,
     /// Whether the client's original connection is still open on this node, so that the request may yet arrive or be running.
     pub(crate) is_connected: bool,
@@ -39,8 +39,8 @@ pub(crate) struct Standing {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome<'a> {
-    /// It is not known yet whether the write will be committed. The client must ask again, and pass `fence` back as
-    /// `Question::fence`.
+    /// The write may still be committed. The client must ask again, and pass this variant's `fence` (an upper bound for the
+    /// write's log index) as `Question::fence`.
     NotYet {
         fence: u64,
     },
@@ -52,7 +52,7 @@ pub(crate) enum Outcome<'a> {
 
 struct Kept {
     index: u64,
-    /// The receipt without its payload, which the next field holds.
+    /// The write's result without its payload, which is stored separately in `payload`.
     receipt: Receipt<'static>,
     payload: Option<Box<[u8]>>,
 }
@@ -63,7 +63,7 @@ impl Kept {
     }
 }
 
-/// The result (receipt) of the latest applied write of each client connection. The table is not replicated state, so it may
+/// A table of the result (receipt) of each client connection's latest applied write. The table is not replicated, so it may
 /// differ between members.
 #[derive(Default)]
 pub(crate) struct Table {
@@ -74,7 +74,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// Records the receipts of the log entry that was just applied.
+    /// Stores the receipts (write results) in `command`, the payload of the just applied Raft log entry `index`.
     pub(crate) fn note(&mut self, index: u64, command: &[u8]) {
         let mut is_complete = true;
         let read = read_command(command, |receipt| is_complete &= self.keep(index, receipt).is_some());
@@ -86,12 +86,12 @@ impl Table {
         }
     }
 
-    /// Records that the entries up to `index` were skipped, because a snapshot replaced them.
+    /// Records that the log entries up to `index` were replaced by a snapshot, so their write results are missing from the table.
     pub(crate) fn skip_to(&mut self, index: u64) {
         self.gap_until = self.gap_until.max(index);
     }
 
-    /// Stores a receipt. Returns None if memory runs out.
+    /// Stores a receipt (write result) from the log entry `index`. Returns None if memory runs out.
     fn keep(&mut self, index: u64, receipt: Receipt<'_>) -> Option<()> {
         let payload = receipt.payload.and_then(|payload| {
             let mut copy = Vec::new();
@@ -122,8 +122,8 @@ impl Table {
         self.skip_to(mean);
     }
 
-    /// Decides whether the request in `question` was committed. `command` looks up an applied log entry by index. It returns None
-    /// if the entry is no longer in memory, and an empty slice if the entry is not a command.
+    /// Decides whether the write in `question` was committed. The callback `command` returns the payload of the applied log entry
+    /// at an index: None if the entry is no longer in memory, and an empty slice if the entry is not a command.
     pub(crate) fn outcome<'a>(
         &'a self,
         question: &Question,
@@ -164,8 +164,8 @@ impl Table {
     }
 }
 
-/// Checks whether the write in `question` could still be applied. Returns None if it cannot, so that its outcome is final.
-/// Otherwise returns the highest log index that the write could have, or 0 if that is not known yet.
+/// Returns the highest log index at which the write in `question` could still be applied, or Some(0) if that is not known yet.
+/// Returns None if the write can no longer be applied, so that its outcome is final.
 fn pending_fence(question: &Question, node: &Standing) -> Option<u64> {
     // Terms rise along the log. Merely knowing a later leader is not enough: if it commits nothing, the old one may return.
     if node.applied_term > question.term {

@@ -1,4 +1,5 @@
-//! Tests the receipt format and each kind of outcome. tests/simulation checks the outcomes against whole clusters.
+//! Tests the encoding of receipts (stored write results), and the decision whether a write was committed. tests/simulation checks
+//! those decisions against whole clusters.
 
 use super::*;
 

@@ -8,7 +8,7 @@ use super::text::{Text, copy};
 use super::time::{Stamp, from_unix};
 use crate::wire::{Malformed, Rows, Value};
 
-/// Builds the JSON array for a query result in one growing buffer, one ROWS message at a time.
+/// A builder for the JSON array of a query result. It appends one protocol message of rows at a time to a single buffer.
 #[derive(Default)]
 pub(crate) struct JsonArray {
     out: Text,
@@ -17,7 +17,7 @@ pub(crate) struct JsonArray {
     rows: u64,
 }
 
-/// The maximum initial capacity of the output, in bytes: twice the usual size of a ROWS message.
+/// The maximum initial capacity of the output, in bytes: twice the usual size of a protocol message of rows.
 const EXPECTED: usize = 128 << 10;
 
 impl JsonArray {
@@ -25,18 +25,18 @@ impl JsonArray {
         Self::default()
     }
 
-    /// Tries to reserve memory for the JSON of `rows`, and returns false if that fails. The estimated size is too low for values
-    /// that consist mostly of escapes.
+    /// Tries to reserve memory for the JSON of `rows`, and returns false if that fails. The size is an estimate, which is too low
+    /// for values that consist mostly of escapes.
     pub(crate) fn can_take(&mut self, rows: &Rows<'_>) -> bool {
         self.out.can_take(rows.body().len().saturating_mul(2))
     }
 
-    /// Returns false if memory ran out while the text was written.
+    /// Returns true if the JSON text is complete so far, and false if an allocation failed while writing it.
     pub(crate) fn is_whole(&self) -> bool {
         !self.out.is_cut()
     }
 
-    /// Appends all rows of one ROWS message. After an error the array must be discarded.
+    /// Appends all rows of one protocol message to the JSON array. After an error the array must be discarded.
     pub(crate) fn part(&mut self, rows: &mut Rows<'_>) -> Result<(), Malformed> {
         // Every part repeats the names, which do not change within one result.
         if self.keys.len() != rows.columns() {
@@ -184,7 +184,7 @@ fn all_plain<const N: usize>(bytes: &[u8; N]) -> bool {
     })
 }
 
-/// Writes a text that needs escapes. It is a separate function so that the loop over rows stays small.
+/// Writes `bytes` as the content of a JSON string, with escapes. This is not inlined, so that the loop over rows stays small.
 #[inline(never)]
 fn escaped(out: &mut Text, bytes: &[u8]) {
     // Looking at the whole first is several times faster than going chunk by chunk.
@@ -199,7 +199,7 @@ fn escaped(out: &mut Text, bytes: &[u8]) {
     }
 }
 
-/// Writes valid UTF-8, and escapes the ASCII characters that need it.
+/// Writes `bytes`, which must be valid UTF-8, as the content of a JSON string, with escapes where needed.
 fn valid(out: &mut Text, mut bytes: &[u8]) {
     while let Some(n) = first_special(bytes) {
         out.put(&bytes[..n]);
@@ -212,8 +212,8 @@ fn valid(out: &mut Text, mut bytes: &[u8]) {
     out.put(bytes);
 }
 
-/// Returns the position of the first byte that needs an escape. It is often near the start, so whole blocks are scanned
-/// only after 16 plain bytes.
+/// Returns the position of the first byte that needs a JSON escape. Such a byte is often near the start, so the scan switches to
+/// whole blocks only after 16 plain bytes.
 fn first_special(bytes: &[u8]) -> Option<usize> {
     let special = |b: &u8| ESCAPE[usize::from(*b)] != 0;
     let (near, far) = bytes.split_at(bytes.len().min(16));
@@ -237,7 +237,8 @@ fn unicode_escape(out: &mut Text, [a, b]: [u8; 2], byte: u8) {
     out.put(&[b'\\', b'u', a, b, high, low]);
 }
 
-/// Maps each byte to the character after its escape backslash, or to 0 if it needs no escape. `u` selects the `\u00XX` form.
+/// A lookup table from each byte to the character after the backslash in its JSON escape, or 0 if the byte needs no escape. `u`
+/// selects the `\u00XX` form.
 const ESCAPE: [u8; 256] = {
     let mut table = [0; 256];
     let mut i = 0;

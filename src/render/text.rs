@@ -1,4 +1,4 @@
-//! Builds a text from many small pieces.
+//! Provides an output buffer that is fast for many small appends.
 
 /// A growing byte buffer. The text is `bytes[..len]`. The rest of the vector is already initialised, so that most writes are
 /// plain stores without a function call.
@@ -10,8 +10,8 @@ pub(super) struct Text {
     cut: bool,
 }
 
-/// The number of bytes of spare capacity that are zero-initialized at a time. It is small so that the bytes are still in the CPU
-/// cache when they are overwritten.
+/// The number of bytes of spare capacity that are zero-initialized at a time. The step is small, so that the bytes are still in
+/// the CPU cache when they are overwritten.
 const STEP: usize = 16 << 10;
 
 /// The smallest capacity, so that a short text needs only one allocation.
@@ -36,14 +36,14 @@ impl Text {
         text
     }
 
-    /// Reserves room for about `size` bytes, if there is memory.
+    /// Reserves room for about `size` bytes as an optimization. An allocation failure is ignored.
     pub(super) fn expect(&mut self, size: usize) {
         // Without the memory it is made in steps.
         let _ = self.bytes.try_reserve(size.max(FIRST));
     }
 
-    /// Tries to reserve room for `more` further bytes, and returns false if memory runs out. Returns true without reserving if
-    /// both `more` and the buffer are smaller than `LARGE`.
+    /// Tries to reserve room for `more` additional bytes, and returns false if memory runs out. While both `more` and the buffer
+    /// are smaller than `LARGE`, this reserves nothing and returns true.
     pub(super) fn can_take(&mut self, more: usize) -> bool {
         let missing = (self.len + more + END).saturating_sub(self.bytes.len());
         let short = more < LARGE && self.bytes.capacity() < LARGE;
@@ -117,7 +117,7 @@ pub(super) fn copy(to: &mut [u8], from: &[u8]) {
     }
 }
 
-/// Copies the first N and the last N bytes, which overlap if there are fewer than 2N.
+/// Copies a slice of N to 2N bytes with two fixed-size copies, of its first and its last N bytes. The two may overlap.
 #[inline(always)]
 fn ends<const N: usize>(to: &mut [u8], from: &[u8]) {
     if let (Some(start), Some(end)) = (from.first_chunk::<N>(), from.last_chunk::<N>()) {

@@ -43,7 +43,7 @@ fn put(digits: &mut [u8], mut number: u16) {
 pub(super) struct Stamp<'a> {
     date: &'a [u8],
     hour: [u8; 2],
-    /// The text `:mm`, or `:mm:ss` if the input has seconds.
+    /// The minutes as the text `:mm`, or `:mm:ss` if the input has seconds.
     minute_second: &'a [u8],
     fraction: &'a [u8],
     offset: &'a [u8],
@@ -125,7 +125,7 @@ fn is_date(text: &[u8]) -> bool {
     Month::try_from(month).is_ok_and(|month| Date::from_calendar_date(year, month, day).is_ok())
 }
 
-/// Parses the hour, the only field that may have a single digit. Also returns the rest.
+/// Parses an hour of one or two digits at the start of `time`. Returns it as two ASCII digits, with the remaining input.
 fn hour(time: &[u8]) -> Option<([u8; 2], &[u8])> {
     let (hour, rest) = match time {
         [tens @ b'0'..=b'9', ones @ b'0'..=b'9', rest @ ..] => ([*tens, *ones], rest),
@@ -135,7 +135,7 @@ fn hour(time: &[u8]) -> Option<([u8; 2], &[u8])> {
     two(hour[0], hour[1]).filter(|h| *h < 24).map(|_| (hour, rest))
 }
 
-/// Returns true if the text begins with `:nn` and the number is below `limit`.
+/// Returns true if `text` begins with a colon and a two-digit number below `limit`.
 fn colon_pair(text: &[u8], limit: u8) -> bool {
     matches!(text, &[b':', tens, ones, ..] if two(tens, ones).is_some_and(|n| n < limit))
 }

@@ -1,46 +1,48 @@
-//! Holds what the glue records about a session, and derives the session's state from it.
+//! Defines the per-session data that the C code in vendor/glue records, and derives a session's state from that data.
 
 use std::time::Duration;
 
 use crate::wire::{Process, SessionInfo, State};
 
-/// The most bytes of a statement that are shown or logged.
+/// The maximum length, in bytes, of the SQL text that is shown or logged for a statement.
 pub(crate) const LONGEST_STATEMENT: usize = 1000;
 
-/// The requests of the SQLite extension for which the engine runs a substitute statement. [protocol 5]
+/// The type codes of the SQLite extension's requests. The engine runs a placeholder statement for these, so its SQL text is not
+/// shown. See docs/reference/protocol.md, section 5.
 const COMMIT_PAGES: u8 = 207;
 const VERSION: u8 = 210;
 const FETCH: u8 = 211;
 
-/// Times in nanoseconds of the monotonic clock, with the layout of C's `struct glue_times`. 0 means that the event has not happened.
+/// The timestamps of a session's events, in nanoseconds of the monotonic clock. 0 means that the event has not happened. The
+/// layout matches C's `struct glue_times`.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Times {
-    /// The arrival of the last statement. The next three fields belong to that statement.
+    /// The time at which the latest statement arrived. `wait_began`, `wait_ended` and `commit` refer to this statement.
     pub(super) statement: u64,
     pub(super) wait_began: u64,
-    /// Stays 0 if the statement did not get the write lock.
+    /// The time at which the latest statement got the write lock after waiting for it. Stays 0 if it did not get the lock.
     pub(super) wait_ended: u64,
-    /// When its changes went to the raft log.
+    /// The time at which the latest statement's changes were submitted to the Raft log.
     pub(super) commit: u64,
-    /// The end of the last statement that has ended.
+    /// The time at which the session last finished a statement.
     pub(super) ended: u64,
     pub(super) transaction: u64,
-    /// When the session took the write lock. Meaningful only while it holds the lock.
+    /// The time at which the session took the write lock. Meaningful only while the session holds the lock.
     pub(super) lock: u64,
-    /// Since when that lock blocks other sessions, not counting what was already logged.
+    /// The time since which the session's write lock has blocked other sessions. Reset to 0 when a warning about it is logged.
     pub(super) blocking: u64,
-    /// The lock is not logged again before this time.
+    /// The earliest time for the next warning that the session's write lock blocks other sessions.
     pub(super) quiet_until: u64,
 }
 
 impl Times {
-    /// Returns the duration of a statement that has ended.
+    /// Returns the duration of the latest statement, in nanoseconds. The statement must have ended.
     pub(super) fn total(&self) -> u64 {
         self.ended.saturating_sub(self.statement)
     }
 
-    /// Returns how long that statement waited for the write lock, if it had to.
+    /// Returns the nanoseconds that the latest statement waited for the write lock, or None if it did not wait.
     pub(super) fn wait(&self) -> Option<u64> {
         let end = if self.wait_ended != 0 {
             self.wait_ended
@@ -50,43 +52,45 @@ impl Times {
         (self.wait_began != 0).then(|| end.saturating_sub(self.wait_began))
     }
 
-    /// Returns how long its commit took, if it had one.
+    /// Returns the nanoseconds that the latest statement's commit took, or None if it committed nothing.
     pub(super) fn commit(&self) -> Option<u64> {
         (self.commit != 0).then(|| self.ended.saturating_sub(self.commit))
     }
 }
 
-/// A session at the time `now`, with the layout of C's `struct glue_session_facts`.
+/// A snapshot of a client session's state, taken at the time in the field `now`. The layout matches C's
+/// `struct glue_session_facts`.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Facts {
     pub(super) times: Times,
     pub(super) now: u64,
-    /// Numbers the node's sessions from 1.
+    /// The session's serial number on this node, starting at 1.
     pub(super) serial: u64,
-    /// The serial number of the session that holds the write lock of this one's database, or 0.
+    /// The serial number of the session that holds the write lock on this session's database, or 0 if there is none.
     pub(super) holder: u64,
     pub(super) connected_ms: u64,
-    /// When the client last sent something.
+    /// The time at which the client last sent data, in milliseconds of the monotonic clock.
     pub(super) active_ms: u64,
-    /// When the wait for the write lock began. Unlike `Times::wait_began`, it includes the extension's earlier attempts.
+    /// The time at which the session began to wait for the write lock, in milliseconds of the monotonic clock. Unlike
+    /// `Times::wait_began`, this includes earlier attempts by the SQLite extension.
     pub(super) waiting_since_ms: u64,
-    /// The type of the last request.
+    /// The protocol type code of the client's latest request.
     pub(super) request: u8,
     pub(crate) is_in_process: bool,
     pub(super) is_extension: bool,
     pub(super) is_ended: bool,
-    /// Also true while a statement runs outside a transaction.
+    /// Whether a transaction is open, including the implicit transaction of a statement that runs in autocommit mode.
     pub(super) in_transaction: bool,
     pub(super) runs: bool,
-    /// The statement waits until the client has read rows.
+    /// Whether the running statement is paused until the client has read the rows already sent.
     pub(super) sends: bool,
     pub(super) holds_lock: bool,
-    /// Statements wait for the write lock of this session's database.
+    /// Whether any statements are waiting for the write lock on this session's database.
     pub(super) has_waiters: bool,
 }
 
-/// The parts of a session's description that take system calls or copies.
+/// The parts of a session's description that are expensive to collect, because they need system calls or string copies.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Texts {
     pub(crate) peer: String,
@@ -113,7 +117,7 @@ impl Facts {
         Duration::from_nanos(self.now.saturating_sub(time))
     }
 
-    /// Returns the time since the running statement began, or else since the session became idle.
+    /// Returns how long the current statement has been running. If none runs, returns how long the session has been idle.
     pub(super) fn in_state(&self) -> Duration {
         self.since(match self.state() {
             State::Waiting => self.times.statement.min(nanos(self.waiting_since_ms)),
@@ -122,7 +126,7 @@ impl Facts {
         })
     }
 
-    /// Describes the session. Its id is `first_id` plus its serial number.
+    /// Builds the description of this session that operators see. The session's id is `first_id` plus its serial number.
     pub(super) fn describe(&self, first_id: u64, texts: Texts) -> SessionInfo {
         let state = self.state();
         let statement = texts.sql.and_then(|sql| match self.request {

@@ -1,6 +1,7 @@
-//! Removes the values from a statement, so that it can be logged. Many programs write values into the text instead of binding them.
+//! Removes the literals from SQL text, so that it can be logged without leaking data. Many programs write values into the SQL
+//! instead of binding them.
 
-/// Returns the statement on one line, without comments, and with `?` for each string, blob and number. The text may be cut anywhere.
+/// Returns `sql` on one line, without comments, and with `?` for each string, blob and number. Accepts truncated SQL too.
 pub(super) fn without_literals(sql: &str) -> String {
     let mut out = String::new();
     let mut rest = sql;
@@ -44,12 +45,13 @@ fn span(text: &str, belongs: impl Fn(char) -> bool) -> usize {
     text.find(|c| !belongs(c)).unwrap_or(text.len())
 }
 
-/// Returns the length up to and including the first `end` after `from` bytes, or else the whole length.
+/// Returns the byte offset just past the first occurrence of `end` in `text[from..]`, or `text.len()` if there is none. The
+/// offset counts from the start of `text`.
 fn through(text: &str, from: usize, end: &str) -> usize {
     text[from..].find(end).map_or(text.len(), |at| from + at + end.len())
 }
 
-/// Returns the length of the quoted token at the start. A doubled quote belongs to it.
+/// Returns the length in bytes of the quoted SQL token at the start of `text`. A doubled quote does not end the token.
 fn quoted(text: &str, quote: char) -> usize {
     let mut length = 0;
     while text[length..].starts_with(quote) {

@@ -1,7 +1,8 @@
-//! Interprets what a node records about its clients' sessions: their states, the metrics of the node's work, what is logged, and which
-//! idle transactions are ended.
+//! Monitors a node's client sessions: derives their states, collects metrics, logs warnings, and decides which idle transactions
+//! to end.
 //!
-//! The glue records times and calls these rules through `engine/sessions.rs`. It does so with the loop lock, so nothing here blocks.
+//! The C code in vendor/glue records timestamps and calls this module through `engine/sessions.rs`. It holds the event loop's
+//! lock during these calls, so nothing here blocks.
 
 mod facts;
 mod literals;
@@ -16,7 +17,8 @@ pub(crate) use monitor::{Cause, Limits, Monitor, Verdict};
 
 use crate::wire::Process;
 
-/// Returns a client's process. `verified` is its id according to the kernel, which counts more than the client's own `announcement`.
+/// Returns the id and name of a client's process, if known. `announcement` is the client's own report of both. `verified` is the
+/// process id according to the kernel, which overrides the reported id.
 pub(crate) fn client_process(verified: Option<u32>, announcement: &str) -> Option<Process> {
     match (verified, Process::announced(announcement)) {
         (Some(id), Some(announced)) => Some(Process { id, ..announced }),
@@ -25,7 +27,7 @@ pub(crate) fn client_process(verified: Option<u32>, announcement: &str) -> Optio
     }
 }
 
-/// Returns this process, as a session announces it to the node.
+/// Returns the id and name of this process, which a client session reports to the node.
 pub(crate) fn own_process() -> Process {
     // In a container, /proc may number the processes differently.
     named(std::process::id(), "self")

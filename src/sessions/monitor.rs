@@ -1,4 +1,5 @@
-//! Measures a node's work, logs slow statements and blocking locks, and decides which idle transactions end.
+//! Collects a node's statement metrics, logs slow statements and blocking write locks, and decides which idle transactions to
+//! end.
 
 use std::fmt::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,33 +14,34 @@ use crate::metrics::{Families, Histogram, Label};
 use crate::net::fork;
 use crate::wire::{SESSION_ENDED, SessionInfo, State};
 
-/// A write lock is logged when it has blocked other sessions for this time, and again at most once in `LOG_AGAIN`.
+/// The time that a write lock must block other sessions before a warning is logged. The warning repeats at most once per
+/// `LOG_AGAIN`.
 const BLOCKING: Duration = Duration::from_secs(10);
 const LOG_AGAIN: Duration = Duration::from_secs(60);
 
 /// The shortest and the longest interval between two checks of the sessions.
 const TICKS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
-/// The most members whose last message is remembered.
+/// The maximum number of cluster members for which the time of the last Raft message is kept.
 const MEMBERS: usize = 256;
 
-/// The options of a node that concern its sessions. None turns one off.
+/// A node's time limits for its client sessions. None disables a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Limits {
-    /// A transaction is rolled back when its client has sent nothing for this time.
+    /// The idle timeout of transactions. A transaction is rolled back when its client has sent nothing for this long.
     pub(crate) idle_transaction: Option<Duration>,
-    /// Statements that take at least this time are logged.
+    /// The slow-statement threshold. Statements that take at least this long are logged.
     pub(crate) slow_statement: Option<Duration>,
 }
 
 impl Limits {
-    /// Converts the value of an option, for which 0 means off.
+    /// Converts a limit in milliseconds to a `Duration`. Returns None for 0, which disables the limit.
     pub(crate) fn of_millis(ms: u32) -> Option<Duration> {
         (ms != 0).then(|| Duration::from_millis(ms.into()))
     }
 }
 
-/// Why the node stops a statement or a session.
+/// The reason for which the node cancels a statement or ends a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// An operator has cancelled the statement.
@@ -53,11 +55,11 @@ pub(crate) enum Cause {
 /// The values of the metric label `cause`, in the order of `Cause`.
 const CAUSES: [&str; 3] = ["cancelled", "ended", "idle"];
 
-/// The result of checking a session, with the values of C's `enum glue_finding`.
+/// The action to take after a periodic check of a session. The values match C's `enum glue_finding`.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The session needs no further check until one of its statements ends or blocks another.
+    /// Stop checking the session until one of its statements ends or blocks another session.
     #[default]
     Forget,
     Watch,
@@ -65,14 +67,15 @@ pub(crate) enum Verdict {
 }
 
 pub(crate) struct Monitor {
-    /// The beginning of each log line.
+    /// The prefix of each log line: "node ID at ADDRESS".
     node: String,
     limits: Limits,
-    /// `Limits::slow_statement` in nanoseconds.
+    /// The duration from which a statement is logged as slow, in nanoseconds. `u64::MAX` disables this logging.
     slow: u64,
-    /// Random, so that an id is unlikely to name a session on two members, or before and after a restart.
+    /// The base of this node's session ids, to which a session's serial number is added. The base is random, so that ids are
+    /// unlikely to collide between members or across restarts.
     first_id: u64,
-    /// Reads, then writes.
+    /// The histograms of statement durations: index 0 for reads, index 1 for writes.
     statements: [Histogram; 2],
     commits: Histogram,
     syncs: Histogram,
@@ -80,7 +83,7 @@ pub(crate) struct Monitor {
     slow_statements: AtomicU64,
     stops: [AtomicU64; CAUSES.len()],
     started: Instant,
-    /// When each member last sent a raft message.
+    /// The id of each cluster member, with the time at which its last Raft message arrived.
     heard: Mutex<Vec<(u64, Instant)>>,
 }
 
@@ -106,13 +109,14 @@ impl Monitor {
         self.limits
     }
 
-    /// Returns the interval between two calls of `check` for one session.
+    /// Returns the interval at which each session is checked for an idle transaction or a blocking write lock.
     pub(crate) fn tick(limits: Limits) -> Duration {
         let limit = limits.idle_transaction.unwrap_or(Duration::MAX);
         (limit / 4).clamp(TICKS.0, TICKS.1)
     }
 
-    /// Returns the serial number of the session with this id, or 0 if the id is not of this node.
+    /// Converts a session id to the session's serial number on this node. Another node's id yields 0 or, almost always, an unused
+    /// number.
     pub(crate) fn serial_of(&self, id: u64) -> u64 {
         id.saturating_sub(self.first_id)
     }
@@ -121,7 +125,7 @@ impl Monitor {
         facts.describe(self.first_id, texts)
     }
 
-    /// Counts a statement that has ended, and returns true if it was slow.
+    /// Records the durations of a finished statement in the metrics. Returns true if the statement was slow enough to be logged.
     #[inline]
     pub(crate) fn count_statement(&self, times: &Times, writes: bool) -> bool {
         self.statements[usize::from(writes)].add(times.total());
@@ -169,8 +173,9 @@ impl Monitor {
         ));
     }
 
-    /// Checks a session that has a database open, and logs its write lock if that has blocked others for long. `times` are the
-    /// session's own, of which `facts` has a copy.
+    /// Decides whether to end a session's idle transaction, keep checking the session, or stop checking it. The session must have
+    /// a database open. Logs a warning if its write lock has blocked other sessions for long, and records that in `times`, the
+    /// original of the copy in `facts`.
     pub(crate) fn check(&self, facts: &Facts, times: &mut Times, texts: impl FnOnce() -> Texts) -> Verdict {
         let idle_limit = self.limits.idle_transaction;
         if facts.state() == State::IdleInTransaction && idle_limit.is_some_and(|limit| facts.in_state() >= limit) {
@@ -198,12 +203,13 @@ impl Monitor {
         }
     }
 
-    /// Returns the error for a statement that did not get the write lock of this session. Any writer gets it, so it shows no SQL.
+    /// Returns the "database is locked" message that names the lock's holder, the session in `facts`. The message omits the
+    /// holder's SQL, because any writing client may receive it.
     pub(crate) fn explain_lock(&self, facts: &Facts, texts: Texts) -> String {
         format!("database is locked: {}", holder(&self.describe(facts, texts)))
     }
 
-    /// Returns the error for the client whose statement or session was stopped.
+    /// Returns the error message for a client whose statement was cancelled or whose session was ended.
     pub(crate) fn explain_stop(&self, cause: Cause) -> String {
         match cause {
             Cause::Cancelled => "interrupted: an operator has cancelled the statement".to_owned(),
@@ -215,7 +221,7 @@ impl Monitor {
         }
     }
 
-    /// Records that a member has sent a raft message.
+    /// Records the current time as the arrival of the last Raft message from the cluster member with the id `member`.
     pub(crate) fn hear(&self, member: u64) {
         let (mut heard, now) = (self.heard.lock(), Instant::now());
         if let Some((_, last)) = heard.iter_mut().find(|(id, _)| *id == member) {
@@ -227,13 +233,13 @@ impl Monitor {
         }
     }
 
-    /// Returns the time since a member's last raft message, or since this node's start.
+    /// Returns the time since the last Raft message from `member`. If none has arrived, returns the time since this node started.
     pub(crate) fn silence(&self, member: u64) -> Duration {
         let heard = self.heard.lock().iter().find(|(id, _)| *id == member).copied();
         heard.map_or(self.started, |(_, last)| last).elapsed()
     }
 
-    /// Adds the histograms and counters to `into`.
+    /// Adds the node's statement and session metrics to `into`, each with `labels`.
     pub(crate) fn add_metrics(&self, labels: &[Label], into: &mut Families) {
         let with = |label, value: &str| [labels, &[(label, value.to_owned())]].concat();
         for (kind, histogram) in ["read", "write"].into_iter().zip(&self.statements) {
@@ -294,7 +300,8 @@ fn database(session: &SessionInfo) -> &str {
     session.database.as_deref().unwrap_or_default()
 }
 
-/// Returns ": " and the running statement without its values, or nothing.
+/// Formats the session's running statement as a log line suffix: ": " and the SQL without its literals. Returns an empty string
+/// if there is no statement.
 fn statement(session: &SessionInfo) -> String {
     let sql = session.statement.as_deref();
     sql.map(|sql| format!(": {}", without_literals(sql)))
@@ -315,7 +322,7 @@ impl fmt::Display for Seconds {
     }
 }
 
-/// Names a session: "session 4711 (process 12 python3, 10.0.0.2:51234)".
+/// A `Display` wrapper that identifies a session, such as "session 4711 (process 12 python3, 10.0.0.2:51234)".
 struct Who<'a>(&'a SessionInfo);
 
 impl fmt::Display for Who<'_> {
@@ -328,7 +335,7 @@ impl fmt::Display for Who<'_> {
     }
 }
 
-/// Says what a session does: "has been idle for 3.0 s".
+/// A `Display` wrapper that describes a session's activity, such as "has been idle for 3.0 s".
 struct Doing<'a>(&'a SessionInfo);
 
 impl fmt::Display for Doing<'_> {

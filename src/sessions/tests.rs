@@ -1,4 +1,4 @@
-//! Tests the rules for sessions with a simulated clock.
+//! Tests session monitoring with a simulated clock.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -27,7 +27,8 @@ fn holder() -> Facts {
     }
 }
 
-/// Checks the session once a second, and returns the seconds at which its lock was logged.
+/// Simulates a session that holds the write lock, and returns the seconds at which a warning about the lock was logged.
+/// `has_waiters` says for each second whether other sessions wait for the lock.
 fn logged(has_waiters: impl Fn(u64) -> bool) -> Vec<u64> {
     let (monitor, mut facts) = (Monitor::new(1, "a:1", Limits::default()), holder());
     let is_logged = |second: &u64| {

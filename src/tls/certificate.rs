@@ -22,7 +22,7 @@ const fn context_tag(number: u32, constructed: bool) -> Tag {
     Tag::ContextSpecific { constructed, number }
 }
 
-/// A time in seconds since 1970. It is displayed as a date in UTC.
+/// A Unix timestamp in seconds, which is displayed as a date in UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Moment(pub(super) i64);
 
@@ -32,7 +32,7 @@ pub(super) struct Facts {
     pub(super) not_after: Moment,
     /// The subject alternative names: first the DNS names, then the IP addresses.
     pub(super) names: Vec<String>,
-    /// How many of the names are DNS names.
+    /// The number of DNS names at the start of `names`. The remaining entries are IP addresses.
     pub(super) dns_names: usize,
     /// The DER content of the issuer's name. The next three fields likewise hold the DER content of the subject's name, the
     /// signature algorithm and the SubjectPublicKeyInfo.
@@ -102,12 +102,12 @@ pub(super) fn elements(der: &[u8]) -> impl Iterator<Item = AnyRef<'_>> {
     std::iter::from_fn(move || reader.as_mut()?.decode().ok()).fuse()
 }
 
-/// Returns the content of an element if it has this tag.
+/// Returns the content bytes of the DER element if its tag is `tag`.
 fn content(element: AnyRef<'_>, tag: Tag) -> Option<&[u8]> {
     (element.tag() == tag).then(|| element.value())
 }
 
-/// Returns the content of the first element if that is a sequence.
+/// Returns the content bytes of the first DER element in `der` if that element is a SEQUENCE.
 pub(super) fn first_sequence(der: &[u8]) -> Option<&[u8]> {
     content(elements(der).next()?, Tag::Sequence)
 }

@@ -20,10 +20,10 @@ use crate::log;
 /// certificates of administrators and readers.
 const RESTRICTED: &[u8] = b"dqlitepy restricted client";
 
-/// The least time between two checks for changed files.
+/// The minimum interval between two checks for changed certificate files.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// How many seconds before the certificate's expiry the warnings begin.
+/// The time before the certificate's expiry at which warnings begin, in seconds.
 const SOON: i64 = 30 * 24 * 3600;
 /// The interval between two expiry warnings, in seconds.
 const WARN_AGAIN: i64 = 24 * 3600;
@@ -68,7 +68,7 @@ impl Sources {
 /// `Sources::stamps`.
 const OWN_STAMPS: usize = 3;
 
-/// The last check for changed files: its time, and each file's inode, size and change time.
+/// The record of the last check for changed certificate files: its time, and each file's inode, size and change time.
 struct Look {
     at: Instant,
     stamps: Vec<Option<Stamp>>,
@@ -146,9 +146,9 @@ impl Tls {
 
     /// Reloads the certificate files that have changed.
     ///
-    /// The node's own credentials and each set of trusted client certificates are reloaded independently. So an invalid file
-    /// cannot keep an authority trusted that was removed from another file. A set that failed to load is retried whenever any
-    /// file changes.
+    /// The node's own credentials and each set of trusted client certificates are reloaded independently. Removing a CA from one
+    /// file therefore takes effect even if another file is invalid. A set that failed to load is retried whenever any file
+    /// changes.
     fn read_changed(&self, look: &mut Look) {
         look.at = Instant::now();
         let stamps = self.sources.stamps();
@@ -190,8 +190,8 @@ impl Tls {
         }
     }
 
-    /// Switches to the `loaded` certificates. If loading failed, or if the switch would give restricted clients the rights of
-    /// members, logs the reason and returns false.
+    /// Switches to the newly `loaded` certificates and returns true. Logs the reason and returns false if loading failed, or if
+    /// the switch would give restricted clients the rights of cluster members.
     fn replace(&self, loaded: Result<Arc<Loaded>>) -> bool {
         let checked = loaded.and_then(|loaded| match loaded.pools.promotes(&self.current().pools) {
             Some(rights) => Err(Error::invalid(format!(
@@ -253,7 +253,7 @@ impl Tls {
         ));
     }
 
-    /// Begins the server's side of a connection.
+    /// Creates the server-side TLS session for an incoming connection.
     pub(crate) fn accept(&self) -> Result<Session> {
         let current = self.current();
         let connection = ServerConnection::new(Arc::clone(&current.server)).map_err(internal)?;
@@ -261,7 +261,7 @@ impl Tls {
         Ok(Session::new(connection.into(), identity, Some(pools)))
     }
 
-    /// Begins the client's side of a connection to `host`, a name or an IP address.
+    /// Creates the client-side TLS session for a connection to `host`, a DNS name or an IP address.
     pub(crate) fn dial(&self, host: &str) -> Result<Session> {
         let current = self.current();
         let name = ServerName::try_from(host.to_owned())
@@ -270,7 +270,8 @@ impl Tls {
         Ok(Session::new(connection.into(), Arc::clone(&current.identity), None))
     }
 
-    /// Returns true while a cluster migrates to TLS. Plain connections are then accepted, and are used for nodes without TLS.
+    /// Returns true if unencrypted connections are allowed, as needed while a cluster migrates to TLS. They are then accepted,
+    /// and are also used to reach nodes without TLS.
     pub(crate) fn accepts_plain(&self) -> bool {
         self.accepts_plain.load(Ordering::Relaxed)
     }
@@ -279,7 +280,7 @@ impl Tls {
         self.accepts_plain.store(accepts, Ordering::Relaxed);
     }
 
-    /// When the certificate expires, in seconds since 1970.
+    /// Returns the expiry time of our own certificate, in seconds since 1970.
     pub(crate) fn not_after(&self) -> i64 {
         self.current().identity.facts.not_after.0
     }

@@ -1,6 +1,6 @@
 //! Finds the certificates and keys in the content of a file or a setting, without I/O.
 //!
-//! It accepts what OpenSSL accepts: DER, and PEM with any text around its blocks. It also accepts PEM as it often appears in
+//! Like OpenSSL, the parser accepts DER, and PEM with any text around its blocks. It also accepts PEM as it often appears in
 //! environment variables: quoted, with spaces or `\n` as line ends, or base64-encoded as a whole.
 
 use der::asn1::AnyRef;
@@ -127,9 +127,9 @@ fn is_pkcs12(der: &[u8]) -> bool {
     first_sequence(der).is_some_and(|fields| fields.starts_with(&[2, 1, 3]))
 }
 
-/// Re-encodes an ECDSA private key with the certificate's `public_key` and without curve parameters. Returns None for other key
-/// types. ring requires an embedded, uncompressed public key, which Java omits. ring also checks that the two keys match.
-/// [RFC 5915, 3]
+/// Re-encodes an ECDSA private key with the certificate's `public_key` and without curve parameters (RFC 5915, section 3).
+/// Returns None for other key types. The `ring` crate requires an embedded, uncompressed public key, which Java omits. `ring`
+/// also checks that the two keys match.
 fn with_public_key(key: &[u8], public_key: &[u8]) -> Option<Vec<u8>> {
     let fields: Vec<AnyRef<'_>> = elements(first_sequence(key)?).collect();
     let (version, private) = match fields[..] {

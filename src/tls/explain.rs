@@ -70,7 +70,8 @@ fn unacceptable(refusal: &CertificateError, peer: &str) -> String {
     }
 }
 
-/// Describes an error for which rustls has no variant of its own. `name` is that of the variant in the crate webpki.
+/// Returns a message for a certificate error that rustls has no variant for. `name` is the error's variant name in the `webpki`
+/// crate.
 fn flaw(name: &str) -> String {
     let known = match name {
         "CaUsedAsEndEntity" => {
@@ -125,7 +126,7 @@ fn refused(alert: AlertDescription, peer: &str) -> String {
     format!("the {peer} {NOT_ACCEPTED}: {why}")
 }
 
-/// The most names that a message lists. A certificate may have thousands.
+/// The maximum number of a certificate's host names that an error message lists. A certificate may have thousands.
 const MOST_NAMES: usize = 8;
 
 /// Joins names as in "a, b and c".

@@ -5,13 +5,13 @@ use std::fmt;
 /// The permissions of a peer whose certificate is accepted. Each level includes the levels before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rights {
-    /// May read databases.
+    /// The peer may read databases.
     Reader,
-    /// May also write and create databases.
+    /// The peer may read, write and create databases.
     Client,
-    /// May also change the members, their roles and the leader.
+    /// The peer has a client's rights, and may also change the cluster's members, their roles and the leader.
     Administrator,
-    /// May also open Raft connections, as a cluster member.
+    /// The peer is a cluster member. It has an administrator's rights, and may also open Raft connections.
     Member,
 }
 
@@ -36,7 +36,7 @@ pub(crate) enum Reason {
     Refused,
     /// The peer does not speak TLS.
     Plain,
-    /// Anything else that breaks the protocol.
+    /// Any other violation of the TLS protocol.
     Protocol,
 }
 

@@ -7,7 +7,8 @@ use super::{Session, Settings, Tls};
 /// A certificate and its key, used only for fuzzing.
 const IDENTITY: &str = include_str!("fuzz.pem");
 
-/// The maximum number of bytes sent to a peer that never authenticates: hello, certificate and alerts.
+/// The maximum number of bytes that may be sent to a peer that never authenticates. This covers the TLS hello, the certificate
+/// and alerts.
 const MOST: usize = 16 << 10;
 
 static SIDE: LazyLock<Option<Arc<Tls>>> = LazyLock::new(|| {

@@ -17,7 +17,7 @@ use super::trust::{Accepted, Expected};
 use super::{algorithm, explain};
 use crate::error::{Error, Result};
 
-/// Our own certificate and key, and the certificates trusted for cluster members. They may share a file, so they are read
+/// Our own certificate and key, and the certificates trusted for cluster members. All three may share a file, so they are read
 /// together.
 pub(super) struct Identity {
     pair: Arc<CertifiedKey>,
@@ -28,8 +28,8 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Reads the certificate, the key and `pool`, the certificates trusted for cluster members. If `pool` is None, those in
-    /// `certificate` are trusted.
+    /// Reads our own certificate and key, and the certificates trusted for cluster members (`pool`). If `pool` is None, the
+    /// certificates in `certificate` are trusted instead.
     pub(super) fn read(certificate: &Pem, key: &Pem, pool: Option<&Pem>) -> Result<Arc<Self>> {
         let provider = provider();
         let (pair, facts) = source::identity(certificate, key, &provider)?;
@@ -64,8 +64,8 @@ impl Identity {
 /// The loaded certificates, and the rustls configurations that new connections use.
 pub(super) struct Loaded {
     pub(super) identity: Arc<Identity>,
-    /// The certificates trusted for peers that are not cluster members, with the rights that each set grants. In the order of
-    /// `Sources::others`.
+    /// The sets of certificates trusted for peers that are not cluster members, each with the rights that it grants. The order
+    /// matches `Sources::others`.
     pub(super) others: Vec<(Rights, Certificates)>,
     pub(super) pools: Arc<Pools>,
     pub(super) server: Arc<ServerConfig>,

@@ -1,5 +1,5 @@
-//! Implements mutual TLS without socket I/O (docs/operating/security.md). `net::Stream` does the I/O for outgoing connections.
-//! For accepted ones, the listener does it first and the engine's event loop afterwards. A *pool* is a set of trusted
+//! Implements mutual TLS without socket I/O (docs/operating/security.md). `net::Stream` does the I/O of outgoing connections. The
+//! I/O of an incoming connection is done first by the listener and then by the engine's event loop. A *pool* is a set of trusted
 //! certificates.
 //!
 //! | file | holds |
@@ -49,13 +49,12 @@ pub(crate) use {configured::Tls, session::Session};
 /// listener, which sends the final error.
 pub(crate) type SharedSession = Arc<Mutex<Session>>;
 
-/// The first byte of a TLS connection, which no connection of dqlite's own protocol begins with.
+/// The first byte of every TLS connection. dqlite's plain protocol never begins with this byte, so it tells the two apart.
 pub(crate) const FIRST_BYTE: u8 = 0x16;
 
 /// The prefix of the error that a node sends to a client without TLS. Clients match on it, so it must not change.
 pub(crate) const NEEDS_TLS: &str = "this node takes encrypted connections only";
-/// The part of the error message that says that the peer has rejected our certificate. Clients match on it to avoid useless
-/// retries.
+/// The error message fragment for a peer that rejects our certificate. Clients match on it to avoid useless retries.
 pub(crate) const NOT_ACCEPTED: &str = "does not accept the certificate of this side";
 
 /// The TLS settings of a node or client. Each value is either PEM text or the path of a PEM file.
@@ -64,7 +63,7 @@ pub(crate) struct Settings {
     /// The certificate, followed by its chain of intermediate certificates.
     pub(crate) certificate: String,
     pub(crate) key: Secret,
-    /// The certificates trusted for cluster members. If None, those in `certificate` are trusted, as in go-dqlite's shell.
+    /// The certificates trusted for cluster members. If None, our own `certificate` chain is trusted, as in go-dqlite's shell.
     pub(crate) pool: Option<String>,
     /// The certificates trusted for clients that may read and write, but not change the cluster's membership.
     pub(crate) clients: Option<String>,
@@ -73,7 +72,7 @@ pub(crate) struct Settings {
 /// An additional set of certificates that a node trusts, and the limited rights that it grants.
 pub(crate) struct PoolSource {
     pub(crate) rights: Rights,
-    /// PEM, or the path of a file that holds it.
+    /// The trusted certificates as PEM text, or the path of a PEM file.
     pub(crate) pem: String,
     /// Whether the file may be missing at startup.
     pub(crate) is_optional: bool,

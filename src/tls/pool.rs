@@ -1,4 +1,4 @@
-//! Checks a certificate against one pool of trusted certificates.
+//! Verifies a certificate against one set ("pool") of trusted certificates.
 
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ impl Pool {
         self.lists(certificate) || issuer.is_some_and(|signed| listed.any(|own| own.subject == signed.issuer))
     }
 
-    /// Returns true if `certificate` is itself one of the trusted certificates. Fails if it is, but is not valid at `now`.
+    /// Returns true if `certificate` is itself one of the trusted certificates. Fails if it is trusted but not valid at `now`.
     /// go-dqlite's documented setup needs this check: its peers present a self-signed CA certificate, which rustls would refuse.
     fn holds(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Result<bool, Error> {
         if !self.lists(certificate) {
@@ -79,8 +79,8 @@ impl Pool {
         Ok(true)
     }
 
-    /// Verifies a peer's certificate `own`. It must either be one of the trusted certificates, or chain to one through the
-    /// intermediates `rest`.
+    /// Verifies a peer's certificate `own`. The certificate must be in the trusted set itself, or chain to a trusted certificate
+    /// through the intermediates `rest`.
     pub(super) fn check(
         &self,
         own: &CertificateDer<'_>,
@@ -120,8 +120,9 @@ pub(super) fn unix(moment: Moment) -> UnixTime {
     UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds))
 }
 
-/// Maps two errors that have a simpler cause to `UnknownIssuer`. A bad signature usually means that another cluster's CA has the
-/// same name as ours. A self-signed certificate `own` would be accepted in spite of its other flaws if the pool listed it.
+/// Replaces two misleading verification errors with `UnknownIssuer`. The first is a bad signature, which usually means that
+/// another cluster's CA has the same name as ours. The second is a flaw in a self-signed certificate `own`, which would be
+/// accepted anyway if it were in the trusted set.
 fn as_unknown(error: Error, own: &CertificateDer<'_>) -> Error {
     let is_self_signed = || Facts::read(own).is_some_and(|facts| facts.issuer == facts.subject);
     match error {

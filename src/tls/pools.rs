@@ -25,15 +25,16 @@ const MOST_INTERMEDIATES: usize = 6;
 #[derive(Debug)]
 pub(super) struct Pools {
     members: Pool,
-    /// The certificates trusted for members, plus our own certificate chain. Used only to break ties: if several pools accept a
-    /// peer, this set measures how near the peer's issuer is to the members' authorities. It never makes a certificate trusted.
+    /// The certificates trusted for members, plus our own certificate chain. If several trusted sets accept a peer, this set
+    /// measures how near the peer's issuer is to the members' CAs, to choose between them. It never makes a certificate trusted.
     near_members: Pool,
     /// The sets of trusted certificates for peers with fewer rights than members, in ascending order of rights. No set is empty.
     others: Vec<(Rights, Pool)>,
 }
 
 impl Pools {
-    /// Builds the pools. `own` is our own certificate chain. The error names the pool that cannot be used.
+    /// Builds the sets of trusted certificates, one per level of rights. `own` is our own certificate chain. An error names the
+    /// set that cannot be used.
     pub(super) fn new(
         own: &[CertificateDer<'static>],
         members: &[CertificateDer<'static>],
@@ -75,8 +76,9 @@ impl Pools {
         Ok(pools)
     }
 
-    /// Returns true if the one certificate in `authority` is our own member certificate or its issuer. `own` is our certificate
-    /// chain. Such an authority must not be trusted with fewer rights, or the members would refuse each other.
+    /// Returns true if the single certificate in `authority` is our own member certificate or its issuer. `own` is our
+    /// certificate chain. Such a certificate must not be assigned restricted rights, or the cluster members would refuse each
+    /// other.
     fn is_of_members(&self, own: &[CertificateDer<'_>], authority: &Pool) -> bool {
         let Some((own, rest)) = own.split_first() else {
             return false;
@@ -91,13 +93,13 @@ impl Pools {
         authority.lists(own) || (signs(authority, &[]) && signs(&self.members, rest))
     }
 
-    /// Returns true if there is no pool with restricted rights, so that every accepted peer has a member's rights.
+    /// Returns true if no certificates are trusted with restricted rights, so that every accepted peer has a member's rights.
     pub(super) fn has_only_members(&self) -> bool {
         self.others.is_empty()
     }
 
-    /// Checks whether a certificate that is meant to grant restricted rights is also trusted for members. If so, returns those
-    /// restricted rights.
+    /// Detects a CA that is configured to grant restricted rights but is also trusted for cluster members. Returns those
+    /// restricted rights, or None if there is no such CA.
     pub(super) fn below_members(&self) -> Option<Rights> {
         let is_below = |pool: &Pool| pool.certificates().any(|authority| self.members.covers(authority));
         let found = self.others.iter().find(|(_, pool)| is_below(pool));

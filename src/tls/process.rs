@@ -14,7 +14,7 @@ use crate::net::fork::{Inherited, PerProcess};
 /// connections.
 static CHOSEN: Inherited<Settings> = Inherited::new();
 
-/// The loaded certificates of this process. A forked child loads them again, because a `Tls` contains locks.
+/// The cache of this process's loaded certificates. A forked child loads them again, because a `Tls` contains locks.
 static LOADED: PerProcess<Mutex<Loaded>> = PerProcess::new();
 
 #[derive(Default)]

@@ -12,8 +12,8 @@ use super::loaded::Identity;
 use super::pool::Usage;
 use super::pools::Pools;
 
-/// The TLS state of one connection. Its memory is bounded. rustls accepts handshake messages of up to 64 KiB. After the handshake
-/// it buffers at most the input of one `receive` call plus one record.
+/// The TLS state of one connection. Its memory use is bounded, because rustls limits handshake messages to 64 KiB. After the
+/// handshake, the session buffers at most the input of one `receive` call plus one TLS record.
 pub(crate) struct Session {
     connection: Connection,
     /// The trusted certificates that determine the peer's rights. None for an outgoing connection.
@@ -21,8 +21,8 @@ pub(crate) struct Session {
     identity: Arc<Identity>,
     /// The peer's rights, and when they were granted.
     rights: Option<(Rights, UnixTime)>,
-    /// A buffer of decrypted bytes, drained from rustls so that it accepts more input. The first `taken` bytes have already been
-    /// returned by `read`.
+    /// A buffer of decrypted bytes, drained from rustls so that rustls accepts more input. `read` has already returned the first
+    /// `self.taken` bytes.
     waiting: Vec<u8>,
     taken: usize,
     ended: bool,
@@ -46,8 +46,8 @@ impl Session {
         }
     }
 
-    /// Processes bytes from the peer. Afterwards `take_outgoing` may return a reply to send, which after a failure is the TLS
-    /// alert.
+    /// Processes encrypted bytes from the peer. Afterwards `take_outgoing` may return a reply to send. After a failure, that
+    /// reply is the TLS alert.
     pub(crate) fn receive(&mut self, mut bytes: &[u8]) -> Result<(), Fault> {
         while !bytes.is_empty() && !self.ended {
             // The session refuses input only while it holds decrypted bytes, and those are taken out below.
@@ -106,13 +106,13 @@ impl Session {
         self.taken < self.waiting.len() || self.connection.reader().fill_buf().is_ok_and(|data| !data.is_empty())
     }
 
-    /// Encrypts bytes for the peer; they are sent with the next `take_outgoing`.
+    /// Encrypts `bytes` and queues them for the peer. `take_outgoing` returns the encrypted bytes.
     pub(crate) fn write(&mut self, bytes: &[u8]) {
         // Without a limit it takes all of them.
         let _ = self.connection.writer().write_all(bytes);
     }
 
-    /// Like `write`, for several buffers, in as few records as possible.
+    /// Encrypts several buffers into as few TLS records as possible, and queues them for the peer.
     pub(crate) fn write_vectored(&mut self, bytes: &[IoSlice<'_>]) {
         // As above.
         let _ = self.connection.writer().write_vectored(bytes);
@@ -154,8 +154,8 @@ impl Session {
         self.connection.send_close_notify();
     }
 
-    /// Returns the peer's rights. Call it after the handshake. For a resumed session the certificate is verified again, because
-    /// it may have expired or may no longer be trusted.
+    /// Returns the rights that the peer's certificate grants. The handshake must be complete. For a resumed session the
+    /// certificate is verified again, because it may have expired or may no longer be trusted.
     pub(crate) fn rights(&mut self) -> Result<Rights, Fault> {
         if let Some((known, _)) = self.rights {
             return Ok(known);

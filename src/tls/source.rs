@@ -28,7 +28,8 @@ pub(crate) enum Pem {
 }
 
 impl Pem {
-    /// Treats `given` as content if it looks like a certificate or key and names no existing file. Otherwise it is a path.
+    /// Interprets `given` as inline content if it looks like a certificate or key and names no existing file, and otherwise as a
+    /// path.
     pub(crate) fn new(given: &str) -> Self {
         if encoding::is_content(given) && !Path::new(given).exists() {
             Self::Text(given.to_owned().into())
@@ -140,7 +141,8 @@ fn check_validity(facts: &Facts, certificate: &Pem) -> Result<()> {
 }
 
 fn check_key_type(facts: &Facts, certificate: &Pem) -> Result<()> {
-    /// The maximum size of our own RSA key, in bits. ring verifies signatures of longer keys but cannot sign with them.
+    /// The maximum size of our own RSA key, in bits. The `ring` crate verifies signatures of longer keys but cannot sign with
+    /// them.
     const MOST_RSA_BITS: usize = 4096;
     let rule = match algorithm::rsa_bits(&facts.key) {
         Some(bits) if bits > MOST_RSA_BITS => "the RSA key of a node or a client has 4096 bits at most",

@@ -16,7 +16,7 @@ pub(crate) struct Pair {
     pub(crate) key: String,
 }
 
-/// A validity period, from the start of the first year to the start of the second.
+/// A certificate's validity period as (first year, expiry year). Each bound is the start of its year.
 pub(crate) type Years = (i32, i32);
 pub(crate) const USUAL: Years = (2020, 2090);
 

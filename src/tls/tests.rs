@@ -9,7 +9,7 @@ use rcgen::ExtendedKeyUsagePurpose;
 use super::testing::{Authority, Pair, USUAL};
 use super::*;
 
-/// Exchanges bytes between two sessions until both are silent, and returns the first fault of each.
+/// Exchanges bytes between two TLS sessions until neither has more to send. Returns the first error of (client, node).
 fn talk(client: &mut Session, node: &mut Session) -> (Option<Fault>, Option<Fault>) {
     let (mut at_client, mut at_node) = (None, None);
     for _ in 0..10 {

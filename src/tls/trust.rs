@@ -1,4 +1,4 @@
-//! Decides which certificates are trusted.
+//! Implements the rustls verifiers that check the certificates of peers.
 
 use std::sync::Arc;
 
@@ -78,8 +78,8 @@ macro_rules! signatures {
 }
 
 impl ClientCertVerifier for Accepted {
-    /// Returns an empty list, so that the server tells clients no acceptable CA names. A client whose certificate matches none of
-    /// them might otherwise send no certificate at all.
+    /// Returns an empty list, so that the server does not advertise its trusted CA names. Otherwise a client whose certificate
+    /// matches none of those names might send no certificate at all.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

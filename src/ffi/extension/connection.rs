@@ -11,8 +11,8 @@ use super::names::path_of;
 use crate::extension::{Host, Place, Running};
 
 thread_local! {
-    /// The total sleep time requested by the busy handler during the current call to it. These sleeps are recorded here instead
-    /// of executed.
+    /// The total sleep time that SQLite's busy handler has requested during its current call, or None outside such a call. The
+    /// sleeps are recorded here instead of being executed.
     static OWED_SLEEP: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
@@ -24,21 +24,21 @@ pub(super) fn defer_sleep(time: Duration) -> bool {
     owed.is_some()
 }
 
-/// The argument of SQLITE_FCNTL_BUSYHANDLER.
+/// The application's busy handler, as SQLite passes it with SQLITE_FCNTL_BUSYHANDLER.
 #[repr(C)]
 pub(super) struct BusyHandler {
     call: Option<unsafe extern "C" fn(*mut c_void) -> c_int>,
     argument: *mut c_void,
 }
 
-/// A file's pointers into the SQLite connection that opened it. They are NULL or valid while the file is open. SQLite holds the
-/// connection's mutex during each call of a file method.
+/// The pointers from a database file to the SQLite connection that opened it. Each is NULL or valid while the file is open.
+/// SQLite holds the connection's mutex during each call of a file method.
 #[derive(Clone, Copy)]
 pub(super) struct Connection {
     pub(super) api: Api,
     pub(super) handle: *const *mut c_void,
     pub(super) busy_handler: *const BusyHandler,
-    /// Whether the file is the main or an attached database. None until `find_place` has determined it.
+    /// The file's role in its SQLite connection: main or attached database. None until `find_place` has determined the role.
     place: Option<Place>,
 }
 
@@ -61,8 +61,8 @@ impl Connection {
             .filter(|handle| !handle.is_null())
     }
 
-    /// Determines whether `file`, opened at `path`, is the main database, the main database below another VFS, or an attached
-    /// one. The connection must have finished opening.
+    /// Determines the role of `file` in its SQLite connection: the main database, the main database wrapped by another VFS, or an
+    /// attached database. `path` is the file's path. The connection must have finished opening.
     pub(super) fn find_place(&mut self, file: *mut RawFile, path: &Path) {
         const FILE_POINTER: c_int = 7;
         let (None, Some(handle)) = (self.place, self.handle()) else {
@@ -81,8 +81,8 @@ impl Connection {
         });
     }
 
-    /// Returns true if locking_mode=EXCLUSIVE is the connection's default, set by a PRAGMA that bypassed this file. The query may
-    /// re-enter the file's `control` method.
+    /// Returns true if the connection defaults to locking_mode=EXCLUSIVE, set by a PRAGMA that SQLite did not pass to this file.
+    /// This runs a query, which may re-enter the file's xFileControl method.
     pub(super) fn is_exclusive(&self) -> bool {
         let Some(handle) = self.handle().filter(|_| self.place() != Place::Main) else {
             return false;

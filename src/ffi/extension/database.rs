@@ -49,8 +49,9 @@ const READ_ONLY: Methods = Methods {
     ..IN_MEMORY
 };
 static READ_ONLY_METHODS: Methods = READ_ONLY;
-/// The I/O methods of a writable file. They declare version 2, so that SQLite attempts a requested switch to WAL mode. The
-/// attempt finds no WAL and leaves the rollback journal in use, but it does turn the journal back on after journal_mode=OFF.
+/// The I/O method table of a writable database file. It declares version 2, so that SQLite attempts a requested switch to WAL
+/// mode. The attempt finds no WAL and keeps the rollback journal. As a side effect, it turns the journal back on after
+/// journal_mode=OFF.
 static METHODS: Methods = Methods {
     version: 2,
     ..READ_ONLY
@@ -127,7 +128,8 @@ impl Inner {
         self.call(code::IOERR_WRITE, |file, host| file.sync(host).map(|()| code::OK))
     }
 
-    /// Checks that a VFS which is stacked above ours lets this file write safely.
+    /// Fails if another VFS that wraps ours makes writing unsafe, by withholding xFileControl or by making the journal's name
+    /// ambiguous.
     fn check_stack(&self) -> Result<()> {
         if !self.gets_controls {
             return Err(Error::invalid(

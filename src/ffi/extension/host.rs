@@ -27,7 +27,7 @@ pub(super) mod code {
     pub(in super::super) const IOERR_SHMMAP: c_int = 10 | 21 << 8;
 }
 
-/// The flags of xOpen.
+/// The SQLITE_OPEN_* flags that SQLite passes to a VFS's xOpen method.
 pub(super) mod flag {
     use std::ffi::c_int;
 
@@ -94,7 +94,8 @@ pub(super) struct RawVfs {
     pub(super) time_in_ms: Option<unsafe extern "C" fn(*mut Self, *mut i64) -> c_int>,
 }
 
-/// `sqlite3_api_routines` of SQLite 3.37 or later. New versions only append entries to this table.
+/// A pointer to `sqlite3_api_routines`, the function table of the application's SQLite (3.37 or later). New versions only append
+/// entries to this table.
 #[derive(Clone, Copy)]
 pub(super) struct Api(*const *const c_void);
 

@@ -1,4 +1,4 @@
-//! Gives SQLite the rollback journal of a replicated database as a file.
+//! Implements SQLite's file I/O methods for the rollback journal of a replicated database.
 
 use std::ffi::{c_int, c_void};
 use std::{ptr, slice};
@@ -8,7 +8,8 @@ use crate::error::{Kind, Result};
 use crate::extension;
 use crate::ffi::guard::caught;
 
-/// SQLite's journal magic, which ends the record that names a super-journal (used for commits across several files).
+/// The magic number of SQLite's journal format. It also ends the record that names a super-journal (used for commits across
+/// several files).
 const MAGIC: &[u8] = b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7";
 
 #[repr(C)]
@@ -108,8 +109,8 @@ extern "C" fn accept(_: *mut RawFile, _: c_int) -> c_int {
     code::OK
 }
 
-/// Always reports a RESERVED lock. Otherwise SQLite would treat any journal on disk, such as one left by a stacked VFS, as a hot
-/// journal and replay it over later commits.
+/// Implements xCheckReservedLock by always reporting a RESERVED lock. Otherwise SQLite would treat any journal on disk as a hot
+/// journal and replay it over later commits. A VFS that wraps ours may leave such a journal.
 unsafe extern "C" fn check_reserved(_: *mut RawFile, is_reserved: *mut c_int) -> c_int {
     // SAFETY: SQLite passes a place for the answer.
     unsafe { *is_reserved = 1 };

@@ -39,8 +39,8 @@ struct Vfs {
 /// docs/using/extension.md.
 ///
 /// It registers the VFS "dqlitepy" as the default. Connections that are opened later use a replicated database if their file is a
-/// marker or their URI has vfs=dqlitepy, address or cluster; all other files work as before. Further calls do nothing, except
-/// that they make it the default again after sqlite3_shutdown.
+/// marker (a small file that names the cluster), or if their URI has the parameter vfs=dqlitepy, address or cluster. All other
+/// files work as before. Further calls do nothing, except that they make the VFS the default again after sqlite3_shutdown.
 ///
 /// @param connection the sqlite3 connection that loads the extension; it may be closed afterwards
 /// @param message_out NULL, or receives the reason for a failure, which the caller frees with sqlite3_free
@@ -74,8 +74,8 @@ pub unsafe extern "C" fn sqlite3_dqlitepy_init(
     })
 }
 
-/// Registers the extension's VFS as SQLite's default. If it is already registered, it becomes the default again only if the
-/// current default is "unix", so that a program's own choice is respected.
+/// Registers the extension's VFS as SQLite's default. An already registered VFS becomes the default again only if the current
+/// default is "unix", so that a program's own choice is respected.
 ///
 /// # Safety
 /// `api` belongs to a SQLite that stays loaded.
@@ -139,7 +139,7 @@ unsafe fn register(api: Api) -> Result<()> {
     }
 }
 
-/// Returns the settings of a replicated database, or None for an ordinary file.
+/// Returns the connection settings for the database at `path` if it is replicated, or None for an ordinary SQLite file.
 fn settings_of(opening: &Opening, path: &Path) -> Option<Result<Settings>> {
     let Opening { api, name, .. } = *opening;
     // SAFETY: see `Opening`; the keys and values of such a name are strings.
@@ -275,8 +275,8 @@ unsafe extern "C" fn sleep(vfs: *mut RawVfs, microseconds: c_int) -> c_int {
     unsafe { ((*former(vfs)).sleep)(former(vfs), microseconds) }
 }
 
-/// Defines VFS methods that forward to the former default VFS. They pass that VFS's own pointer, because it may store private
-/// data after its `sqlite3_vfs`.
+/// Defines VFS methods that forward to the previous default VFS. Each method passes that VFS's own pointer, because a VFS may
+/// store private data after its `sqlite3_vfs`.
 macro_rules! pass_on {
     ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
         unsafe extern "C" fn $name(vfs: *mut RawVfs, $($argument: $type),*) -> $result {

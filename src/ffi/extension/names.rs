@@ -18,7 +18,8 @@ use crate::net::fork::PerProcess;
 
 #[derive(Default)]
 struct Registry {
-    /// The pointer address of each registered name, and whether SQLite has passed that pointer to the VFS.
+    /// A map from the pointer address of each registered journal or WAL name to whether SQLite has passed that pointer to the
+    /// VFS.
     addresses: BTreeMap<usize, bool>,
     /// The number of open replicated databases at each path.
     paths: BTreeMap<PathBuf, usize>,
@@ -69,7 +70,8 @@ impl Drop for Names {
     }
 }
 
-/// Returns true if `path` looks like an ordinary SQLite file: its size is a multiple of 512, and it was not opened as a marker.
+/// Returns true if `path` looks like an ordinary SQLite database. Its size must be a multiple of 512, and it must not have been
+/// opened as a marker (a file that points to a replicated database).
 fn is_plain_database(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|found| found.is_file() && found.len().is_multiple_of(512)) && !was_marker(path)
 }
@@ -78,7 +80,8 @@ pub(super) fn path_of(name: &CStr) -> &Path {
     Path::new(OsStr::from_bytes(name.to_bytes()))
 }
 
-/// Returns true if `name` is the journal or WAL of an open replicated database. Also records a match by pointer address.
+/// Returns true if `name` is the journal or WAL of an open replicated database. If the pointer itself is registered, also records
+/// that SQLite has passed it.
 ///
 /// # Safety
 /// `name` is NULL or NUL-terminated.

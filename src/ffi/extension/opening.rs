@@ -1,11 +1,11 @@
-//! Implements the `Opener` trait for a call of xOpen.
+//! Implements the `Opener` trait on top of the arguments that SQLite passes to the VFS's xOpen method.
 
 use std::ffi::{c_char, c_int};
 
 use super::host::{Api, RawFile, RawVfs, code, flag};
 use crate::extension::Opener;
 
-/// The arguments of a call of xOpen for a main database, which are valid during that call.
+/// The arguments that SQLite passes to the VFS's xOpen method for a main database. They are valid only during that call.
 pub(super) struct Opening {
     pub(super) api: Api,
     pub(super) former: *mut RawVfs,

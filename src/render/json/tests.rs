@@ -1,4 +1,4 @@
-//! Tests rows as JSON.
+//! Tests the conversion of rows to JSON.
 
 use super::{JsonArray, members};
 use crate::wire::{Rows, Value};
