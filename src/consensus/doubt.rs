@@ -28,9 +28,9 @@ pub(crate) struct Question {
     /// The id of a leader that must also get the query, or 0. Set only if the leader's term is later than every term in which
     /// this member may have lost entries.
     ///
-    /// Normally this member knows that it has caught up once it stores an entry of that term. But older go-dqlite leaders write
-    /// no entry when elected, so they must be asked. The query has the leadership-transfer flag, which makes even a leader
-    /// compare logs.
+    /// Normally this member knows that it has caught up once it stores an entry of the leader's term. But older go-dqlite leaders
+    /// write no entry when elected, so this member must ask the leader. A leader normally rejects every pre-vote request. The
+    /// query therefore carries the leadership-transfer flag, which makes the leader compare its log with `bound` instead.
     pub(crate) leader: u64,
 }
 
@@ -49,15 +49,18 @@ pub(crate) fn is_question(term: u64, current_term: u64) -> bool {
 }
 
 /// The minimum number of terms that a member skips after losing its stored term and vote (see `leap`). It exceeds the number of
-/// elections that a cluster can hold without storing an entry. It must not be much larger: a new member refuses terms beyond
-/// 2^32, and `is_question` treats a distant term as a log query.
+/// elections that a cluster can hold without storing an entry.
+///
+/// It must not be much larger, for two reasons. A new member refuses terms above 2^32. And `is_question` could mistake a real
+/// pre-vote request for a log query if the request's term is more than `DISTANCE` ahead.
 const SHORTEST_LEAP: u64 = 1 << 16;
 const LEAP_SPREAD: u64 = 1 << 19;
-/// The maximum term increase that ordinary elections can explain after this member has skipped terms with `leap`. If a peer's
-/// term is further ahead, the cluster must have skipped more terms on an earlier occasion.
+/// The number of terms by which a peer may be ahead of the term that this member chose with `leap`. Ordinary elections explain a
+/// difference up to this size. A larger difference means that the cluster's term was already higher before this member lost its
+/// data.
 const AFTER_LEAP: u64 = 256;
-/// The safety margin, in terms, that `term_beyond` adds to a peer's term. It exceeds the number of elections that can take place
-/// before a deposed leader or a candidate notices them.
+/// The safety margin that `term_beyond` adds to a peer's term. It is needed because the peer may be a deposed leader or a
+/// candidate that has missed the latest elections, so that its term is lower than the cluster's.
 const STEP: u64 = 64;
 
 /// Returns the term at which a member restarts after losing its stored term and vote. The term is far above `known`, the highest
@@ -67,9 +70,9 @@ pub(crate) fn leap(known: u64, random: u64) -> u64 {
     known.saturating_add(SHORTEST_LEAP + random % LEAP_SPREAD)
 }
 
-/// Returns a term safely above a peer's term `heard`, if this member has not skipped enough terms after a data loss. Otherwise
-/// returns None. `leapt_to` is the term that it skipped to (see `leap`). If `heard` is far above `leapt_to`, this member may have
-/// voted or acknowledged entries in term `heard` before the loss.
+/// Checks whether this member has skipped enough terms after a data loss. `leapt_to` is the term that it chose with `leap`, and
+/// `heard` is a peer's term. Returns None unless `heard` is far above `leapt_to`. In that case this member may have voted or
+/// acknowledged entries in term `heard` before the loss, so the function returns a term safely above `heard`.
 pub(crate) fn term_beyond(leapt_to: u64, heard: u64) -> Option<u64> {
     (heard.saturating_sub(leapt_to) > AFTER_LEAP).then(|| heard.saturating_add(STEP))
 }
@@ -100,9 +103,9 @@ pub(crate) struct Doubt {
     knows_peers: bool,
     question: Question,
     was_refused: bool,
-    /// True once every peer has replied that it is not the leader. From then on, no old leader can commit an entry with an
-    /// acknowledgement that this member sent before its data loss. Only the log ends reported after that point are certain to
-    /// cover all committed entries.
+    /// True once every peer has replied that it is not the leader. Until then, an old leader could still commit an entry by
+    /// counting an acknowledgement that this member sent before its data loss. The peers are therefore asked a second time, and
+    /// only the log ends in their second replies are used.
     leaders_have_ended: bool,
     /// The newest log end that the peers have reported, or None until all have reported reliably. A log that is at least this new
     /// contains every committed entry that this member has lost.

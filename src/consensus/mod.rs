@@ -89,8 +89,10 @@ impl Rules {
         answer
     }
 
-    /// Returns how many ms this node must still wait before it may vote, even for itself. If the result is 0, this also forgets
-    /// the leader until the next `observe`. The node then answers no heartbeats, which would make it promise not to vote.
+    /// Returns how many ms this node must still wait before it may vote, even for itself.
+    ///
+    /// If the result is 0, this also forgets the leader until the next `observe`, so that the node stops answering heartbeats.
+    /// That is necessary because answering a heartbeat can be a promise not to vote, and the node may be about to vote.
     pub(crate) fn wait_before_vote(&mut self, now: u64) -> u64 {
         let wait = self.promise.time_left(now);
         if wait == 0 {

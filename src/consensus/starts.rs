@@ -23,8 +23,9 @@ pub(crate) struct Greeting {
     pub(crate) mine: u64,
     /// The receiver's latest startup token, as far as the sender knows.
     pub(crate) yours: u64,
-    /// An acknowledgement of the last `yours` token that the sender has received and checked against its data directory. Until
-    /// this arrives, the receiver keeps the token from the sender's previous startup.
+    /// Echoes `yours` from the last greeting that the sender got from the receiver, to confirm that the sender has checked that
+    /// token against its data directory. The receiver replaces its stored token for the sender with `mine` only after this
+    /// confirmation, because the old token is the evidence of a rollback.
     pub(crate) checked: u64,
 }
 
@@ -39,8 +40,9 @@ struct Peer {
 
 #[derive(Default)]
 pub(crate) struct Starts {
-    /// True if the data directory had no log when the file `starts` was first created. A new peer may then remember a startup
-    /// token from before the directory was wiped. Such a token must not be mistaken for a rollback.
+    /// True if the data directory had no log when the file `starts` was first created, for example because it had been wiped. A
+    /// peer may still remember a startup token from before the wipe. So if this is true, an unknown token in a peer's first
+    /// greeting does not count as a rollback.
     began_empty: bool,
     /// This member's start tokens, newest first.
     own: [u64; KEPT],

@@ -30,7 +30,8 @@ pub(crate) const UNACKNOWLEDGED: Duration = Duration::from_secs(30);
 const UNSENT: u32 = 256 << 10;
 
 /// The time, in ns, for which a connection is assumed to be open after data has arrived. A request sent within this time skips
-/// the check for a closed connection. The value is about one network latency, so a close could not have arrived yet.
+/// the check for a closed connection. This adds little risk, because the time is about one network latency, and the check misses
+/// a close that is still in transit anyway.
 const JUST: u64 = 20_000;
 
 /// The timeout for sending a TLS control message, which carries no application data.

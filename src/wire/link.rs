@@ -220,7 +220,10 @@ fn database(from: &mut Cursor<'_>) -> Result {
 }
 
 /// Checks an uncompressed snapshot: a format number and the number of databases, then each database's name, file length, WAL
-/// length, pages and WAL. [C src/fsm.c] Also accepts a snapshot that holds only the id under which its pages can be fetched.
+/// length, pages and WAL. [C src/fsm.c]
+///
+/// Also accepts a snapshot of `OFFER_FORMAT`. Such a snapshot has no pages, only an id that the receiver uses to fetch the pages
+/// separately.
 pub(crate) fn check_snapshot(bytes: &[u8]) -> Result {
     const FORMAT: u64 = 1;
     if offer_in(bytes).is_some() {

@@ -101,8 +101,8 @@ pub(crate) struct Status<'a> {
     pub(crate) version: &'a [u8],
     /// The name and the size in bytes of each database.
     pub(crate) databases: Vec<(&'a [u8], u64)>,
-    /// The version of each database in `databases`: a little-endian log index after which it has not changed. Empty if the node
-    /// runs version 0.2 of this library.
+    /// The version of each database in `databases`, as a little-endian log index. No later log entry has changed that database.
+    /// Empty if the node runs version 0.2 of this library.
     pub(crate) database_versions: &'a [[u8; 8]],
     /// Why the node has suspended voting, if it may have lost acknowledged log entries. Otherwise None. On the wire it follows
     /// `database_versions`.
@@ -189,8 +189,9 @@ pub(crate) enum Response<'a> {
     Index {
         index: u64,
     },
-    /// The leader has taken a snapshot of the database, whose pages the client can now fetch with PAGES requests. `size` is the
-    /// database's total number of pages, and `count` is the number of pages to fetch.
+    /// The leader has taken a snapshot of the database, whose pages the client can now fetch with PAGES requests. `version`
+    /// identifies the state of the database in that snapshot. `size` is the database's total number of pages. `count` is the
+    /// number of pages to fetch, which can be less than `size` in an incremental backup.
     Snapshot {
         version: Version,
         size: u64,
@@ -510,8 +511,9 @@ fn failure(at: &[u8]) -> Result<Response<'_>, Malformed> {
 
 /// Decodes a FAILURE response whose body starts with the rows that the query produced before it failed.
 ///
-/// The error code is found by searching from the end. It precedes the message and its top byte is zero, so that byte is the last
-/// NUL before the body's final 8 bytes. The rows must end exactly where the code begins.
+/// The rows are followed by an 8-byte little-endian error code and then the message. The code is found by searching backwards for
+/// a zero byte, which is the code's most significant byte. The search skips the body's final 8 bytes, because they hold the
+/// message's NUL terminator and padding. Fails unless the rows end exactly where the code begins.
 fn failure_behind_rows(header: Header, body: &[u8]) -> Result<Response<'_>, Malformed> {
     let unreadable = Malformed {
         what: "failure behind rows",

@@ -11,7 +11,8 @@ use crate::testing::benchmark;
 
 const SHORT: Duration = Duration::from_millis(80);
 
-/// The extra delay tolerated on a busy machine. It is shorter than the `soon()` deadline, so a call that waits that long fails.
+/// The extra delay tolerated on a busy machine. It is shorter than the `soon()` deadline, so that a test fails if a call blocks
+/// until that deadline.
 const SLACK: Duration = Duration::from_secs(7);
 
 use crate::testing::{soon, wait_until};

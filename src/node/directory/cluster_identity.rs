@@ -11,9 +11,11 @@ use crate::client::{ClusterId, Identity};
 use crate::error::Result;
 use crate::node::directory::files::{self, CLUSTER_ID, REPLACED};
 
-/// The last line of the file `cluster-id` while the founding node is the cluster's only member. If this line is present but
-/// `cluster.yaml` lists several members, the stored cluster id is discarded. The node may then have joined another cluster under
-/// a 0.2 build of this library that does not update the file.
+/// The last line of the file `cluster-id` while the founding node is the cluster's only member.
+///
+/// If this line is present but `cluster.yaml` lists several members, the node must have run with a 0.2 build of this library that
+/// does not update `cluster-id`. The stored cluster id is then discarded, because the node may have joined another cluster during
+/// that run.
 const ALONE: &str = "alone\n";
 
 #[derive(Clone)]

@@ -1,8 +1,10 @@
 //! Keeps a checksummed copy, such as `info.yaml.copy`, of each small file that a node relies on during startup.
 //!
 //! The originals cannot hold a checksum, because they must keep go-dqlite's format. A copy is removed before its original changes
-//! and is written afterwards, so a crash leaves no outdated copy. go-dqlite and version 0.2 of this library do not update the
-//! copies. But they delete the checksums' seed (`manifest::token`), which invalidates the copies.
+//! and is written afterwards, so a crash leaves no outdated copy.
+//!
+//! go-dqlite and version 0.2 of this library change the originals without updating the copies. That is safe, because both also
+//! delete the file with the seed of the checksums (`manifest::token`). Without that seed, all copies are ignored.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};

@@ -11,8 +11,10 @@ pub(crate) use crate::engine::doubt_files::{MARK, mark_with_end, read};
 pub(crate) const ADVICE: &str = "Start this node and the members that it waits for; `dqlitepy status` shows its progress. If they are \
     lost for good, use `dqlitepy recover`. Do not delete the file";
 
-/// Returns the members in cluster.yaml plus this node, or None unless this node may have lost log entries. The engine needs this
-/// list to recover, because its log may have lost membership changes. Recovery waits while the list is empty.
+/// If this node may have lost log entries, returns the members in cluster.yaml plus this node. Otherwise returns None.
+///
+/// The engine needs this list to know which members to ask before it votes again, because its log may have lost membership
+/// changes. If the list is empty, the node keeps waiting and does not vote.
 pub(crate) fn stored_members(dir: &Path, me: &Entry) -> Option<Vec<Entry>> {
     read(dir)?;
     let mut members: Vec<Entry> = Vec::new();

@@ -140,9 +140,10 @@ fn check_caught_up(node: &Instance, leader: &mut Conn, slot: &WakeSlot, deadline
     Ok(())
 }
 
-/// Returns the name of the role to which a member with `role` should be promoted, or None if no promotion is due. The readiness
-/// probe fails while one is due. The member may still be catching up after a data loss, and restarting another member could then
-/// cost the majority.
+/// Returns the name of the role to which a member with `role` should be promoted, or None if no promotion is due.
+///
+/// The readiness probe fails while a promotion is due, because the member may still be catching up after a data loss. If it
+/// reported ready, a rolling restart could stop the next member and leave the cluster without a majority.
 fn awaited_role(role: Role, members: &[Member], targets: Targets) -> Option<&'static str> {
     let count = |role: Role| members.iter().filter(|member| member.role == role).count();
     match role {

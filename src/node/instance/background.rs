@@ -170,9 +170,11 @@ impl Background {
         Some(returns)
     }
 
-    /// Reclaims the voter role that this node handed over before its last stop, if the cluster has exactly two members. In larger
-    /// clusters the leader promotes voters by itself. With two members, both must vote so that both hold the data (see
-    /// `Client::enter`). The node's current role is not checked, because its local member list may be outdated.
+    /// Reclaims the voter role that this node handed over before its last stop, if the cluster has exactly two members. The
+    /// leader promotes voters by itself only in larger clusters. In a cluster of two, both members must be voters so that every
+    /// committed write is stored on both (see `Client::enter`).
+    ///
+    /// The request is sent even if this node appears to be a voter already, because its local member list may be outdated.
     pub(crate) fn take_vote_back(&self, node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
         // Who gives it away meanwhile may take long; the next look comes soon.
         let Some(mut returns) = self.returns.try_lock().filter(|returns| **returns) else {

@@ -6,10 +6,10 @@
 //! While the founder is its cluster's only member, `find` reports a split if another cluster has several members or lists the
 //! founder. An unrelated single node does not count, because it may have been started by mistake or be about to be added.
 //!
-//! With several members, `SplitDetector` concludes that this cluster is the newer one if two conditions hold. First, a node in
-//! the address list follows a leader outside this cluster. Second, that leader lists a node that now belongs to this cluster. The
-//! older cluster never meets both conditions, because it still counts the founder as its member. The detection also works with
-//! go-dqlite nodes.
+//! Once this cluster has several members, `SplitDetector` concludes that it is the newer one if two conditions hold. First, a
+//! node in the address list follows a leader outside this cluster. Second, that leader lists a node that now belongs to this
+//! cluster. The older cluster never reaches this conclusion about itself, because the founder's address is still in its member
+//! list, so the founder does not count as a leader outside it. The detection also works with go-dqlite nodes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -148,8 +148,10 @@ impl SplitDetector {
     }
 
     /// Searches for another cluster's leader by asking the configured addresses that are not members, one after another, for up
-    /// to `LOOK`. It asks several per call, because our own leader might otherwise stop before the search reaches the right
-    /// address.
+    /// to `LOOK`.
+    ///
+    /// Asking only one address per call would be too slow. Our own leader may detect the split first and stop soon afterwards,
+    /// and this node cannot detect the split without a leader.
     fn ask_strangers(&mut self, comparison: &Comparison<'_>) -> Option<Seen> {
         let (until, mut asked) = (soon(), Vec::new());
         while Instant::now() < until {

@@ -53,9 +53,11 @@ fn is_open_here(segment: &File) -> bool {
     files.map(file_of).filter(|file| *file == wanted).count() > 1
 }
 
-/// Returns true if the node described by info.yaml (`known`) answers at its address or on go-dqlite's Unix socket, which is used
-/// with TLS. This detects an idle follower, which has no log segment open. Call it only for a directory without a lock file from
-/// a newer engine. Otherwise the address may belong to another member.
+/// Returns true if the node described by info.yaml (`known`) answers at its address, or on the Unix socket that go-dqlite opens
+/// when it uses TLS. This detects an idle follower, which `has_open_log` misses.
+///
+/// Call it only if the directory has no lock file. A lock is better evidence than an answer at the address, because another
+/// member may have taken over that address.
 fn answers(known: &Entry, config: &Config) -> Result<bool> {
     let is_known = |member: &Member| (member.id, &member.address) == (known.id, &known.address);
     let name = format!("dqlite-{}", known.id);

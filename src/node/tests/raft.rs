@@ -168,8 +168,9 @@ fn ends_with_the_lead(name: &str, many: &str) {
     assert_eq!(ended.kind(), std::io::ErrorKind::BrokenPipe, "{ended}");
 }
 
-/// The checkpoint before a snapshot must not use a stale memory mapping of the WAL index. In this test, a follower's cached
-/// connection privately maps part of a large index. The node then becomes the leader, and other connections write to the index.
+/// The checkpoint before a snapshot must not use a stale memory mapping of the WAL index. In this test, a large write makes a
+/// follower's cached SQLite connection take a private (copy-on-write) mapping of part of the index. The node then becomes the
+/// leader, and writes by other connections make that mapping stale.
 #[test]
 fn a_checkpoint_does_not_use_an_index_of_before() {
     const SIZE: usize = 20_000_000;

@@ -86,7 +86,11 @@ fn of_snapshots(snapshots: &[Snapshot], listed: &[&Snapshot], segments: &[&Segme
 }
 
 /// Returns the index at which the closed log segment `segments[at]` should begin, if it overlaps the previous segment. Otherwise
-/// returns None. An overlap does not count if the engine skips the previous segment because of the snapshot at index `snapshot`.
+/// returns None.
+///
+/// `snapshot` is the last log index in the snapshot, if there is one. The overlap is ignored if the segment begins at or before
+/// `snapshot + 1`, because the engine then skips the previous segment. Two segments with the same first index always count as
+/// overlapping.
 pub(super) fn overlapped(snapshot: Option<u64>, segments: &[&Segment], at: usize) -> Option<u64> {
     let (before, segment) = (segments.get(at.checked_sub(1)?)?, segments.get(at)?);
     let first = segment.first_index;

@@ -83,8 +83,8 @@ fn place(name: &str) -> Option<Place> {
     )
 }
 
-/// Reads the log segments among the files `names`. `reach` is the index of the newest snapshot, or 0. Returns None if a segment
-/// was deleted during the read.
+/// Reads the log segments among the files `names`. `reach` is the last log index in the newest snapshot, or 0 if there is no
+/// snapshot. Returns None if a segment was deleted during the read.
 pub(crate) fn read(
     dir: &Path,
     names: &[String],
