@@ -17,8 +17,8 @@ use crate::engine::boundary::{or_default, or_fail_node};
 /// The consensus rules, shared by the event loop and the heartbeat thread.
 type Shared = Mutex<Rules>;
 
-/// Locks the consensus state. Panics if the mutex is poisoned, because the state may be inconsistent. A panic on the heartbeat
-/// thread thus reaches the event loop, which stops the node.
+/// Locks the consensus state. Panics if the mutex is poisoned, because the state may be inconsistent. So after a panic on the
+/// heartbeat thread, the event loop's next call panics too, which stops the node.
 fn lock(shared: &Shared) -> MutexGuard<'_, Rules> {
     shared.lock().unwrap_or_else(|_| resume_unwind(Box::new(())))
 }

@@ -125,9 +125,9 @@ extern "C" fn in_child() {
     }
 }
 
-/// Makes SQLite in a forked child ignore the parent's open files. SQLite tracks locks and descriptors by device and inode, but
-/// the child owns neither the locks nor the descriptors, and a new file may reuse an inode. So `stat` and `fstat` are replaced
-/// with versions that report different device numbers after each fork.
+/// Makes SQLite in a forked child ignore the parent's open files. SQLite identifies an open file by device and inode, so the
+/// child would try to reuse locks and descriptors that only the parent has. To prevent that, SQLite's `stat` and `fstat` are
+/// replaced with versions that report different device numbers after each fork.
 fn forget_files() {
     type Call = unsafe extern "C" fn();
     type Stat = unsafe extern "C" fn(*const c_char, *mut libc::stat64) -> c_int;

@@ -288,7 +288,8 @@ struct Callbacks {
     /// The error that `Owner::prepare` returned. It is kept on the Rust side, because passing it through C would lose its `Kind`.
     refusal: Mutex<Option<Error>>,
     lost: AtomicBool,
-    /// A guard that lets SQLite use the data directory for temporary files. It must live as long as the engine's threads.
+    /// A guard that lets SQLite use the data directory for temporary files. The guard must not be dropped while the engine's
+    /// threads run.
     _temporary_files: temporary_files::Fallback,
     address: String,
     snapshot_failures: AtomicU64,

@@ -1,9 +1,9 @@
 //! Decides whether unreadable bytes at the end of the log are an interrupted write or damage.
 //!
 //! A write is acknowledged only when all its sectors are on disk, and a sector that was never written holds zeros. But database
-//! pages can hold zeros too. So each batch stores its number of non-zero sectors in three header bytes that dqlite ignores. If
-//! fewer are found, the write was interrupted. A segment's first batch uses these bytes for its log index instead
-//! (`segment_index`).
+//! pages can hold zeros too. To tell these cases apart, each batch of entries stores its number of non-zero sectors in three
+//! header bytes that dqlite ignores. If fewer such sectors are found, the write was interrupted. The first batch of a segment has
+//! no such count, because `segment_index` stores a log index in the same three bytes.
 
 use std::ffi::{CStr, OsStr, c_char};
 use std::fs::{self, File, OpenOptions};
@@ -32,8 +32,9 @@ const FIRST_BATCH: usize = 8;
 const COUNT: Range<usize> = 25..28;
 /// The size of the header of a batch with one entry.
 const SHORTEST_HEADER: usize = 32;
-/// The maximum batch size for which a single flipped bit is accepted as proof of corruption. A larger batch also needs a matching
-/// sector count, because an interrupted write could look like a flipped bit by chance.
+/// The maximum size in bytes of a batch that counts as corrupt merely because flipping one bit would make its checksum match. In
+/// a larger batch, an interrupted write could give such a match by chance, so the batch's stored count of non-zero sectors must
+/// be correct too.
 const SMALL: usize = 32 << 10;
 
 /// The cause of unreadable bytes at the end of the log. The values match C's `enum glue_tail`.

@@ -198,8 +198,8 @@ impl Statements {
     /// Calls `prepare` to compile a statement, and registers the SQL function `regexp` on demand. Returns SQLite's result code.
     ///
     /// If the function is missing, this registers it and retries. If SQLite reports a corrupt schema, this removes the function
-    /// and retries. The reason is that `regexp` is SQLITE_DIRECTONLY, so SQLite rejects a schema whose CHECK or index uses it,
-    /// but only while it is registered.
+    /// and retries. Removing it helps because, while `regexp` is registered as SQLITE_DIRECTONLY, SQLite rejects any schema that
+    /// uses it in a CHECK constraint or an index.
     fn prepare_with_regexp(&mut self, prepare: &mut impl FnMut() -> c_int) -> c_int {
         let mut code = prepare();
         if code == ffi::SQLITE_CORRUPT && self.set_regexp(false) {

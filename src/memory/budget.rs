@@ -106,8 +106,8 @@ impl Budget {
         }
     }
 
-    /// Returns [bytes by which the databases may grow, bytes available for one transaction's growth and its copies in memory].
-    /// `u64::MAX` means unlimited.
+    /// Returns two sizes in bytes, each `u64::MAX` if unlimited. The first is how much the databases may still grow. The second
+    /// is the memory left under the cgroup's limit, into which a transaction must fit (see `Room::transaction` in `pages`).
     pub(crate) fn room(&self) -> [u64; 2] {
         let usage = self.usage();
         let capacity = usage.capacity().filter(|_| self.resident.is_none());

@@ -15,7 +15,8 @@ const FRAME: usize = 4096;
 const BLOCK: usize = 2 << 20;
 const FRAMES: usize = BLOCK / FRAME;
 
-/// The number of blocks that are allocated without huge pages, so that a small node uses only the memory that it writes to.
+/// The number of initial blocks that are allocated without huge pages. A huge page takes its full 2 MiB at the first write, which
+/// would waste memory on a node with little data.
 const SMALL_BLOCKS: usize = 8;
 
 /// The bookkeeping of a 2 MiB block, stored in the block's first frame.

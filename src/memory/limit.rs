@@ -1,8 +1,8 @@
 //! Decides which data fits into a node's memory limit, without I/O.
 //!
 //! Two thresholds lie below the limit. A leader lets writes grow the databases up to the `capacity`. A member accepts replicated
-//! data up to the higher `ceiling`, so it never fails on data from a leader with the same limit. The gap between them is for one
-//! transaction. The memory above the ceiling is for the raft log and the application.
+//! data up to the higher `ceiling`, so it never fails on data from a leader with the same limit. The memory between the two
+//! thresholds is for the transaction in progress. The memory above the ceiling is for the raft log and the application.
 
 use std::fmt;
 
@@ -17,8 +17,8 @@ const NONE: u64 = u64::MAX;
 /// The number of copies of a transaction in memory: its pages, the log entry, and the log writer's buffer.
 const COPIES: u64 = 3;
 
-/// The maximum size of a transaction that is always accepted if it does not grow the database. This lets users delete data in
-/// steps.
+/// A transaction of up to this many bytes is always accepted if it does not grow the database. This lets users delete data in
+/// small transactions when the memory limit has been reached.
 pub(super) const SMALL_TRANSACTION: u64 = MIB;
 
 fn capacity(limit: u64) -> u64 {

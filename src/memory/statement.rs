@@ -23,8 +23,8 @@ pub(crate) struct StatementMemory {
     allowance: u64,
     /// The bytes that the statement has allocated and not freed.
     taken: u64,
-    /// The bytes of the connection's existing page cache that count against this statement. 0 unless the shared allowance was
-    /// already used up when the statement began and the statement may grow that cache.
+    /// The bytes of the connection's existing page cache that count against this statement. This is non-zero only if the shared
+    /// allowance was already used up when the statement began, and the statement may grow that cache.
     held: u64,
     /// The value of `taken` at which the allowance is checked next.
     next_check: u64,

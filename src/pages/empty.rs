@@ -20,8 +20,8 @@ pub(crate) fn unwritten_page() -> Page {
     page
 }
 
-/// Turns page 1 into a deletion marker by setting its database size to 0. Every engine deletes the database when this page is
-/// committed. Open connections see a database without tables.
+/// Turns page 1 into a deletion marker by setting its database size to 0. Each member deletes the database when it applies this
+/// page. Open connections see a database without tables.
 pub(crate) fn mark_deleted(page: &mut Page) {
     let schema_version = Field::SchemaVersion.get(page).wrapping_add(1);
     for range in [28..40, 48..56, 60..72, 100..PAGE_SIZE] {

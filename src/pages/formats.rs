@@ -23,8 +23,8 @@ pub(crate) fn offer_in(snapshot: &[u8]) -> Option<u64> {
 /// Identifies a version of a database, as the base of an incremental backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Version {
-    /// The random id of the change history that this version came from, or 0 for none. A log index alone is ambiguous: it could be
-    /// from another cluster or from before a recovery.
+    /// The random id of the change history that this version came from, or 0 for none. The id is needed because the same log
+    /// index can denote different data in another cluster or after a recovery.
     pub(crate) lineage: u64,
     /// The index of the last applied Raft log entry.
     pub(crate) index: u64,

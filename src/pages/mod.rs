@@ -27,8 +27,8 @@ pub(crate) type Page = [u8; PAGE_SIZE];
 /// A position in the raft log, which identifies a state of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// The short id of the cluster that owns the log, or 0 if the node did not know it. It is not part of a position on the wire:
-    /// a client requests it once per connection.
+    /// The short id of the cluster that owns the log, or 0 if the node did not know it. The protocol does not send this id with
+    /// each position. Instead, a client requests it once per connection.
     pub(crate) cluster: u64,
     /// The random id of the change history on the node that issued this position. Other members ignore it, and identify the
     /// position by its index and term.

@@ -4,8 +4,8 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
-/// The time before the leader's lease ends at which readers fall back to sending requests. This triggers the renewal, which
-/// happens only on a request in the lease's last 50 ms.
+/// Readers stop using the shared state this many milliseconds before the leader's lease ends, and send requests instead. These
+/// requests are needed, because the leader renews its lease only when a request arrives in the lease's last 50 ms.
 const RENEWAL_MS: u64 = 40;
 /// The maximum time for which a published state is valid. The cap is needed because a sole voter's lease never ends.
 const LONGEST_MS: u64 = 1000;
@@ -25,8 +25,8 @@ pub(crate) struct SharedState {
     /// The last applied log index.
     index: AtomicU64,
     valid_until: AtomicU64,
-    /// The id of the node's event loop thread. The kernel clears it when the thread ends, before another node can lock the
-    /// directory.
+    /// The id of the node's event loop thread. The kernel clears this field when the thread ends, so readers notice a dead node
+    /// before another node can take over its data directory.
     pub(crate) owner: AtomicU32,
 }
 

@@ -21,7 +21,8 @@ use crate::pages::{Field, Page};
 pub(crate) struct Committed<'a> {
     pub(crate) index: u64,
     pub(crate) bytes: &'a [u8],
-    /// The number of this node's pending transactions that the entry holds. Their pages need no copy.
+    /// The number of this node's pending transactions that the entry holds. Their pages are already in memory, so they are not
+    /// copied from `bytes`.
     pub(crate) own: usize,
     pub(crate) wait: Wait,
 }
@@ -173,7 +174,8 @@ impl Store {
         Ok(applied)
     }
 
-    /// Gives the database's new state its id, and removes the first `own` pending transactions, which have produced that state.
+    /// Updates the database after an entry was applied: removes the first `own` pending transactions, which the entry has
+    /// committed, and sets the id of the database's new state.
     fn finish(&self, inner: &mut Inner, own: usize, has_deleted: bool) {
         let last = inner.pending.drain(..own).next_back();
         let state = Arc::make_mut(&mut inner.state);

@@ -19,7 +19,8 @@ pub(crate) struct Connection {
     /// Whether the connection also sees transactions that raft has not committed yet, in order to write on top of them.
     is_behind: bool,
     has_write_lock: bool,
-    /// The WAL frames written since `view` was taken. A cursor that stays open across commits reads those commits from here.
+    /// The WAL frames written since `view` was taken. If a query stays open while its connection commits, SQLite reads the
+    /// committed pages from these frames.
     wal: Written,
     /// The number of frames in `wal` that belong to earlier commits.
     committed_frames: usize,

@@ -13,7 +13,8 @@ use super::tree::Tree;
 use super::written::Transaction;
 use crate::pages::Page;
 
-/// The limit on pages in pending transactions, at which no further transaction may run on top. Each read searches these pages.
+/// Once the pending transactions hold this many pages, no further transaction may run on top of them. The limit exists because
+/// each read of such a transaction searches all of these pages.
 const MOST_PENDING: usize = 1000;
 
 #[derive(Clone)]
@@ -41,8 +42,9 @@ pub(super) struct Inner {
     pub(super) connections: usize,
     /// The random id of the database's history. An incremental backup needs a base with the same id. 0 before the first backup.
     pub(super) lineage: u64,
-    /// The log index range (first to last part) of each large transaction since `lineage` was set. Incremental backups need it,
-    /// because a page is stamped with the index of its part but becomes visible only with the last part.
+    /// The log index range (first to last part) of each large transaction since `lineage` was set. Incremental backups need these
+    /// ranges, because a page's `changed` index is that of the part that wrote the page, although readers see the page only after
+    /// the last part.
     large_changes: Vec<Range<u64>>,
 }
 
@@ -168,8 +170,8 @@ impl Inner {
         }
     }
 
-    /// Returns the log index after which changed pages are missing from a backup taken at `index`. This is `index` itself, unless
-    /// a large transaction was in progress then.
+    /// Returns a log index such that a backup taken at `index` lacks only pages whose `changed` index is higher. The result is
+    /// `index`, unless a large transaction was in progress at `index`. Then it is the index before that transaction's first part.
     pub(super) fn stamp_at(&self, index: u64) -> u64 {
         let unfinished = self.large_changes.iter().find(|indexes| indexes.contains(&index));
         unfinished.map_or(index, |indexes| indexes.start - 1)

@@ -27,7 +27,7 @@ pub(super) struct Step {
 
 /// The changes of one database after the log index `oldest`.
 pub(super) struct Record {
-    /// The random id of this record. Log indexes reported with the same id belong to the same log.
+    /// The random id of this record. A client may compare two log indexes only if it has received both with the same id.
     pub(super) lineage: u64,
     /// The earliest log index at which the database can still be read.
     pub(super) oldest: u64,
@@ -68,7 +68,8 @@ impl Record {
 #[derive(Default)]
 pub(super) struct History {
     records: HashMap<Name, Record>,
-    /// The database name of each step, oldest first. Evicting in this order keeps idle databases from crowding out busy ones.
+    /// The database name of each step, oldest first. Steps are evicted in this order, so that the old steps of an idle database
+    /// go before the recent steps of a busy one.
     order: VecDeque<Name>,
     /// The memory that all steps keep alive, in pages.
     pub(super) kept: usize,

@@ -76,7 +76,8 @@ pub(crate) struct FileMode {
     pub(crate) disk: Arc<dyn Disk>,
     /// The size in bytes of the page cache, and also of the tree node cache.
     pub(crate) cache: usize,
-    /// The bytes of changed pages in memory at which applying waits for a checkpoint. A checkpoint starts at half this size.
+    /// When this many bytes of changed pages are only in memory, applying log entries pauses until a checkpoint has written them
+    /// to disk. A checkpoint starts at half this size.
     pub(crate) most_unsaved: usize,
 }
 

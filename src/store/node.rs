@@ -30,8 +30,8 @@ pub(super) enum Place {
     /// A page or subtree that holds only zeros and takes no space.
     #[default]
     Hole,
-    /// A block of the page file. For a tree node, `check` is the block's checksum, which unlike `sum` covers the children's
-    /// slots.
+    /// A block of the page file. For a tree node, `check` is the checksum of the block's bytes. It detects damage to the stored
+    /// positions of the children, which `Entry::sum` would miss.
     Stored {
         slot: u32,
         check: u32,

@@ -111,7 +111,8 @@ impl Inner {
 }
 
 impl Slots {
-    /// Reserves slots that already hold data. Once writing has begun, another claim must cover them until this call returns.
+    /// Reserves slots that already hold data. Unless nothing has been written since startup, the caller must hold another claim
+    /// on these slots during the call, because a writer could otherwise reuse them first.
     pub(super) fn claim(&self, slots: Bitmap) -> Arc<Claim> {
         self.0.lock().claim(slots)
     }

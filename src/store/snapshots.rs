@@ -35,8 +35,8 @@ pub(super) struct Snapshots {
     retained: Mutex<Vec<(u64, Arc<Claim>)>>,
     /// Whether a snapshot is being written, or the last one has failed.
     is_behind: AtomicBool,
-    /// The number of snapshots to take even without new writes. They replace snapshots of the other storage mode, persist a
-    /// repair, or free space.
+    /// The number of snapshots to take even without new writes. Such snapshots are needed after a change of storage mode, to make
+    /// a repair durable, or to free disk space.
     pub(super) owed: AtomicU32,
 }
 
@@ -46,8 +46,8 @@ struct Work {
     saving: Option<(Image, usize)>,
     /// The tree nodes that the snapshot in progress has written, by slot. None until its pages are durable.
     nodes: Option<HashMap<u32, Node>>,
-    /// Whether the databases were repaired after the snapshot in progress began. That snapshot may still refer to damaged blocks,
-    /// although its checksums match.
+    /// Whether the databases were repaired after the snapshot in progress began. If so, that snapshot may still refer to the
+    /// damaged blocks.
     is_outdated: bool,
     /// The databases of a snapshot that was loaded or received, for `restore`.
     prepared: Option<Image>,
@@ -58,7 +58,8 @@ struct Work {
 }
 
 impl Store {
-    /// Returns true if entries have to wait, because a checkpoint must first free the memory of `unsaved` pages.
+    /// Returns true if applying log entries must pause until a checkpoint has finished. `unsaved` is the number of changed pages
+    /// that are only in memory.
     pub(super) fn waits_for_checkpoint(&self, unsaved: usize) -> bool {
         self.is_in_files() && unsaved >= self.most_unsaved && self.snapshots.is_behind.load(Relaxed)
     }
@@ -104,7 +105,8 @@ impl Store {
         true
     }
 
-    /// Marks the snapshot in progress as outdated, so that its blocks do not undo a repair. Requires the catalog's lock.
+    /// Marks the snapshot in progress as outdated after a repair, so that `end_snapshot` does not replace repaired pages with the
+    /// snapshot's damaged blocks. The caller must hold the catalog's lock.
     pub(super) fn outdate_snapshot(&self) {
         self.snapshots.work.lock().is_outdated = true;
     }
@@ -204,7 +206,8 @@ impl Store {
 
     /// Loads a snapshot of either storage mode from the directory, and keeps its databases for `restore`.
     ///
-    /// A node in memory mode calls `pages` to open the page file, and `admit` to check that a size in bytes fits into memory.
+    /// The callbacks are used only if a node in memory mode loads a snapshot of file mode: `pages` opens the page file, and
+    /// `admit` checks that databases of the given size in bytes fit into memory.
     pub(crate) fn load(
         &self,
         from: &mut dyn Read,

@@ -53,7 +53,8 @@ impl Tree {
         height_for(self.size)
     }
 
-    /// Returns the entry at `height` that begins at page index `position`. A smaller tree is treated as padded with zero pages.
+    /// Returns the entry at `height` that begins at page index `position`. Pages beyond the end of the tree count as zeros, and
+    /// `height` may exceed the tree's own height.
     pub(super) fn find(&self, blocks: &Blocks, position: u64, height: u32, access: Access) -> Result<Entry> {
         fn descend(
             entry: &Entry,
@@ -193,8 +194,9 @@ impl Tree {
         Ok(())
     }
 
-    /// Frees memory by replacing subtrees with their equal on-disk copies in the checkpointed tree `saved`. `nodes` holds the
-    /// tree nodes which that checkpoint wrote, by slot. Older nodes cover nothing that is still in memory.
+    /// Frees memory after a checkpoint by replacing subtrees with their equal on-disk copies in the checkpoint's tree `saved`.
+    /// `nodes` maps a position in the page file to the tree node that this checkpoint wrote there. The search descends only into
+    /// these nodes, because the rest of `saved` was already on disk before the checkpoint.
     pub(super) fn adopt(&mut self, saved: &Self, nodes: &HashMap<u32, Node>) {
         fn adopt(own: &mut Entry, height: u32, saved: &Entry, saved_height: u32, nodes: &HashMap<u32, Node>) {
             if height == saved_height && (own.sum, own.changed) == (saved.sum, saved.changed) {
@@ -226,7 +228,8 @@ impl Tree {
 
     /// Adds a checkpoint's reservation of blocks to the tree. Drops the older reservations if the new one covers the whole tree.
     pub(super) fn renew_claims(&mut self, claim: &Arc<Claim>) {
-        /// Returns true if `slots` has all on-disk blocks under `entry`. A checkpoint that has a node also has its whole subtree.
+        /// Returns true if `slots` has all on-disk blocks under `entry`. The children of an on-disk node need no check, because a
+        /// checkpoint always reserves a node together with its whole subtree.
         fn is_within(entry: &Entry, slots: &Bitmap) -> bool {
             match &entry.place {
                 Place::Stored { slot, .. } => slots.has(*slot),

@@ -24,8 +24,8 @@ pub(super) struct Unapplied {
 }
 
 impl Store {
-    /// Caches the pages of an unapplied log entry. Call it for the newest entry first, because the first version of a page wins.
-    /// Returns false once the cache has reached `most` bytes, or memory is short.
+    /// Caches the pages of an unapplied log entry. Pass entries from newest to oldest, because a page that is already cached is
+    /// not replaced. Returns false once the cache has reached `most` bytes, or memory is short.
     pub(crate) fn keep_unapplied(&self, entry: &[u8], most: u64) -> bool {
         let Ok(Some(command)) = Command::decode(entry) else {
             return true;

@@ -30,7 +30,8 @@ pub(super) struct Item {
     slot: u32,
 }
 
-/// A guard for `COUNTED_AT_ONCE` pages in the store's counter of uncommitted pages. Dropping it subtracts them.
+/// A guard that represents `COUNTED_AT_ONCE` pages in the store's counter of uncommitted pages. Dropping the guard subtracts that
+/// number from the counter.
 struct Tally(Arc<AtomicUsize>);
 
 impl Drop for Tally {

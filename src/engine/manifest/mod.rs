@@ -5,8 +5,9 @@
 //! it becomes false. So any mixture of old and new lines is true, and the file needs neither atomic nor synchronous writes.
 //!
 //! go-dqlite and version 0.2 of this library change the directory without updating the manifest, but they delete the file
-//! `.probe` at startup. That file holds the random seed (the *token*) of each line's checksum, so deleting it invalidates the
-//! manifest. docs/reference/data-directory.md describes the format.
+//! `.probe` at startup. The checksums of the manifest's lines are seeded with a random number (the *token*) stored in `.probe`.
+//! So once another version has used the directory, the outdated manifest is ignored. docs/reference/data-directory.md describes
+//! the format.
 
 mod glue;
 mod recorder;

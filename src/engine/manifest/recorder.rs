@@ -171,8 +171,8 @@ impl Recorder {
         self.shared.changed(facts, true);
     }
 
-    /// Records that Raft has stored a new term or vote, and writes the manifest at once. The extra wait is small, because the
-    /// caller has just waited for the disk. During startup, the write is postponed until the directory has a valid manifest.
+    /// Records that Raft has stored a new term or vote, and writes the manifest at once. The write is postponed if the node is
+    /// still starting and has found no valid manifest (see `Manifest::is_current`).
     pub(super) fn vote_written(&self, vote: Vote) {
         let mut facts = self.shared.facts.lock();
         facts.votes.retain(|other| other.version + 1 == vote.version);

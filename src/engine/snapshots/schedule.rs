@@ -1,9 +1,8 @@
 //! Decides when a node writes a snapshot, unless the application has configured a fixed number of entries between snapshots.
 //!
-//! At startup a node loads the last snapshot and all later log entries into memory. A new snapshot is due when their total size
-//! exceeds the size of the databases by a fifth plus a fixed allowance. This bounds the memory needed at startup. It also keeps
-//! the snapshot cost per write independent of the database size, although each snapshot writes all data.
-//! vendor/glue/storage/snapshot_rules.h declares the functions.
+//! At startup a node loads the last snapshot and all later log entries into memory. To bound that memory, a new snapshot is due
+//! when their total size exceeds 120% of the database size plus some *slack*. Larger databases thus get rarer snapshots, so the
+//! average snapshot cost per write does not grow with the database. vendor/glue/storage/snapshot_rules.h declares the functions.
 
 use crate::engine::boundary::or_fail_node;
 
@@ -15,18 +14,16 @@ const SEGMENT: u64 = 8 * MB;
 /// The free space in bytes below which a log segment counts as full.
 const LAST_ROOM: u64 = MB / 4;
 
-/// The maximum slack in bytes. A snapshot is due when the last snapshot plus the log exceed 120% of the database size plus the
-/// slack. Small databases get less slack, so that they start quickly.
+/// The maximum slack in bytes (see the module's documentation). Small databases get less slack, so that they start quickly.
 const MOST_BASE: u64 = 32 * MB;
-/// The lower bound of the slack, in bytes, before a snapshot is due (see `MOST_BASE`).
+/// The minimum slack in bytes (see the module's documentation).
 const LEAST_BASE: u64 = 4 * MB;
 
-/// The number of entries below which a log replays quickly. Such a log gets the maximum slack before a snapshot is due
-/// (`MOST_BASE`).
+/// A log with fewer entries than this gets the maximum slack (`MOST_BASE`), because it replays quickly at startup.
 const FEW_ENTRIES: u64 = 1024;
 
-/// The log size in bytes at which a snapshot is due even if the log only adds data, because a log loads more slowly than a
-/// snapshot. The log must also be as large as the last snapshot.
+/// A snapshot is always due once the log has this many bytes and is at least as large as the last snapshot, because a log loads
+/// more slowly than a snapshot. This matters for insert-only workloads, where the databases grow as fast as the log.
 const LEAST_GROWTH: u64 = 64 * MB;
 
 /// The sizes that decide whether a snapshot is due, in uncompressed bytes (`entries` is a count). `struct glue_sizes` in
@@ -61,8 +58,8 @@ impl Sizes {
         self.excess() >= self.allowed_excess().saturating_add(patience) || self.log >= self.snapshot.max(LEAST_GROWTH)
     }
 
-    /// Returns true if a snapshot would free disk space. The directory keeps two snapshots, so deleted data leaves the disk only
-    /// after two new ones.
+    /// Returns true if a snapshot is worth taking to free disk space. That is the case if the last snapshot plus the log, or the
+    /// older of the two snapshots that the directory keeps, is much larger than the databases are now.
     fn frees_disk(&self) -> bool {
         let has_halved = self.snapshot + self.log >= 2 * self.data + 2 * SEGMENT;
         let usual_older = self.data + self.data / 4 + self.data.min(MOST_BASE) + 2 * SEGMENT;

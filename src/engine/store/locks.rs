@@ -1,8 +1,9 @@
 //! Implements SQLite's WAL index and its locks for a connection that has a WAL of its own.
 //!
-//! The read lock takes a view of the store, which the connection sees as the database file. The write lock is the database's. When
-//! it is released, the frames that SQLite has committed become a transaction. This relies on the order of the lock calls in
-//! SQLite's wal.c, so review it after an update of SQLite. The simulator and the extension's differential tests check it.
+//! When SQLite takes a read lock, the connection gets a snapshot of the database, which SQLite sees as the database file. All
+//! connections to a database share one write lock. When SQLite releases the write lock, the WAL frames that it has committed
+//! become a transaction to replicate. This module relies on the order of the lock calls in SQLite's wal.c, so review it after an
+//! update of SQLite. The simulator and the extension's differential tests check that order.
 
 use std::ffi::c_int;
 use std::ptr::NonNull;
@@ -38,7 +39,8 @@ const FRAMES_BEFORE_RESTART: u32 = 64;
 pub(super) struct WalIndex {
     /// The memory regions of the WAL index. They are leaked boxes, because SQLite holds pointers to them.
     regions: Vec<NonNull<[u32; REGION_WORDS]>>,
-    /// The number of WAL frames that SQLite counts before the connection's first stored frame. SQLite no longer reads them.
+    /// The number of frames at the start of the WAL that SQLite regards as already checkpointed. SQLite never reads these frames
+    /// again, so the connection stores only the frames after them.
     pub(super) backfilled: u32,
     /// Whether SQLite is about to release and retake its read lock, because the header has changed.
     retries: bool,

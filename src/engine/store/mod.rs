@@ -93,8 +93,8 @@ impl Storage {
         }))
     }
 
-    /// Opens the page file in file mode, and keeps the blocks of all snapshots from being overwritten. The caller must hold the
-    /// directory's lock.
+    /// In file mode, opens the page file and protects the blocks that existing snapshots use from being overwritten. The caller
+    /// must hold the directory's lock.
     pub(super) fn open_files(&self) -> Result<()> {
         // A switch of the mode may have been interrupted after its first snapshot.
         let is_of_other_mode = |snapshot: &files::SnapshotFile| {

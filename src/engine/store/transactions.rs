@@ -19,7 +19,8 @@ use crate::store::{self, Connection, Fault, Result, Transaction, Wait};
 /// The number of pages between two memory checks of a growing transaction. A smaller transaction is checked only at its end.
 const PAGES_PER_CHECK: usize = 64;
 
-/// The seconds after a disk read during which statements that cannot be restarted run off the event loop.
+/// For this many seconds after a statement has needed a page from disk, statements that cannot be restarted run on another
+/// thread, so that a further disk read does not block the event loop.
 const COLD_SECONDS: u64 = 10;
 
 /// The results of `glue_statement_must_wait` (`enum glue_patience` in store_glue.h). Any other value means "block on the disk".

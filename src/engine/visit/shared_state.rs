@@ -25,7 +25,8 @@ unsafe impl Sync for Segment {}
 
 impl Segment {
     /// Attaches a node's shared memory for reading. Returns None if the node is on another host or in another IPC namespace. The
-    /// segment must contain `token` and have been created by the uid `user`, both as reported by the node.
+    /// node reports `id`, `token` and `user`. The segment `id` is accepted only if it contains `token` and its creator's uid is
+    /// `user`.
     pub(crate) fn open(id: u64, token: u64, user: u64) -> Option<Self> {
         let id = c_int::try_from(id).ok()?;
         let mut status = MaybeUninit::<libc::shmid_ds>::zeroed();
@@ -77,8 +78,8 @@ struct Publisher {
     location: [u64; 3],
     list: RobustList,
     entry: *const RobustList,
-    /// The thread's previous robust futex list, restored on drop. It is libc's, and is unused because the thread holds no robust
-    /// mutex.
+    /// The robust futex list that libc had registered for this thread, restored on drop. Replacing that list is harmless, because
+    /// the thread holds no robust mutex.
     former_list: *const RobustList,
 }
 
