@@ -72,7 +72,8 @@ impl PagedSession {
     }
 
     /// Asks for the database's current version and the pages changed since the version `known`, and passes both to `learn`. The
-    /// answer is as fresh as the read mode requires. `learn` is not called if a node on this host shows that nothing has changed.
+    /// answer is as fresh as the read mode requires. If the node runs on this host and has applied no log entry since `known`,
+    /// the version is not requested and `learn` is not called.
     pub(crate) fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let read = &self.read;
         // An earlier user may have lost the write lock with the connection.

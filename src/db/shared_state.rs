@@ -8,8 +8,9 @@ use crate::engine::visit::shared_state::Segment;
 use crate::net::sys;
 use crate::pages::Seen;
 
-/// The maximum time that a reader spins while the node's shared state is changing, before it sends a request instead. Without the
-/// wait, the readers' requests would keep the node busy and its state changing.
+/// The maximum time that a reader spins while the node's shared state is changing, before it sends a request instead. Spinning
+/// avoids a feedback loop: handling a request marks the node's state as changing, which would make other readers send requests
+/// too.
 const LONGEST_WAIT: Duration = Duration::from_micros(50);
 
 /// Attaches `conn` to its node's shared memory, if this process can read it. `Conn::unchanged_version` can then detect changes

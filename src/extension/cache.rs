@@ -14,8 +14,8 @@ pub(super) struct State {
     pub(super) position: Position,
     /// The Raft log index of the last entry that may have changed the database, as of `position`.
     last_change: u64,
-    /// Incremented when the cache is reset because the Raft log may be a different one. Log indexes are comparable only within
-    /// one epoch.
+    /// A counter that is incremented whenever the cache is reset because the cluster or its change history has a new id. Log
+    /// indexes from different epochs are not comparable, because they may refer to different Raft logs.
     epoch: u64,
 }
 
@@ -55,8 +55,8 @@ pub(super) struct Cache {
     /// The id of the change history (`Position::lineage`) that the leader and the local replica each last reported, indexed by
     /// `Source`. A new id may mean a different Raft log, so the cache is then reset.
     lineages: [u64; 2],
-    /// The cached pages, indexed by page number. Pages beyond the database's end are never kept: if the database grew again,
-    /// nodes would not report these pages as changed.
+    /// The cached pages, indexed by page number. When the database shrinks, the pages beyond its new end are dropped. They could
+    /// otherwise become stale unnoticed, because nodes would not report them as changed if the database grew again.
     pages: Vec<Option<Entry>>,
     count: usize,
     /// The page number of the last eviction. The next round-robin scan starts after it.

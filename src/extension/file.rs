@@ -47,8 +47,8 @@ pub(crate) struct File {
     snapshot: Option<Snapshot>,
     phase: Phase,
     written: PageMap,
-    /// The pages of a commit that succeeded but whose response was lost. Open cursors read them from here, because the file's
-    /// snapshot cannot advance without the commit's log index.
+    /// The pages of a commit that succeeded but whose response was lost. The snapshot cannot advance to that commit, because the
+    /// commit's log index was in the lost response. Cursors that are still open therefore read the committed pages from here.
     unplaced: PageMap,
     /// The file's size in pages, excluding uncommitted writes. `size` includes them.
     stored_size: u32,

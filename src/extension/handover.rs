@@ -2,7 +2,8 @@
 //!
 //! The write lock is lost when the node's process exits. The lock's owner reacquires it from the restarted node, but loses its
 //! transaction if another writer gets it first. So the writers on a host announce their transactions, and wait for transactions
-//! that began before the restart. This only avoids errors; the leader alone decides what is committed.
+//! that began before the restart. Correctness does not depend on this waiting, because the leader alone decides what is
+//! committed.
 //!
 //! An announcement is a shared byte-range lock on the data directory, so it ends with its process. A writer locks the byte whose
 //! offset is the time at which it asks for the write lock. The node's process locks the byte at `STARTS` plus the node's start

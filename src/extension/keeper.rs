@@ -27,7 +27,7 @@ use crate::tls::{self, Tls};
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The initial retry interval for starting the node while another process has locked the data directory. It is short because that
-/// process may be exiting, and releases its file locks in no fixed order.
+/// process may be exiting, in which case the directory is free a moment later.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 
 static KEEPERS: PerProcess<Mutex<Vec<Arc<Keeper>>>> = PerProcess::new();
@@ -84,8 +84,7 @@ impl Keeper {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Returns true if this process's node has stopped since the caller read the counter `changes`. `route` is the value that it
-    /// read.
+    /// Returns true if this process's node has stopped since the counter `changes` had the value `route`.
     pub(super) fn has_ended(&self, route: u64) -> bool {
         route < self.ended.load(Ordering::Acquire)
     }
@@ -107,8 +106,8 @@ impl Keeper {
         self.handover.get()
     }
 
-    /// Adds a likely cause to `error` if this host's node did not answer: the process that runs the node, or the reason why this
-    /// process cannot run it.
+    /// Adds a hint to `error` if this host's node did not answer. The hint names the other process that runs the node. If there
+    /// is none, the hint says why this process cannot run the node.
     pub(super) fn explain(&self, error: Error) -> Error {
         let is_unanswered = matches!(
             error.kind(),
@@ -191,8 +190,9 @@ impl Keeper {
         Ok(())
     }
 
-    /// Waits until this process wins the file lock on the data directory, and then keeps the node running. Never returns. The
-    /// engine's own directory lock cannot serve for this election, because the engine takes it only after binding the port.
+    /// Waits until this process wins the file lock on the data directory, and then keeps the node running. Never returns. This
+    /// lock decides which process runs the node. The engine has a lock of its own, but takes it too late for that purpose: only
+    /// after binding the node's port.
     fn keep(self: &Arc<Self>, node: &Node, directory: &File, client: &Arc<Connector>) {
         // Where directories cannot be locked, the processes compete for the engine's lock.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {
@@ -237,8 +237,8 @@ impl Keeper {
     }
 }
 
-/// A callback that makes the `Keeper` connect over the network as soon as the in-process node stops. Polling could miss the stop,
-/// because other code in the process may start a new node between two polls.
+/// A callback that makes the `Keeper` connect over the network as soon as the in-process node stops. A periodic check of whether
+/// the node runs could miss the stop, because other code in the process may start a new node between two checks.
 struct Fallback(Arc<Keeper>, Arc<Connector>);
 
 impl Wake for Fallback {

@@ -145,7 +145,8 @@ fn parse_lines(lines: &[(usize, &str)]) -> Parsed {
 
 /// Parses the text after `=` in a setting. Returns the unquoted value, and a description of any part that looks like a mistake.
 ///
-/// The suspicious part stays in the value. Version 0.2 took it literally, so data may be stored under the whole value.
+/// The suspicious part is not removed, because version 0.2 used the value as written. An existing database or directory may
+/// therefore have that part in its name.
 pub(super) fn value_of(written: &str) -> Result<(&str, Option<&'static str>), &'static str> {
     const MIXED: &str =
         "has quotes or a comment, which would become a part of its value: give comments a line of their own";

@@ -9,7 +9,8 @@ const JOURNAL_MODES: [&str; 6] = ["delete", "persist", "off", "truncate", "memor
 pub(crate) enum Answer<'a> {
     /// Lets SQLite run the PRAGMA unchanged.
     Pass,
-    /// Lets SQLite run the PRAGMA with its value replaced by 0, which changes nothing. Unlike `Text`, this returns no row.
+    /// Lets SQLite run the PRAGMA with its value replaced by 0, so that the PRAGMA has no effect. Used instead of `Text` when the
+    /// PRAGMA must return no row.
     PassZero,
     /// Skips the PRAGMA and returns this text as its result.
     Text(&'a str),

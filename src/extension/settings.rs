@@ -61,8 +61,8 @@ pub(crate) struct Settings {
     pub(super) read_mode: ReadMode,
     /// The timeout of calls. 0 selects the process-wide value.
     pub(super) timeout_ms: u32,
-    /// A warning if the database's name looks like a mistake. With a warning, the database is opened only if it already has
-    /// content.
+    /// A warning if the database's name looks like a mistake. If this is set and the database is empty, reading the database
+    /// fails with the warning as the error message.
     pub(super) doubt: Option<String>,
 }
 

@@ -2,7 +2,8 @@
 //!
 //! PRAGMA optimize may run ANALYZE, but SQLite reports it as read-only. The engine would run it concurrently with another
 //! connection's transaction and deadlock on the write lock, so it is treated as a write. The table `pragma_optimize` and FTS3's
-//! function `optimize` write from inside a SELECT, and are refused. FTS3 offers an INSERT command that does the same.
+//! function `optimize` write from inside a SELECT, and are refused. Users can optimize an FTS3 table with its INSERT command
+//! instead.
 //!
 //! PRAGMAs that change SQLite for the whole process are refused, because one client could starve all nodes by setting a heap
 //! limit. So are those that change the journal or the locks, on which the page store relies. ATTACH may open only a temporary

@@ -4,8 +4,8 @@
 //! transaction, which SQLite rolls back if a write is interrupted (vendor/glue/leader/immediate_statements.c).
 //!
 //! The cache key is the statement's text without its literal values (`hash::shape`), and an entry is valid for one schema
-//! version. No other connection changes the schema while a statement runs on this one. Anything else that affects compilation,
-//! such as a setting or a temporary object, is changed by a statement on this connection, which clears the cache.
+//! version. No other connection can change the schema while a statement runs on this connection. Settings and temporary objects
+//! also affect compilation. Only this connection's own statements can change those, and such statements clear the cache.
 
 use std::ffi::CStr;
 

@@ -14,8 +14,8 @@ const MOST_INSERTS: u32 = 64;
 const IS_ROW: i32 = 1;
 const FEW_PAGES: i64 = 256;
 
-/// The query for the root page of `sqlite_sequence`, the table behind AUTOINCREMENT. It returns no row if that table has more
-/// than 100 rows. Each INSERT scans the table, so an INSERT is then no longer assumed to be quick.
+/// The query for the root page of `sqlite_sequence`, the table behind AUTOINCREMENT. An INSERT with AUTOINCREMENT scans that
+/// table, and so is quick only while the table is small. The query therefore returns no row if the table has more than 100 rows.
 const SEQUENCE_ROOT: &CStr = c"SELECT rootpage FROM main.sqlite_schema WHERE name = 'sqlite_sequence' AND \
                                (SELECT count(*) FROM (SELECT 1 FROM main.sqlite_sequence LIMIT 101)) <= 100";
 
@@ -72,7 +72,7 @@ pub(crate) trait Connection {
 }
 
 /// The largest amount of data that one SQLite VM instruction of a statement may process. SQLite cannot be interrupted within an
-/// instruction, so this decides whether the statement can be stopped quickly and retried. The values match C's `enum
+/// instruction, so this amount determines whether the statement can be stopped quickly and retried. The values match C's `enum
 /// glue_extent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
@@ -154,8 +154,9 @@ struct Walk {
     inserts: u32,
     /// A bit set, indexed by SQLite cursor number, of the cursors that only insert new rows and never overwrite one.
     new_rows_only: u64,
-    /// The address of the instruction that runs when a uniqueness check finds a conflict. The scan requires a Halt or a Goto
-    /// there, because anything else could overwrite the existing row.
+    /// The address of the instruction that runs when a uniqueness check finds a conflict. The statement counts as quick only if
+    /// that instruction is a Halt or a Goto. Any other instruction could go on to overwrite the existing row, which is slow if
+    /// the row is large.
     refusal: Option<i32>,
     /// The cursor that was opened last.
     cursor: Option<i32>,

@@ -89,8 +89,9 @@ impl Identity {
         ids
     }
 
-    /// Returns true if this cluster is the result of recovering the cluster `other`, which had a member at `address`. Checking
-    /// the address rules out a copy of the data that was recovered somewhere else.
+    /// Returns true if this cluster is the result of recovering the cluster `other`, which had a member at `address`. The address
+    /// is checked because a cluster recovered on other hosts from a copy of `other`'s data also lists that id, although it does
+    /// not replace `other`.
     pub(crate) fn replaces(&self, other: ClusterId, address: &str) -> bool {
         self.replaced.iter().any(|(id, place)| *id == other && place == address)
     }

@@ -192,9 +192,9 @@ impl Conn {
         self.answer(name, deadline)
     }
 
-    /// Returns the 64-bit id (`ClusterId::short`) of the node's cluster, or 0 if the node knows none. The answer is cached. If
-    /// the caller expects an id (`expected` is not 0), a cached 0 is refreshed, because a member learns the id some time after it
-    /// starts.
+    /// Returns the 64-bit id (`ClusterId::short`) of the node's cluster, or 0 if the node knows none. The answer is cached. A
+    /// cached 0 may be outdated, because a node learns the id only some time after it starts. The node is therefore asked again
+    /// if the cached value is 0 and the caller expects an id (`expected` is not 0).
     pub(crate) fn cluster(&mut self, expected: u64, deadline: Instant) -> Result<u64, Broken> {
         if let Some(cluster) = self.cluster.filter(|cluster| *cluster != 0 || expected == 0) {
             return Ok(cluster);

@@ -18,8 +18,8 @@ pub(super) enum Watch {
 }
 
 impl Conn {
-    /// Returns true if it is time to ask the node for the location of its shared memory. The node is asked only once, and only
-    /// after it has reported a database version, so that short-lived programs never ask.
+    /// Returns true if it is time to ask the node for the location of its shared memory. A connection asks only once. It does not
+    /// ask before the node has reported a database version, so that a program which reads just once avoids the extra request.
     pub(crate) fn may_locate_shared_state(&self) -> bool {
         self.version != 0 && matches!(self.watch, Watch::NotAsked)
     }

@@ -51,8 +51,9 @@ pub(super) struct ClusterChoice {
     pinned: Option<ClusterId>,
     /// The cluster of the last leader that was accepted.
     known: Mutex<Option<ClusterId>>,
-    /// (Time received, report) of the nodes' answers about their cluster, cached when the answers caused a leader to be rejected.
-    /// The cache keeps that leader rejected even if a node answers too late next time.
+    /// The nodes' reports of which cluster they belong to, each with the time it was received. Reports are stored here when they
+    /// cause a leader to be rejected. If a node answers too late at the next check, its stored report is used, so that the leader
+    /// is rejected again.
     refusals: Mutex<Vec<(Instant, Report)>>,
 }
 

@@ -29,8 +29,8 @@ const UNKNOWN_REQUEST: u64 = 1005;
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// The retry interval for asking for the commit index while this node's replica cannot serve reads.
 const RECOVERY_PAUSE: Duration = Duration::from_millis(200);
-/// The interval for sending INDEX requests while callers wait for database changes. Each request renews this node's subscription
-/// to the leader's commit notifications, so it also subscribes with a new leader.
+/// The interval for sending INDEX requests while callers wait for database changes. Each request subscribes this node to the
+/// current leader's commit notifications, so the notifications resume after a leader change.
 const LISTEN_PAUSE: Duration = Duration::from_secs(1);
 /// The duration in ms of the subscription to the leader's commit notifications that one INDEX request sets up.
 const LISTEN_MS: u64 = 5000;

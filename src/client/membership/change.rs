@@ -13,8 +13,8 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::wire::{Request, Response, Role};
 
-/// The error codes that mean "not the leader": the current code, and the code of dqlite servers older than 2020.
-/// `LEADERSHIP_LOST` has the same order. [protocol 8]
+/// The error codes that mean "not the leader": first the current code, then the code of dqlite servers older than 2020.
+/// `LEADERSHIP_LOST` also lists its current code first and its old code second. [protocol 8]
 const NOT_LEADER: [u64; 2] = [10250, 8202];
 const LEADERSHIP_LOST: [u64; 2] = [10506, 8458];
 const BUSY: u64 = 5;

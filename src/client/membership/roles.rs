@@ -158,8 +158,8 @@ pub(crate) fn next_leaders(peers: &[Peer], me: u64) -> Vec<u64> {
 }
 
 /// Returns true if the cluster has too few members for a second voter to be useful: fewer than three, and fewer than
-/// `targets.voters`. Two voters tolerate no more failures than one. They are used only if the target is exactly two, which puts
-/// every write on both members.
+/// `targets.voters`. Two voters tolerate no more failures than one. A cluster of two therefore gets a second voter only if
+/// `targets.voters` is 2, a setting that makes both members store each write before it is committed.
 fn too_small(targets: Targets, peers: &[Peer]) -> bool {
     peers.len() < 3 && peers.len() < targets.voters
 }

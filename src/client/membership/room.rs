@@ -9,8 +9,8 @@ use crate::limits;
 use crate::pages::Room;
 use crate::wire::{Request, Response, Role};
 
-/// Returns how much more data the cluster can store. The allowed growth is the minimum over all voters and stand-bys, and the
-/// transaction limits are the leader's. Members that do not answer, or run go-dqlite or version 0.2, count as unlimited.
+/// Returns how much more data the cluster can store. `Room::growth` is the smallest value that any voter or stand-by reports. The
+/// other fields come from the leader. Members that do not answer, or run go-dqlite or version 0.2, count as unlimited.
 pub(crate) fn room(connector: &Connector, deadline: Instant) -> Result<Room> {
     let (mut conn, leader) = connector.leader(deadline)?;
     let mut least = Room::UNLIMITED;

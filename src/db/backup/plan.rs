@@ -81,8 +81,9 @@ impl Table {
         format!("SELECT {} FROM {}", self.columns.join(", "), quoted(&self.object.name))
     }
 
-    /// Returns the number of rows per INSERT. Rows are batched because a statement costs as much as about twenty rows. The batch
-    /// stays within 255 parameters, the limit of the protocol's short encoding.
+    /// Returns the number of rows per INSERT. Rows are batched because the overhead of one statement equals the cost of inserting
+    /// about twenty rows. A batch of several rows has at most 255 parameters, because the protocol's short parameter encoding
+    /// allows no more.
     pub(super) fn rows_of_insert(&self) -> usize {
         (250 / self.columns.len().max(1)).max(1)
     }

@@ -21,11 +21,12 @@ use crate::memory;
 use crate::pages::{EmptyDatabase, Field, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, Room, for_replication};
 use crate::wire::{Request, Response};
 
-/// The minimum number of pages per commit (4 MiB) when a restore uses several commits. A commit needs memory for three copies of
-/// its pages, which at this size even a nearly full node has.
+/// The minimum number of pages per commit (4 MiB) when a restore uses several commits. A node needs three times a commit's size
+/// in memory to process the commit. Even a node that is close to its memory limit can process 4 MiB.
 const PART: u32 = 1024;
-/// The divisor for the size of a restore's next commit, which has at least (pages restored so far / divisor) pages. Each commit
-/// rewrites the freelist (one page per 1000 restored), and growing commits limit that overhead to a quarter.
+/// Makes the commits of a restore grow: each adds at least the number of pages restored so far, divided by this value. The reason
+/// is that each commit also rewrites the freelist, which takes one page per 1000 restored pages. With this divisor, the freelist
+/// adds at most a quarter to a commit's size.
 const FILLED_PER_PAGE_OF_PART: u32 = 256;
 /// SQLite's error code SQLITE_FULL.
 const FULL: i32 = 13;
@@ -107,8 +108,8 @@ impl Restore<'_> {
     }
 
     /// Checks that the database may be replaced by a file of `size` pages, and backs it up to `safety_copy`. Returns true if the
-    /// restore may use several commits. `pages` is the number of pages that a single commit would need. The caller must hold the
-    /// write lock.
+    /// restore may use several commits. `pages` is the number of pages that the restore would write if it used a single commit.
+    /// The caller must hold the write lock.
     fn prepare(&self, task: &mut Task<'_>, target: Target, size: u32, pages: u32) -> Result<bool> {
         let growth = bytes(size.saturating_sub(target.size));
         let room = match task.own.has_current_leader() && pages > PART {
@@ -364,9 +365,9 @@ fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, pa
     Ok(staging)
 }
 
-/// Returns true if the leader supports page-level restores. Fails if such a restore is unsafe: the file could not be fully
-/// checked, and another member runs go-dqlite or 0.2. That member would reject every Raft snapshot containing this database, and
-/// could never start again.
+/// Returns true if the leader supports page-level restores. Fails if SQLite's integrity check could not run on the file and a
+/// member runs go-dqlite or version 0.2. Such a member could never start again after the restore, because it would reject every
+/// Raft snapshot that contains this database.
 fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     task.catch_up()?;
     let (true, Checked::PagesOnly(reason)) = (task.own.has_current_leader(), checked) else {

@@ -27,8 +27,8 @@ impl Staging {
         })
     }
 
-    /// Sends consecutive pages. Their numbers must be higher than all numbers sent before. If the leader refuses the pages, the
-    /// next call fails.
+    /// Sends consecutive pages. Their numbers must be higher than all numbers sent before. The response is not awaited, so if the
+    /// leader refuses the pages, the next `add` or `commit` returns the error.
     pub(super) fn add(&mut self, task: &Task<'_>, first: u32, pages: &[u8]) -> Result<()> {
         let numbers = (u64::from(first)..).take(pages.len() / PAGE_SIZE);
         let numbers = &numbers.flat_map(u64::to_le_bytes).collect::<Vec<u8>>();

@@ -17,8 +17,8 @@ use crate::metrics::Metrics;
 
 const BUSY_IS_SET: u64 = u64::MAX;
 
-/// The initial interval between cancellation checks while a call waits for the session's lock. The interval grows, because the
-/// call loses its place in the lock's queue with each check.
+/// The initial interval between cancellation checks while a call waits for the session's lock. The interval doubles after each
+/// check, because a check interrupts the wait and sends the call to the back of the lock's queue.
 const CANCEL_LOOK: Duration = Duration::from_millis(50);
 /// The maximum interval between cancellation checks.
 const LONGEST_LOOK: Duration = Duration::from_secs(1);
@@ -66,8 +66,8 @@ pub(crate) struct SharedSession {
     in_transaction: AtomicBool,
     closed: AtomicBool,
     reads: Arc<Reads>,
-    /// The source of database versions and change notifications. The in-process node owns it. Without such a node, the field
-    /// `remote` does.
+    /// The source of database versions and change notifications. This weak reference points to the in-process node's `ReadIndex`,
+    /// or to the one in `remote` if this process has no node.
     local: Weak<ReadIndex>,
     /// Keeps the target of the weak reference `local` alive if the session has no in-process node.
     remote: Option<Arc<ReadIndex>>,

@@ -232,7 +232,8 @@ pub(crate) fn behind_kept(error: Error) -> Error {
     }
 }
 
-/// Changes the error's kind to `Kind::Unknown` if the kind would imply that nothing was changed.
+/// Returns an error that makes no claim about earlier statements. Kinds that describe only the failed statement or its
+/// transaction stay as they are. All others become `Kind::Unknown`, because they may imply that nothing was changed.
 pub(crate) fn promising_nothing(error: Error) -> Error {
     match error.kind() {
         // These speak of the statement alone, and promise nothing of the others.

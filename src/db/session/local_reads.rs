@@ -184,8 +184,9 @@ impl Session {
     }
 }
 
-/// The SQL that begins a read transaction. The SELECT makes SQLite take its snapshot now rather than at the first read. The two
-/// statements are sent separately, because only single statements can run on the caller's thread.
+/// The SQL that begins a read transaction. The SELECT makes SQLite take its snapshot now rather than at the first read. Each
+/// statement gets its own request, because the in-process node can run a request directly on the caller's thread only if the
+/// request holds a single statement.
 const BEGIN_SNAPSHOT: &str = "BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1";
 
 /// SQLite's code for a write where only reads are allowed.

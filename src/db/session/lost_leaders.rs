@@ -6,8 +6,8 @@ use crate::error::{Error, Kind, Result};
 /// Tracks the leaders that received a statement but were replaced before they answered. Each call has its own instance.
 #[derive(Default)]
 pub(super) struct LostLeaders {
-    /// (Address, term) of the leader that did not answer the last attempt. It counts as lost only once another leader is seen,
-    /// because the cause may be just a broken connection.
+    /// (Address, term) of the leader that did not answer the last attempt. That leader counts as lost only when a retry finds a
+    /// different leader or term, because a missing answer may just mean a broken connection.
     silent: Option<(String, Option<u64>)>,
     first: Option<String>,
 }

@@ -82,7 +82,8 @@ pub(crate) struct Session {
     token: Option<Token>,
     pub(super) state: ConnectionState,
     transaction: Transaction,
-    /// Whether the leader kept running statements of the last pipelined batch after an earlier statement had failed.
+    /// Whether the leader ran further statements of the last batch after one had failed. That can happen because a pipelined
+    /// batch sends statements without waiting for earlier responses.
     pub(super) outlived: bool,
     wake: Arc<WakeSlot>,
     /// How long a statement waits for another session's transaction.

@@ -15,8 +15,8 @@ use crate::metrics::Count;
 use crate::receipts::{Outcome, Question};
 use crate::wire::{Request, Response, Writer};
 
-/// The interval at which a connection renews its `Token`. The token holds the log index from which members search for the result
-/// of a lost write, so renewing it limits the history that they must keep.
+/// The interval at which a connection renews its `Token`. If a write's response is lost, the members look for the write's result
+/// starting at a log index stored in the token. Renewal advances that index, so the members need to keep only recent results.
 const RENEW: Duration = Duration::from_secs(5);
 /// The polling interval while the outcome of a write whose response was lost is still undecided.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -227,8 +227,9 @@ impl Session {
         best
     }
 
-    /// Commits a no-op write, so that the members can decide the outcome of a write whose response was lost. They need a
-    /// committed entry of the new leader's term for that, and an idle go-dqlite leader does not append one.
+    /// Commits a no-op write, so that the members can decide the outcome of a write whose response was lost. The outcome is
+    /// certain only after the new leader has committed an entry in its own term, and an idle go-dqlite leader appends no such
+    /// entry by itself.
     fn commit_nothing(&mut self, deadline: Instant) {
         let run =
             |session: &mut Self, sql: &str| statements(sql).try_for_each(|it| session.exec(&it, deadline).map(drop));

@@ -25,8 +25,8 @@ const DEFERS: &str = "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE sql LIKE 
 pub(crate) struct Begun {
     /// The result of each statement; None if it did not run.
     pub(crate) answers: Vec<Option<Result<Changes>>>,
-    /// Whether the schema may have deferred foreign keys. These are checked only at COMMIT, so statements must not share a
-    /// transaction: one could hide another's violation.
+    /// Whether the schema may have deferred foreign keys. If so, independent statements must not share a transaction. SQLite
+    /// checks deferred keys only at COMMIT, so a violation by one statement would go unreported if a later statement repaired it.
     pub(crate) defers_checks: bool,
 }
 
@@ -192,7 +192,8 @@ impl Session {
     }
 
     /// Returns true if the leader supports requests that run only inside or only outside a transaction (`When`). Probes once per
-    /// connection, by sending a harmless statement whose condition is false. A leader with support refuses it with `NOT_OPEN`.
+    /// connection, by sending a harmless request that requires the opposite of the actual transaction state. A leader with
+    /// support refuses that request with `NOT_OPEN`.
     fn is_conditional(&mut self, deadline: Instant) -> Attempt<bool> {
         if let Some(known) = self.conditional {
             return Ok(known);

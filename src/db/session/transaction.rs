@@ -78,8 +78,8 @@ impl Transaction {
         }
     }
 
-    /// Returns the stack of open savepoints. Marks the transaction as open first, because this is called only after a savepoint
-    /// statement has succeeded.
+    /// Returns the stack of open savepoints. Call it only after a savepoint statement has succeeded. That success proves that a
+    /// transaction is open, so the state is set to `Open` if it was not.
     fn savepoints(&mut self) -> &mut Vec<String> {
         if !self.is_open() {
             *self = Self::open(true);

@@ -372,8 +372,9 @@ fn verb_of(token: &Token<'_>) -> Verb {
         .map_or(Verb::Unknown, |(_, verb)| *verb)
 }
 
-/// Returns the statement's main keyword, such as SELECT or INSERT, skipping a leading WITH clause. After WITH, it is the first
-/// word other than AS that follows an outermost closing parenthesis. Searching for keywords would fail on `WITH replace AS ...`.
+/// Returns the statement's main keyword, such as SELECT or INSERT, skipping a leading WITH clause. After WITH, the main keyword
+/// is the first word other than AS that directly follows an outermost closing parenthesis. Taking the first known keyword would
+/// be wrong, because a keyword can be a table's name, as in `WITH replace AS ...`.
 fn main_verb(first: Token<'_>, rest: Tokens<'_>) -> Verb {
     let verb = verb_of(&first);
     if verb != Verb::With {
