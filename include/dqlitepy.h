@@ -892,8 +892,8 @@ int dqlitepy_node_set_bind_address(dqlitepy_handle handle, const char *address);
 /**
  * Sets whether a starting node moves damaged Raft files aside (default: 1). If disabled, the start fails and names the files.
  *
- * A node drops log entries only if the cluster has another voter; otherwise its start fails regardless of this setting. The
- * remains of a write that a crash interrupted are not damage.
+ * If moving the files aside would lose log entries and the cluster has no other voter, the start fails regardless of this
+ * setting. A write that a crash left incomplete does not count as damage.
  *
  * @param handle a node that does not run
  * @param enabled 0 or another value
@@ -1028,9 +1028,10 @@ int dqlitepy_node_set_weight(dqlitepy_handle handle, unsigned long long weight);
  * Sets whether the node may create a cluster if its data directory is empty.
  *
  * A node with data always keeps its cluster. An empty node joins the cluster of any listed node that already has one. For a
- * cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. If the first listed node loses its data, it then
- * waits for the other nodes. By default it would create a second cluster if none of them answers. In unanimous mode, the first
- * start of that node returns only when all listed nodes are being started.
+ * cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. In that mode, the first listed node waits for the
+ * other nodes if it has lost its data. In the default mode, it would create a second cluster if no other node answers. With
+ * DQLITEPY_BOOTSTRAP_UNANIMOUS, starting the first listed node of a new cluster blocks until all other listed nodes are starting
+ * too.
  *
  * @param handle a node that does not run
  * @param mode DQLITEPY_BOOTSTRAP_AUTO (default), DQLITEPY_BOOTSTRAP_UNANIMOUS, DQLITEPY_BOOTSTRAP_NEVER, or, on one node
@@ -1061,13 +1062,15 @@ int dqlitepy_node_set_cluster_id(dqlitepy_handle handle,
 /**
  * Sets when the node writes a snapshot of its databases, and how many older log entries it keeps.
  *
- * In file mode a snapshot writes only the changed pages, and is also taken when they fill their share of the memory.
+ * In file mode a snapshot writes only the changed pages, and is also taken when the changed pages fill the memory set aside for
+ * them.
  *
- * In memory mode each snapshot writes all databases. With this call, all log between two snapshots stays in memory. Without this
- * call, the library decides by size. It writes a snapshot when the last snapshot plus the log exceed the data by a fifth and 8
- * to 40 MB, or when the log is larger than both the last snapshot and 64 MB. It then keeps a sixteenth of the data's size as log
- * in memory, between 32 and 256 MB and at most 8192 entries. A member that lacks no more than the kept entries catches up from
- * them; a member that lags further fetches the pages that differ.
+ * In memory mode each snapshot writes all databases. With this call, all log entries since the last snapshot stay in memory.
+ * Without this call, the library writes a snapshot in two cases: when the last snapshot and the log together are larger than the
+ * databases by a fifth plus an allowance of 8 to 40 MB, and when the log is larger than both the last snapshot and 64 MB. After
+ * such a snapshot, the log entries kept in memory total a sixteenth of the databases' size, between 32 and 256 MB, and number at
+ * most 8192. A member that lacks no more than the kept entries catches up from them; a member that lags further fetches the pages
+ * that differ.
  *
  * @param handle a node that does not run
  * @param threshold log entries between two snapshots, 1 or more
@@ -1097,9 +1100,9 @@ int dqlitepy_node_set_block_size(dqlitepy_handle handle, unsigned int bytes);
 /**
  * Sets whether short statements run on the thread that calls them (default: 1).
  *
- * The caller's thread saves two thread switches, about half the time of a short statement. With 0 every statement runs
- * on the node's own threads: for hosts that suspend single threads, for profilers that sample them, and for debugging.
- * A thread that is suspended in the middle of such a statement stops the whole node.
+ * Running on the caller's thread saves two thread switches, about half the time of a short statement. However, the whole node
+ * stalls if that thread is suspended during the statement. With 0, every statement runs on the node's own threads. Use 0 if the
+ * application, a sampling profiler or a debugger suspends individual threads.
  *
  * @param handle a node that does not run
  * @param enabled 0 or another value
@@ -1130,9 +1133,9 @@ int dqlitepy_node_set_memory_limit(dqlitepy_handle handle,
 /**
  * Sets where the node keeps its databases: in memory, or in a file of its data directory.
  *
- * Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes.
- * go-dqlite and 0.2 cannot open a directory in file mode. A handle that joins a node which already runs in this process does not
- * change that node's mode.
+ * Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes. go-dqlite
+ * and 0.2 cannot open a directory in file mode. If the node already runs in this process under another handle, starting this
+ * handle does not change the node's mode.
  *
  * @param handle a node that does not run
  * @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE
@@ -1587,9 +1590,10 @@ int dqlitepy_session_prepare(dqlitepy_handle session,
  * (dqlitepy_session_set_busy_timeout). A deferred transaction that writes after another session has written since its
  * first read fails with DQLITEPY_SQL + 5 (extended code 517): begin it again.
  *
- * In a local read mode (dqlitepy_session_set_read_mode) a transaction with DQLITEPY_READ_ONLY reads one snapshot of this
- * node's own copy, without the leader. It may be ended after 10 s with DQLITEPY_TRANSACTION_LOST, because changes wait in
- * memory for its end. Everything that writes fails in it with DQLITEPY_SQL + 8. In SQL it is BEGIN READ ONLY.
+ * In a local read mode (dqlitepy_session_set_read_mode) a transaction with DQLITEPY_READ_ONLY reads one snapshot of this node's
+ * own copy, without the leader. The node may end the transaction after 10 s with DQLITEPY_TRANSACTION_LOST, because newer changes
+ * accumulate in memory while the transaction is open. Writes in the transaction fail with DQLITEPY_SQL + 8. The equivalent SQL is
+ * BEGIN READ ONLY.
  *
  * @param session the session
  * @param mode DQLITEPY_DEFERRED, DQLITEPY_IMMEDIATE, DQLITEPY_EXCLUSIVE or DQLITEPY_READ_ONLY
@@ -2225,9 +2229,10 @@ int dqlitepy_session_dump(dqlitepy_handle session,
  * sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
  *
  * A file of any size can be restored into a database without tables. A database with tables is replaced in one commit, which has
- * to fit into the leader's memory limit and into 480 MiB unless every member uses file mode. A file that would exceed a member's
- * memory limit is refused with DQLITEPY_SQL + 13 before anything changes. A leader of go-dqlite or of some builds of 0.2 gets
- * rows instead of pages, with the limits of dqlitepy_session_load_file, and atomically only up to that size.
+ * to fit into the leader's memory limit and into 480 MiB, unless every member stores its databases on disk
+ * (DQLITEPY_STORAGE_FILE). A file that would exceed a member's memory limit is refused with DQLITEPY_SQL + 13 before anything
+ * changes. If the leader runs go-dqlite or some builds of 0.2, the file is restored row by row, with the restrictions of
+ * dqlitepy_session_load_file. Such a restore is atomic only if the old and the new content together fit into 480 MiB.
  *
  * @param session the session, whose other calls wait until the restore is done
  * @param path NUL-terminated UTF-8 path

@@ -126,8 +126,8 @@ pub(crate) const PROBES: usize = 10;
 /// takes two round trips to a majority. A leader that needs longer has lost its followers and may have been replaced.
 pub(crate) const CHANGE: Duration = Duration::from_secs(5);
 
-/// The timeout for transferring leadership when a leader stops. Writes are blocked during the transfer, so after this time an
-/// election is faster.
+/// The timeout for transferring leadership when a leader stops. Writes are blocked during the transfer, so if it takes longer,
+/// the leader stops anyway and lets the others hold an election.
 pub(crate) const GIVE_LEAD: Duration = Duration::from_millis(500);
 
 /// The maximum replication lag, in bytes, of a voter to which a stopping leader transfers leadership. Writes are blocked while
@@ -179,8 +179,8 @@ pub(crate) const LOG_DRAIN: Duration = Duration::from_secs(1);
 /// The largest SQL value, in bytes. This is SQLite's default limit, which the engine keeps.
 pub(crate) const VALUE: u64 = 1_000_000_000;
 
-/// The maximum bytes of SQL and parameters in one request. The engine doubles its read buffer's size with 32-bit arithmetic,
-/// which must not overflow.
+/// The maximum bytes of SQL and parameters in one request. The limit is just below 2 GiB, because the engine grows its read
+/// buffer by doubling a 32-bit size, which would overflow for a larger request.
 pub(crate) const REQUEST: u64 = (1 << 31) - (1 << 20);
 
 /// The number of unused prepared statements that a session caches. This is enough for a program's inner loop. Each statement
@@ -192,10 +192,12 @@ pub(crate) const CACHED_STATEMENTS: usize = 16;
 pub(crate) const GROUP: usize = 64;
 pub(crate) const GROUP_BYTES: usize = PIPELINE_BYTES;
 
-/// The minimum remaining timeout that a call needs to run a group commit, which also commits other callers' statements.
+/// The minimum time that a call must have left before its deadline to commit other callers' statements together with its own (a
+/// group commit). With less time left, the call runs only its own statement, because its deadline would apply to the others too.
 pub(crate) const GROUP_TIME: Duration = Duration::from_secs(2);
 
-/// The grace period after a call's deadline, if the call's statement is already part of a running group commit.
+/// The extra time that a call waits for its result after its deadline, if another thread is already committing the call's
+/// statement in a group commit.
 pub(crate) const GROUP_GRACE: Duration = Duration::from_millis(100);
 
 /// The default timeout for retrying a statement while another session holds the write lock. It exceeds `BUSY_TIMEOUT_MS`.
@@ -243,8 +245,8 @@ pub(crate) const QUEUE_MOST: usize = 1 << 20;
 /// The maximum number of worker threads, shared by all request queues. Each busy session needs one.
 pub(crate) const QUEUE_THREADS: usize = 64;
 
-/// The maximum number of worker threads, including those for sessions inside a transaction. It exceeds `QUEUE_THREADS`, because
-/// all ordinary threads may be blocked on such a transaction's lock.
+/// The maximum number of worker threads, including those for sessions inside a transaction. The limit exceeds `QUEUE_THREADS`, so
+/// that a session that holds the write lock still gets a thread to commit when all ordinary threads are waiting for that lock.
 pub(crate) const QUEUE_THREADS_URGENT: usize = 256;
 
 /// The idle time after which a queue's thread exits.

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 #[cfg(test)]
 use std::time::{Duration, Instant};
 
-/// Returns an unused `ip:port` whose loopback IP (in 127.128.0.0/10) is derived from the process id. Asking the kernel for a free
-/// port and binding it later would race with other processes.
+/// Returns an unused `ip:port` whose loopback IP (in 127.128.0.0/10) is derived from the process id. A separate IP per process is
+/// used because another process could take a kernel-chosen port before the test binds it.
 pub(crate) fn free_address() -> String {
     static NEXT: AtomicU16 = AtomicU16::new(9001);
     let [_, high, middle, low] = std::process::id().to_be_bytes();

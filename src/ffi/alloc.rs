@@ -23,12 +23,12 @@ const NATURAL: usize = 16;
 /// `render::text` relies on. The unused pages cost no memory unless the application has called mlockall.
 const LARGE: usize = 1 << 20;
 
-/// The minimum capacity of a large buffer, in bytes. The value exceeds glibc's DEFAULT_MMAP_THRESHOLD_MAX, so the block is
-/// memory-mapped. A mapping grows without a copy, whereas each resize on the heap would leave a hole.
+/// The minimum capacity of a large buffer, in bytes. The value exceeds glibc's DEFAULT_MMAP_THRESHOLD_MAX, so glibc allocates the
+/// buffer with mmap. Such a buffer can grow without a copy, whereas resizing a buffer on the heap would fragment the heap.
 const ROOM: usize = (32 << 20) + HUGE;
 
-/// The size of a huge page, in bytes. Huge pages make large buffers cheaper: one fault costs only as much as 25 normal page
-/// faults, and faulting in 10 MB of normal pages takes 5 ms.
+/// The size of a huge page, in bytes. Huge pages make large buffers cheaper, because one page fault for a huge page costs only as
+/// much as 25 faults for normal pages. With normal pages, the faults for 10 MB take 5 ms.
 const HUGE: usize = 2 << 20;
 
 // SAFETY: malloc, calloc, realloc and free keep the promises of GlobalAlloc for alignments up to NATURAL; beyond that
@@ -121,7 +121,7 @@ unsafe fn resize(block: *mut c_void, had: usize, size: usize) -> *mut c_void {
 }
 
 /// Allocates a block of at least `max(size, ROOM)` bytes and asks the kernel to back it with huge pages. Returns NULL if memory
-/// is short. The block is aligned to a huge page, because malloc's header would otherwise split the first one.
+/// is short. The block starts at a huge page boundary, because the kernel uses huge pages only for aligned ranges.
 fn roomy(size: usize) -> *mut c_void {
     let size = size.max(ROOM).next_multiple_of(HUGE);
     // SAFETY: the alignment is a power of two and divides the size.

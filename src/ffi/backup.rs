@@ -87,9 +87,10 @@ pub const DQLITEPY_RESTORE_EMPTY_FIRST: c_uint = 2;
 /// sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
 ///
 /// A file of any size can be restored into a database without tables. A database with tables is replaced in one commit, which has
-/// to fit into the leader's memory limit and into 480 MiB unless every member uses file mode. A file that would exceed a member's
-/// memory limit is refused with DQLITEPY_SQL + 13 before anything changes. A leader of go-dqlite or of some builds of 0.2 gets
-/// rows instead of pages, with the limits of dqlitepy_session_load_file, and atomically only up to that size.
+/// to fit into the leader's memory limit and into 480 MiB, unless every member stores its databases on disk
+/// (DQLITEPY_STORAGE_FILE). A file that would exceed a member's memory limit is refused with DQLITEPY_SQL + 13 before anything
+/// changes. If the leader runs go-dqlite or some builds of 0.2, the file is restored row by row, with the restrictions of
+/// dqlitepy_session_load_file. Such a restore is atomic only if the old and the new content together fit into 480 MiB.
 ///
 /// @param session the session, whose other calls wait until the restore is done
 /// @param path NUL-terminated UTF-8 path

@@ -78,8 +78,8 @@ pub(super) fn check_memory() -> Result<()> {
     ))
 }
 
-/// Returns a closure for `guard` that calls `body` with the output parameters `outputs`. Evaluating `outputs` first clears them,
-/// so they have defined values even if `guard` rejects the call.
+/// Returns a closure for `guard` that calls `body` with the output parameters `outputs`. The caller clears the output parameters
+/// when it builds `outputs`, before `guard` runs. They therefore have defined values even if `guard` rejects the call.
 pub(super) fn with<O, T>(outputs: Result<O>, body: impl FnOnce(O) -> Result<T>) -> impl FnOnce() -> Result<T> {
     move || body(outputs?)
 }
@@ -169,8 +169,9 @@ fn panic_text(payload: &(dyn Any + Send)) -> &str {
     }
 }
 
-/// Installs a panic hook that prints nothing for panics in API calls or library threads. It affects only this library's private
-/// Rust runtime. Concurrent callers do not wait for the installation, because in a forked child that wait could last forever.
+/// Installs a panic hook that prints nothing for panics in API calls or library threads. The hook affects only this library's
+/// private Rust runtime. If another thread is already installing the hook, this returns without waiting, because in a forked
+/// child that thread no longer exists and would never finish.
 fn silence_panics() {
     static SILENCED: AtomicBool = AtomicBool::new(false);
     if SILENCED.load(Ordering::Relaxed) || SILENCED.swap(true, Ordering::Relaxed) {

@@ -228,9 +228,10 @@ pub unsafe extern "C" fn dqlitepy_session_prepare(
 /// (dqlitepy_session_set_busy_timeout). A deferred transaction that writes after another session has written since its
 /// first read fails with DQLITEPY_SQL + 5 (extended code 517): begin it again.
 ///
-/// In a local read mode (dqlitepy_session_set_read_mode) a transaction with DQLITEPY_READ_ONLY reads one snapshot of this
-/// node's own copy, without the leader. It may be ended after 10 s with DQLITEPY_TRANSACTION_LOST, because changes wait in
-/// memory for its end. Everything that writes fails in it with DQLITEPY_SQL + 8. In SQL it is BEGIN READ ONLY.
+/// In a local read mode (dqlitepy_session_set_read_mode) a transaction with DQLITEPY_READ_ONLY reads one snapshot of this node's
+/// own copy, without the leader. The node may end the transaction after 10 s with DQLITEPY_TRANSACTION_LOST, because newer
+/// changes accumulate in memory while the transaction is open. Writes in the transaction fail with DQLITEPY_SQL + 8. The
+/// equivalent SQL is BEGIN READ ONLY.
 ///
 /// @param session the session
 /// @param mode DQLITEPY_DEFERRED, DQLITEPY_IMMEDIATE, DQLITEPY_EXCLUSIVE or DQLITEPY_READ_ONLY

@@ -4,8 +4,8 @@ use slab::Slab;
 
 use super::sync::{AtomicU64, Mutex, Ordering};
 
-/// The number of low bits of a handle that hold its slab index. The higher bits hold the serial number, the type tag, and a zero
-/// sign bit.
+/// The number of low bits of a handle that hold its index in the slab. The higher bits hold the serial number and the type tag.
+/// The top bit is always 0, so a handle is also positive as a signed integer.
 const PLACE_BITS: u32 = 22;
 const SERIAL_BITS: u32 = 38;
 pub(crate) const KIND_SHIFT: u32 = PLACE_BITS + SERIAL_BITS;

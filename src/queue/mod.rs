@@ -48,7 +48,7 @@ static IDS: AtomicU64 = AtomicU64::new(1);
 const FEW: usize = 64;
 
 /// A flag bit in lane ids that marks a request without a session. A lane is a sequence of requests that the thread pool runs in
-/// order. Each session has one lane, identified by its memory address; a request without a session gets its own.
+/// order. A session's lane id is the session's memory address. Each request without a session gets a lane of its own.
 const ALONE: u64 = 1 << 63;
 
 /// A queue of asynchronous requests and their results. A C queue handle refers to this object.

@@ -101,7 +101,7 @@ pub(super) fn read_command<'a>(command: &'a [u8], mut take: impl FnMut(Receipt<'
 }
 
 /// Returns the bytes after the last database page in a Raft log entry's payload, or None if the payload is malformed. The payload
-/// is parsed from its start, because page content could imitate a trailer.
+/// is parsed from its start, because a search from the end could mistake the content of a page for receipts.
 fn trailer(command: &[u8]) -> Option<&[u8]> {
     /// The Raft command types that commit a transaction: 2 holds a whole transaction, and 6 the last part of a large one.
     const COMMITS: [u8; 2] = [2, 6];

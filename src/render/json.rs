@@ -158,8 +158,8 @@ pub(super) fn string(out: &mut Text, bytes: &[u8]) {
     }
 }
 
-/// Returns true if the bytes are ASCII that needs no escapes. The loops have no early exit, so that they are vectorised. Leftover
-/// bytes are checked as a block that overlaps the previous one.
+/// Returns true if the bytes are ASCII that needs no escapes. The loops have no early exit, so that they are vectorised. The
+/// input is checked in blocks of 16 bytes, and the last block may overlap the previous one.
 #[inline]
 fn is_plain(bytes: &[u8]) -> bool {
     let (blocks, rest) = bytes.as_chunks::<16>();

@@ -72,8 +72,9 @@ pub(crate) struct Facts {
     pub(super) connected_ms: u64,
     /// The time at which the client last sent data, in milliseconds of the monotonic clock.
     pub(super) active_ms: u64,
-    /// The time at which the session began to wait for the write lock, in milliseconds of the monotonic clock. Unlike
-    /// `Times::wait_began`, this includes earlier attempts by the SQLite extension.
+    /// The time at which the session began to wait for the write lock, in milliseconds of the monotonic clock. The SQLite
+    /// extension may send several requests for the same lock. This time refers to the first request, and `Times::wait_began` to
+    /// the latest.
     pub(super) waiting_since_ms: u64,
     /// The protocol type code of the client's latest request.
     pub(super) request: u8,

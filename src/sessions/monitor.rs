@@ -174,8 +174,9 @@ impl Monitor {
     }
 
     /// Decides whether to end a session's idle transaction, keep checking the session, or stop checking it. The session must have
-    /// a database open. Logs a warning if its write lock has blocked other sessions for long, and records that in `times`, the
-    /// original of the copy in `facts`.
+    /// a database open. Also logs a warning if the session's write lock has blocked other sessions for `BLOCKING`. `facts` is a
+    /// read-only snapshot of the session. `times` holds the session's live timestamps, in which this function stores when the
+    /// blocking began and when the next warning is allowed.
     pub(crate) fn check(&self, facts: &Facts, times: &mut Times, texts: impl FnOnce() -> Texts) -> Verdict {
         let idle_limit = self.limits.idle_transaction;
         if facts.state() == State::IdleInTransaction && idle_limit.is_some_and(|limit| facts.in_state() >= limit) {

@@ -128,8 +128,8 @@ fn is_pkcs12(der: &[u8]) -> bool {
 }
 
 /// Re-encodes an ECDSA private key with the certificate's `public_key` and without curve parameters (RFC 5915, section 3).
-/// Returns None for other key types. The `ring` crate requires an embedded, uncompressed public key, which Java omits. `ring`
-/// also checks that the two keys match.
+/// Returns None for other key types. This is needed because the `ring` crate requires the private key to embed its uncompressed
+/// public key, which keys written by Java lack. `ring` still checks that the private key matches `public_key`.
 fn with_public_key(key: &[u8], public_key: &[u8]) -> Option<Vec<u8>> {
     let fields: Vec<AnyRef<'_>> = elements(first_sequence(key)?).collect();
     let (version, private) = match fields[..] {

@@ -63,7 +63,8 @@ impl Pool {
     }
 
     /// Returns true if `certificate` is itself one of the trusted certificates. Fails if it is trusted but not valid at `now`.
-    /// go-dqlite's documented setup needs this check: its peers present a self-signed CA certificate, which rustls would refuse.
+    /// This check exists because in go-dqlite's documented setup each peer presents the self-signed CA certificate as its own,
+    /// which rustls' chain verification would refuse.
     fn holds(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Result<bool, Error> {
         if !self.lists(certificate) {
             return Ok(false);
@@ -121,8 +122,8 @@ pub(super) fn unix(moment: Moment) -> UnixTime {
 }
 
 /// Replaces two misleading verification errors with `UnknownIssuer`. The first is a bad signature, which usually means that
-/// another cluster's CA has the same name as ours. The second is a flaw in a self-signed certificate `own`, which would be
-/// accepted anyway if it were in the trusted set.
+/// another cluster's CA has the same name as ours. The second is a flaw in the peer's certificate `own` if it is self-signed. The
+/// real problem is then that `own` is not in the trusted set, because a listed certificate is accepted despite such flaws.
 fn as_unknown(error: Error, own: &CertificateDer<'_>) -> Error {
     let is_self_signed = || Facts::read(own).is_some_and(|facts| facts.issuer == facts.subject);
     match error {

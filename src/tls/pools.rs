@@ -1,9 +1,9 @@
 //! Decides which rights a peer's certificate grants. There is one set of trusted certificates (a *pool*) for each level of
 //! rights.
 //!
-//! Several pools may accept a certificate if their authorities share a root. The pool whose authority is nearest to the
-//! certificate in the chain then wins. In a tie, the pool with the fewest rights wins. By reordering or padding its chain, a peer
-//! can at most cause a tie.
+//! Several pools may accept a certificate if their CAs share a root. The pool that needs the fewest of the peer's intermediate
+//! certificates to verify it then decides the rights. In a tie, the pool with the fewest rights decides. A peer therefore cannot
+//! gain rights by reordering or padding its chain, because that can at most cause a tie.
 
 use std::sync::Arc;
 
@@ -25,8 +25,9 @@ const MOST_INTERMEDIATES: usize = 6;
 #[derive(Debug)]
 pub(super) struct Pools {
     members: Pool,
-    /// The certificates trusted for members, plus our own certificate chain. If several trusted sets accept a peer, this set
-    /// measures how near the peer's issuer is to the members' CAs, to choose between them. It never makes a certificate trusted.
+    /// The certificates trusted for members, plus our own certificate chain. This set is used only if both `members` and one of
+    /// `others` accept a peer. `Pools::rights` then picks the set that verifies the peer with the fewest intermediate
+    /// certificates, and uses this set in place of `members` for that comparison.
     near_members: Pool,
     /// The sets of trusted certificates for peers with fewer rights than members, in ascending order of rights. No set is empty.
     others: Vec<(Rights, Pool)>,
@@ -77,8 +78,8 @@ impl Pools {
     }
 
     /// Returns true if the single certificate in `authority` is our own member certificate or its issuer. `own` is our
-    /// certificate chain. Such a certificate must not be assigned restricted rights, or the cluster members would refuse each
-    /// other.
+    /// certificate chain. The caller must not trust such an `authority` with restricted rights, because the cluster members would
+    /// then get only those rights and refuse each other.
     fn is_of_members(&self, own: &[CertificateDer<'_>], authority: &Pool) -> bool {
         let Some((own, rest)) = own.split_first() else {
             return false;

@@ -44,7 +44,7 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Creates the connection state of a file. In shared-cache mode (`shares_cache`) the file is assumed to be the main database,
-    /// because checking would lock a cache that other connections may be using.
+    /// because asking SQLite for the file's role would lock the shared cache, which other connections may be using.
     pub(super) fn new(api: Api, shares_cache: bool) -> Self {
         Self {
             api,

@@ -49,9 +49,9 @@ const READ_ONLY: Methods = Methods {
     ..IN_MEMORY
 };
 static READ_ONLY_METHODS: Methods = READ_ONLY;
-/// The I/O method table of a writable database file. It declares version 2, so that SQLite attempts a requested switch to WAL
-/// mode. The attempt finds no WAL and keeps the rollback journal. As a side effect, it turns the journal back on after
-/// journal_mode=OFF.
+/// The I/O method table of a writable database file. The table declares version 2, because SQLite would otherwise ignore `PRAGMA
+/// journal_mode=WAL`, and an earlier journal_mode=OFF would stay in effect. With version 2, SQLite attempts the switch, finds no
+/// WAL, and falls back to a rollback journal.
 static METHODS: Methods = Methods {
     version: 2,
     ..READ_ONLY

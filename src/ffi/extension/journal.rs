@@ -109,8 +109,8 @@ extern "C" fn accept(_: *mut RawFile, _: c_int) -> c_int {
     code::OK
 }
 
-/// Implements xCheckReservedLock by always reporting a RESERVED lock. Otherwise SQLite would treat any journal on disk as a hot
-/// journal and replay it over later commits. A VFS that wraps ours may leave such a journal.
+/// Implements xCheckReservedLock by always reporting a RESERVED lock. A VFS that wraps ours may leave an old journal file on
+/// disk. Without the reported lock, SQLite would treat that file as a hot journal and replay it over later commits.
 unsafe extern "C" fn check_reserved(_: *mut RawFile, is_reserved: *mut c_int) -> c_int {
     // SAFETY: SQLite passes a place for the answer.
     unsafe { *is_reserved = 1 };

@@ -1,8 +1,9 @@
 //! Recognizes the journal and WAL file names of open replicated databases, so that these files are never accessed on disk.
 //!
 //! SQLite passes the same pointer for a given name each time, so names are matched by pointer address. A VFS stacked above ours
-//! may pass a copy, which is matched by its text instead. Text matching is skipped if an ordinary database exists at the same
-//! path, which can happen when the replicated database is opened by URI.
+//! may pass a copy, which is matched by its text instead. A name is not matched by its text if an ordinary database exists at the
+//! same path, because the journal may belong to that database. The two databases can share a path when the replicated one is
+//! opened by URI.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, OsStr, c_char};
