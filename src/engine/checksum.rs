@@ -42,7 +42,7 @@ mod tests {
         fn byteCrc32(data: *const u8, size: usize, crc: u32) -> u32;
     }
 
-    /// `checksum` gives the same results as the C engine's checksum, which is part of the storage format.
+    /// `checksum` gives the same results as the C engine's CRC-32. They must agree, because the checksums are stored on disk.
     #[test]
     fn checksums_are_the_engines() {
         let bytes: Vec<u8> = (0..5016_u32)

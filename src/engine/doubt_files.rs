@@ -1,5 +1,5 @@
 //! Reads and writes the files `in-doubt` and `starts`, from which a member learns that it may have lost acknowledged log entries.
-//! Such a member is *in doubt*, and does not vote until that is safe.
+//! Such a member is *in doubt*, and does not vote, because its vote could elect a leader that lacks those entries.
 //!
 //! The first line of `in-doubt` (the *mark*) says what may be lost, and the second says why. An optional third line gives the
 //! last log index before the loss. `consensus::starts` defines the content of `starts`. go-dqlite and version 0.2 of this library
@@ -59,8 +59,9 @@ pub(crate) fn read(dir: &Path) -> Option<Mark> {
     })
 }
 
-/// Durably writes the `in-doubt` file, which records a possible loss of log entries. Call this before dropping any data. If the
-/// file exists, its reason is kept, and `lost_term` never changes back to false.
+/// Durably writes the `in-doubt` file, which records a possible loss of log entries. Call this before deleting the entries.
+/// `lost_term` means that Raft's term and vote may be lost too. If the file already exists, it keeps its original reason, and a
+/// `lost_term` that is true stays true.
 pub(crate) fn mark(dir: &Path, reason: &str, lost_term: bool) -> Result<()> {
     mark_with_end(dir, reason, lost_term, 0)
 }
@@ -180,8 +181,8 @@ unsafe extern "C" fn glue_doubt_report_loss(dir: *const c_char, last_index: u64)
     let _ = catch_unwind(|| report_loss(dir, last_index));
 }
 
-/// Deletes the `in-doubt` file durably. Errors are ignored, because a leftover file only makes the member wait again after a
-/// restart.
+/// Deletes the `in-doubt` file durably. Errors are ignored, because a leftover file is safe: it only delays the member's voting
+/// after the next restart.
 ///
 /// # Safety
 /// `dir` is NUL-terminated.

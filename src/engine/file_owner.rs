@@ -1,5 +1,5 @@
 //! Changes the owner of files that root creates in a data directory to the directory's owner, as SQLite does with its journals.
-//! Otherwise running a node once as root would lock that user out.
+//! Otherwise, after a node has run once as root, the directory's owner could no longer open those files.
 
 use std::ffi::{CStr, CString, OsStr, c_char, c_int};
 use std::fs::File;

@@ -40,7 +40,8 @@ extern "C" fn watch_forks() {
     unsafe { libc::pthread_atfork(Some(before_fork), Some(in_parent), Some(in_child)) };
 }
 
-/// Runs `initialize` once. It never overlaps a fork, because the child would wait forever for the initialization to finish.
+/// Runs `initialize` once, and keeps other threads from forking meanwhile. A child forked during the initialization would wait
+/// forever for it to finish.
 pub(super) fn initialize_once(initialize: impl FnOnce()) {
     while !INITIALIZED.is_completed() {
         if try_to_own() {

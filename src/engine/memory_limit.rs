@@ -1,7 +1,8 @@
 //! Exposes a node's memory budget to the C glue code. The C files that call these functions declare and document them.
 //!
 //! The declarations have hidden visibility, so the library does not export the functions. The argument `node` points to the
-//! node's `Callbacks`. It is NULL for a bare engine (benches/engine.rs), which has no memory limit.
+//! node's `Callbacks`. It is NULL if the C engine runs without a Rust node, as in benches/engine.rs. There is no memory limit in
+//! that case.
 
 use std::ffi::c_char;
 

@@ -81,8 +81,8 @@ pub(crate) struct Options<'a> {
     pub(crate) memory_limit: Option<u64>,
     /// The storage mode. None keeps the data directory's current mode.
     pub(crate) storage: Option<StorageMode>,
-    /// Whether this node catches up by fetching only differing pages from the leader. A thread must then call
-    /// `Storage::take_offer`.
+    /// Whether this node, when it lags, fetches only the pages that differ from the leader's instead of a whole snapshot. If
+    /// true, the caller must run a thread that gets these fetch jobs from `Storage::take_offer` and performs them.
     pub(crate) fetches_pages: bool,
     pub(crate) strangers: visit::Limits,
     pub(crate) sessions: Limits,
@@ -227,7 +227,7 @@ pub(crate) enum Reach {
     Connected(Dialled),
     /// All of the peer's addresses refused the connection, so the peer's process or its proxy is down.
     Refused,
-    /// The connection failed for a reason other than a refusal. The cause may be on this host.
+    /// The connection failed for a reason other than a refusal. The peer may still be running, because the cause may be local.
     Failed,
 }
 
@@ -434,8 +434,8 @@ impl Engine {
         })
     }
 
-    /// Overrides the member list that this node reports to clients, for use while it does not receive the Raft log. Each member
-    /// is (id, address, role number). An empty list removes the override.
+    /// Overrides the member list that this node reports to clients. A node that does not receive the Raft log needs this, because
+    /// its own list becomes outdated. Each member is (id, address, role number). An empty list removes the override.
     pub(crate) fn tell(&self, members: &[(u64, &str, u64)]) -> Result<()> {
         let addresses = members
             .iter()
@@ -480,7 +480,8 @@ impl Engine {
     }
 }
 
-/// Drops the callbacks, or leaks them if the node has failed. A failed node's background jobs may still call them.
+/// Closes the storage and drops the callbacks. If the node has failed, leaks the callbacks instead, because its background jobs
+/// may still call them.
 fn forget_if_lost(callbacks: Box<Callbacks>) {
     callbacks.storage.close();
     if callbacks.lost.load(Ordering::Acquire) {

@@ -1,5 +1,6 @@
-//! Exposes the `receipts` module to the C glue code. A receipt is the result of a write, stored in its log entry for a client
-//! that has lost the response. vendor/glue/gateway/receipts.h declares and documents these functions.
+//! Exposes the `receipts` module to the C glue code. A receipt is the result of a write, stored in the write's log entry so that
+//! a client that has lost the response can ask for the result later. vendor/glue/gateway/receipts.h declares and documents these
+//! functions.
 //!
 //! That header declares them as hidden, so the library does not export them. The glue holds the event loop's lock during each
 //! call and passes only pointers that are valid for the call, which makes the references in the signatures sound.

@@ -65,16 +65,16 @@ pub(crate) fn has_come_back() -> bool {
     unsafe { sys::glue_memory_has(PROBE) }
 }
 
-/// Returns true if this thread can safely use thread-local variables. libc allocates them on first use, and aborts the process if
-/// that fails.
+/// Returns false if there is no memory for this thread's thread-local variables. The caller must then not use any, because libc
+/// allocates them on first use and aborts the process if that fails.
 #[inline(always)]
 pub(crate) fn thread_is_ready() -> bool {
     // SAFETY: it may be called at any time.
     unsafe { sys::glue_thread_is_ready() }
 }
 
-/// Allocates from the emergency reserve after malloc has failed. Returns NULL if `size` is too large or no memory is freed in
-/// time.
+/// Allocates from the emergency reserve after malloc has failed. If the reserve has no room, an allocation of at most `SMALL`
+/// bytes is retried for about two seconds. Returns NULL on failure.
 #[cold]
 pub(crate) fn take(size: usize) -> *mut u8 {
     if size > SMALL {

@@ -32,9 +32,9 @@ const FIRST_BATCH: usize = 8;
 const COUNT: Range<usize> = 25..28;
 /// The size of the header of a batch with one entry.
 const SHORTEST_HEADER: usize = 32;
-/// The maximum size in bytes of a batch that counts as corrupt merely because flipping one bit would make its checksum match. In
-/// a larger batch, an interrupted write could give such a match by chance, so the batch's stored count of non-zero sectors must
-/// be correct too.
+/// The maximum batch size in bytes for which the single-bit test is conclusive. That test takes a batch to be corrupt, rather
+/// than partly written, if flipping one bit makes its checksum match. A larger batch could match by chance, so it counts as
+/// corrupt only if it also has as many non-zero sectors as its header states.
 const SMALL: usize = 32 << 10;
 
 /// The cause of unreadable bytes at the end of the log. The values match C's `enum glue_tail`.
@@ -53,8 +53,8 @@ pub(crate) fn is_blank(bytes: &[u8]) -> bool {
     bytes.chunks(SECTOR).all(|part| *part == ZEROS[..part.len()])
 }
 
-/// Counts the disk sectors of a batch's data that are not all zeros. The batch starts at offset `at`, and a sector that it shares
-/// with its header is skipped. `bytes` must start at a sector boundary.
+/// Counts the non-zero disk sectors in the data of the batch at offset `at`. A sector that also holds part of the batch's header
+/// is not counted. `bytes` must start at a sector boundary.
 fn filled_sectors(bytes: &[u8], at: usize, batch: &Outline) -> usize {
     let (begin, end) = (
         (at + batch.data).next_multiple_of(SECTOR),
@@ -166,7 +166,7 @@ fn keep(dir: &Path, segment: &str, at: usize) -> io::Result<String> {
 }
 
 /// Prepares for dropping an unreadable last write: records the possible data loss in the `in-doubt` file, and tries to save a
-/// copy of the bytes. Returns false if `in-doubt` could not be written; the write must then be kept.
+/// copy of the bytes. Returns false if `in-doubt` could not be written. The caller must then not truncate the segment.
 fn prepare_to_drop(dir: &Path, segment: &str, at: usize) -> bool {
     let reason = format!("{segment} was unreadable from byte {at} on");
     if let Err(error) = doubt_files::mark(dir, &reason, false) {

@@ -1,7 +1,8 @@
 //! Exposes the `sessions` module to the C glue code. vendor/glue/gateway/sessions.h declares and documents these functions.
 //!
-//! That header declares them as hidden, so the library does not export them. The glue holds the event loop's lock during each call and
-//! passes only pointers that are valid for the call. `node` is NULL for a bare engine (benches/engine.rs).
+//! That header declares them as hidden, so the library does not export them. The glue holds the event loop's lock during each
+//! call and passes only pointers that are valid for the call. `node` is NULL if the C engine runs without a Rust node, as in
+//! benches/engine.rs.
 
 use std::ffi::{CStr, c_char, c_int, c_uint};
 use std::net::SocketAddr;
@@ -19,7 +20,8 @@ type Node<'a> = Option<&'a Callbacks>;
 
 type Message = [c_char; sys::GLUE_ERRMSG_SIZE as usize];
 
-/// The buffer size for one encoded session (GLUE_SESSION_SIZE in C). It suffices even if every byte of text is invalid UTF-8.
+/// The buffer size for one encoded session (GLUE_SESSION_SIZE in C). It suffices even if every byte of the session's strings is
+/// invalid UTF-8 and expands to a 3-byte replacement character.
 const SESSION_SIZE: usize = 8192;
 
 /// A client session, with the layout of C's `struct glue_session_view`. Each pointer is NULL or a C string, and `fd` is open or
@@ -58,7 +60,7 @@ impl View {
         }
     }
 
-    /// Returns the beginning of the session's SQL text. The whole text could be gigabytes long.
+    /// Returns the session's SQL statement, cut to `LONGEST_STATEMENT` bytes because it could be gigabytes long.
     fn statement(&self) -> String {
         let own = self.tail.addr().checked_sub(self.sql.addr()).unwrap_or(usize::MAX);
         // SAFETY: `sql` is a string, and strnlen counts only its bytes.

@@ -225,8 +225,8 @@ impl Context {
     }
 }
 
-/// An argument of the SQL function call in progress, or a copy of one. Reading may convert the value in place, which invalidates
-/// earlier borrows.
+/// An argument of the SQL function call in progress, or a copy of one. Reading it as text or as a blob takes `&mut self`, because
+/// SQLite may convert the value in place and free the bytes that it returned before.
 #[repr(transparent)]
 struct Value(NonNull<ffi::sqlite3_value>);
 

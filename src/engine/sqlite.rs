@@ -135,8 +135,8 @@ impl SqliteFile {
         if found.step()? { found.integer(0) } else { Ok(0) }
     }
 
-    /// Reads raw bytes from the main file, ignoring the WAL. Uses SQLite's descriptor, because closing a second one would release
-    /// SQLite's locks.
+    /// Reads raw bytes from the main file, ignoring the WAL. Reads through SQLite's own file descriptor, because opening the file
+    /// again and closing it would release SQLite's POSIX locks on it.
     pub(crate) fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<()> {
         let mut file: *mut ffi::sqlite3_file = ptr::null_mut();
         let (size, offset) = (c_int::try_from(into.len()), i64::try_from(offset));
@@ -328,8 +328,9 @@ unsafe extern "C" fn ask(place: *mut c_void) -> c_int {
     catch_unwind(AssertUnwindSafe(stop)).unwrap_or(true).into()
 }
 
-/// Fails if `path` is not a regular file or this process holds a POSIX lock on it. Closing any descriptor of a file releases all
-/// of the process's locks on it, and the application's own SQLite would not notice.
+/// Fails if `path` is not a regular file or this process holds a POSIX lock on it. Such a lock may belong to the application's
+/// own copy of SQLite. Opening and closing the file here would silently release it, because closing any descriptor of a file
+/// releases all of the process's locks on that file.
 fn check_unlocked(path: &Path) -> Result<()> {
     let file = fs::metadata(path).map_err(|error| Error::invalid(format!("{}: {error}", path.display())))?;
     if !file.is_file() {

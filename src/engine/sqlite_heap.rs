@@ -19,8 +19,8 @@ const HEADER: usize = 8;
 #[repr(align(64))]
 struct Counter(AtomicU64);
 
-/// Sharded counters of the allocated bytes, selected by block address. glibc gives each thread its own 64 MiB region, so threads
-/// rarely write to the same cache line.
+/// Sharded counters of the allocated bytes, selected by block address. glibc's malloc usually serves each thread from its own 64
+/// MiB address range, so threads rarely contend for a counter.
 static COUNTERS: [Counter; 16] = [const { Counter(AtomicU64::new(0)) }; 16];
 
 /// The number of threads that are running a statement under a memory limit. While it is 0, allocations skip the lookup of

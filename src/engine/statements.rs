@@ -55,7 +55,7 @@ unsafe fn c_str<'a>(text: *const c_char) -> &'a CStr {
     }
 }
 
-/// Borrows at most the first `most` bytes of a C string. The limit avoids scanning SQL text that holds many more statements.
+/// Borrows at most the first `most` bytes of a C string. The limit avoids scanning a long SQL script to its end.
 ///
 /// # Safety
 /// As for `c_str`, but not NULL.
@@ -74,7 +74,8 @@ unsafe fn text_of<'a>(stmt: Statement) -> &'a CStr {
 }
 
 impl Sqlite {
-    /// Prepares a statement. Returns NULL on error, which sqlite3_reset and sqlite3_finalize accept.
+    /// Prepares a statement. Returns a NULL pointer on error. It is safe to pass that pointer to sqlite3_reset and
+    /// sqlite3_finalize.
     fn prepare(&self, sql: &CStr, flags: u32) -> Statement {
         let mut stmt = ptr::null_mut();
         // SAFETY: the connection is open.
@@ -99,7 +100,8 @@ impl Sqlite {
     }
 }
 
-/// Steps the statement once and returns its first column as an integer. Returns None if it yields no row or is NULL.
+/// Steps the statement once and returns its first column as an integer. Returns None if `stmt` is a NULL pointer or the step
+/// yields no row.
 ///
 /// # Safety
 /// `stmt` is NULL or valid.

@@ -82,8 +82,8 @@ impl Run {
         }
     }
 
-    /// Appends the batches of log entries in `batches` to this fingerprint, and yields the fingerprint after each batch. Their
-    /// checksums must be valid.
+    /// Appends the batches of log entries in `batches` to this fingerprint, and yields the fingerprint after each batch. Does not
+    /// verify the batches' checksums, so the caller must know that they are valid.
     fn extended(self, batches: &[u8]) -> impl Iterator<Item = Self> {
         segment_entries::outlines(batches).scan(self, |run, batch| {
             run.last = run.last.saturating_add(batch.count as u64);
@@ -159,8 +159,8 @@ impl Manifest {
         self.lines.iter().flatten().copied()
     }
 
-    /// Returns true if the manifest has a valid line. This proves that no other dqlite implementation has written the directory's
-    /// open log segments.
+    /// Returns true if the manifest has a valid line. In that case this library wrote the directory's open log segments, because
+    /// any other dqlite implementation invalidates all lines when it starts.
     pub(crate) fn is_current(&self) -> bool {
         self.facts().next().is_some()
     }
@@ -201,8 +201,8 @@ impl Manifest {
     }
 
     /// Returns true if the log segment `segment`, whose first index is `first`, holds different entries than the manifest
-    /// records. `segment` must end at a batch boundary. A truncated segment is not reported here, because `Self::end` or a gap in
-    /// the log reveals it.
+    /// records. `segment` must end at a batch boundary. Returns false for a segment that only lacks its last entries, because
+    /// other checks detect that: the log then has a gap or ends before `Self::end`.
     pub(crate) fn contradicts(&self, first: u64, segment: &[u8]) -> bool {
         self.runs().filter(|run| run.first == first).any(|recorded| {
             let mut found = Run::empty(first).extended(segment.get(8..).unwrap_or_default());

@@ -143,7 +143,7 @@ impl Recorder {
     }
 
     /// Records that `batches`, ending at index `last`, are on disk. They belong to the segment `open-{open}`, which begins at
-    /// index `first`.
+    /// index `first`. `begins_segment` is true for the first write to that segment.
     pub(super) fn log_written(&self, open: u64, first: u64, last: u64, batches: &[u8], begins_segment: bool) {
         let mut facts = self.shared.facts.lock();
         if begins_segment {
@@ -171,8 +171,9 @@ impl Recorder {
         self.shared.changed(facts, true);
     }
 
-    /// Records that Raft has stored a new term or vote, and writes the manifest at once. The write is postponed if the node is
-    /// still starting and has found no valid manifest (see `Manifest::is_current`).
+    /// Records that Raft has stored a new term or vote, and writes the manifest at once. A starting node that has found no valid
+    /// manifest postpones the write, because a valid line would claim that this library wrote the open log segments (see
+    /// `Manifest::is_current`).
     pub(super) fn vote_written(&self, vote: Vote) {
         let mut facts = self.shared.facts.lock();
         facts.votes.retain(|other| other.version + 1 == vote.version);

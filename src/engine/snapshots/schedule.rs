@@ -23,7 +23,8 @@ const LEAST_BASE: u64 = 4 * MB;
 const FEW_ENTRIES: u64 = 1024;
 
 /// A snapshot is always due once the log has this many bytes and is at least as large as the last snapshot, because a log loads
-/// more slowly than a snapshot. This matters for insert-only workloads, where the databases grow as fast as the log.
+/// more slowly than a snapshot. Insert-only workloads need this rule: their databases grow as fast as the log, so the 120% limit
+/// is not reached.
 const LEAST_GROWTH: u64 = 64 * MB;
 
 /// The sizes that decide whether a snapshot is due, in uncompressed bytes (`entries` is a count). `struct glue_sizes` in

@@ -52,7 +52,8 @@ struct Effect {
     pages: u32,
 }
 
-/// Returns a counted reference to the node's storage. Without `node` it creates an unlimited in-memory store (benches/engine.rs).
+/// Returns the node's storage as a raw `Arc` pointer, which `glue_store_close` releases, or NULL on failure. If `node` is NULL,
+/// as in benches/engine.rs, creates an in-memory store without a memory limit.
 // SAFETY: the C code defines no function whose name begins with glue_store_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_open(node: Option<&Callbacks>) -> *const Storage {

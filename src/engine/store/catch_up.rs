@@ -1,4 +1,5 @@
-//! Passes a leader's offer (a database state to catch up to) from the event loop to the fetching thread, and the result back.
+//! Passes a leader's offer from the event loop to the thread that fetches pages, and passes the result back. An *offer* replaces
+//! a full snapshot: it names a state of the databases whose pages a lagging member can fetch from the leader.
 
 use std::ptr::NonNull;
 use std::slice;
@@ -33,7 +34,8 @@ impl Storage {
         self.catch_up.lock().offer == offer && !self.is_closed()
     }
 
-    /// Records the result of fetching an offer. `Fault::Refused` fails the node. After other faults the leader offers again.
+    /// Records the result of fetching an offer. The error `Fault::Refused` stops this node as failed. After any other error, the
+    /// leader sends an offer again.
     pub(crate) fn finish_offer(&self, offer: u64, result: Result<Image>) {
         let mut catch_up = self.catch_up.lock();
         if catch_up.offer == offer {
@@ -41,7 +43,8 @@ impl Storage {
         }
     }
 
-    /// Replaces all databases with another member's, bypassing the raft log. Returns false if they have changed after `index`.
+    /// Replaces all databases with `image`, another member's copy as of log index `index`, bypassing the raft log. Returns false
+    /// and replaces nothing if this node has already applied a write with a higher index.
     pub(crate) fn replace(&self, image: Image, index: u64) -> bool {
         let is_replaced = self.store.replace(image, index);
         // SAFETY: it only increments an atomic counter.

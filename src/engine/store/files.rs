@@ -80,8 +80,8 @@ impl PageFile {
         Ok(())
     }
 
-    /// Makes all further access fail, so that no thread writes to a directory that another node may have taken over. Does not
-    /// wait for a disk that hangs.
+    /// Closes the file, so that no thread writes to a directory that another node may have taken over. If I/O in progress does
+    /// not finish within one second, leaves the file open, because a hung disk must not block the caller.
     pub(super) fn close(&self) {
         if let Some(mut file) = self.file.try_write_for(std::time::Duration::from_secs(1)) {
             *file = None;
@@ -215,10 +215,11 @@ pub(super) fn snapshots_in(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
         .collect())
 }
 
-/// Opens a snapshot, compressed or not. Also returns the size of its content, as far as the file states it.
+/// Opens a snapshot, compressed or not. Returns a reader of the uncompressed content and that content's size in bytes. The size
+/// is 0 if the snapshot is compressed and its LZ4 header omits the size.
 pub(crate) fn open_snapshot(path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
     const BUFFER: usize = 1 << 18;
-    /// The flag of an LZ4 frame that states its content's size.
+    /// The flag bit that is set in an LZ4 frame header if the header includes the uncompressed size.
     const HAS_SIZE: u8 = 8;
     let mut file = BufReader::with_capacity(BUFFER, File::open(path)?);
     let Some(header) = file.fill_buf()?.strip_prefix(&LZ4) else {
