@@ -59,8 +59,8 @@ impl LikeIndexes {
         })
     }
 
-    /// Checks and repairs the LIKE indexes of a newly opened database. The work continues in the background if it exceeds the
-    /// deadline or must wait until other members are upgraded.
+    /// Checks and repairs the LIKE indexes of a newly opened database. If the repair fails, misses the deadline or must wait
+    /// until other members are upgraded, a background thread retries it.
     pub(crate) fn check(self: &Arc<Self>, database: &str, deadline: Instant) {
         if !self.opened.lock().insert(database.to_owned()) {
             return;
@@ -162,8 +162,8 @@ impl LikeIndexes {
     }
 }
 
-/// Returns `names` followed by a checksum line. Version 0.2 reads that line as a database name, which is harmless because real
-/// names contain no slash.
+/// Returns `names` followed by the checksum line `crc/<hex>`. Older builds of this library take that line for the name of a
+/// checked database. This is harmless, because no database has a slash in its name.
 fn with_checksum(names: &str) -> String {
     format!("{names}crc/{:08x}\n", checksum(names.as_bytes(), 0))
 }

@@ -62,8 +62,8 @@ pub(crate) struct Database {
     wake: Arc<WakeSlot>,
     session: Mutex<Session>,
     group: Group,
-    /// Whether the main session is in a transaction. Reads must then stay on that session, because other connections cannot see
-    /// its uncommitted changes.
+    /// Whether the main session is in a transaction. Reads must then use the main session, because other connections cannot see
+    /// the uncommitted changes.
     private: AtomicBool,
     tainted: AtomicBool,
     spares: Mutex<Vec<Session>>,

@@ -42,8 +42,8 @@ pub(crate) type Learn<'a> = &'a mut dyn FnMut(Source, &Update<'_>);
 
 pub(crate) struct PagedSession {
     session: Session,
-    /// A dummy SELECT that represents page reads in the session's retry and transaction logic, which needs a statement. The next
-    /// two fields are dummies for the same reason.
+    /// A dummy SELECT that stands for a page read, because the session needs a statement to decide on retries and to track the
+    /// transaction. Likewise, `begin` stands for taking the write lock and `commit` for committing pages.
     read: Statement<'static>,
     begin: Statement<'static>,
     commit: Statement<'static>,
@@ -72,8 +72,8 @@ impl PagedSession {
     }
 
     /// Asks for the database's current version and the pages changed since the version `known`, and passes both to `learn`. The
-    /// answer is as fresh as the read mode requires. If the node runs on this host and has applied no log entry since `known`,
-    /// the version is not requested and `learn` is not called.
+    /// answer is as fresh as the read mode requires. Skips the request and does not call `learn` if the shared memory of a node
+    /// on this host shows that `known` is still current.
     pub(crate) fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let read = &self.read;
         // An earlier user may have lost the write lock with the connection.
@@ -120,8 +120,8 @@ impl PagedSession {
         self.session.take_back(deadline);
     }
 
-    /// Reads `count` pages, starting at page `first`, from the database version `position`. The write lock may be lost during the
-    /// call.
+    /// Reads `count` pages, starting at page `first`, from the database version `position`, and passes them to `take`. If the
+    /// connection to the leader breaks during the call, the session loses any write lock that it holds.
     pub(crate) fn fetch(
         &mut self,
         position: Position,
@@ -290,8 +290,8 @@ fn version_request(known: &Position, cluster: u64) -> Request<'static> {
     Request::Version { lineage, index, term }
 }
 
-/// Sends a request whose response is a database version with its changed pages, and passes that response to `learn`. The response
-/// lacks the cluster id, so `cluster` is filled in.
+/// Sends a request whose response is a database version with its changed pages, and passes that response to `learn`. Sets the
+/// version's cluster id to `cluster` first, because the response carries none.
 fn ask(
     session: &mut Session,
     request: &Request<'_>,

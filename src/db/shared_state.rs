@@ -8,9 +8,9 @@ use crate::engine::visit::shared_state::Segment;
 use crate::net::sys;
 use crate::pages::Seen;
 
-/// The maximum time that a reader spins while the node's shared state is changing, before it sends a request instead. Spinning
-/// avoids a feedback loop: handling a request marks the node's state as changing, which would make other readers send requests
-/// too.
+/// How long a client waits for the node to finish updating its shared memory, before the client sends a request instead. Clients
+/// do not send the request at once, because the node marks its shared memory as being updated while it handles a request. Each
+/// request would thus cause other clients to send requests too.
 const LONGEST_WAIT: Duration = Duration::from_micros(50);
 
 /// Attaches `conn` to its node's shared memory, if this process can read it. `Conn::unchanged_version` can then detect changes

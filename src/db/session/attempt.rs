@@ -302,8 +302,8 @@ fn fetch(
     take_rows(conn, statement, sink, deadline)
 }
 
-/// Passes each message of the pending query result to `sink`. A write is confirmed only by the end marker of the last message.
-/// [protocol 5.1]
+/// Passes each message of the pending query result to `sink`. If the statement writes, receiving rows does not prove that it
+/// succeeded; only the end marker of the last message does. [protocol 5.1]
 pub(crate) fn take_rows(conn: &mut Conn, statement: &Statement<'_>, sink: Sink<'_>, deadline: Instant) -> Attempt<()> {
     loop {
         match conn.next_part(deadline).map_err(|broken| ended(statement, broken))? {

@@ -16,8 +16,8 @@ use crate::memory;
 use crate::metrics::{Call, Count};
 use crate::wire::{Params, Request, Response, Value, When};
 
-/// The number of bits of the error code in a failed multi-statement (bulk) request. The bits above them hold the number of
-/// statements that the leader started.
+/// The FAILURE response to a bulk request packs two numbers into its code. The low `CODE_BITS` bits hold the error code. The high
+/// bits hold the number of statements that the leader started, including the one that failed.
 const CODE_BITS: u32 = 32;
 
 /// Returns true if the statement may be sent together with others in one (bulk) request.

@@ -15,12 +15,12 @@ use crate::wire::{Params, Request, Response};
 const OPEN_LOCAL: u64 = 1;
 /// The OPEN flag that asks the leader to store each write's result (its receipt) in the Raft log. [protocol 5.6]
 const OPEN_WRITER: u64 = 2;
-/// The maximum pause between attempts to open a database. Attempts may go on for minutes while a leader refuses clients.
+/// The maximum pause between OPEN requests while the node answers them with `NOT_LEADER`.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
-/// The PRAGMA that marks a connection as an extra one for reads (a *spare*). The leader then refuses views that use
-/// last_insert_rowid() or changes(), whose values are right only on the main connection. Leaders that do not run this library
-/// ignore the PRAGMA. See src/statements/authorizer.rs.
+/// The PRAGMA that marks a connection as an extra one for reads (a *spare*). On such a connection the leader refuses to run
+/// last_insert_rowid() and changes(), even inside a view, because only the main connection has their correct values. Leaders that
+/// do not run this library ignore the PRAGMA. See src/statements/authorizer.rs.
 const SPARE: &[u8] = b"PRAGMA dqlitepy_spare = 1";
 
 impl Session {

@@ -27,8 +27,8 @@ pub(crate) mod code {
 /// The misleading error message that dqlite returns whenever a QUERY_SQL request fails before the statement starts to run.
 /// [protocol 11.3]
 const MISREPORTED: &[u8] = b"nonempty statement tail";
-/// dqlite's generic message for error code 10 (SQLITE_IOERR). A statement that fails with it may still be committed by the other
-/// members.
+/// dqlite's generic message for error code 10 (SQLITE_IOERR). The outcome of the failed statement is unknown, because the other
+/// members may still commit its log entry.
 const NO_REASON: &[u8] = b"leader exec failed";
 const LIKELY_REASONS: &str =
     "leader exec failed (its disk may be full, read-only or failing, its memory or descriptors short)";
@@ -37,8 +37,8 @@ const LIKELY_REASONS: &str =
 /// encoding. Reconnecting fixes it.
 const OTHER_ENCODING: &[u8] = b"attached databases must use the same text encoding as main database";
 
-/// The error message of old dqlite versions for a query without columns, such as most PRAGMAs that set a value. The query has not
-/// run.
+/// The error message with which old dqlite versions refuse a query that has no result columns, without running it. Most PRAGMAs
+/// that set a value are such queries.
 const NO_COLUMNS: &str = "not an error";
 
 /// The explanation appended to the error for a statement that the leader does not allow.
@@ -143,8 +143,7 @@ pub(crate) fn refused(statement: &Statement<'_>, code: u64, message: &[u8]) -> F
 /// The prefix of the error messages that `undecided` creates.
 const ANSWER: &str = "the leader says: ";
 
-/// Returns true if this error was sent by the leader, rather than caused by a lost connection. The statement then cannot have
-/// crashed the leader.
+/// Returns true if `undecided` built this error from a response of the leader, as opposed to an error for a lost connection.
 pub(super) fn is_answer(error: &Error) -> bool {
     error.message().starts_with(ANSWER)
 }
@@ -232,8 +231,9 @@ pub(crate) fn behind_kept(error: Error) -> Error {
     }
 }
 
-/// Returns an error that makes no claim about earlier statements. Kinds that describe only the failed statement or its
-/// transaction stay as they are. All others become `Kind::Unknown`, because they may imply that nothing was changed.
+/// Adjusts the error of a statement that failed after earlier ones were committed. Changes the kind to `Kind::Unknown` if the
+/// original kind could tell the caller that nothing was changed. Keeps a kind that describes only the failed statement or its
+/// transaction.
 pub(crate) fn promising_nothing(error: Error) -> Error {
     match error.kind() {
         // These speak of the statement alone, and promise nothing of the others.

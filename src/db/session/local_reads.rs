@@ -36,8 +36,8 @@ pub(crate) struct Reads {
     /// The packed read mode; 0 means `Leader`. The low 32 bits hold the mode and the `LOCAL_ONLY` flag. The high 32 bits hold the
     /// maximum staleness in milliseconds.
     setting: AtomicU64,
-    /// When the leader last answered a request of this handle. Local reads must be at least this fresh, so that the handle sees
-    /// its own earlier reads and writes.
+    /// When the leader last answered a request of this handle. Before a local read, the replica must have caught up with the
+    /// leader's state at that time, so that the handle sees its own writes and never reads older data than before.
     leader_at: LatestBootTime,
 }
 
@@ -184,8 +184,8 @@ impl Session {
     }
 }
 
-/// The SQL that begins a read transaction. The SELECT makes SQLite take its snapshot now rather than at the first read. Each
-/// statement gets its own request, because the in-process node can run a request directly on the caller's thread only if the
+/// The SQL that begins a read transaction. The SELECT makes SQLite take its snapshot now rather than at the first read. The two
+/// statements are sent separately for speed: the node in this process can run a request on the caller's thread only if the
 /// request holds a single statement.
 const BEGIN_SNAPSHOT: &str = "BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1";
 
@@ -269,8 +269,8 @@ impl LocalCopy {
         self.index.reach(since, age, deadline)
     }
 
-    /// Runs a read on this node's replica. The outer error means that the replica cannot answer, so the caller may try the
-    /// leader. The inner result is the statement's own.
+    /// Runs a read on this node's replica. Returns `Err` if the replica cannot answer, so that the caller may try the leader.
+    /// Otherwise returns `Ok` with the statement's final result, which may be an error.
     fn read<T>(
         &mut self,
         mode: ReadMode,

@@ -103,9 +103,9 @@ impl Session {
         )
     }
 
-    /// Finds out whether the transaction is still open after an error. The protocol cannot report that, so this sends BEGIN as a
-    /// probe. A failure means that the transaction is open. A successful BEGIN is rolled back. Without an answer, the transaction
-    /// counts as lost.
+    /// Finds out whether the transaction is still open after an error. The protocol has no request for that, so this sends BEGIN.
+    /// If SQLite refuses a nested BEGIN, the transaction is still open. If BEGIN succeeds, the old transaction had ended, and
+    /// this rolls back the new one. In any other case, this closes the connection and marks the transaction as lost.
     pub(in crate::db) fn ask_transaction(&mut self, deadline: Instant) {
         match self.is_outside(deadline) {
             Ok(true) => self.transaction = Transaction::None,

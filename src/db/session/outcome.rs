@@ -15,13 +15,14 @@ use crate::metrics::Count;
 use crate::receipts::{Outcome, Question};
 use crate::wire::{Request, Response, Writer};
 
-/// The interval at which a connection renews its `Token`. If a write's response is lost, the members look for the write's result
-/// starting at a log index stored in the token. Renewal advances that index, so the members need to keep only recent results.
+/// The interval at which a connection renews its `Token`. The token holds the log index from which the members search for a
+/// write's result after its response was lost. Renewal keeps that index recent, because the members discard the results of old
+/// log entries.
 const RENEW: Duration = Duration::from_secs(5);
 /// The polling interval while the outcome of a write whose response was lost is still undecided.
 const PAUSE: Duration = Duration::from_millis(5);
-/// The number of "not decided yet" answers after which the session looks for the leader again. A deposed leader in a network
-/// partition would give that answer forever.
+/// While polling for a write's outcome, the session reconnects to the leader after this many polls. Without reconnecting, it
+/// could keep asking a deposed leader in a network partition, which answers "not decided yet" forever.
 const QUESTIONS: u32 = 20;
 
 /// The id under which the leader stores the results of this connection's writes, so that they can be looked up after a lost
@@ -105,9 +106,9 @@ impl Session {
         }
     }
 
-    /// Finds out whether the last request was committed although it failed with an unknown outcome. Closes the connection and
-    /// looks up the write's stored result in the cluster. Returns that result if the write was committed, or else a failure that
-    /// states what is known.
+    /// Finds out whether the last request was committed, if `failed` says that its outcome is unknown. Closes the connection and
+    /// looks up the write's stored result in the cluster. Returns that result if the write was committed. Otherwise fails with an
+    /// error: the statement's own, or one that says that the write was not applied or that its outcome is still unknown.
     pub(in crate::db) fn resolve(
         &mut self,
         statement: &Statement<'_>,
@@ -187,8 +188,8 @@ impl Session {
         }
     }
 
-    /// Asks the leader for the outcome, then the other members if the leader does not know it. `silent` collects the ids of
-    /// members that need not be asked again.
+    /// Asks the leader for the outcome, then the other members if the leader does not know it. Skips the members whose ids are in
+    /// `silent`, and adds those that do not respond or will never know the outcome.
     fn ask_once(&mut self, question: &mut Question, silent: &mut Vec<u64>, deadline: Instant) -> Answer {
         let is_current = self.has_current_leader();
         let Some(conn) = &mut self.conn else {

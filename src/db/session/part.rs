@@ -153,8 +153,8 @@ impl Part {
         Ok(most)
     }
 
-    /// Checks that the end marker reached after the last row matches `self.last`, which was read earlier from the message's last
-    /// 8 bytes.
+    /// Checks that the end marker after the last row agrees with `self.last` on whether the query result is complete. `describe`
+    /// has set `self.last` from the final 8 bytes of the message, without parsing the rows.
     fn check_end(&self, end: Option<End>) -> Result<(), Malformed> {
         if (end == Some(End::Complete)) == self.last {
             return Ok(());

@@ -208,8 +208,8 @@ impl Session {
         Ok(heeded)
     }
 
-    /// Tests whether the leader supports the request condition `when`. Sends a statement that always fails and changes nothing,
-    /// and returns the error code.
+    /// Sends a harmless statement that always fails, with the request condition `when`. Returns the error code, from which the
+    /// caller can tell whether the leader supports that condition. Returns None if the response is not a failure.
     pub(super) fn probe(&mut self, when: When, deadline: Instant) -> Attempt<Option<u64>> {
         let answer = self
             .conn()?

@@ -13,11 +13,11 @@ use crate::wire::{Params, Request, Response};
 /// The session's busy timeout: how long a statement waits while another session's transaction locks the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Busy {
-    /// The session retries a locked statement for this duration. Each attempt may also wait on the leader for the leader's own
-    /// busy timeout.
-    Retries(Duration),
-    /// The session waits for this duration, which is the in-process node's busy timeout. The leader is assumed to use the same
+    /// The session retries the statement for this duration. In addition, the leader may delay each attempt by its own busy
     /// timeout.
+    Retries(Duration),
+    /// The session waits for this duration in total, which is the busy timeout configured for the node in this process. The value
+    /// is not sent to the leader, because the leader is assumed to have the same configuration.
     OfNode(Duration),
     /// The session waits for this duration in total, as set by PRAGMA busy_timeout. The value is also sent to the leader.
     Limit(Duration),
@@ -64,8 +64,8 @@ impl Session {
         }
     }
 
-    /// Sends the busy timeout to the leader if it has changed (src/statements/authorizer.rs). Leaders of other releases ignore
-    /// the PRAGMA.
+    /// Sends the busy timeout to the leader if it has changed, using `PRAGMA dqlitepy_busy_timeout`
+    /// (src/statements/authorizer.rs). A leader that does not know this PRAGMA ignores it.
     pub(super) fn send_busy_limit(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
         let limit = match self.busy {
             Busy::Limit(time) => Some(time),

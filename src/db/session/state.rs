@@ -94,8 +94,8 @@ impl ConnectionState {
         }
     }
 
-    /// Fails if the statement calls last_insert_rowid(), changes() or total_changes() and a reconnect has reset that value to 0.
-    /// This fails only once per function and reconnect.
+    /// Fails if the statement calls last_insert_rowid(), changes() or total_changes() and a reconnect has reset that function's
+    /// value to 0. Only the first call of each function after the reconnect fails; later calls are allowed.
     fn check_counters(&mut self, statement: &Statement<'_>) -> Result<()> {
         let lost_rowid = self.rowid == Rowid::Lost;
         if !(lost_rowid || self.lost_changes || self.lost_total) {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::db::sql::Name;
 use crate::db::sql::token::{Class, Token};
 
-/// PRAGMAs that change no connection state even when given a value. The value is either just an argument, such as a table name,
-/// or is stored in the database.
+/// PRAGMAs that change no connection state even when given a value. They either use the value only as an argument, as in
+/// `table_info(t)`, or store it in the database, as in `user_version = 1`.
 const HARMLESS: [&str; 15] = [
     "application_id",
     "foreign_key_check",

@@ -154,8 +154,8 @@ fn run(z: &[u8], belongs: impl Fn(u8) -> bool) -> usize {
     z.iter().position(|&b| !belongs(b)).unwrap_or(z.len())
 }
 
-/// Returns true for bytes that SQLite accepts within a run of whitespace. A vertical tab is accepted there, but cannot start the
-/// run.
+/// Returns true for bytes that SQLite treats as whitespace when they follow other whitespace. This includes the vertical tab,
+/// which SQLite rejects at the start of a token.
 fn is_space(b: u8) -> bool {
     b.is_ascii_whitespace() || b == b'\x0b'
 }

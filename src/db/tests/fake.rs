@@ -360,8 +360,8 @@ fn what_nobody_asked_for_is_no_answer() {
     assert_eq!(one(&session, "SELECT 2"), 42);
 }
 
-/// A pipelined batch does not treat an unsolicited message as a response. That would shift all responses by one, so that the last
-/// statement's response would count as the COMMIT's.
+/// A pipelined batch does not treat an unsolicited message as a response. Otherwise each later response would be matched with the
+/// wrong request, and the response to the last statement would be taken for the response to COMMIT.
 #[test]
 fn what_nobody_asked_for_is_no_answer_to_a_batch() {
     let attempts = Arc::new(AtomicU32::new(0));
@@ -591,7 +591,8 @@ fn a_statement_without_an_answer_has_an_unknown_outcome_only_where_it_may_have_b
     }
 }
 
-/// Unresponsive nodes delay neither a call's result nor its interruption, although the waiting call polls them for a new leader.
+/// While a call waits for a slow leader, it asks the other nodes whether there is a new leader. If those nodes never respond, the
+/// call must still return promptly when the leader answers or another thread interrupts the call.
 #[test]
 fn timed_neither_an_answer_nor_an_interrupt_waits_for_those_who_are_silent() {
     let silent: Vec<TcpListener> = (0..12).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();

@@ -325,8 +325,8 @@ fn nothing_of_a_batch_is_kept_when_one_of_it_ends_the_transaction() {
     }
 }
 
-/// The session reports a lost transaction if a batch first fails and then rolls back the transaction. This can happen because a
-/// pipelined batch keeps running after a failed parameter set.
+/// A pipelined batch keeps running after a parameter set has failed. If a later set then rolls back the transaction, the batch
+/// must fail with `Kind::TransactionLost` instead of the first error.
 #[test]
 fn a_batch_whose_later_set_ends_the_transaction_loses_it() {
     let fixture = Fixture::new("outlived");
@@ -350,8 +350,8 @@ fn a_batch_whose_later_set_ends_the_transaction_loses_it() {
     assert_eq!(one(&session, "SELECT count(*) FROM t"), 1);
 }
 
-/// A pipelined batch does not deadlock when both socket buffers are full. The test uses long error messages and a last request
-/// that exceeds the socket buffer.
+/// A pipelined batch does not deadlock when the socket is full in both directions. Long error messages fill the direction to the
+/// client, and a large last request fills the direction to the server.
 #[test]
 fn a_large_set_behind_many_that_fail_is_no_deadlock() {
     let fixture = Fixture::new("deadlock");

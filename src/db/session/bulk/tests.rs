@@ -42,8 +42,8 @@ fn check_rows(session: &Arc<SharedSession>, count: i64) {
     );
 }
 
-/// Asserts that the inserts made by `fill` are sent many per request. It checks that the session receives far less than 24 bytes,
-/// the size of one response, per row.
+/// Asserts that the inserts made by `fill` are sent many per request. The session must receive less than one byte per inserted
+/// row, whereas a separate response for each row would take 24 bytes.
 fn check_few_answers(name: &str, fill: impl Fn(&Arc<SharedSession>)) {
     let fixture = Fixture::new(name);
     for session in [fixture.session(), fixture.remote()] {
