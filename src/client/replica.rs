@@ -152,8 +152,8 @@ impl Replica {
         state.applied >= index
     }
 
-    /// Subscribes to the first version of a database above `since`. If that version exists already, returns it. Otherwise
-    /// registers the callback that `changed` returns.
+    /// Returns the version of the database `name` if it is already above `since`. Otherwise calls `changed` to create a callback,
+    /// and registers that callback to run once the version exceeds `since`.
     pub(crate) fn when_changed(&self, name: &str, since: u64, changed: impl FnOnce() -> Changed) -> Result<Change> {
         let mut state = self.state.lock();
         if state.closed {

@@ -1,8 +1,8 @@
 //! Decides when a member that may have lost acknowledged log entries may vote again (docs/internals/adr/0020).
 //!
-//! Raft is safe because a voter refuses candidates that lack an entry which it has acknowledged. A member that may have lost
-//! entries (it is *in doubt*) cannot make that check. So it first asks the other members where their logs end, as an upper bound
-//! of its own lost log.
+//! Raft is safe because a voter refuses any candidate that lacks an entry which the voter has acknowledged. A member that may
+//! have lost entries (it is *in doubt*) cannot make that check. So it first asks the other members where their logs end. It then
+//! votes only for a candidate whose log is at least as new as all of theirs.
 
 use super::cluster::{record, record_mut};
 
@@ -25,17 +25,18 @@ pub(crate) struct Question {
     /// confirms that its own log is not newer. Peers that run go-dqlite or version 0.2 of this library grant it only while they
     /// have no leader.
     pub(crate) bound: LogEnd,
-    /// The id of a leader that must also get the query, or 0. Set only if the leader's term is later than every term in which
-    /// this member may have lost entries.
+    /// The id of the leader if the query must also be sent to it, or else 0. Set only if the leader was elected after this
+    /// member's data loss.
     ///
-    /// Normally this member knows that it has caught up once it stores an entry of the leader's term. But older go-dqlite leaders
-    /// write no entry when elected, so this member must ask the leader. A leader normally rejects every pre-vote request. The
-    /// query therefore carries the leadership-transfer flag, which makes the leader compare its log with `bound` instead.
+    /// Normally this member knows that it has caught up once it stores an entry of the leader's term. Older go-dqlite leaders
+    /// write no entry when elected, so this member must ask the leader where its log ends. Because a leader rejects ordinary
+    /// pre-vote requests, the query sets Raft's leadership-transfer flag. The leader then grants the request if its own log is
+    /// not newer than `bound`.
     pub(crate) leader: u64,
 }
 
-/// The minimum distance between the current term and the fake term of a log query (`Question::number`). This distance and the low
-/// bits `SUFFIX` distinguish the query from a real pre-vote request.
+/// The minimum amount by which the fake term of a log query (`Question::number`) exceeds the current term. A receiver tells such
+/// a query from a real pre-vote request by this distance, and by the term's low bits, which equal `SUFFIX`.
 const DISTANCE: u64 = 1 << 20;
 const SUFFIX_BITS: u32 = 10;
 const SUFFIX: u64 = 0x2d7;
@@ -48,16 +49,16 @@ pub(crate) fn is_question(term: u64, current_term: u64) -> bool {
     term % (1 << SUFFIX_BITS) == SUFFIX && term > current_term.saturating_add(DISTANCE)
 }
 
-/// The minimum number of terms that a member skips after losing its stored term and vote (see `leap`). It exceeds the number of
-/// elections that a cluster can hold without storing an entry.
+/// The minimum number of terms that a member skips after losing its stored term and vote (see `leap`). The member must skip every
+/// term in which it may have voted, so the value exceeds any realistic number of elections in a row that store no entry.
 ///
-/// It must not be much larger, for two reasons. A new member refuses terms above 2^32. And `is_question` could mistake a real
-/// pre-vote request for a log query if the request's term is more than `DISTANCE` ahead.
+/// The value must not be much larger, for two reasons:
+/// * A new member refuses terms above 2^32.
+/// * After a skip of more than `DISTANCE` terms, peers could mistake this member's real pre-vote requests for log queries.
 const SHORTEST_LEAP: u64 = 1 << 16;
 const LEAP_SPREAD: u64 = 1 << 19;
-/// The number of terms by which a peer may be ahead of the term that this member chose with `leap`. Ordinary elections explain a
-/// difference up to this size. A larger difference means that the cluster's term was already higher before this member lost its
-/// data.
+/// The largest amount by which ordinary elections can put a peer's term ahead of the term that this member chose with `leap`. If
+/// a peer is further ahead, this member has skipped too few terms (see `term_beyond`).
 const AFTER_LEAP: u64 = 256;
 /// The safety margin that `term_beyond` adds to a peer's term. It is needed because the peer may be a deposed leader or a
 /// candidate that has missed the latest elections, so that its term is lower than the cluster's.
@@ -70,9 +71,11 @@ pub(crate) fn leap(known: u64, random: u64) -> u64 {
     known.saturating_add(SHORTEST_LEAP + random % LEAP_SPREAD)
 }
 
-/// Checks whether this member has skipped enough terms after a data loss. `leapt_to` is the term that it chose with `leap`, and
-/// `heard` is a peer's term. Returns None unless `heard` is far above `leapt_to`. In that case this member may have voted or
-/// acknowledged entries in term `heard` before the loss, so the function returns a term safely above `heard`.
+/// Returns a higher term for this member if it has skipped too few terms after a data loss, or None if it has skipped enough.
+/// `leapt_to` is the term that it chose with `leap`, and `heard` is a peer's term.
+///
+/// If `heard` is far above `leapt_to`, this member may already have voted or acknowledged entries in term `heard` before the
+/// loss. The returned term is therefore above `heard`.
 pub(crate) fn term_beyond(leapt_to: u64, heard: u64) -> Option<u64> {
     (heard.saturating_sub(leapt_to) > AFTER_LEAP).then(|| heard.saturating_add(STEP))
 }
@@ -198,7 +201,7 @@ impl Doubt {
         self.take_answer(from, self.question.bound)
     }
 
-    /// Processes the log end that a non-leader reports in reply to the query `number`. Only version 0.3 and later send this
+    /// Processes the log end that a non-leader reports in reply to the query `number`. Only libdqlitepy 0.3 and later send this
     /// report. Returns true if the next query should be sent immediately.
     pub(crate) fn take_report(&mut self, from: u64, number: u64, end: LogEnd) -> bool {
         if number != self.question.number {
@@ -208,8 +211,8 @@ impl Doubt {
         self.take_answer(from, end)
     }
 
-    /// Processes the log end that a leader reports in reply to the query `number`. The leader's log has every entry that is
-    /// committed or can still be committed in its term.
+    /// Records the log end that a leader reports in reply to the query `number`. This member has recovered once its own log
+    /// reaches that end, because the leader's log holds every entry that is committed or that this leader can still commit.
     pub(crate) fn take_leader_report(&mut self, term: u64, number: u64, end: LogEnd) {
         if number == self.question.number && term >= self.last_term {
             // The first report counts, because a busy leader's log grows as fast as this member's.
@@ -247,8 +250,10 @@ impl Doubt {
         self.end_by_peers.is_some_and(|end| candidate >= end)
     }
 
-    /// Returns true if this member has recovered all entries that it may have lost. `stored` is the end of its log on disk. An
-    /// entry of a term after `last_term` is enough proof, because the leader that wrote it had all earlier committed entries.
+    /// Returns true if this member has recovered all entries that it may have lost. `stored` is the end of its log on disk.
+    ///
+    /// That is the case once its log reaches the end reported by the peers or by a leader. It is also the case once the log has
+    /// an entry with a term above `last_term`, because Raft puts all earlier committed entries before that entry.
     pub(crate) fn is_over(&self, stored: LogEnd) -> bool {
         stored.term > self.last_term || self.may_vote_for(stored) || self.end_by_leader.is_some_and(|end| stored >= end)
     }

@@ -27,8 +27,8 @@ pub(super) const fn patience(election_timeout: u64) -> u64 {
     election_timeout * 2 / 7
 }
 
-/// Returns how long a follower in an idle cluster waits for a heartbeat before it may start an election. The default is 1035 ms:
-/// the idle heartbeat interval, plus 660 ms to survive a short network outage and TCP's retransmission.
+/// Returns how long a follower in an idle cluster waits for a heartbeat before it may start an election. With the default
+/// election timeout this is 1035 ms: 375 ms between two heartbeats, plus 660 ms in which TCP can resend a lost heartbeat.
 pub(super) const fn patience_at_rest(election_timeout: u64) -> u64 {
     election_timeout * 69 / 200
 }
@@ -108,8 +108,8 @@ impl Heartbeat {
     /// Returns true if the caller must open a heartbeat connection to voter `id`, and records the attempt. `heard` is true if a
     /// Raft message has just arrived from that voter.
     ///
-    /// A voter that is reachable again but still misses heartbeats gets a new connection, because the old one is stuck in TCP's
-    /// exponential backoff.
+    /// A voter that sends Raft messages but does not answer heartbeats gets an additional connection. After a network outage,
+    /// the existing connection may stay stalled for a long time because of TCP's exponential backoff.
     pub(crate) fn begin_dial(&mut self, cluster: &Cluster, id: u64, heard: bool, now: u64) -> bool {
         let uses_beats = cluster.leads() && cluster.standing.election_timeout >= LEAST_TIMEOUT_MS;
         let is_stuck = heard && self.is_late(cluster, id, now);

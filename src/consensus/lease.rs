@@ -1,18 +1,20 @@
 //! Decides whether a leader may answer a read.
 //!
-//! The leader sends *lease requests* to the voters, in numbered rounds. A request is an empty AppendEntries message whose
-//! previous index lies far beyond the end of any log and encodes the round. Any raft implementation rejects it at once without
-//! disk I/O, and replies with that index and its own term. So replies from a majority confirm that the node was the leader when
-//! the round began. Voters that run 0.3 also promise not to vote for a while (see `promise`). Promises from a majority give
-//! the leader a *lease*, during which it answers reads at once.
+//! The leader sends *lease requests* to the voters, in numbered rounds. A request is an empty AppendEntries message with a fake
+//! previous log index, which encodes the round and lies far beyond the end of any log. Every Raft implementation rejects such a
+//! message without disk I/O, and replies with the fake index and its own term. If a majority replies with the leader's term, the
+//! node was still the leader when the round began.
+//!
+//! Voters that run libdqlitepy 0.3 also promise not to vote for a while (see `promise`). Promises from a majority give the leader
+//! a *lease*: a period in which it answers reads without asking the voters.
 
 use super::cluster::{Cluster, record, record_mut};
 
 /// The duration of the leader's read lease, counted from when it sends a round of lease requests.
 pub(super) const LEASE_MS: u64 = 100;
 
-/// The base of the fake log indexes that mark an AppendEntries message as a lease request. The low 48 bits hold the term and the
-/// round number. The base cannot be higher, because some builds of 0.2 refuse indexes above 10^15.
+/// The base of the fake log indexes that mark an AppendEntries message as a lease request. The low 48 bits of such an index hold
+/// the term and the round number. The base cannot be higher, because some builds of libdqlitepy 0.2 refuse indexes above 10^15.
 const FIRST_REQUEST: u64 = 1 << 49;
 const ROUND_BITS: u32 = 34;
 const ROUND_MASK: u64 = (1 << ROUND_BITS) - 1;
@@ -68,8 +70,10 @@ impl Lease {
         cluster.leads() && (cluster.standing.committed_term == cluster.standing.term || cluster.is_only_voter())
     }
 
-    /// Returns the remaining time of the leader's read lease, in ms. No other leader can be elected during that time. A leader
-    /// that is no longer a voter has no lease, because a single remaining voter would elect itself when it starts.
+    /// Returns the remaining time of the leader's read lease, in ms. No other leader can be elected during that time.
+    ///
+    /// Returns 0 if the leader itself is no longer a voter. The cluster may then have only one voter, and a sole voter that
+    /// restarts elects itself at once, possibly during the lease.
     pub(crate) fn time_left(&self, cluster: &Cluster, now: u64) -> u64 {
         if !Self::is_established(cluster) || !cluster.votes() {
             return 0;
@@ -133,7 +137,7 @@ impl Lease {
     }
 
     /// Records a voter's reply to a lease request of the current term. `promised` is true if the voter has also promised not to
-    /// vote, which go-dqlite and some builds of 0.2 do not.
+    /// vote for a while. go-dqlite and some builds of libdqlitepy 0.2 never make that promise.
     pub(crate) fn take_answer(&mut self, from: u64, rejected_index: u64, promised: bool) {
         let age = self.round.wrapping_sub(rejected_index) & ROUND_MASK;
         let round = self.round.saturating_sub(age);

@@ -91,8 +91,8 @@ impl Rules {
 
     /// Returns how many ms this node must still wait before it may vote, even for itself.
     ///
-    /// If the result is 0, this also forgets the leader until the next `observe`, so that the node stops answering heartbeats.
-    /// That is necessary because answering a heartbeat can be a promise not to vote, and the node may be about to vote.
+    /// If the result is 0, this also clears the leader's id until the next `observe`, so that the node stops acknowledging
+    /// heartbeats. Otherwise the leader could take an acknowledgement as a promise not to vote, just as this node votes.
     pub(crate) fn wait_before_vote(&mut self, now: u64) -> u64 {
         let wait = self.promise.time_left(now);
         if wait == 0 {

@@ -8,8 +8,8 @@ use super::lease::LEASE_MS;
 
 pub(super) const PROMISE_MS: u64 = LEASE_MS * 5 / 4;
 
-/// The maximum duration of a read lease under early builds of version 0.2 of this library. Their leaders do not request a lease
-/// from the voters. After each commit they assume one of half an election timeout, capped at this value.
+/// The maximum duration of a read lease in early builds of libdqlitepy 0.2. A leader that runs such a build does not ask the
+/// voters for a lease. After each commit it assumes that it has a lease for half an election timeout, capped at this value.
 const LONGEST_EARLIER_LEASE_MS: u64 = 1500;
 
 #[derive(Default)]
@@ -52,9 +52,11 @@ impl Promise {
     }
 }
 
-/// Returns how long a member must not vote after acknowledging a message. The time outlasts the read lease that a leader with an
-/// early 0.2 build of this library assumes. `patience` is the leader's requested heartbeat timeout, or 0. If it is set, that
-/// lease lasts at most 7/10 of `patience`.
+/// Returns how long a member must not vote after acknowledging a message, so that a leader that runs an early build of
+/// libdqlitepy 0.2 cannot serve stale reads. The result exceeds the read lease that such a leader assumes.
+///
+/// `patience` is the heartbeat timeout that the leader has requested, or 0 for none. A leader that has requested one assumes a
+/// lease of at most 7/10 of `patience`.
 fn earlier_promise(election_timeout: u64, patience: u64) -> u64 {
     match patience {
         0 => (election_timeout / 2).min(LONGEST_EARLIER_LEASE_MS) * 6 / 5,

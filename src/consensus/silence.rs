@@ -24,8 +24,8 @@ pub(crate) struct Silence {
     /// How long the leader had been silent when the heartbeat thread last checked. This is measured by that thread rather than
     /// computed from `heard_at`, so that a pause of this process is not mistaken for a silent leader.
     noticed: u64,
-    /// The id of the last leader that has sent a lease request, which shows that it also sends heartbeats. This node applies a
-    /// heartbeat timeout to that leader even before the first heartbeat arrives.
+    /// The id of the last leader that has sent a lease request, and is therefore known to support heartbeats. This node can
+    /// detect that leader's failure early even if no heartbeat has arrived yet (see `patience_before_beats`).
     beating_leader: u64,
     refuses_beats: bool,
     /// The deadline of a leadership transfer to this node.
@@ -67,8 +67,8 @@ impl Silence {
         self.patience
     }
 
-    /// Ignores heartbeats for one election timeout, because leadership is being transferred to this node. Otherwise each
-    /// heartbeat from a leader with version 0.2 of this library would block this node from voting for itself.
+    /// Ignores heartbeats for one election timeout, because leadership is being transferred to this node. If the old leader runs
+    /// libdqlitepy 0.2, acknowledging its heartbeats would be a promise not to vote, so this node could not vote for itself.
     pub(crate) fn take_over(&mut self, cluster: &Cluster, now: u64) {
         self.takes_over_until = now + cluster.standing.election_timeout;
     }
@@ -100,8 +100,9 @@ impl Silence {
         cluster.follows() && self.patience != 0
     }
 
-    /// Returns the timeout for detecting a failed leader before its first heartbeat has arrived. Returns None if this node is not
-    /// waiting for a first heartbeat. The timeout is longer than the interval between Raft's own messages.
+    /// Returns how long the leader may be silent before it counts as failed, while its first heartbeat has not arrived yet.
+    /// Returns None if this node is not waiting for a first heartbeat. Only Raft's own messages arrive in that phase, so the
+    /// result is longer than the interval between them.
     fn patience_before_beats(&self, cluster: &Cluster) -> Option<u64> {
         let standing = cluster.standing;
         let expects = cluster.follows() && self.patience == 0 && standing.leader == self.beating_leader;

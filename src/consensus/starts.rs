@@ -23,9 +23,11 @@ pub(crate) struct Greeting {
     pub(crate) mine: u64,
     /// The receiver's latest startup token, as far as the sender knows.
     pub(crate) yours: u64,
-    /// Echoes `yours` from the last greeting that the sender got from the receiver, to confirm that the sender has checked that
-    /// token against its data directory. The receiver replaces its stored token for the sender with `mine` only after this
-    /// confirmation, because the old token is the evidence of a rollback.
+    /// The token that the sender has most recently checked against its data directory: `yours` from the last greeting that it got
+    /// from the receiver.
+    ///
+    /// The receiver keeps the sender's old token until it sees that token here, and only then replaces it with `mine`. Replacing
+    /// the old token earlier could hide a rollback of the sender's directory.
     pub(crate) checked: u64,
 }
 

@@ -86,8 +86,8 @@ impl Group {
         }))
     }
 
-    /// Dequeues the statements for one group commit, starting with the caller's statement `own`. Those that do not fit stay
-    /// queued.
+    /// Dequeues the statements for one group commit, starting with the caller's statement `own`. Takes at most `limits::GROUP`
+    /// statements and `limits::GROUP_BYTES` of SQL, and only `own` if `deadline` is near. The other statements stay queued.
     pub(super) fn take(&self, own: &Arc<Ticket>, deadline: Instant) -> Vec<Arc<Ticket>> {
         let mut queue = self.0.lock();
         // In the order in which they came, behind the one that has to be among them.

@@ -44,13 +44,13 @@ pub(crate) struct More {
     pub(crate) doubt: Option<Doubt>,
 }
 
-/// The status of a node that may have lost acknowledged log entries: the reason, and the members that it waits for before it
-/// votes again.
+/// The status of a node that does not vote because it may have lost acknowledged log entries. Holds the reason for suspecting a
+/// loss, and the members that the node is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Doubt {
     pub(crate) reason: String,
-    /// True if the node waits for log entries from one member in `addresses`. False if it waits for a response from all these
-    /// members.
+    /// True if the node is waiting for log entries, which any one member in `addresses` can supply. False if it is waiting for
+    /// every member in `addresses` to respond.
     pub(crate) awaits_entries: bool,
     pub(crate) addresses: Vec<String>,
 }

@@ -12,8 +12,8 @@ use crate::engine::sqlite::{Access, SqliteFile};
 use crate::error::{Error, Result};
 use crate::pages::{PAGE_SIZE, Version, for_file};
 
-/// The number of bytes written between two syncs of the file. A single sync at the end would stall the Raft log of a node on the
-/// same disk by a second per GB.
+/// The number of bytes written between two fsyncs of the dump file. A single fsync at the end would keep the disk busy for about
+/// a second per GB, and so delay the Raft log writes of a node that uses the same disk.
 const SYNC_STEP: u64 = 8 << 20;
 
 /// Dumps the database and replaces `target` with the dump. The dump must first pass the integrity check that a restore runs.

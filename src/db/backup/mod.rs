@@ -42,8 +42,9 @@ impl SharedSession {
         self.aside(report, |task| dump::dump(task, target))
     }
 
-    /// Passes the pages changed after version `since` to `take`. Each call gets the first page number and the bytes of a range of
-    /// consecutive pages. If no page has changed, `take` is called once with no bytes.
+    /// Passes the pages changed after version `since` to `take`, one range of consecutive pages per call. `take` gets a
+    /// description of the snapshot, the range's first page number and its bytes, and returns false to cancel. If no page has
+    /// changed, `take` is called once with no bytes.
     pub(crate) fn read_pages(&self, since: Version, take: &mut dyn FnMut(&Snapshot, u32, &[u8]) -> bool) -> Result<()> {
         self.aside(&mut |_, _| true, |task| {
             let Some(mut reader) = snapshot::Reader::open(task, since)? else {

@@ -21,12 +21,13 @@ use crate::memory;
 use crate::pages::{EmptyDatabase, Field, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, Room, for_replication};
 use crate::wire::{Request, Response};
 
-/// The minimum number of pages per commit (4 MiB) when a restore uses several commits. A node needs three times a commit's size
-/// in memory to process the commit. Even a node that is close to its memory limit can process 4 MiB.
+/// The minimum number of pages per commit (4 MiB) when a restore uses several commits. The value is small so that a node close to
+/// its memory limit can still process the commit, which takes three times the commit's size in memory.
 const PART: u32 = 1024;
-/// Makes the commits of a restore grow: each adds at least the number of pages restored so far, divided by this value. The reason
-/// is that each commit also rewrites the freelist, which takes one page per 1000 restored pages. With this divisor, the freelist
-/// adds at most a quarter to a commit's size.
+/// Makes the commits of a restore grow: each commit adds at least 1/256 of the pages restored so far.
+///
+/// Each commit also rewrites SQLite's freelist, which takes one page per 1000 restored pages. If commits did not grow, that
+/// overhead would dominate a large restore. With this divisor it stays at about a quarter of the pages that a commit adds.
 const FILLED_PER_PAGE_OF_PART: u32 = 256;
 /// SQLite's error code SQLITE_FULL.
 const FULL: i32 = 13;
@@ -294,8 +295,8 @@ impl Target {
     }
 }
 
-/// Frees the pages that a failed restore has committed, by deleting the otherwise empty database. `part` is the restore's last
-/// commit. Fails if the schema has changed since then.
+/// Frees the pages that a failed restore has committed. It does so by deleting the database, which has no tables at that point.
+/// `part` is the restore's last commit. Fails if another session has changed the schema since that commit.
 fn discard_parts(session: &Session, part: Part) -> Result<()> {
     // A session of its own, because the restore's session may have been interrupted.
     let mut session = session.uninterrupted_sibling();
@@ -382,7 +383,7 @@ fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     }
 }
 
-/// Returns the address of a reachable member that runs go-dqlite or one of the first builds of 0.2, if there is one.
+/// Returns the address of a reachable member that runs go-dqlite or an early build of libdqlitepy 0.2, if there is one.
 pub(in crate::db) fn older_member(connector: &Connector, deadline: Instant) -> Result<Option<String>> {
     let listed = members(&mut connector.leader(deadline)?.0, deadline)?;
     let mut addresses = listed.into_iter().map(|member| member.address);

@@ -26,7 +26,8 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Requests the pages changed after `since`. Returns None if the leader runs go-dqlite or some builds of 0.2.
+    /// Requests the pages changed after version `since`. Returns None if the leader does not support page requests, as is the
+    /// case for go-dqlite and some builds of libdqlitepy 0.2.
     pub(super) fn open(task: &mut Task<'_>, since: Version) -> Result<Option<Self>> {
         task.catch_up()?;
         if !task.own.has_current_leader() {

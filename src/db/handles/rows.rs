@@ -188,8 +188,9 @@ impl ResultRows {
         Ok((!more).then_some(Next::Done))
     }
 
-    /// Passes up to `most` rows to `take`, and returns their number and the cursor's status. Blocks only if no row is buffered.
-    /// The values stay valid until the next call.
+    /// Passes up to `most` rows to `take`. Returns the number of rows passed, together with `Next::Row` if there were any, or
+    /// else `Next::Done` or `Next::Later`. Blocks only if no row is buffered. The values given to `take` stay valid until the
+    /// next `fetch` or `step`.
     pub(crate) fn fetch(&self, most: usize, take: TakeValue<'_>) -> Result<(usize, Next)> {
         let mut stream = self.lock()?;
         loop {
@@ -239,7 +240,8 @@ impl ResultRows {
         })
     }
 
-    /// Closes the result, even if rows are unread. A write runs to its end; a read is abandoned if many rows remain.
+    /// Closes the result, even if rows are unread. A statement that writes still runs to its end. A read-only statement is
+    /// abandoned if many rows remain.
     pub(crate) fn close(&self) -> Result<()> {
         self.closing.store(true, Ordering::Release);
         if let Some(mut stream) = self.stream.try_lock() {
@@ -295,8 +297,8 @@ impl Stream {
         Ok(true)
     }
 
-    /// Fails a result that exceeds the session's size limit. The session stays usable, and so does its transaction if
-    /// the remaining rows can be discarded in time.
+    /// Ends a result that exceeds the session's size limit, and returns the error to report. The session stays usable. An open
+    /// transaction survives only if the remaining rows can be received and discarded in time.
     fn refuse(&mut self, session: &SharedSession) -> Error {
         let error = self.close(session).err().unwrap_or_else(|| {
             let most = session.max_result();
@@ -309,8 +311,8 @@ impl Stream {
         error
     }
 
-    /// Passes on the row decoder's result `read`, converting its error. A decoding error also ends the query and closes the
-    /// connection, which may be out of sync.
+    /// Converts an error in `read`, the row decoder's result, to an `Error`. Such an error also ends the query and closes the
+    /// connection, because further data on that connection cannot be trusted.
     fn intact<T>(&mut self, session: &SharedSession, read: std::result::Result<T, Malformed>) -> Result<T> {
         read.map_err(|fault| {
             let mut error = Error::internal(format!("the rows make no sense: {fault}"));

@@ -17,13 +17,13 @@ use crate::metrics::Metrics;
 
 const BUSY_IS_SET: u64 = u64::MAX;
 
-/// The initial interval between cancellation checks while a call waits for the session's lock. The interval doubles after each
-/// check, because a check interrupts the wait and sends the call to the back of the lock's queue.
+/// The initial interval between cancellation checks while a call waits for the session's lock. Each check costs the call its
+/// place in the lock's queue. The interval therefore doubles after each check, so that the call eventually reaches the front.
 const CANCEL_LOOK: Duration = Duration::from_millis(50);
 /// The maximum interval between cancellation checks.
 const LONGEST_LOOK: Duration = Duration::from_secs(1);
 
-/// How long `interrupt_rows` waits for the session's lock, which is only held briefly while rows are streamed.
+/// The maximum time that `interrupt_rows` waits for the session's lock before it interrupts the query without the lock.
 const ROWS_LOOK: Duration = Duration::from_millis(50);
 
 /// The transaction mode of a BEGIN statement.
@@ -71,7 +71,8 @@ pub(crate) struct SharedSession {
     local: Weak<ReadIndex>,
     /// Keeps the target of the weak reference `local` alive if the session has no in-process node.
     remote: Option<Arc<ReadIndex>>,
-    /// The number of open statement handles. It is added to the capacity of the prepared statement cache.
+    /// The number of open statement handles. The prepared statement cache grows by this number, to make room for their
+    /// statements.
     statements: AtomicUsize,
     last_error: Mutex<Option<Error>>,
 }
@@ -220,7 +221,8 @@ impl SharedSession {
         self.max_result.load(Ordering::Relaxed)
     }
 
-    /// Returns true inside a transaction. A transaction lost with its connection counts until the caller runs ROLLBACK.
+    /// Returns true if the session is in a transaction. If a broken connection has ended the transaction, this still returns true
+    /// until the caller runs ROLLBACK.
     pub(crate) fn in_transaction(&self) -> Result<bool> {
         self.check_open()?;
         Ok(self.in_transaction.load(Ordering::Acquire))
@@ -332,9 +334,9 @@ impl SharedSession {
         }
     }
 
-    /// Starts a query by calling `start`, and returns the connection on loan for reading the remaining rows. Returns None if all
-    /// rows have already arrived. Other calls on the session fail until the connection is given back. `rows` is the id of the
-    /// query's result.
+    /// Starts a query by calling `start`, and lends the session's connection to the caller, who reads the remaining rows from it.
+    /// Returns None if all rows have already arrived. Other calls on the session fail until the caller gives the connection back.
+    /// `rows` is the id of the `ResultRows` that borrows the connection.
     pub(super) fn lend(
         &self,
         rows: u64,
