@@ -69,7 +69,7 @@ pub(super) enum Fault {
     Elsewhere,
     /// Answers with bytes that are no valid response.
     Babbles,
-    /// Rejects STATUS requests with the error message of the first builds of version 0.2.0.
+    /// Rejects STATUS requests with the same error message as the first builds of libdqlitepy 0.2.0.
     Old,
 }
 

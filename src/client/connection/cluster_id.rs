@@ -1,4 +1,4 @@
-//! Identifies a cluster by a random id and by the clusters that it replaced in recoveries.
+//! Defines a cluster's identity: its random id, and the ids of the earlier clusters from which it was recovered.
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -89,9 +89,9 @@ impl Identity {
         ids
     }
 
-    /// Returns true if this cluster is the result of recovering the cluster `other`, which had a member at `address`. The address
-    /// is checked because a cluster recovered on other hosts from a copy of `other`'s data also lists that id, although it does
-    /// not replace `other`.
+    /// Returns true if this cluster was recovered from the cluster `other`, and `address` was a member of `other` at that time.
+    /// The id alone is not enough, because a cluster that was recovered from a copy of `other`'s data on other hosts records the
+    /// same id, while `other` keeps running.
     pub(crate) fn replaces(&self, other: ClusterId, address: &str) -> bool {
         self.replaced.iter().any(|(id, place)| *id == other && place == address)
     }

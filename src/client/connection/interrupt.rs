@@ -1,4 +1,4 @@
-//! Lets one thread interrupt the calls that another thread makes on a handle.
+//! Lets one thread interrupt a blocking call that another thread is making.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -80,7 +80,7 @@ impl Cancel {
         body()
     }
 
-    /// Marks the token as cancelled, so that its call fails at the start.
+    /// Marks the token as cancelled. If the call that uses this token has not begun yet, it fails as soon as it begins.
     pub(crate) fn set(&self) {
         self.cancelled.store(true, Ordering::Release);
     }

@@ -139,8 +139,8 @@ impl Conn {
         }
     }
 
-    /// Makes waiting calls fail once another node has replaced the leader at `address`. A leader whose host has
-    /// vanished or whose process is paused cannot report that itself.
+    /// Makes calls that wait for a response fail once another node has replaced the leader at `address`. The other nodes must be
+    /// asked about this, because a leader that is unreachable or suspended cannot report that it has lost the leadership.
     pub(crate) fn ends_with_lead_of(&mut self, address: &str, finder: &Arc<impl FindSuccessor + 'static>) {
         self.leader = Some(Leader {
             address: address.to_owned(),
@@ -250,8 +250,8 @@ impl Conn {
         self.drop_queued();
     }
 
-    /// Resets the count of sent requests, so that the next request is number 1. The leader numbers requests the same way after
-    /// OPEN.
+    /// Resets the count of sent requests, so that the next request is number 1. Call it after a successful OPEN request. The
+    /// leader starts counting at that point too, so both sides give each request the same number.
     pub(crate) fn count_from_here(&mut self) {
         self.requests_sent = 0;
     }
@@ -261,7 +261,8 @@ impl Conn {
         self.requests_sent
     }
 
-    /// Records the raft log index from the node's latest `Response::Version`, for `unchanged_version` to compare against.
+    /// Records the Raft log index from the node's latest `Response::Version`. `unchanged_version` later compares it with the
+    /// node's current index.
     pub(crate) fn note_version(&mut self, index: u64) {
         self.version = index;
     }
@@ -450,8 +451,8 @@ impl Conn {
         }
     }
 
-    /// Receives until `needed` bytes are buffered. The buffer grows with the bytes that arrive, not with the announced
-    /// size.
+    /// Receives until `needed` bytes are buffered. The buffer grows step by step as data arrives, so that a false length in a
+    /// message header cannot cause a huge allocation.
     fn fill(&mut self, needed: usize, deadline: Instant) -> Result<(), Broken> {
         while self.filled.len() < needed {
             if self.buffer.len() - self.filled.start < needed && self.filled.start > 0 {
@@ -527,7 +528,8 @@ fn no_memory(sent: bool, bytes: usize, what: &str) -> Broken {
 }
 
 impl Broken {
-    /// Converts this to an error whose kind promises that nothing was changed. Use it only for read-only requests.
+    /// Converts this failure to an `Error`. Use it only for read-only requests, because the error's kind tells the caller that
+    /// the request changed nothing, even if the request reached the node.
     pub(crate) fn into_error(self) -> Error {
         let kind = match self.cause {
             Cause::TimedOut => Kind::Timeout,

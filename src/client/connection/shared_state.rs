@@ -18,14 +18,16 @@ pub(super) enum Watch {
 }
 
 impl Conn {
-    /// Returns true if it is time to ask the node for the location of its shared memory. A connection asks only once. It does not
-    /// ask before the node has reported a database version, so that a program which reads just once avoids the extra request.
+    /// Returns true if the caller should now call `locate_shared_state`: it has not been called on this connection, and the node
+    /// has already sent a `Response::Version`. The second condition saves the extra request in a program that reads only once.
     pub(crate) fn may_locate_shared_state(&self) -> bool {
         self.version != 0 && matches!(self.watch, Watch::NotAsked)
     }
 
-    /// Asks the node for the location of its shared memory: [segment id, token, user id, node's time]. Returns None unless the
-    /// node is another process on this host.
+    /// Asks the node for the location of its shared memory. Returns None unless the node is another process on this host.
+    ///
+    /// The first three values are the arguments for `Segment::open`: the segment's id, its token and the uid of its creator. The
+    /// fourth is the node's time in ms since boot, with which the caller checks that both processes use the same clock.
     pub(crate) fn locate_shared_state(&mut self, deadline: Instant) -> Result<Option<[u64; 4]>, Broken> {
         self.watch = Watch::Unavailable;
         if self.stream.has_shortcut() || !self.stream.is_within_host() {
@@ -44,8 +46,9 @@ impl Conn {
         self.watch = Watch::Shared(current_index);
     }
 
-    /// Returns the index recorded by `note_version` if the node runs on this host and has applied no log entry since. If
-    /// `needs_lease` is true, the node must also still be the leader.
+    /// Returns the index recorded by `note_version` if it is still current. This check sends no request. Returns None if the node
+    /// has applied a later log entry, or if only a request could tell, as for a node on another host. If `needs_lease` is true,
+    /// also returns None unless the node is still the leader.
     pub(crate) fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
         let index = match &self.watch {
             Watch::Shared(current_index) => current_index(),

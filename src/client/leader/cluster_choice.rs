@@ -51,9 +51,9 @@ pub(super) struct ClusterChoice {
     pinned: Option<ClusterId>,
     /// The cluster of the last leader that was accepted.
     known: Mutex<Option<ClusterId>>,
-    /// The nodes' reports of which cluster they belong to, each with the time it was received. Reports are stored here when they
-    /// cause a leader to be rejected. If a node answers too late at the next check, its stored report is used, so that the leader
-    /// is rejected again.
+    /// The nodes' reports of which cluster they belong to, saved from checks that rejected a leader, each with the time of that
+    /// check. If a node does not answer during a later check, its saved report counts instead. Otherwise one slow node could make
+    /// the client accept the wrong leader.
     refusals: Mutex<Vec<(Instant, Report)>>,
 }
 
@@ -133,8 +133,9 @@ impl ClusterChoice {
     }
 }
 
-/// Fails if the unresponsive (stalled) nodes outside the cluster `id` outnumber the nodes that report this cluster. The
-/// unresponsive nodes may form the cluster that the client's address list really means.
+/// Fails if the nodes that report the cluster `id` are outnumbered by stalled nodes, which accept connections but do not answer.
+/// Only stalled nodes outside `its_members`, the member list of `id`, are counted, because they might all belong to a different
+/// cluster that would win the vote.
 fn check_not_outnumbered(id: ClusterId, its_members: &[Member], surveyed: &Survey) -> Result<()> {
     let votes = votes(&surveyed.reports, id).max(1);
     let is_member = |address: &String| its_members.iter().any(|member| member.address == *address);
@@ -160,7 +161,7 @@ fn vote_ends(deadline: Instant) -> Instant {
 }
 
 /// Fails unless a follower of the leader at `address` reports the expected cluster id `pinned`. This is the fallback for a leader
-/// that reports no cluster id, because it runs go-dqlite or a build of 0.2 without ids.
+/// that reports no cluster id: go-dqlite and some builds of libdqlitepy 0.2 have no such ids.
 fn check_followers(
     dialer: &Dialer,
     conn: &mut Conn,
@@ -179,8 +180,8 @@ fn check_followers(
     )))
 }
 
-/// Counts the nodes that report the cluster `id`. Nodes without data are not counted: they are waiting to be added to a cluster,
-/// or have lost their data.
+/// Counts the nodes that report the cluster `id`. Nodes that have no data and know no other member are not counted, because such
+/// a node is either waiting to be added to a cluster or has been wiped.
 fn votes(reports: &[Report], id: ClusterId) -> usize {
     let is_for = |it: &&Report| !it.node.is_empty() && it.node.cluster_id() == Some(id);
     reports.iter().filter(is_for).count()

@@ -54,7 +54,8 @@ impl Dialer {
         Ok(Conn::counted(stream, Arc::clone(&self.metrics)))
     }
 
-    /// Returns an explanatory error if `error` occurred because the node at `address` expects TLS.
+    /// Checks whether a connection without TLS failed with `error` because the node at `address` requires TLS. If so, returns an
+    /// error that says so. Otherwise returns None.
     pub(crate) fn expects_tls(&self, address: &str, error: &Error, deadline: Instant) -> Option<Error> {
         let is_local = self.local.as_ref().is_some_and(|local| local.address() == address);
         let place = Address::parse_peer(address, "address").ok()?;

@@ -34,8 +34,8 @@ const RECOVERY_PAUSE: Duration = Duration::from_millis(200);
 const LISTEN_PAUSE: Duration = Duration::from_secs(1);
 /// The duration in ms of the subscription to the leader's commit notifications that one INDEX request sets up.
 const LISTEN_MS: u64 = 5000;
-/// The minimum interval at which the background thread asks the leader for its commit index, however fresh the reads want their
-/// data to be.
+/// The minimum interval between the background thread's requests for the leader's commit index. It limits the request rate when
+/// reads allow almost no staleness.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 
 /// A timestamp in ns since boot (`CLOCK_BOOTTIME`). This clock keeps running while the host is suspended; one that stopped would
@@ -92,7 +92,8 @@ pub(crate) struct ReadIndex {
     connector: OnceLock<Box<dyn FindLeader>>,
     /// The time up to which this replica is current: it has every write acknowledged before then. 0 means unknown.
     current_at: LatestBootTime,
-    /// Whether this node was the leader when last checked. If so, reads take the normal path to the leader, not the replica path.
+    /// Whether this node was the leader when last checked. If so, reads are sent to it as ordinary leader requests, and need no
+    /// freshness check.
     leads: AtomicBool,
     /// When a read last tried to use this node's replica.
     wanted_at: LatestBootTime,
@@ -158,7 +159,8 @@ impl ReadIndex {
         self.leads.load(Ordering::Relaxed)
     }
 
-    /// Discards the cached commit index and freshness state. Called when the node restarts with an empty log.
+    /// Forgets the leader's commit index and how fresh the replica is. Called each time the node's Raft engine starts, because
+    /// the node may have discarded its log.
     pub(crate) fn begin(&self) {
         let mut questions = self.questions.lock();
         (questions.answer, questions.conn) = (None, None);
@@ -185,8 +187,9 @@ impl ReadIndex {
         (current_at != BootTime::default()).then(|| current_at.elapsed())
     }
 
-    /// Waits until this node has applied every write that was acknowledged before `since`. After an error the caller must send
-    /// its read to the leader. If `age` is given, a background thread keeps the replica at most that stale for later reads.
+    /// Waits until this node has applied every write that was acknowledged before `since`. If this fails, the caller must send
+    /// its read to the leader. `age` is the maximum staleness that the caller's reads allow. If it is given, a background thread
+    /// keeps asking the leader for its commit index, so that later reads need not wait.
     pub(crate) fn reach(self: &Arc<Self>, since: BootTime, age: Option<Duration>, deadline: Instant) -> Result<()> {
         self.wanted_at.advance(BootTime::now());
         if let Some(age) = age {

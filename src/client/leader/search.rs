@@ -78,7 +78,8 @@ struct Reply {
     said: std::result::Result<Conn, Denial>,
 }
 
-/// The response of a node that is not a usable leader. It holds the reason, and the leader and members that the node reported.
+/// The result of asking a node that did not turn out to be an acceptable leader: why it is not, and the leader and members that
+/// it reported.
 struct Denial {
     why: Error,
     /// Whether the failure is permanent, such as a TLS mismatch.
@@ -145,7 +146,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Queries the nodes whose next request is due, most overdue first, so that no address of a long list starves.
+    /// Asks the nodes whose next request is due. The most overdue node goes first, so that every node gets its turn although the
+    /// number of concurrent requests is limited.
     fn ask_those_due(&mut self) {
         while self.asked < limits::PROBES {
             let waiting = self.candidates.iter().enumerate();
@@ -307,7 +309,8 @@ impl Drop for Search<'_> {
 
 /// A waker that unblocks a leader search when its caller is interrupted.
 struct SearchWaker {
-    /// A weak reference to `Search::over`. It stays alive while the search or one of its requests is running.
+    /// Tells `is_alive` whether this waker is still needed. It points to `Search::over`, which is dropped once the search and all
+    /// its requests have ended.
     search: Weak<AtomicBool>,
     news: Sender<News>,
 }
@@ -335,8 +338,8 @@ impl Denial {
     }
 }
 
-/// Asks the node at `address` who the leader is, and returns the connection if that node is the leader. Otherwise the error holds
-/// its answer and its member list. If `listed_with` is given, the node must be in the same cluster as those members.
+/// Asks the node at `address` who the leader is. Returns the connection if that node is the leader, or else a `Denial` with what
+/// the node reported. If `listed_with` is given, a leader is accepted only if it belongs to the same cluster as those members.
 fn question(
     inquirer: &Inquirer,
     address: &str,
@@ -394,8 +397,8 @@ fn question(
 }
 
 /// Returns true if the node at `address` may belong to the cluster whose members are `cluster`. The node's own member list `list`
-/// must be empty, or share another member with `cluster`. The node itself is no evidence, because it may have lost its data and
-/// founded a new cluster.
+/// must be empty, or have a member in common with `cluster`. That common member must not be the node itself, because a node that
+/// has lost its data and founded a new cluster appears in both lists.
 fn belongs(address: &str, list: &[Member], cluster: &[Member]) -> bool {
     let others = |member: &&Member| member.address != address;
     list.is_empty()

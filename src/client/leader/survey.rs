@@ -19,7 +19,7 @@ use crate::wire::{Profile, Response};
 pub(crate) struct Introduction {
     /// The leader's address, if the node knows one.
     pub(crate) leader: Option<String>,
-    /// The node's description of itself. None if it runs go-dqlite or some builds of 0.2.
+    /// The node's description of itself. None if the node sends none, as with go-dqlite and some builds of libdqlitepy 0.2.
     pub(crate) profile: Option<Profile>,
     pub(crate) identity: Option<Identity>,
 }
@@ -29,7 +29,8 @@ impl Introduction {
         self.identity.as_ref().map(|identity| identity.id)
     }
 
-    /// Returns true if the node has no data and knows no other member. An empty node may leave its own cluster to join another.
+    /// Returns true if the node has no data and knows no other member. Only such a node may abandon its own one-member cluster to
+    /// join another cluster.
     pub(crate) fn is_empty(&self) -> bool {
         self.profile.as_ref().is_some_and(|profile| profile.is_empty)
     }

@@ -1,7 +1,7 @@
 //! Changes the membership through the leader, and retries until the change is made, is refused or times out.
 //!
-//! Each change is defined by its target state. If a response is lost, the member list therefore shows whether the change was
-//! made.
+//! Each change has an end state that is visible in the member list, such as "node 2 is a voter". If a response is lost, the
+//! client reads that list to find out whether the change was made.
 
 use std::time::{Duration, Instant};
 

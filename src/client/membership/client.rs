@@ -107,9 +107,9 @@ impl Client {
         self.members(self.deadline())
     }
 
-    /// Adds the node at `address` and returns its role. A reachable node becomes a voter. An unreachable one becomes a spare, so
-    /// that the majority is not at risk. Adding the same id and address again succeeds. After an error the node is not a member,
-    /// unless the error reports an unknown outcome.
+    /// Adds the node at `address` and returns its role. A reachable node is promoted to voter. An unreachable one stays a spare,
+    /// because an offline voter would make a majority harder to reach. Adding the same id and address again succeeds. After an
+    /// error the node has not been added, unless the error says that the outcome is unknown.
     pub(crate) fn add(&self, id: u64, address: &Address) -> Result<Role> {
         if id == 0 {
             return Err(Error::invalid("cannot add node 0: id 0 is no node id"));
@@ -301,8 +301,8 @@ impl Client {
         change::assign_while(&self.connector, id, role, &still, deadline)
     }
 
-    /// Fails if removing the vote of node `id` would leave the cluster without an online majority. Call it before each retry,
-    /// because another client may have demoted a voter meanwhile.
+    /// Fails if node `id` is a voter and the remaining voters would have no online majority without it. Call it before each
+    /// attempt to demote or remove the node, because another client may have demoted a different voter meanwhile.
     fn check_spared(&self, id: u64, present: &[Member], deadline: Instant) -> Result<()> {
         let votes = present
             .iter()
@@ -314,7 +314,8 @@ impl Client {
     }
 
     /// Prepares to demote or remove `voter`. Checks that a majority of the other voters is online, and transfers the leadership
-    /// if `voter` leads. Fails for the only voter, unless `replace` allows promoting another member.
+    /// if `voter` leads. If `voter` is the only voter, another member is promoted first when `replace` is true, and the call
+    /// fails when it is false.
     fn release(
         &self,
         voter: &Member,

@@ -101,8 +101,8 @@ pub(crate) fn adjust_once(
     Err(Error::internal(failures.join("; ")))
 }
 
-/// Hands the role and leadership of `me` over to other members, if possible, before the node leaves. Also succeeds if the node is
-/// the only member or a spare. [protocol 9.4]
+/// Hands the role and leadership of node `me` over to other members, if possible, before the node leaves. Succeeds without a
+/// change if the node is the only member or a spare. [protocol 9.4]
 pub(crate) fn handover(connector: &Connector, me: u64, deadline: Instant) -> Result<()> {
     let (mut conn, leader) = connector.leader(deadline)?;
     let present = members(&mut conn, deadline)?;

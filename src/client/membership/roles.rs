@@ -66,8 +66,9 @@ pub(crate) fn assume(targets: Targets, peers: &[Peer], me: u64) -> Option<Role> 
     }
 }
 
-/// Returns a change that promotes a third voter if the joining node `me` is about to become the second (see [`assume`]). Two
-/// voters would tolerate no failure. `peers` lists the members before `me` is promoted. [protocol 9.1]
+/// Returns the promotion of a third member to voter if the joining node `me` is about to become the second voter (see
+/// [`assume`]). The third is needed because a cluster with two voters cannot survive the failure of either. `peers` lists the
+/// members before `me` is promoted. [protocol 9.1]
 pub(crate) fn assume_with(targets: Targets, peers: &[Peer], me: u64) -> Option<Change> {
     let alone = online(peers, Role::Voter).count() == 1;
     if !alone || targets.voters < 3 || assume(targets, peers, me) != Some(Role::Voter) {
@@ -136,8 +137,8 @@ pub(crate) fn successors(peers: &[Peer], me: u64) -> Option<Change> {
     promote(role, candidates, &domains(equals))
 }
 
-/// Returns true if the voter `me` must be demoted before it stops. That is the case if the other online voters are not a majority
-/// now, but would be after the demotion, as in a cluster of two voters.
+/// Returns true if the voter `me` must be demoted before it stops, so that the cluster keeps a quorum. That is the case if the
+/// other online voters form a majority only when `me` no longer counts as a voter, as in a cluster of two voters.
 pub(crate) fn should_resign(peers: &[Peer], me: u64) -> bool {
     let votes_now = with_role(peers, Role::Voter).count();
     let others = online(peers, Role::Voter).filter(|peer| peer.id != me).count();
@@ -157,9 +158,9 @@ pub(crate) fn next_leaders(peers: &[Peer], me: u64) -> Vec<u64> {
     ids(voters)
 }
 
-/// Returns true if the cluster has too few members for a second voter to be useful: fewer than three, and fewer than
-/// `targets.voters`. Two voters tolerate no more failures than one. A cluster of two therefore gets a second voter only if
-/// `targets.voters` is 2, a setting that makes both members store each write before it is committed.
+/// Returns true if the cluster should keep a single voter, because it has fewer than three members and fewer than
+/// `targets.voters`. A second voter would not help, because two voters cannot survive the failure of either. A user who wants
+/// both members to store each write before it commits can set `targets.voters` to 2.
 fn too_small(targets: Targets, peers: &[Peer]) -> bool {
     peers.len() < 3 && peers.len() < targets.voters
 }

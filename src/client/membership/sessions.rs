@@ -132,8 +132,8 @@ fn ask_in_background(dialer: Dialer, address: String, deadline: Instant) -> mpsc
     answer
 }
 
-/// Returns the connected node's sessions. Fails without asking if the node sends no `Profile`, because it may then be an old
-/// dqlite version, which never answers unknown requests.
+/// Returns the connected node's sessions. If the node does not describe itself with a `Profile`, this fails without sending the
+/// SESSIONS request. Such a node may run an old dqlite version, which would leave that request unanswered.
 fn sessions_if_supported(conn: &mut Conn, deadline: Instant) -> Result<Vec<SessionInfo>> {
     match introduce(conn, deadline)?.profile {
         Some(_) => ask_sessions(conn, 0, deadline),

@@ -95,8 +95,8 @@ fn one_list_leads_to_the_next() {
     assert_eq!(found(&connector(&fake.addresses[..1]), soon()), fake.address(5));
 }
 
-/// A wiped member that founded a new cluster is accepted if the client was given its address. It is rejected if the client found
-/// it in another node's member list.
+/// Node 1 has lost its data and now leads a new cluster. A client accepts it as the leader if its address is in the client's own
+/// address list, but not if the client learned the address from another node's member list.
 #[test]
 fn no_list_leads_into_another_cluster() {
     let fake = Fake::new("VVP");
@@ -272,8 +272,8 @@ fn more_addresses_than_are_asked_at_a_time() {
     assert_eq!(error.message().matches(": connecting to").count(), 3 * limits::PROBES);
 }
 
-/// Without a leader the pause between requests to a node grows from 10 ms to 250 ms. That makes about 35 requests in
-/// four seconds, or fewer on a stalled machine.
+/// While there is no leader, the pause between requests to a node grows from 10 ms to 250 ms. Each node therefore gets about 35
+/// requests in four seconds, or fewer on an overloaded machine.
 #[test]
 fn nodes_without_a_leader_are_left_alone_ever_longer() {
     let fake = Fake::new("VVV");

@@ -1,9 +1,9 @@
 //! Detects database changes by polling the leader. Used by processes that do not receive the Raft log: spare members, removed
 //! members, and clients without a node.
 //!
-//! Each poll reads `PRAGMA data_version` on the leader, which changes whenever another connection commits. After a change, the
-//! leader's last applied log index becomes the database's version. That index is at least the index of the change, so no change
-//! is missed.
+//! Each poll reads `PRAGMA data_version` on the leader, which changes whenever another connection commits. Callers need a Raft
+//! log index at or after the change (the database's *version*). The poll therefore asks the leader for its last applied index
+//! whenever `data_version` has changed.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -55,8 +55,7 @@ fn a_member_that_takes_its_role_first_is_no_failure() {
     }
 }
 
-/// Role adjustment demotes neither of two remaining voters. This case arises if the third member is removed just before an
-/// adjustment.
+/// If a cluster consists of two voters, `adjust_once` demotes neither. Such a cluster results from removing one of three voters.
 #[test]
 fn two_remaining_voters_keep_their_votes() {
     let fake = Fake::new("VV");
