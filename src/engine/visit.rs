@@ -16,7 +16,7 @@ use super::{Engine, Raw, cipher, sys};
 use crate::error::{Error, Kind, Result};
 use crate::tls::SharedSession;
 
-/// The limits for a client in another process, which apply after its first request.
+/// The limits on the connections of clients in other processes. They apply once a client has sent its first request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     /// The maximum total size of partly received requests on all connections, in bytes.
@@ -86,8 +86,8 @@ unsafe extern "C" fn allows<F: PragmaFilter>(pragma: *const c_char, argument: *c
 }
 
 impl Engine {
-    /// Hands the connection of a client in another process to the engine. `first` holds the bytes already read from the socket,
-    /// which include at most one request. That request must have been validated.
+    /// Hands the connection of a client in another process to the engine. `first` holds the bytes already read from the socket.
+    /// They may contain at most one request, which the caller must have validated.
     pub(crate) fn take(
         &self,
         socket: OwnedFd,
@@ -203,8 +203,9 @@ impl Path {
         asked.then_some(room)
     }
 
-    /// Returns the node's last applied log index if it is available without a request to the engine. With `needs_lease`, returns
-    /// None unless the node is the leader.
+    /// Returns the node's last applied log index without locking the engine. Returns None if the index may be outdated, in which
+    /// case the caller must send a request instead. If `needs_lease` is true, also returns None unless the node is the leader and
+    /// has a valid read lease.
     pub(crate) fn settled(&self, needs_lease: bool) -> Option<u64> {
         let node = self.engine.node.read();
         let Raw(raw) = (*node)?;

@@ -1,7 +1,8 @@
 //! Detects whether two marker files (text files that name a replicated database) on this host name the same database.
 //!
-//! Different processes open markers at different times, so a small record file per database stores the path of its first marker.
-//! A record is only a hint. It may be missing, and is ignored once its marker no longer names the database.
+//! Different processes open markers at different times, so the path of the first marker opened for each database is saved in a
+//! small record file. Detection is best effort, because that file may be missing. A record is ignored if the marker at the saved
+//! path no longer names the database.
 //!
 //! The `dqlitepy` CLI also compiles this file (shell/src/connect), so it uses only the standard library.
 
@@ -18,7 +19,7 @@ use super::marker::{self, Content};
 /// The identity of the database that a marker file names, as far as this host can tell without asking the cluster.
 pub(super) struct Target {
     database: String,
-    /// The address of this host's node, or else all members' addresses in sorted order.
+    /// The address of this host's node if the marker configures one. Otherwise, the sorted addresses of the cluster's members.
     addresses: Vec<String>,
     pub(super) dir: Option<PathBuf>,
 }

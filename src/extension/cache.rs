@@ -25,8 +25,8 @@ impl State {
         self.epoch == other.epoch
     }
 
-    /// Returns the database version that `update` describes, in the cache epoch of `self`. Use it when `Cache::learn` has
-    /// returned a newer version than the one in `update`.
+    /// Returns the database version that `update` describes, with `epoch` copied from `self`. `Cache::learn` may return a newer
+    /// version than `update`; call this on its result to get back to the version of `update`.
     pub(super) fn back_at(self, update: &Update<'_>) -> Self {
         Self {
             position: update.position,
@@ -69,7 +69,7 @@ impl Cache {
     }
 
     /// Updates the cache with `update`, which lists the pages changed since the version `asked`. Returns the newest version that
-    /// the cache knows. That may be newer than `update` if another thread has updated the cache meanwhile.
+    /// the cache knows. The result is newer than `update` if another thread has updated the cache meanwhile.
     pub(super) fn learn(&mut self, asked: &State, source: Source, update: &Update<'_>) -> State {
         let (now, known) = (update.position, self.state);
         let lineage = std::mem::replace(&mut self.lineages[source as usize], now.lineage);
@@ -154,7 +154,8 @@ impl Cache {
         (self.pages, self.count) = (Vec::new(), 0);
     }
 
-    /// Replaces the cached page `number` with `content`. Only removes the page if `content` is None or memory is short.
+    /// Replaces the cached page `number` with `content`. If `content` is None or memory is short, the old page is removed and
+    /// nothing is cached in its place.
     fn replace(&mut self, number: u32, content: Option<&Page>) {
         let at = number as usize;
         let old = self.take(at);

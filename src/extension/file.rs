@@ -60,8 +60,8 @@ pub(crate) struct File {
     cached: Option<State>,
     /// Whether this file is the destination of a VACUUM INTO. None until the first lock.
     is_vacuum_target: Option<bool>,
-    /// True if SQLite was told that it has the write lock although the cluster's write lock was not taken. That is safe when
-    /// SQLite only changes the journal mode.
+    /// True if SQLite was told that it has the write lock although the cluster's write lock was not taken. This is done only for
+    /// a change of the journal mode, which modifies no replicated page.
     feigns_lock: bool,
 }
 
@@ -181,8 +181,8 @@ impl File {
         self.locking.upgrade(&self.database, snapshot, host)
     }
 
-    /// Lowers the lock to `level` and discards buffered writes. Fails if SQLite wrote a commit's pages but `sync` was never
-    /// called.
+    /// Lowers the lock to `level` and discards buffered writes. Returns an error if the discarded writes were a commit, which
+    /// happens if a VFS that wraps ours did not forward SQLite's sync call.
     pub(crate) fn unlock(&mut self, level: Level) -> Result<()> {
         let drops_commit = self.first_page_of_commit().is_some();
         if drops_commit || matches!(self.phase, Phase::Failed | Phase::Undoing) {
@@ -300,8 +300,8 @@ impl File {
         (Field::ChangeCounter.get(first) != self.counter).then_some(first)
     }
 
-    /// Commits the buffered pages, unless SQLite is rolling back or they are already committed. Fails after a failed write or
-    /// commit until SQLite begins its rollback.
+    /// Commits the buffered pages, unless SQLite is rolling back or they are already committed. After a write or commit has
+    /// failed, every call returns an error until SQLite begins to roll back.
     pub(crate) fn sync(&mut self, host: &dyn Host) -> Result<()> {
         match (self.phase, self.first_page_of_commit().copied()) {
             (Phase::Open, Some(first)) => {

@@ -5,9 +5,9 @@
 //! that began before the restart. Correctness does not depend on this waiting, because the leader alone decides what is
 //! committed.
 //!
-//! An announcement is a shared byte-range lock on the data directory, so it ends with its process. A writer locks the byte whose
-//! offset is the time at which it asks for the write lock. The node's process locks the byte at `STARTS` plus the node's start
-//! time.
+//! An announcement is a shared byte-range lock on the data directory, so it ends with its process. The offset of the locked byte
+//! encodes a timestamp: the time at which the writer asks for the write lock. The node's process publishes the node's start time
+//! in the same way, at the offset `STARTS` plus that time.
 
 use std::fs::File;
 use std::io;

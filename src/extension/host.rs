@@ -11,7 +11,7 @@ pub(crate) trait Host {
     /// Returns a running statement, preferably one that can write.
     fn running(&self) -> Option<Running<'_>>;
     fn is_in_transaction(&self) -> bool;
-    /// Returns false if the connection has, or may have, a temporary or an attached database.
+    /// Returns true only if the connection is known to have neither a temporary nor an attached database.
     fn has_one_database(&self) -> bool;
     fn place(&self) -> Place;
     /// Calls the busy handler without letting it sleep. Returns the requested sleep time, or None if the handler stops retrying.

@@ -84,7 +84,8 @@ impl Keeper {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Returns true if this process's node has stopped since the counter `changes` had the value `route`.
+    /// Returns true if this process's node has stopped since a session was created. `route` is the value that `Keeper::changes`
+    /// had at the session's creation.
     pub(super) fn has_ended(&self, route: u64) -> bool {
         route < self.ended.load(Ordering::Acquire)
     }
@@ -190,9 +191,9 @@ impl Keeper {
         Ok(())
     }
 
-    /// Waits until this process wins the file lock on the data directory, and then keeps the node running. Never returns. This
-    /// lock decides which process runs the node. The engine has a lock of its own, but takes it too late for that purpose: only
-    /// after binding the node's port.
+    /// Waits until this process wins the file lock on the data directory, and then keeps the node running. Never returns. The
+    /// directory lock decides which process runs the node. The engine's own lock file is unsuitable for this, because the engine
+    /// binds the node's port before it locks that file.
     fn keep(self: &Arc<Self>, node: &Node, directory: &File, client: &Arc<Connector>) {
         // Where directories cannot be locked, the processes compete for the engine's lock.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {

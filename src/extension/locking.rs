@@ -1,8 +1,8 @@
 //! Decides whether a transaction takes the cluster's write lock together with its snapshot, and waits for that lock.
 //!
 //! SQLite asks for a read lock before the write lock, even for BEGIN IMMEDIATE. If a writer took its snapshot first, the snapshot
-//! would be outdated after every wait for the write lock. But a statement that only reads must neither wait for the lock nor hold
-//! it.
+//! would be outdated after every wait for the write lock. So a statement that is expected to write takes the write lock as soon
+//! as SQLite asks for the read lock. A statement that only reads must neither wait for the write lock nor hold it.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -15,7 +15,8 @@ use crate::db::{ReadMode, Wait};
 use crate::error::{Error, Result};
 
 const BUSY: i32 = 5;
-/// The minimum wait for the write lock per request to the leader. The busy handler's short sleeps are summed until they reach it.
+/// The minimum time that one request to the leader should wait for the write lock. `next_waits` adds up the short sleeps that
+/// SQLite's busy handler requests until their sum reaches this value.
 const SHORTEST_WAIT: Duration = Duration::from_millis(30);
 /// The threshold above which the time taken to get the write lock suggests that other writers were queued for it.
 const QUEUED: Duration = Duration::from_micros(200);

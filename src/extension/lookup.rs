@@ -123,7 +123,8 @@ fn accept(path: &Path, content: Content, opener: &dyn Opener) -> Result<Settings
 }
 
 /// Fails if the marker file would start a node in an empty data directory by mistake, for example after it was moved. Returns a
-/// warning if a mistake is only possible. `origin` is the marker's original path, if that differs from `path`.
+/// warning instead if it cannot tell whether the empty directory is intended. `origin` is the marker's original path, if that
+/// differs from `path`.
 fn check_dir(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Option<String>> {
     let has_node = |dir: &Path| !matches!(dir.join("info.yaml").try_exists(), Ok(false));
     let Some(dir) = content.dir(path).filter(|dir| !has_node(dir)) else {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 pub(super) const PREFIX: &str = "dqlitepy marker ";
 pub(super) const VERSION: &str = "1";
 pub(super) const LONGEST: u64 = 16 << 10;
-/// The prefixes of the lines that record a marker file's original path. The lines are comments, so that version 0.2 can still
+/// The prefixes of the lines that record a marker file's original path. The lines are comments, so that libdqlitepy 0.2 can still
 /// parse the file.
 pub(super) const WRITTEN_AT: &str = "# dqlitepy wrote this marker at ";
 pub(super) const CONVERTED_AT: &str = "# dqlitepy converted the database at ";
@@ -46,8 +46,8 @@ impl Content {
     }
 }
 
-/// Returns true if a file of this size can be a marker file but not a SQLite database. Other files must not be opened outside
-/// SQLite, because closing any descriptor of a database drops the process's locks on it.
+/// Returns true if a file of this size can be a marker file but not a SQLite database. A file of any other size may be a
+/// database, so it must be opened only through SQLite: closing any descriptor of a database drops the process's locks on it.
 pub(super) fn has_usual_size(size: u64) -> bool {
     !size.is_multiple_of(512) && size <= LONGEST
 }
@@ -145,8 +145,8 @@ fn parse_lines(lines: &[(usize, &str)]) -> Parsed {
 
 /// Parses the text after `=` in a setting. Returns the unquoted value, and a description of any part that looks like a mistake.
 ///
-/// The suspicious part is not removed, because version 0.2 used the value as written. An existing database or directory may
-/// therefore have that part in its name.
+/// The suspicious part stays in the value, because libdqlitepy 0.2 kept it too, and may have created a database or directory with
+/// that part in its name.
 pub(super) fn value_of(written: &str) -> Result<(&str, Option<&'static str>), &'static str> {
     const MIXED: &str =
         "has quotes or a comment, which would become a part of its value: give comments a line of their own";

@@ -2,7 +2,8 @@
 
 use super::host::Place;
 
-/// The journal modes, in the order in which SQLite tries them. It accepts any prefix of a mode.
+/// The journal modes, in SQLite's order. The order matters because SQLite accepts an abbreviated name, and picks the first mode
+/// that begins with it.
 const JOURNAL_MODES: [&str; 6] = ["delete", "persist", "off", "truncate", "memory", "wal"];
 
 #[derive(Debug, PartialEq, Eq)]
@@ -18,8 +19,8 @@ pub(crate) enum Answer<'a> {
 
 /// The state of one connection's PRAGMAs.
 pub(crate) struct Pragmas {
-    /// The mode that `PRAGMA journal_mode` reports while SQLite really uses another: "wal" (the default) or "off". None reports
-    /// the real mode.
+    /// The mode that `PRAGMA journal_mode` pretends is in effect: "wal" (the default) or "off". SQLite really keeps a rollback
+    /// journal in both cases. If None, the PRAGMA reports the real mode.
     shown_mode: Option<&'static str>,
 }
 

@@ -1,7 +1,8 @@
 //! Forces SQLite to reload the schema when a database is replaced by one with a different schema but the same schema cookie.
 //!
 //! SQLite keeps a parsed schema for as long as the cookie in page 1 stays the same. Normally the cookie only grows. It can repeat
-//! after the database is deleted or the cluster is recovered or recreated. The connection is then shown a higher cookie.
+//! after the database is deleted or the cluster is recovered or recreated. In that case this module adds an offset to the cookie
+//! that SQLite reads, so that SQLite sees a change.
 
 use super::cache::State;
 use crate::engine::checksum::checksum;

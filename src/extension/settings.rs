@@ -59,7 +59,7 @@ pub(crate) struct Settings {
     pub(super) database: String,
     pub(super) cluster: Cluster,
     pub(super) read_mode: ReadMode,
-    /// The timeout of calls. 0 selects the process-wide value.
+    /// The timeout for calls to the cluster, in milliseconds. 0 selects the process-wide default.
     pub(super) timeout_ms: u32,
     /// A warning if the database's name looks like a mistake. If this is set and the database is empty, reading the database
     /// fails with the warning as the error message.

@@ -188,7 +188,8 @@ impl Snapshot {
         self.session.connector()
     }
 
-    /// Returns the address of a cluster member that runs go-dqlite or one of the first builds of 0.2, if one is found.
+    /// Returns the address of a cluster member that runs go-dqlite or one of the first builds of libdqlitepy 0.2, if one is
+    /// found.
     pub(super) fn older_member(&self, database: &Database) -> Option<String> {
         self.session.older_member(database.deadline()).ok().flatten()
     }

@@ -19,16 +19,17 @@ static MALLOC: Malloc = Malloc;
 /// The alignment that malloc guarantees. Larger alignments use an aligned allocation.
 const NATURAL: usize = 16;
 
-/// The size threshold for large buffers. A buffer that grows to this size is given a capacity of at least `ROOM` bytes, which
-/// `render::text` relies on. The unused pages cost no memory unless the application has called mlockall.
+/// The size threshold for large buffers. A buffer that grows to this size is given a capacity of at least `ROOM` bytes.
+/// `render::text` relies on this behavior. The unused capacity takes no physical memory unless the application has called
+/// mlockall.
 const LARGE: usize = 1 << 20;
 
 /// The minimum capacity of a large buffer, in bytes. The value exceeds glibc's DEFAULT_MMAP_THRESHOLD_MAX, so glibc allocates the
 /// buffer with mmap. Such a buffer can grow without a copy, whereas resizing a buffer on the heap would fragment the heap.
 const ROOM: usize = (32 << 20) + HUGE;
 
-/// The size of a huge page, in bytes. Huge pages make large buffers cheaper, because one page fault for a huge page costs only as
-/// much as 25 faults for normal pages. With normal pages, the faults for 10 MB take 5 ms.
+/// The size of a huge page, in bytes. Large buffers use huge pages to save page faults, which take 5 ms per 10 MB with normal
+/// pages. One huge page replaces 512 normal pages, but its fault takes only as long as 25 of theirs.
 const HUGE: usize = 2 << 20;
 
 // SAFETY: malloc, calloc, realloc and free keep the promises of GlobalAlloc for alignments up to NATURAL; beyond that
@@ -189,8 +190,8 @@ fn from_reserve(bytes: &[u8]) -> *mut c_char {
     block.cast()
 }
 
-/// Returns the maximum capacity that a string of `size` bytes may keep when it is handed to the C caller. For large strings this
-/// is rounded up to whole huge pages, because splitting a huge page costs more than it saves.
+/// Returns the maximum capacity that a string of `size` bytes may keep when it is handed to the C caller. For a large string the
+/// result is `size` rounded up to whole huge pages, because freeing part of a huge page is too slow to be worth the memory.
 fn worth(size: usize) -> usize {
     const SHORT: usize = 128;
     if size < HUGE / 4 {

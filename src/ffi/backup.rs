@@ -50,8 +50,8 @@ unsafe fn watched(
 /// @param path NUL-terminated UTF-8 path
 /// @param progress reports progress in bytes; may be NULL
 /// @param data passed to `progress`
-/// @note Blocks without an overall timeout, but fails when nothing arrives for the session's timeout. A leader of go-dqlite or of
-///   some builds of 0.2 needs as much memory again as the database has, and sends at most 2 GiB.
+/// @note Blocks without an overall timeout, but fails when nothing arrives for the session's timeout. If the leader runs
+///   go-dqlite or some builds of libdqlitepy 0.2, it needs extra memory equal to the database's size, and can send at most 2 GiB.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
 ///   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
@@ -86,11 +86,12 @@ pub const DQLITEPY_RESTORE_EMPTY_FIRST: c_uint = 2;
 /// library lacks. Other page sizes than 4096 are converted, and a WAL is merged, in a temporary copy beside the file. Other
 /// sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
 ///
-/// A file of any size can be restored into a database without tables. A database with tables is replaced in one commit, which has
-/// to fit into the leader's memory limit and into 480 MiB, unless every member stores its databases on disk
-/// (DQLITEPY_STORAGE_FILE). A file that would exceed a member's memory limit is refused with DQLITEPY_SQL + 13 before anything
-/// changes. If the leader runs go-dqlite or some builds of 0.2, the file is restored row by row, with the restrictions of
-/// dqlitepy_session_load_file. Such a restore is atomic only if the old and the new content together fit into 480 MiB.
+/// A file of any size can be restored into a database without tables. A database with tables is replaced in one commit, which may
+/// exceed neither the leader's memory limit nor 480 MiB. These two limits do not apply if every member stores its databases on
+/// disk (DQLITEPY_STORAGE_FILE). A file that would exceed a member's memory limit is refused with DQLITEPY_SQL + 13 before
+/// anything changes. If the leader runs go-dqlite or some builds of libdqlitepy 0.2, the file is restored row by row, with the
+/// restrictions of dqlitepy_session_load_file. Such a restore is atomic only if the old and the new content together are no
+/// larger than 480 MiB.
 ///
 /// @param session the session, whose other calls wait until the restore is done
 /// @param path NUL-terminated UTF-8 path
@@ -188,10 +189,11 @@ pub unsafe extern "C" fn dqlitepy_session_load_file(
 /// Runs a SQL script, such as the output of sqlite3's .dump.
 ///
 /// Statements outside of the script's own transactions are put into transactions of about 4 MiB of SQL. After an error the
-/// transactions before it stay, and the message names the line and how many statements were kept. A script that ends inside a
-/// transaction is an error, and that transaction is rolled back. Result rows are discarded. Settings and temporary tables of the
-/// script end with it. As in sqlite3, foreign keys are not checked and delete no rows, unless the script sets PRAGMA foreign_keys
-/// = ON outside a transaction; PRAGMA foreign_key_check lists rows without a parent row.
+/// earlier transactions stay committed, and the message names the line and how many statements were kept. A script that ends
+/// inside a transaction is an error, and that transaction is rolled back. Result rows are discarded. The script's settings and
+/// temporary tables last only until the script ends. As in sqlite3, foreign keys are not checked and deletes do not cascade,
+/// unless the script sets PRAGMA foreign_keys = ON outside a transaction; PRAGMA foreign_key_check lists rows without a parent
+/// row.
 ///
 /// @param session the session, whose other calls wait until the script is done
 /// @param sql UTF-8

@@ -61,8 +61,8 @@ pub extern "C" fn dqlitepy_client_set_timeout(handle: dqlitepy_handle, msecs: c_
 
 /// Interrupts the calls that other threads make on the client.
 ///
-/// The interrupted calls return DQLITEPY_INTERRUPTED (nothing was changed) or DQLITEPY_UNKNOWN. A call that already has
-/// its answer keeps it.
+/// The interrupted calls return DQLITEPY_INTERRUPTED (nothing was changed) or DQLITEPY_UNKNOWN. A call that has already
+/// received its response returns normally.
 ///
 /// @param handle the client
 /// @note Does not block.

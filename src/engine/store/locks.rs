@@ -31,8 +31,8 @@ mod word {
     pub(super) const BACKFILLED: usize = 2 * HEADER;
 }
 
-/// The minimum number of frames before SQLite may restart the WAL. A restart clears 32 KiB of the index, but each frame in the
-/// WAL makes the next one slower to add.
+/// The number of frames that the WAL must have before SQLite may restart it. The value balances two costs: each restart clears 32
+/// KiB of the WAL index, and appending a frame gets slower as the WAL grows.
 const FRAMES_BEFORE_RESTART: u32 = 64;
 
 #[derive(Default)]
@@ -70,7 +70,8 @@ impl WalIndex {
         self.regions.first_mut().map(|region| unsafe { region.as_mut() })
     }
 
-    /// Implements SQLite's `xShmLock`. `deletes` returns whether the ending write transaction deletes the database.
+    /// Implements SQLite's `xShmLock`. When SQLite releases the write lock, this calls `deletes` to ask whether the transaction
+    /// deletes the database.
     pub(super) fn lock(
         &mut self,
         connection: &mut Connection,

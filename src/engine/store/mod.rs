@@ -57,12 +57,13 @@ pub(crate) struct Storage {
     catch_up: Mutex<catch_up::CatchUp>,
     /// When a statement last had to wait for the disk, in seconds since the machine's boot. 0: never.
     last_miss: AtomicU64,
-    /// Whether the engine has stopped, so that the directory may belong to another node.
+    /// Whether the engine has stopped. The data directory must not be accessed afterwards, because another node may be using it.
     is_closed: AtomicBool,
 }
 
 impl Storage {
-    /// Creates an empty store without changing any file. If `mode` is None, the mode is detected from the directory.
+    /// Creates an empty store without changing any file. If `mode` is None, the mode is detected from the files in `dir`. `limit`
+    /// is the node's memory limit in bytes.
     pub(super) fn new(address: &str, dir: &Path, mode: Option<StorageMode>, limit: Option<u64>) -> Result<Arc<Self>> {
         const MOST_CACHED: u64 = 64 << 20;
         const MOST_UNSAVED: u64 = 32 << 20;

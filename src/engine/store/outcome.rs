@@ -41,7 +41,8 @@ impl Outcome {
     }
 }
 
-/// Returns SQLite's result code for a fault. It avoids SQLITE_IOERR, which tells clients that a write's outcome is unknown.
+/// Returns SQLite's result code for a fault. The code is never SQLITE_IOERR, because clients take that to mean that a write's
+/// outcome is unknown.
 pub(super) fn sqlite_code(fault: &Fault) -> c_int {
     const NOMEM: c_int = 7;
     const CORRUPT: c_int = 11;

@@ -33,7 +33,8 @@ struct Image {
     /// Owns the bytes that `pieces` point to.
     export: Export,
     pieces: Vec<Piece>,
-    /// The database state that is offered to another member, and its store. The offer is withdrawn when the image is dropped.
+    /// The version of the databases whose pages another member may fetch, and the store that holds those pages. Dropping the
+    /// image withdraws this offer.
     offer: Option<(Arc<Offer>, Arc<crate::store::Store>)>,
 }
 
@@ -121,8 +122,9 @@ impl Storage {
         Ok(())
     }
 
-    /// Prepares to restore a snapshot from the leader, and returns the content for the local snapshot file. `bytes` holds either
-    /// all pages or the id of an offer whose pages were already fetched.
+    /// Prepares to restore a snapshot from the leader, and returns the content for the local snapshot file. `bytes` is the
+    /// received snapshot. It holds either all pages, or only the id of an `Offer` if this node has already fetched the pages
+    /// separately.
     fn install(&self, bytes: &mut [u8], (index, term): (u64, u64), id: u64) -> Result<Export> {
         let image = match offer_in(bytes) {
             Some(offer) => self.take_fetched(offer).ok_or(DAMAGED)?,

@@ -23,7 +23,9 @@ const PAGES_PER_CHECK: usize = 64;
 /// thread, so that a further disk read does not block the event loop.
 const COLD_SECONDS: u64 = 10;
 
-/// The results of `glue_statement_must_wait` (`enum glue_patience` in store_glue.h). Any other value means "block on the disk".
+/// The results of `glue_statement_must_wait` (`enum glue_patience` in store_glue.h). `RESTARTS`: interrupt the statement, which
+/// then restarts on a worker thread. `MAY_WAIT`: wait for the disk, and for the page's repair if it is damaged. Any other value:
+/// wait for the disk only.
 const RESTARTS: c_int = 0;
 const MAY_WAIT: c_int = 1;
 
@@ -98,7 +100,8 @@ impl File {
         }
     }
 
-    /// Returns an error if the node has no room for a transaction that writes `pages` pages and adds `growth` to its database.
+    /// Returns an error if the node has no room for a transaction that writes `pages` pages and enlarges its database by `growth`
+    /// pages.
     fn admit(&self, pages: usize, growth: u32) -> Result<()> {
         let store = &self.storage.store;
         store.check_room()?;
@@ -255,7 +258,7 @@ extern "C" fn glue_file_unstage(file: &mut File) {
     or_fail_node(|| file.connection.unstage());
 }
 
-/// A large transaction that is written to the raft log as several entries, and how far that has progressed.
+/// A large transaction that is written to the raft log as several entries. `next` counts the entries encoded so far.
 struct Parts {
     transaction: Arc<Transaction>,
     database: Vec<u8>,

@@ -1,7 +1,7 @@
 //! Implements the VFS through which the engine's SQLite reads the page store.
 //!
-//! A database is always in WAL mode, and each connection has a WAL of its own (`locks`). The database file is never written: pages
-//! reach the store only through the log. Temporary files are ordinary ones.
+//! A database is always in WAL mode, and each connection has a WAL of its own (see the `locks` module). SQLite never writes the
+//! database file, because pages reach the store only through the Raft log. SQLite's temporary files are ordinary files on disk.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr;
@@ -244,8 +244,8 @@ extern "C" fn read_database(raw: Raw, into: *mut c_void, size: c_int, offset: i6
     })
 }
 
-/// Converts a WAL file offset to (index among the connection's frames, offset within that frame). Returns None for an offset
-/// before the first frame.
+/// Converts a WAL file offset to (frame index, byte offset within that frame). Index 0 is the first frame that is not yet
+/// checkpointed (see `WalIndex::backfilled`). Returns None for an offset before that frame.
 fn place_in_wal(file: &File, offset: i64) -> Option<(usize, i64)> {
     const FRAME: i64 = FRAME_HEADER + PAGE_SIZE as i64;
     let offset = offset - WAL_HEADER - i64::from(file.index.backfilled) * FRAME;

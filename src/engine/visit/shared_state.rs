@@ -1,7 +1,7 @@
 //! Publishes a node's `SharedState` in shared memory, for other processes on the same host to read.
 //!
-//! The memory is a System V segment. Unlike a file it cannot be truncated, which would kill its readers with SIGBUS. It needs no
-//! path that all users can reach, and it is freed when the last process detaches.
+//! The memory is a System V segment. A mapped file would have three drawbacks: truncating it would kill its readers with SIGBUS,
+//! it would need a path that all users can reach, and it would not be freed when the last process detaches.
 
 use std::ffi::{c_int, c_void};
 use std::mem::MaybeUninit;
@@ -24,9 +24,9 @@ unsafe impl Send for Segment {}
 unsafe impl Sync for Segment {}
 
 impl Segment {
-    /// Attaches a node's shared memory for reading. Returns None if the node is on another host or in another IPC namespace. The
-    /// node reports `id`, `token` and `user`. The segment `id` is accepted only if it contains `token` and its creator's uid is
-    /// `user`.
+    /// Attaches a node's shared memory for reading. The node has reported the arguments: the segment's `id`, a random `token`
+    /// stored in it, and its creator's uid `user`. Returns None if no segment matches all three, as happens if the node is on
+    /// another host or in another IPC namespace.
     pub(crate) fn open(id: u64, token: u64, user: u64) -> Option<Self> {
         let id = c_int::try_from(id).ok()?;
         let mut status = MaybeUninit::<libc::shmid_ds>::zeroed();

@@ -81,8 +81,9 @@ impl Connection {
         });
     }
 
-    /// Returns true if the connection defaults to locking_mode=EXCLUSIVE, set by a PRAGMA that SQLite did not pass to this file.
-    /// This runs a query, which may re-enter the file's xFileControl method.
+    /// Returns true if the connection's default locking mode is EXCLUSIVE. That can happen only if this file could not intercept
+    /// the PRAGMA, because the file is attached or wrapped by another VFS. The check runs a query, which may re-enter the file's
+    /// xFileControl method.
     pub(super) fn is_exclusive(&self) -> bool {
         let Some(handle) = self.handle().filter(|_| self.place() != Place::Main) else {
             return false;

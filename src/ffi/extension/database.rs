@@ -128,8 +128,8 @@ impl Inner {
         self.call(code::IOERR_WRITE, |file, host| file.sync(host).map(|()| code::OK))
     }
 
-    /// Fails if another VFS that wraps ours makes writing unsafe, by withholding xFileControl or by making the journal's name
-    /// ambiguous.
+    /// Fails if another VFS that wraps ours makes writing unsafe. That is the case if it does not forward xFileControl calls, or
+    /// if this database's journal could be mistaken for that of an ordinary database at the same path.
     fn check_stack(&self) -> Result<()> {
         if !self.gets_controls {
             return Err(Error::invalid(
