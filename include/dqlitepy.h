@@ -95,8 +95,8 @@ extern "C" {
  * The outcome is unknown, so check the data before you repeat the statement. If the leader is lost during a write, the library
  * asks the next leader for the outcome, and returns this code only if no answer comes in time (docs/reference/errors.md). The
  * message says what ended the call. The code also reports partial success: one of several statements could not run after earlier
- * ones were applied, or a change was applied but its rows cannot be returned. After a COMMIT with this code, every call returns
- * it until ROLLBACK. Since 0.2.0.
+ * ones were applied, or a change was applied but its rows cannot be returned. If a COMMIT returns this code, every later call on
+ * the session returns it too, until you run ROLLBACK. Since 0.2.0.
  */
 #define DQLITEPY_UNKNOWN 101
 
@@ -123,10 +123,9 @@ extern "C" {
 #define DQLITEPY_FULL 105
 
 /**
- * The connection was lost, and with it state that the session cannot restore: temporary tables, attached
- * databases, PRAGMAs that are not plain settings, or a value of changes() that the statement needs (docs/reference/errors.md). Nothing
- * was changed. The code is returned once: restore what the session needs, because the next call runs without it. Since
- * 0.2.0.
+ * The connection was lost, and with it state that the session cannot restore: temporary tables, attached databases, PRAGMAs that
+ * are not plain settings, or a value of changes() that the statement needs (docs/reference/errors.md). Nothing was changed. Only
+ * one call returns this code, and later calls run without the lost state. Recreate that state before you continue. Since 0.2.0.
  */
 #define DQLITEPY_SETTINGS_LOST 106
 
@@ -315,7 +314,8 @@ extern "C" {
 #define DQLITEPY_TRAILING_STATIC 0
 
 /**
- * Log retention strategy: keeps fewer Raft log entries after a snapshot if they are larger than the snapshot. Since 0.2.0.
+ * Log retention strategy: like DQLITEPY_TRAILING_STATIC, but keeps fewer entries if their total size exceeds that of the
+ * snapshot. Since 0.2.0.
  */
 #define DQLITEPY_TRAILING_DYNAMIC 1
 
@@ -512,7 +512,7 @@ typedef struct {
    */
   int64_t last_insert_id;
   /**
-   * The number of changed rows, as in `rows_affected_out` of dqlitepy_session_exec. For a batch, the sum over all sets.
+   * The number of changed rows, as in `rows_affected_out` of dqlitepy_session_exec. For a batch, this is the total.
    */
   int64_t rows_affected;
   /**
@@ -687,8 +687,8 @@ int dqlitepy_node_start(dqlitepy_handle handle);
  *
  * Of the remaining members, choose the one with the newest log: the highest `last_term` in dqlitepy_node_metrics, and among
  * those the highest `last_index`. Writes that only the lost members had are gone. Start the other members with empty directories
- * and the cluster list. Never start them or the lost members with their old data, because they would still belong to the former
- * cluster. The address may differ from the former one.
+ * and the cluster list. Never start any other member, remaining or lost, with its old data, because it would still belong to the
+ * former cluster. The recovered node may use a different address than before.
  *
  * @param handle the node, which must not run; later starts use dqlitepy_node_start
  * @note Blocks as dqlitepy_node_start.
@@ -701,11 +701,11 @@ int dqlitepy_node_recover(dqlitepy_handle handle);
  * Starts a member of a cluster at a new address, for example after a new DHCP lease or in a new container. Call it once
  * instead of dqlitepy_node_start.
  *
- * Create the handle with the new address. The leader replaces the address; the node keeps its data and its id, and gets
- * its role back when it has caught up. The leader is searched at the addresses in the data directory and in the handle's
- * cluster list. Without a leader, or while a node answers at the old address, nothing is changed. An interrupted call
- * can be repeated. A node that is the only member of its cluster does not need this function: dqlitepy_node_start
- * accepts its new address.
+ * Create the handle with the new address. The leader updates the address in the cluster's membership; the node keeps its data
+ * and its id, and gets its role back when it has caught up. The node looks for the leader at the addresses in the data directory
+ * and in the handle's cluster list. Without a leader, or while a node answers at the old address, nothing is changed. An
+ * interrupted call can be repeated. A node that is the only member of its cluster does not need this function:
+ * dqlitepy_node_start accepts its new address.
  *
  * @param handle the node, which must not run
  * @note Blocks as dqlitepy_node_start.
@@ -755,10 +755,11 @@ void dqlitepy_node_destroy(dqlitepy_handle handle);
  * Interrupts the calls that other threads make on this node handle, including calls that are queued behind another. Sessions and
  * other handles are not affected.
  *
- * The calls return DQLITEPY_INTERRUPTED (nothing was changed), DQLITEPY_UNKNOWN, or inside a transaction
- * DQLITEPY_TRANSACTION_LOST, because the connection is closed. A call that already has its answer keeps it. A statement
- * that runs on a node of this process stops, and its locks are free within a second. A start returns and continues in
- * the background. Stop and destroy are not interrupted.
+ * The calls return DQLITEPY_INTERRUPTED if nothing was changed, or DQLITEPY_UNKNOWN if something may have been. Inside a
+ * transaction they return DQLITEPY_TRANSACTION_LOST, because interrupting closes the connection. A call that already has its
+ * answer keeps it. A statement that runs on a node of this process stops, and its locks are free within a second. An interrupted
+ * dqlitepy_node_start returns, but the node continues to start in the background. dqlitepy_node_stop and dqlitepy_node_destroy
+ * are not interrupted.
  *
  * @param handle the node
  * @note Does not block.
@@ -801,9 +802,10 @@ int dqlitepy_node_set_read_mode(dqlitepy_handle handle,
 /**
  * Executes any number of SQL statements. Result rows are discarded.
  *
- * Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. Calls of
- * several threads on one handle wait for each other, and writes that wait are committed together, each with its own
- * result. If the leader changes during such a statement, the call waits for the next leader and applies it exactly once.
+ * Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. Calls of several
+ * threads on one handle wait for each other, and writes that wait are committed together, each with its own result. If the
+ * leader changes during a statement outside a transaction, the call waits for the next leader and applies the statement exactly
+ * once.
  *
  * @param handle a running node with an open database
  * @param sql NUL-terminated UTF-8
@@ -865,8 +867,8 @@ int dqlitepy_node_state(dqlitepy_handle handle,
  * @param leader_out receives the leader's address, or "" for DQLITEPY_PROBE_LIVE, which the caller frees with
  *   dqlitepy_free; NULL on failure
  * @note Blocks for about 3 s at most.
- * @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader or membership), DQLITEPY_STALE (it catches up),
- *   DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed), DQLITEPY_TIMEOUT,
+ * @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader or membership), DQLITEPY_STALE (the node is still
+ *   catching up), DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed), DQLITEPY_TIMEOUT,
  *   DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
  * @since 0.2.0
  */
@@ -929,8 +931,8 @@ int dqlitepy_node_set_snapshot_compression(dqlitepy_handle handle, int enabled);
  * Sets the one-way network latency from which Raft's timers are derived. The election timeout is 15 times the latency, and the
  * heartbeat interval is 1.5 times the latency.
  *
- * Use the same value on every member. A partitioned leader keeps answering reads until its own election timeout, so that timeout
- * must not be longer than another member's.
+ * Use the same value on every member. A partitioned leader keeps answering reads until its own election timeout expires. If
+ * another member's timeout were shorter, a new leader could be elected earlier, and those reads could be stale.
  *
  * @param handle a node that does not run
  * @param ms milliseconds, 1 to 3600000. Without this call, elections begin after 3 s and heartbeats come every 0.5 s
@@ -1028,8 +1030,8 @@ int dqlitepy_node_set_weight(dqlitepy_handle handle, unsigned long long weight);
  * Sets whether the node may create a cluster if its data directory is empty.
  *
  * A node with data always keeps its cluster. An empty node joins the cluster of any listed node that already has one. For a
- * cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. In that mode, the first listed node waits for the
- * other nodes if it has lost its data. In the default mode, it would create a second cluster if no other node answers. With
+ * cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. If the first listed node loses its data, that mode
+ * makes it wait for the other nodes. In the default mode, the node would create a second cluster if no other node answers. With
  * DQLITEPY_BOOTSTRAP_UNANIMOUS, starting the first listed node of a new cluster blocks until all other listed nodes are starting
  * too.
  *
@@ -1065,12 +1067,12 @@ int dqlitepy_node_set_cluster_id(dqlitepy_handle handle,
  * In file mode a snapshot writes only the changed pages, and is also taken when the changed pages fill the memory set aside for
  * them.
  *
- * In memory mode each snapshot writes all databases. With this call, all log entries since the last snapshot stay in memory.
- * Without this call, the library writes a snapshot in two cases: when the last snapshot and the log together are larger than the
- * databases by a fifth plus an allowance of 8 to 40 MB, and when the log is larger than both the last snapshot and 64 MB. After
- * such a snapshot, the log entries kept in memory total a sixteenth of the databases' size, between 32 and 256 MB, and number at
- * most 8192. A member that lacks no more than the kept entries catches up from them; a member that lags further fetches the pages
- * that differ.
+ * In memory mode each snapshot writes all databases. If you call this function, all log entries since the last snapshot stay in
+ * memory. If you do not, the library writes a snapshot in two cases: when the last snapshot and the log together are larger than
+ * the databases by a fifth plus an allowance of 8 to 40 MB, and when the log is larger than both the last snapshot and 64 MB.
+ * After such a snapshot, the log entries kept in memory total a sixteenth of the databases' size, between 32 and 256 MB, and
+ * number at most 8192. A lagging member catches up from the log if all entries that it lacks were kept. Otherwise it fetches the
+ * database pages that differ from its own.
  *
  * @param handle a node that does not run
  * @param threshold log entries between two snapshots, 1 or more
@@ -1118,8 +1120,8 @@ int dqlitepy_node_set_caller_threads(dqlitepy_handle handle, int enabled);
  * In file mode (dqlitepy_node_set_storage) the limit sizes the cache, and does not limit the databases. In memory mode the
  * databases may grow to the limit minus 64 MiB and minus a sixteenth of the limit, but at least to half of the limit. The leader
  * refuses a write that would grow them further with SQLITE_FULL (code 1013); reads and deletes go on. A member that cannot hold
- * what its leader sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the host
- * needs more than about 30 MiB for itself.
+ * what its leader sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the
+ * application that embeds the node needs more than about 30 MiB for itself.
  *
  * @param handle a node that does not run
  * @param bytes at least 16 MiB; 0 (default): the limit of the process's cgroup, if it has one; ULLONG_MAX: no limit
@@ -1133,9 +1135,9 @@ int dqlitepy_node_set_memory_limit(dqlitepy_handle handle,
 /**
  * Sets where the node keeps its databases: in memory, or in a file of its data directory.
  *
- * Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes. go-dqlite
- * and 0.2 cannot open a directory in file mode. If the node already runs in this process under another handle, starting this
- * handle does not change the node's mode.
+ * Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes. Neither
+ * go-dqlite nor libdqlitepy 0.2 can open a data directory that uses DQLITEPY_STORAGE_FILE. If the node already runs in this
+ * process under another handle, starting this handle does not change the node's mode.
  *
  * @param handle a node that does not run
  * @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE
@@ -1149,9 +1151,9 @@ int dqlitepy_node_set_storage(dqlitepy_handle handle,
 /**
  * Blocks other processes from opening databases on this node, so that this process can restore a new cluster's databases first.
  *
- * The node answers requests to open a database as if it were not the leader, so those clients retry until their timeout.
- * Sessions of dqlitepy_session_open, databases that are open already, and requests about members are not affected. Call this on
- * every member that may become the leader.
+ * The node answers requests to open a database as if it were not the leader, so those clients retry until their timeout. This
+ * does not affect sessions opened with dqlitepy_session_open, databases that are already open, or membership requests. Call this
+ * function on every member that may become the leader.
  *
  * @param handle a node that does not run
  * @param exception NUL-terminated UTF-8: one database that clients may still open, or "" for none
@@ -1352,29 +1354,29 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * Asks a node for its position in the Raft log, its databases and its version. The node reports its own state, whether or not it
  * is the leader.
  *
- * The result is a JSON object such as
- * `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index": 30, "applied_index": 30,
- * "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`.
- * `leader` is the id of the leader that the node knows, or 0. Nodes of go-dqlite and of some builds of 0.2 do not know the
- * request: all fields except `failure_domain` and `weight` are then null.
+ * The result is a JSON object such as `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index": 30,
+ * "applied_index": 30, "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of the leader
+ * that the node knows, or 0. If the node runs go-dqlite or a build of libdqlitepy 0.2 that does not support this request, all
+ * fields except `failure_domain` and `weight` are null.
  *
  * The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
  * "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
  *
- * Since 0.3, each database also has a `version`: an entry of the log after which the node has applied no change to it. It is
- * null from nodes that run 0.2.
+ * Since 0.3, each database also has a `version`: a Raft log index after which the node has applied no change to that database.
+ * It is null if the node runs libdqlitepy 0.2.
  *
  * Since 0.3, `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
  *
  * Since 0.3, `doubt` is null unless the node may have lost acknowledged writes, and does not vote for that reason. It is then an
- * object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. The node needs "answers" from all
- * these members, or "entries" from one of them.
+ * object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If `waits_for` is "answers", the
+ * node waits for a reply from all of `members`. If it is "entries", the node waits for log entries from any one of them.
  *
- * Since 0.3, `storage` describes the node's pages, and each database has a `checksum`. Both are null from go-dqlite and 0.2.
- * `storage` has these members: `mode`, "memory" or "file"; `checksum` of all databases after the log entry `changed_index`, which
- * is the same on all healthy members; `differs`, true if the node has found a member with another checksum; `repairing`, true
- * while it does not serve because its databases are being replaced; `unrepaired_pages`, which are damaged now; and the counts
- * since its start, `damaged_pages`, `repaired_pages` and `mismatches`. A checksum is a string of 16 hexadecimal digits.
+ * Since 0.3, `storage` describes the node's pages, and each database has a `checksum`. Both are null if the node runs go-dqlite
+ * or libdqlitepy 0.2. `storage` has these members: `mode`, "memory" or "file"; `checksum` of all databases after the log entry
+ * `changed_index`, which is the same on all healthy members; `differs`, true if the node has found a member with another
+ * checksum; `repairing`, true while it does not serve because its databases are being replaced; `unrepaired_pages`, which are
+ * damaged now; and the counts since its start, `damaged_pages`, `repaired_pages` and `mismatches`. A checksum is a string of 16
+ * hexadecimal digits.
  *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node
@@ -1395,14 +1397,14 @@ int dqlitepy_client_status(dqlitepy_handle handle,
  *
  * The result is a JSON object with two lists. `members` has objects such as `{"id": 1, "address": "10.0.0.1:9001", "leader":
  * true, "error": null}`. `error` says why a member's sessions are missing: it does not answer, or it runs go-dqlite or
- * version 0.2. `sessions` has objects such as `{"id": 4711, "member": "10.0.0.1:9001", "peer": "10.0.0.7:51234", "pid": 812,
+ * libdqlitepy 0.2. `sessions` has objects such as `{"id": 4711, "member": "10.0.0.1:9001", "peer": "10.0.0.7:51234", "pid": 812,
  * "program": "python3", "extension": false, "database": "app.db", "state": "idle_in_transaction", "connected_ms": 90000,
  * "state_ms": 12000, "transaction_ms": 12500, "write_lock_ms": 12500, "waits_for": null, "statement": null}`.
  * docs/operating/sessions.md explains the fields. With TLS the client needs a member's certificate.
  *
  * @param handle the client
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
- * @note Blocks until the members have answered, for the client's timeout at most. Followers get 3 s.
+ * @note Blocks until the members have answered, for the client's timeout at most. Each follower has 3 s to answer.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (also: not a member's certificate), DQLITEPY_NOTFOUND (handle), DQLITEPY_NOLEADER,
  *   DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
  * @since 0.3.0
@@ -1445,8 +1447,8 @@ int dqlitepy_client_cancel_statement(dqlitepy_handle handle,
  * Sets the idle timeout of transactions. The node ends a session that has an open transaction and has sent nothing for this
  * long.
  *
- * The transaction is rolled back, and the client's next statement fails with the reason. The leader's value applies to transactions that
- * write, so use the same one on every member.
+ * The transaction is rolled back, and the client's next statement fails with the reason. Use the same timeout on every member,
+ * because a transaction that writes is subject to the timeout of the current leader.
  *
  * @param handle a node that does not run
  * @param msecs milliseconds; 0 (default): transactions may stay idle for any time
@@ -1700,8 +1702,9 @@ int dqlitepy_session_set_timeout(dqlitepy_handle session, unsigned int msecs);
  * Sets how long a statement outside a transaction, or a BEGIN, is retried while other sessions lock the
  * database.
  *
- * The leader also waits by itself before it says that the database is locked (dqlitepy_node_set_busy_timeout).
- * `PRAGMA busy_timeout` limits both waits together; the setting that was made last applies.
+ * In each attempt, the leader also waits for the lock before it reports that the database is locked
+ * (dqlitepy_node_set_busy_timeout). `PRAGMA busy_timeout` limits the total of the retries and the leader's waits. This function
+ * and that PRAGMA override each other, so the one used last applies.
  *
  * @param session the session
  * @param msecs milliseconds (default: 10000); 0: one attempt
@@ -1744,8 +1747,9 @@ int dqlitepy_session_set_read_mode(dqlitepy_handle session,
  * The node of this process reports a change once it has applied it. From then on, reads in every read mode see the change. Other
  * calls on the session run meanwhile.
  *
- * A session without a node, or on a spare or a removed member, asks the leader every 50 ms instead. Its versions may be
- * higher than those of the members, and its first call, and the first with a new leader, may return without a change.
+ * A session polls the leader every 50 ms instead if it has no node in this process, or if its node is a spare (holds no data) or
+ * was removed from the cluster. Such a session may return higher versions than sessions on the members do. Its first call, and
+ * its first call after a change of leader, may return although the database has not changed.
  *
  * @param session the session
  * @param since the version that the caller knows; 0 returns at once unless the database was never written to
@@ -2057,8 +2061,9 @@ int dqlitepy_statement_exec_batch(dqlitepy_handle statement, int64_t *rows_affec
 /**
  * Moves to the next row.
  *
- * After a failure every further step returns the same code. Rows from a queue do not block and return DQLITEPY_MORE when
- * all rows that have arrived were read (dqlitepy_queue_rows_more).
+ * After a failure every further step returns the same code. If the query was submitted to a queue, this function never blocks,
+ * and instead returns DQLITEPY_MORE once all rows received so far have been read; dqlitepy_queue_rows_more requests the next
+ * ones.
  *
  * @param rows the rows
  * @note Blocks until the row has arrived, for the session's timeout at most. Most rows are there already.
@@ -2185,8 +2190,9 @@ int dqlitepy_rows_fetch(dqlitepy_handle rows, dqlitepy_value *values, uint64_t m
 /**
  * Closes a query's rows, even if some are unread. Borrowed values become invalid.
  *
- * Remaining rows are read and dropped if they are few, belong to a write, or if the session has a transaction, temporary
- * tables or settings. Otherwise the connection is closed, and the session opens a new one when it needs it.
+ * The remaining rows are read and discarded if there are only a few, if the statement writes, or if closing the connection would
+ * lose the session's transaction, temporary tables or settings. Otherwise the connection is closed, and the session opens a new
+ * one when it needs it.
  *
  * @param rows the rows, which are closed whatever is returned
  * @note Blocks for the session's timeout at most.
@@ -2336,8 +2342,9 @@ int dqlitepy_session_exec_script(dqlitepy_handle session,
  * Reads the pages of the session's database that have changed since a version, or all pages.
  *
  * All pages belong to one snapshot, which has everything that was committed before the call and nothing of an open transaction.
- * They arrive in rising order, and `take` is called at least once. The leader tracks changes only from the first such call on.
- * After a change of leader, a restart, a deletion or a restore it sends all pages.
+ * They arrive in rising order, and `take` is called at least once. The leader begins to track changed pages only when this
+ * function is first called. It sends all pages again after a change of leader or a restart, and after the database was deleted
+ * or restored.
  *
  * @param session the session, whose other calls wait until this one is done
  * @param lineage from an earlier call; 0 for all pages
@@ -2364,14 +2371,15 @@ int dqlitepy_session_read_pages(dqlitepy_handle session,
  * Opens a queue, which executes requests on threads of the library and collects their results. The caller needs no
  * thread and never blocks.
  *
- * One queue serves any number of sessions. Each request has a `token`, any number, that returns with its result; each
- * submitted request gives exactly one result. Requests on one session, its statements and its rows run in the order of
- * submission. Sessions run in parallel, up to 64 at a time, and more if they are inside a transaction.
+ * One queue serves any number of sessions. Each request has a `token`, any number, that returns with its result; each submitted
+ * request gives exactly one result. Requests on one session, its statements and its rows run in the order of submission. Up to
+ * 64 sessions run in parallel. Sessions inside a transaction may exceed that limit.
  *
  * All functions dqlitepy_queue_session_..., dqlitepy_queue_statement_... and dqlitepy_queue_rows_... copy their arguments, do
  * not block, and return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_FULL, DQLITEPY_SHUTDOWN (the queue was
  * closed) or DQLITEPY_INTERNAL (no thread). The request was submitted only if they return DQLITEPY_OK. A request for closing
- * something is executed even if no thread is available. The result has the codes of the equivalent blocking function.
+ * something is executed even if no thread is available. The `code` in a request's result is what the equivalent blocking
+ * function would return.
  *
  * @param capacity the maximum number of requests whose results have not been polled yet: 1 to 1048576; 0: 4096
  * @param queue_out receives the queue, which the caller closes with dqlitepy_queue_close; 0 on failure
@@ -2527,9 +2535,10 @@ int dqlitepy_queue_session_exec(dqlitepy_handle queue,
  * Queues an asynchronous dqlitepy_session_await_change, which completes when the session's database changes. The result's `tail`
  * member holds the database's new version.
  *
- * The request has no time limit and occupies no thread, and other requests on the session run meanwhile. It ends with a
- * change, with dqlitepy_queue_cancel, with DQLITEPY_SHUTDOWN when the node stops or a session without a node is closed,
- * or with DQLITEPY_MISUSE if it would have to ask a leader of go-dqlite.
+ * The request has no time limit and occupies no thread, and other requests on the session run meanwhile. It completes when the
+ * database changes or dqlitepy_queue_cancel cancels it. It fails with DQLITEPY_SHUTDOWN when the session's node stops or, if the
+ * session has no node in this process, when the session is closed. It fails with DQLITEPY_MISUSE if it needs to ask the leader
+ * for the version and the leader runs go-dqlite.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2655,7 +2664,7 @@ int dqlitepy_queue_statement_exec_batch(dqlitepy_handle queue, uint64_t token, d
  * Requests the next rows of a query after a read has returned DQLITEPY_MORE. The caller can continue reading once this request
  * completes with DQLITEPY_OK.
  *
- * At most one message of rows, about 64 KiB or one row, is in memory.
+ * The library holds only one response from the node in memory at a time: about 64 KiB of rows, or a single larger row.
  *
  * @param queue the queue
  * @param token is returned with the result
@@ -2721,8 +2730,8 @@ int dqlitepy_directory_addresses(const char *path, char **csv_out);
  *
  * The calls come from one thread of the library, one at a time, and may use any function of this library. A slow callback does
  * not delay the library: messages are dropped instead, and their number is logged. The previous callback gets up to one second
- * to receive the pending messages, and is never called after this function returns. Called from inside a callback, this function
- * returns at once, and the running call is the last one. A forked child begins without a callback.
+ * to receive the pending messages, and is never called after this function returns. If the previous callback itself calls this
+ * function, the function returns at once, and that callback is not called again. A forked child begins without a callback.
  *
  * @param callback the function; NULL removes the current one
  * @param data passed to each call; must stay valid until the callback is replaced or removed
@@ -2734,8 +2743,8 @@ int dqlitepy_set_log_callback(dqlitepy_log_callback callback,
                               void *data);
 
 /**
- * Returns the metrics of the whole process. They cover all activity of nodes, clients and sessions since the library was loaded,
- * the number of handles, and each node that has a handle.
+ * Returns the metrics of the whole process. They include totals for all nodes, clients and sessions since the library was
+ * loaded, the number of open handles, and the metrics of each node that has an open handle.
  *
  * JSON is an object with a member for each metric: `{"type": ..., "help": ..., "samples": [{"labels": {...}, "value":
  * ...}]}`; a histogram has count, sum and buckets instead of value. The other format is Prometheus' text format 0.0.4
@@ -2797,9 +2806,9 @@ int dqlitepy_set_tls(const char *certificate,
 /**
  * Sets the certificate of a node. The node uses TLS for clients and for other members, and refuses connections without it.
  *
- * Without this call, a node uses `cluster.crt` and `cluster.key` of its data directory. If they do not exist, it uses what
- * dqlitepy_set_tls or the environment sets. The certificates of the other members have to be valid for the host in their
- * address or for the first DNS name of `certificate`.
+ * Without this call, a node uses `cluster.crt` and `cluster.key` of its data directory. If those files do not exist, it uses the
+ * default from dqlitepy_set_tls or the environment. Each other member's certificate must be valid either for the host in that
+ * member's address or for the first DNS name in this node's `certificate`.
  *
  * @param handle a node that does not run
  * @param certificate as for dqlitepy_set_tls, but not NULL

@@ -130,8 +130,8 @@ pub(crate) const CHANGE: Duration = Duration::from_secs(5);
 /// the leader stops anyway and lets the others hold an election.
 pub(crate) const GIVE_LEAD: Duration = Duration::from_millis(500);
 
-/// The maximum replication lag, in bytes, of a voter to which a stopping leader transfers leadership. Writes are blocked while
-/// the voter catches up, so with more lag an election (about 0.1 s) is faster.
+/// The maximum replication lag, in bytes, of a voter to which a stopping leader transfers leadership. With more lag the leader
+/// skips the transfer, because waiting for the voter to catch up would block writes for longer than an election (about 0.1 s).
 pub(crate) const HEIR_LACKS: u64 = 1 << 20;
 
 /// The timeout for stopping a node.
@@ -156,8 +156,8 @@ pub(crate) const DATABASE_NAME: usize = 200;
 /// Suffixes that a database name must not have. The engine would treat `a.db-wal` as the WAL of the database `a.db`.
 pub(crate) const NO_DATABASE: [&str; 2] = ["-wal", "-journal"];
 
-/// The maximum size of a response, in bytes. It fits two values of SQLite's maximum size. Without a limit, a message header could
-/// announce 32 GiB.
+/// The maximum size of a response, in bytes. A response of this size can hold two values of SQLite's maximum size. The limit is
+/// needed because a message header can announce up to 32 GiB.
 pub(crate) const RESPONSE: u64 = 2 << 30;
 
 /// The maximum number of idle sessions kept for reuse, per database. Concurrent reads and the SQLite extension use these
@@ -208,8 +208,9 @@ pub(crate) const SESSION_BUSY: Duration = Duration::from_secs(10);
 pub(crate) const DRAIN_BYTES: usize = 256 << 10;
 pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(20);
 
-/// The maximum number of pipelined requests (sent without waiting for a response); `PIPELINE_BYTES` limits their total size. The
-/// responses, 24 bytes each, fit into any socket buffer, so the two sides cannot deadlock.
+/// The maximum number of pipelined requests (sent without waiting for a response); `PIPELINE_BYTES` limits their total size. This
+/// many responses, 24 bytes each, fit into any socket buffer. The server therefore never blocks on writing a response while the
+/// client is still sending, which would be a deadlock.
 pub(crate) const PIPELINE: usize = 128;
 pub(crate) const PIPELINE_BYTES: usize = 64 << 10;
 
@@ -231,7 +232,8 @@ pub(crate) const LOAD_TRANSACTION: usize = 4 << 20;
 pub(crate) const LOAD_BATCH: usize = 512 << 10;
 pub(crate) const LOAD_ROWS: usize = 4096;
 
-/// The maximum number of retries of a statement after a lost connection. The statement itself may be causing the loss.
+/// The maximum number of retries of a statement after a lost connection. Retries are limited because the statement itself may be
+/// what breaks the connection.
 pub(crate) const REPEATS: u32 = 5;
 
 /// The shortest interval between two progress reports.

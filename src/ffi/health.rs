@@ -58,8 +58,8 @@ pub unsafe extern "C" fn dqlitepy_node_state(handle: dqlitepy_handle, json_out: 
 /// @param leader_out receives the leader's address, or "" for DQLITEPY_PROBE_LIVE, which the caller frees with
 ///   dqlitepy_free; NULL on failure
 /// @note Blocks for about 3 s at most.
-/// @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader or membership), DQLITEPY_STALE (it catches up),
-///   DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed), DQLITEPY_TIMEOUT,
+/// @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader or membership), DQLITEPY_STALE (the node is still
+///   catching up), DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed), DQLITEPY_TIMEOUT,
 ///   DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
 /// @since 0.2.0
 ///

@@ -36,8 +36,8 @@ unsafe impl Sync for Data {}
 ///
 /// The calls come from one thread of the library, one at a time, and may use any function of this library. A slow callback does
 /// not delay the library: messages are dropped instead, and their number is logged. The previous callback gets up to one second
-/// to receive the pending messages, and is never called after this function returns. Called from inside a callback, this function
-/// returns at once, and the running call is the last one. A forked child begins without a callback.
+/// to receive the pending messages, and is never called after this function returns. If the previous callback itself calls this
+/// function, the function returns at once, and that callback is not called again. A forked child begins without a callback.
 ///
 /// @param callback the function; NULL removes the current one
 /// @param data passed to each call; must stay valid until the callback is replaced or removed

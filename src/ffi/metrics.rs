@@ -41,8 +41,8 @@ fn count<T: Object>(families: &mut Families) {
     );
 }
 
-/// Returns the metrics of the whole process. They cover all activity of nodes, clients and sessions since the library was loaded,
-/// the number of handles, and each node that has a handle.
+/// Returns the metrics of the whole process. They include totals for all nodes, clients and sessions since the library was
+/// loaded, the number of open handles, and the metrics of each node that has an open handle.
 ///
 /// JSON is an object with a member for each metric: `{"type": ..., "help": ..., "samples": [{"labels": {...}, "value":
 /// ...}]}`; a histogram has count, sum and buckets instead of value. The other format is Prometheus' text format 0.0.4

@@ -94,7 +94,7 @@ pub struct dqlitepy_completion {
     pub handle: dqlitepy_handle,
     /// The rowid of the last inserted row, as in `last_insert_id_out` of dqlitepy_session_exec.
     pub last_insert_id: i64,
-    /// The number of changed rows, as in `rows_affected_out` of dqlitepy_session_exec. For a batch, the sum over all sets.
+    /// The number of changed rows, as in `rows_affected_out` of dqlitepy_session_exec. For a batch, this is the total.
     pub rows_affected: i64,
     /// The number of SQL bytes that a prepare request consumed, as in `tail_out` of dqlitepy_session_prepare. For
     /// dqlitepy_queue_session_await_change, the database's new version.

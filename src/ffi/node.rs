@@ -123,8 +123,8 @@ fn tell_warning(node: &Node) {
 ///
 /// Of the remaining members, choose the one with the newest log: the highest `last_term` in dqlitepy_node_metrics, and among
 /// those the highest `last_index`. Writes that only the lost members had are gone. Start the other members with empty directories
-/// and the cluster list. Never start them or the lost members with their old data, because they would still belong to the former
-/// cluster. The address may differ from the former one.
+/// and the cluster list. Never start any other member, remaining or lost, with its old data, because it would still belong to the
+/// former cluster. The recovered node may use a different address than before.
 ///
 /// @param handle the node, which must not run; later starts use dqlitepy_node_start
 /// @note Blocks as dqlitepy_node_start.
@@ -143,11 +143,11 @@ pub extern "C" fn dqlitepy_node_recover(handle: dqlitepy_handle) -> c_int {
 /// Starts a member of a cluster at a new address, for example after a new DHCP lease or in a new container. Call it once
 /// instead of dqlitepy_node_start.
 ///
-/// Create the handle with the new address. The leader replaces the address; the node keeps its data and its id, and gets
-/// its role back when it has caught up. The leader is searched at the addresses in the data directory and in the handle's
-/// cluster list. Without a leader, or while a node answers at the old address, nothing is changed. An interrupted call
-/// can be repeated. A node that is the only member of its cluster does not need this function: dqlitepy_node_start
-/// accepts its new address.
+/// Create the handle with the new address. The leader updates the address in the cluster's membership; the node keeps its data
+/// and its id, and gets its role back when it has caught up. The node looks for the leader at the addresses in the data directory
+/// and in the handle's cluster list. Without a leader, or while a node answers at the old address, nothing is changed. An
+/// interrupted call can be repeated. A node that is the only member of its cluster does not need this function:
+/// dqlitepy_node_start accepts its new address.
 ///
 /// @param handle the node, which must not run
 /// @note Blocks as dqlitepy_node_start.
@@ -209,10 +209,11 @@ pub extern "C" fn dqlitepy_node_destroy(handle: dqlitepy_handle) {
 /// Interrupts the calls that other threads make on this node handle, including calls that are queued behind another. Sessions and
 /// other handles are not affected.
 ///
-/// The calls return DQLITEPY_INTERRUPTED (nothing was changed), DQLITEPY_UNKNOWN, or inside a transaction
-/// DQLITEPY_TRANSACTION_LOST, because the connection is closed. A call that already has its answer keeps it. A statement
-/// that runs on a node of this process stops, and its locks are free within a second. A start returns and continues in
-/// the background. Stop and destroy are not interrupted.
+/// The calls return DQLITEPY_INTERRUPTED if nothing was changed, or DQLITEPY_UNKNOWN if something may have been. Inside a
+/// transaction they return DQLITEPY_TRANSACTION_LOST, because interrupting closes the connection. A call that already has its
+/// answer keeps it. A statement that runs on a node of this process stops, and its locks are free within a second. An interrupted
+/// dqlitepy_node_start returns, but the node continues to start in the background. dqlitepy_node_stop and dqlitepy_node_destroy
+/// are not interrupted.
 ///
 /// @param handle the node
 /// @note Does not block.
@@ -270,9 +271,10 @@ pub extern "C" fn dqlitepy_node_set_read_mode(handle: dqlitepy_handle, mode: c_i
 
 /// Executes any number of SQL statements. Result rows are discarded.
 ///
-/// Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. Calls of
-/// several threads on one handle wait for each other, and writes that wait are committed together, each with its own
-/// result. If the leader changes during such a statement, the call waits for the next leader and applies it exactly once.
+/// Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. Calls of several
+/// threads on one handle wait for each other, and writes that wait are committed together, each with its own result. If the
+/// leader changes during a statement outside a transaction, the call waits for the next leader and applies the statement exactly
+/// once.
 ///
 /// @param handle a running node with an open database
 /// @param sql NUL-terminated UTF-8

@@ -15,7 +15,8 @@ use crate::node::{Bootstrap, Config, Node};
 
 /// Log retention strategy: keeps a fixed number of Raft log entries after a snapshot has covered them. Since 0.2.0.
 pub const DQLITEPY_TRAILING_STATIC: c_int = 0;
-/// Log retention strategy: keeps fewer Raft log entries after a snapshot if they are larger than the snapshot. Since 0.2.0.
+/// Log retention strategy: like DQLITEPY_TRAILING_STATIC, but keeps fewer entries if their total size exceeds that of the
+/// snapshot. Since 0.2.0.
 pub const DQLITEPY_TRAILING_DYNAMIC: c_int = 1;
 
 /// Bootstrap mode: the node creates a cluster if it has no member list or is the first node in that list. Since 0.2.0.
@@ -111,8 +112,8 @@ pub extern "C" fn dqlitepy_node_set_snapshot_compression(handle: dqlitepy_handle
 /// Sets the one-way network latency from which Raft's timers are derived. The election timeout is 15 times the latency, and the
 /// heartbeat interval is 1.5 times the latency.
 ///
-/// Use the same value on every member. A partitioned leader keeps answering reads until its own election timeout, so that timeout
-/// must not be longer than another member's.
+/// Use the same value on every member. A partitioned leader keeps answering reads until its own election timeout expires. If
+/// another member's timeout were shorter, a new leader could be elected earlier, and those reads could be stale.
 ///
 /// @param handle a node that does not run
 /// @param ms milliseconds, 1 to 3600000. Without this call, elections begin after 3 s and heartbeats come every 0.5 s
@@ -251,8 +252,8 @@ pub extern "C" fn dqlitepy_node_set_weight(handle: dqlitepy_handle, weight: c_ul
 /// Sets whether the node may create a cluster if its data directory is empty.
 ///
 /// A node with data always keeps its cluster. An empty node joins the cluster of any listed node that already has one. For a
-/// cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. In that mode, the first listed node waits for the
-/// other nodes if it has lost its data. In the default mode, it would create a second cluster if no other node answers. With
+/// cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. If the first listed node loses its data, that mode
+/// makes it wait for the other nodes. In the default mode, the node would create a second cluster if no other node answers. With
 /// DQLITEPY_BOOTSTRAP_UNANIMOUS, starting the first listed node of a new cluster blocks until all other listed nodes are starting
 /// too.
 ///
@@ -309,12 +310,12 @@ pub unsafe extern "C" fn dqlitepy_node_set_cluster_id(handle: dqlitepy_handle, c
 /// In file mode a snapshot writes only the changed pages, and is also taken when the changed pages fill the memory set aside for
 /// them.
 ///
-/// In memory mode each snapshot writes all databases. With this call, all log entries since the last snapshot stay in memory.
-/// Without this call, the library writes a snapshot in two cases: when the last snapshot and the log together are larger than the
-/// databases by a fifth plus an allowance of 8 to 40 MB, and when the log is larger than both the last snapshot and 64 MB. After
-/// such a snapshot, the log entries kept in memory total a sixteenth of the databases' size, between 32 and 256 MB, and number at
-/// most 8192. A member that lacks no more than the kept entries catches up from them; a member that lags further fetches the
-/// pages that differ.
+/// In memory mode each snapshot writes all databases. If you call this function, all log entries since the last snapshot stay in
+/// memory. If you do not, the library writes a snapshot in two cases: when the last snapshot and the log together are larger than
+/// the databases by a fifth plus an allowance of 8 to 40 MB, and when the log is larger than both the last snapshot and 64 MB.
+/// After such a snapshot, the log entries kept in memory total a sixteenth of the databases' size, between 32 and 256 MB, and
+/// number at most 8192. A lagging member catches up from the log if all entries that it lacks were kept. Otherwise it fetches the
+/// database pages that differ from its own.
 ///
 /// @param handle a node that does not run
 /// @param threshold log entries between two snapshots, 1 or more
@@ -390,8 +391,8 @@ pub extern "C" fn dqlitepy_node_set_caller_threads(handle: dqlitepy_handle, enab
 /// In file mode (dqlitepy_node_set_storage) the limit sizes the cache, and does not limit the databases. In memory mode the
 /// databases may grow to the limit minus 64 MiB and minus a sixteenth of the limit, but at least to half of the limit. The leader
 /// refuses a write that would grow them further with SQLITE_FULL (code 1013); reads and deletes go on. A member that cannot hold
-/// what its leader sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the host
-/// needs more than about 30 MiB for itself.
+/// what its leader sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the
+/// application that embeds the node needs more than about 30 MiB for itself.
 ///
 /// @param handle a node that does not run
 /// @param bytes at least 16 MiB; 0 (default): the limit of the process's cgroup, if it has one; ULLONG_MAX: no limit
@@ -408,9 +409,9 @@ pub extern "C" fn dqlitepy_node_set_memory_limit(handle: dqlitepy_handle, bytes:
 
 /// Sets where the node keeps its databases: in memory, or in a file of its data directory.
 ///
-/// Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes.
-/// go-dqlite and 0.2 cannot open a directory in file mode. If the node already runs in this process under another handle,
-/// starting this handle does not change the node's mode.
+/// Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes. Neither
+/// go-dqlite nor libdqlitepy 0.2 can open a data directory that uses DQLITEPY_STORAGE_FILE. If the node already runs in this
+/// process under another handle, starting this handle does not change the node's mode.
 ///
 /// @param handle a node that does not run
 /// @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE

@@ -47,8 +47,9 @@ pub type dqlitepy_pages_callback =
 /// Reads the pages of the session's database that have changed since a version, or all pages.
 ///
 /// All pages belong to one snapshot, which has everything that was committed before the call and nothing of an open transaction.
-/// They arrive in rising order, and `take` is called at least once. The leader tracks changes only from the first such call on.
-/// After a change of leader, a restart, a deletion or a restore it sends all pages.
+/// They arrive in rising order, and `take` is called at least once. The leader begins to track changed pages only when this
+/// function is first called. It sends all pages again after a change of leader or a restart, and after the database was deleted
+/// or restored.
 ///
 /// @param session the session, whose other calls wait until this one is done
 /// @param lineage from an earlier call; 0 for all pages

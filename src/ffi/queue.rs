@@ -24,14 +24,15 @@ fn submit(queue: dqlitepy_handle, token: u64, work: impl FnOnce() -> Result<Work
 /// Opens a queue, which executes requests on threads of the library and collects their results. The caller needs no
 /// thread and never blocks.
 ///
-/// One queue serves any number of sessions. Each request has a `token`, any number, that returns with its result; each
-/// submitted request gives exactly one result. Requests on one session, its statements and its rows run in the order of
-/// submission. Sessions run in parallel, up to 64 at a time, and more if they are inside a transaction.
+/// One queue serves any number of sessions. Each request has a `token`, any number, that returns with its result; each submitted
+/// request gives exactly one result. Requests on one session, its statements and its rows run in the order of submission. Up to
+/// 64 sessions run in parallel. Sessions inside a transaction may exceed that limit.
 ///
 /// All functions dqlitepy_queue_session_..., dqlitepy_queue_statement_... and dqlitepy_queue_rows_... copy their arguments, do
 /// not block, and return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_FULL, DQLITEPY_SHUTDOWN (the queue was
 /// closed) or DQLITEPY_INTERNAL (no thread). The request was submitted only if they return DQLITEPY_OK. A request for closing
-/// something is executed even if no thread is available. The result has the codes of the equivalent blocking function.
+/// something is executed even if no thread is available. The `code` in a request's result is what the equivalent blocking
+/// function would return.
 ///
 /// @param capacity the maximum number of requests whose results have not been polled yet: 1 to 1048576; 0: 4096
 /// @param queue_out receives the queue, which the caller closes with dqlitepy_queue_close; 0 on failure
@@ -307,9 +308,10 @@ pub unsafe extern "C" fn dqlitepy_queue_session_exec(
 /// Queues an asynchronous dqlitepy_session_await_change, which completes when the session's database changes. The result's `tail`
 /// member holds the database's new version.
 ///
-/// The request has no time limit and occupies no thread, and other requests on the session run meanwhile. It ends with a
-/// change, with dqlitepy_queue_cancel, with DQLITEPY_SHUTDOWN when the node stops or a session without a node is closed,
-/// or with DQLITEPY_MISUSE if it would have to ask a leader of go-dqlite.
+/// The request has no time limit and occupies no thread, and other requests on the session run meanwhile. It completes when the
+/// database changes or dqlitepy_queue_cancel cancels it. It fails with DQLITEPY_SHUTDOWN when the session's node stops or, if the
+/// session has no node in this process, when the session is closed. It fails with DQLITEPY_MISUSE if it needs to ask the leader
+/// for the version and the leader runs go-dqlite.
 ///
 /// @param queue the queue
 /// @param token is returned with the result
@@ -517,7 +519,7 @@ pub extern "C" fn dqlitepy_queue_statement_exec_batch(
 /// Requests the next rows of a query after a read has returned DQLITEPY_MORE. The caller can continue reading once this request
 /// completes with DQLITEPY_OK.
 ///
-/// At most one message of rows, about 64 KiB or one row, is in memory.
+/// The library holds only one response from the node in memory at a time: about 64 KiB of rows, or a single larger row.
 ///
 /// @param queue the queue
 /// @param token is returned with the result

@@ -31,8 +31,8 @@ pub const DQLITEPY_TIMEOUT: c_int = 100;
 /// The outcome is unknown, so check the data before you repeat the statement. If the leader is lost during a write, the library
 /// asks the next leader for the outcome, and returns this code only if no answer comes in time (docs/reference/errors.md). The
 /// message says what ended the call. The code also reports partial success: one of several statements could not run after earlier
-/// ones were applied, or a change was applied but its rows cannot be returned. After a COMMIT with this code, every call returns
-/// it until ROLLBACK. Since 0.2.0.
+/// ones were applied, or a change was applied but its rows cannot be returned. If a COMMIT returns this code, every later call on
+/// the session returns it too, until you run ROLLBACK. Since 0.2.0.
 pub const DQLITEPY_UNKNOWN: c_int = 101;
 /// The connection was lost while rows were being read, or on every automatic retry of the statement. Nothing was changed, and a
 /// retry is safe. Since 0.2.0.
@@ -44,10 +44,9 @@ pub const DQLITEPY_INTERRUPTED: c_int = 104;
 /// The queue holds as many requests as its capacity allows. Nothing was submitted: poll the queue, then submit again.
 /// Since 0.2.0.
 pub const DQLITEPY_FULL: c_int = 105;
-/// The connection was lost, and with it state that the session cannot restore: temporary tables, attached
-/// databases, PRAGMAs that are not plain settings, or a value of changes() that the statement needs (docs/reference/errors.md). Nothing
-/// was changed. The code is returned once: restore what the session needs, because the next call runs without it. Since
-/// 0.2.0.
+/// The connection was lost, and with it state that the session cannot restore: temporary tables, attached databases, PRAGMAs that
+/// are not plain settings, or a value of changes() that the statement needs (docs/reference/errors.md). Nothing was changed. Only
+/// one call returns this code, and later calls run without the lost state. Recreate that state before you continue. Since 0.2.0.
 pub const DQLITEPY_SETTINGS_LOST: c_int = 106;
 /// The node's local replica is too stale for the requested read mode, and DQLITEPY_READ_LOCAL_ONLY forbids asking the leader.
 /// Nothing was changed, and a retry is safe. Since 0.2.0.

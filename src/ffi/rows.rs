@@ -8,7 +8,7 @@ use crate::ffi::guard::{guard_always, guard_code, with};
 use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret};
 use crate::handle;
 
-/// Runs `call` on the rows behind `handle`, and records any error in their session.
+/// Runs `call` on the rows behind `handle`, and stores any error as the last error of their session.
 fn rows<T>(handle: dqlitepy_handle, call: impl FnOnce(&ResultRows) -> Result<T>) -> Result<T> {
     let rows = object::<ResultRows>(handle)?;
     call(&rows).inspect_err(|error| rows.session().note(error))
@@ -23,8 +23,9 @@ fn value<T>(handle: dqlitepy_handle, column: c_int, look: impl FnOnce(Value<'_>)
 
 /// Moves to the next row.
 ///
-/// After a failure every further step returns the same code. Rows from a queue do not block and return DQLITEPY_MORE when
-/// all rows that have arrived were read (dqlitepy_queue_rows_more).
+/// After a failure every further step returns the same code. If the query was submitted to a queue, this function never blocks,
+/// and instead returns DQLITEPY_MORE once all rows received so far have been read; dqlitepy_queue_rows_more requests the next
+/// ones.
 ///
 /// @param rows the rows
 /// @note Blocks until the row has arrived, for the session's timeout at most. Most rows are there already.
@@ -308,8 +309,9 @@ pub unsafe extern "C" fn dqlitepy_rows_fetch(
 
 /// Closes a query's rows, even if some are unread. Borrowed values become invalid.
 ///
-/// Remaining rows are read and dropped if they are few, belong to a write, or if the session has a transaction, temporary
-/// tables or settings. Otherwise the connection is closed, and the session opens a new one when it needs it.
+/// The remaining rows are read and discarded if there are only a few, if the statement writes, or if closing the connection would
+/// lose the session's transaction, temporary tables or settings. Otherwise the connection is closed, and the session opens a new
+/// one when it needs it.
 ///
 /// @param rows the rows, which are closed whatever is returned
 /// @note Blocks for the session's timeout at most.

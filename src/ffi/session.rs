@@ -14,7 +14,7 @@ use crate::limits::{self, Timeout};
 use crate::node::Node;
 use crate::tls;
 
-/// Runs `call` on the session behind `handle`, and records any error in that session.
+/// Runs `call` on the session behind `handle`, and stores any error as that session's last error.
 fn session<T>(handle: dqlitepy_handle, call: impl FnOnce(&Arc<SharedSession>) -> Result<T>) -> Result<T> {
     let session = object::<SharedSession>(handle)?;
     call(&session).inspect_err(|error| session.note(error))
@@ -387,8 +387,9 @@ pub extern "C" fn dqlitepy_session_set_timeout(session: dqlitepy_handle, msecs: 
 /// Sets how long a statement outside a transaction, or a BEGIN, is retried while other sessions lock the
 /// database.
 ///
-/// The leader also waits by itself before it says that the database is locked (dqlitepy_node_set_busy_timeout).
-/// `PRAGMA busy_timeout` limits both waits together; the setting that was made last applies.
+/// In each attempt, the leader also waits for the lock before it reports that the database is locked
+/// (dqlitepy_node_set_busy_timeout). `PRAGMA busy_timeout` limits the total of the retries and the leader's waits. This function
+/// and that PRAGMA override each other, so the one used last applies.
 ///
 /// @param session the session
 /// @param msecs milliseconds (default: 10000); 0: one attempt
@@ -437,8 +438,9 @@ pub extern "C" fn dqlitepy_session_set_read_mode(session: dqlitepy_handle, mode:
 /// The node of this process reports a change once it has applied it. From then on, reads in every read mode see the change. Other
 /// calls on the session run meanwhile.
 ///
-/// A session without a node, or on a spare or a removed member, asks the leader every 50 ms instead. Its versions may be
-/// higher than those of the members, and its first call, and the first with a new leader, may return without a change.
+/// A session polls the leader every 50 ms instead if it has no node in this process, or if its node is a spare (holds no data) or
+/// was removed from the cluster. Such a session may return higher versions than sessions on the members do. Its first call, and
+/// its first call after a change of leader, may return although the database has not changed.
 ///
 /// @param session the session
 /// @param since the version that the caller knows; 0 returns at once unless the database was never written to

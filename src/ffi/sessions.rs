@@ -14,14 +14,14 @@ use crate::sessions::Limits;
 ///
 /// The result is a JSON object with two lists. `members` has objects such as `{"id": 1, "address": "10.0.0.1:9001", "leader":
 /// true, "error": null}`. `error` says why a member's sessions are missing: it does not answer, or it runs go-dqlite or
-/// version 0.2. `sessions` has objects such as `{"id": 4711, "member": "10.0.0.1:9001", "peer": "10.0.0.7:51234", "pid": 812,
+/// libdqlitepy 0.2. `sessions` has objects such as `{"id": 4711, "member": "10.0.0.1:9001", "peer": "10.0.0.7:51234", "pid": 812,
 /// "program": "python3", "extension": false, "database": "app.db", "state": "idle_in_transaction", "connected_ms": 90000,
 /// "state_ms": 12000, "transaction_ms": 12500, "write_lock_ms": 12500, "waits_for": null, "statement": null}`.
 /// docs/operating/sessions.md explains the fields. With TLS the client needs a member's certificate.
 ///
 /// @param handle the client
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
-/// @note Blocks until the members have answered, for the client's timeout at most. Followers get 3 s.
+/// @note Blocks until the members have answered, for the client's timeout at most. Each follower has 3 s to answer.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (also: not a member's certificate), DQLITEPY_NOTFOUND (handle), DQLITEPY_NOLEADER,
 ///   DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
 /// @since 0.3.0
@@ -113,8 +113,8 @@ pub extern "C" fn dqlitepy_client_cancel_statement(handle: dqlitepy_handle, sess
 /// Sets the idle timeout of transactions. The node ends a session that has an open transaction and has sent nothing for this
 /// long.
 ///
-/// The transaction is rolled back, and the client's next statement fails with the reason. The leader's value applies to transactions that
-/// write, so use the same one on every member.
+/// The transaction is rolled back, and the client's next statement fails with the reason. Use the same timeout on every member,
+/// because a transaction that writes is subject to the timeout of the current leader.
 ///
 /// @param handle a node that does not run
 /// @param msecs milliseconds; 0 (default): transactions may stay idle for any time

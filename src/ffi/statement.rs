@@ -8,7 +8,7 @@ use crate::ffi::guard::{guard, guard_always, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_value, object, rows_handle};
 use crate::handle;
 
-/// Runs `call` on the statement behind `handle`, and records any error in its session.
+/// Runs `call` on the statement behind `handle`, and stores any error as the last error of its session.
 fn statement<T>(handle: dqlitepy_handle, call: impl FnOnce(&PreparedStatement) -> Result<T>) -> Result<T> {
     let statement = object::<PreparedStatement>(handle)?;
     call(&statement).inspect_err(|error| statement.session().note(error))

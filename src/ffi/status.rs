@@ -12,29 +12,29 @@ use crate::render::Tree;
 /// Asks a node for its position in the Raft log, its databases and its version. The node reports its own state, whether or not it
 /// is the leader.
 ///
-/// The result is a JSON object such as
-/// `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index": 30, "applied_index": 30,
-/// "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`.
-/// `leader` is the id of the leader that the node knows, or 0. Nodes of go-dqlite and of some builds of 0.2 do not know the
-/// request: all fields except `failure_domain` and `weight` are then null.
+/// The result is a JSON object such as `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index": 30,
+/// "applied_index": 30, "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of the leader
+/// that the node knows, or 0. If the node runs go-dqlite or a build of libdqlitepy 0.2 that does not support this request, all
+/// fields except `failure_domain` and `weight` are null.
 ///
 /// The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
 /// "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
 ///
-/// Since 0.3, each database also has a `version`: an entry of the log after which the node has applied no change to it. It is
-/// null from nodes that run 0.2.
+/// Since 0.3, each database also has a `version`: a Raft log index after which the node has applied no change to that database.
+/// It is null if the node runs libdqlitepy 0.2.
 ///
 /// Since 0.3, `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
 ///
 /// Since 0.3, `doubt` is null unless the node may have lost acknowledged writes, and does not vote for that reason. It is then an
-/// object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. The node needs "answers" from all
-/// these members, or "entries" from one of them.
+/// object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If `waits_for` is "answers", the
+/// node waits for a reply from all of `members`. If it is "entries", the node waits for log entries from any one of them.
 ///
-/// Since 0.3, `storage` describes the node's pages, and each database has a `checksum`. Both are null from go-dqlite and 0.2.
-/// `storage` has these members: `mode`, "memory" or "file"; `checksum` of all databases after the log entry `changed_index`, which
-/// is the same on all healthy members; `differs`, true if the node has found a member with another checksum; `repairing`, true
-/// while it does not serve because its databases are being replaced; `unrepaired_pages`, which are damaged now; and the counts
-/// since its start, `damaged_pages`, `repaired_pages` and `mismatches`. A checksum is a string of 16 hexadecimal digits.
+/// Since 0.3, `storage` describes the node's pages, and each database has a `checksum`. Both are null if the node runs go-dqlite
+/// or libdqlitepy 0.2. `storage` has these members: `mode`, "memory" or "file"; `checksum` of all databases after the log entry
+/// `changed_index`, which is the same on all healthy members; `differs`, true if the node has found a member with another
+/// checksum; `repairing`, true while it does not serve because its databases are being replaced; `unrepaired_pages`, which are
+/// damaged now; and the counts since its start, `damaged_pages`, `repaired_pages` and `mismatches`. A checksum is a string of 16
+/// hexadecimal digits.
 ///
 /// @param handle the client
 /// @param address NUL-terminated UTF-8 "host:port" of the node

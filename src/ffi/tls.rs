@@ -68,9 +68,9 @@ pub unsafe extern "C" fn dqlitepy_set_tls(
 
 /// Sets the certificate of a node. The node uses TLS for clients and for other members, and refuses connections without it.
 ///
-/// Without this call, a node uses `cluster.crt` and `cluster.key` of its data directory. If they do not exist, it uses what
-/// dqlitepy_set_tls or the environment sets. The certificates of the other members have to be valid for the host in their
-/// address or for the first DNS name of `certificate`.
+/// Without this call, a node uses `cluster.crt` and `cluster.key` of its data directory. If those files do not exist, it uses the
+/// default from dqlitepy_set_tls or the environment. Each other member's certificate must be valid either for the host in that
+/// member's address or for the first DNS name in this node's `certificate`.
 ///
 /// @param handle a node that does not run
 /// @param certificate as for dqlitepy_set_tls, but not NULL

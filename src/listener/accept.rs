@@ -15,8 +15,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Acceptor {
     listener: Listening,
     token: u64,
-    /// A spare descriptor. When the process runs out of descriptors, it is closed so that a pending connection can be accepted
-    /// and rejected. Otherwise that connection would wake the listener forever.
+    /// A spare descriptor. When the process runs out of descriptors, the acceptor closes this one so that it can accept a pending
+    /// connection and close it at once. Otherwise the connection would stay pending, and epoll would report it again and again.
     reserve: Option<EventFd>,
     paused_until: Option<Instant>,
 }

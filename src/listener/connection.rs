@@ -34,7 +34,8 @@ pub(super) struct Connection {
     deadline: Option<Instant>,
 }
 
-/// Whether the connection meets the node's TLS requirement. Its first byte shows whether it uses TLS.
+/// Whether the connection meets the node's TLS requirement. This is `Unknown` until the client's first byte shows whether the
+/// client uses TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Encryption {
     Unknown {

@@ -74,8 +74,8 @@ pub unsafe extern "C" fn sqlite3_dqlitepy_init(
     })
 }
 
-/// Registers the extension's VFS as SQLite's default. An already registered VFS becomes the default again only if the current
-/// default is "unix", so that a program's own choice is respected.
+/// Registers the extension's VFS as SQLite's default. If the VFS is already registered, it becomes the default again only if the
+/// current default is "unix", because any other default was chosen by the program.
 ///
 /// # Safety
 /// `api` belongs to a SQLite that stays loaded.

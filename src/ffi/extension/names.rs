@@ -1,9 +1,9 @@
 //! Recognizes the journal and WAL file names of open replicated databases, so that these files are never accessed on disk.
 //!
 //! SQLite passes the same pointer for a given name each time, so names are matched by pointer address. A VFS stacked above ours
-//! may pass a copy, which is matched by its text instead. A name is not matched by its text if an ordinary database exists at the
-//! same path, because the journal may belong to that database. The two databases can share a path when the replicated one is
-//! opened by URI.
+//! may pass a copy, which is matched by its text instead. Matching by text has one exception. A replicated database that is
+//! opened by URI can have the same path as an ordinary database on disk. A copied name then does not match, because it may refer
+//! to the ordinary database's journal.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, OsStr, c_char};
@@ -53,7 +53,8 @@ impl Names {
     }
 
     /// Returns true if this database's journal cannot be told apart from the journal of an ordinary SQLite database at the same
-    /// path. Call it after the first read lock, by which time SQLite has looked for the journal.
+    /// path. Call it only after SQLite has taken its first read lock, because only then do we know whether the journal's name
+    /// reaches our VFS as the registered pointer or as a copy.
     pub(super) fn is_ambiguous(&self) -> bool {
         let is_passed_by_address = REGISTRY.get().lock().addresses.get(&self.journal) == Some(&true);
         !is_passed_by_address && is_plain_database(&self.path)
@@ -81,8 +82,8 @@ pub(super) fn path_of(name: &CStr) -> &Path {
     Path::new(OsStr::from_bytes(name.to_bytes()))
 }
 
-/// Returns true if `name` is the journal or WAL of an open replicated database. If the pointer itself is registered, also records
-/// that SQLite has passed it.
+/// Returns true if `name` is the journal or WAL of an open replicated database. If `name` is a registered pointer rather than a
+/// copy, also records that fact for `Names::is_ambiguous`.
 ///
 /// # Safety
 /// `name` is NULL or NUL-terminated.
