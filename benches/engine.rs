@@ -83,6 +83,18 @@ extern "C" fn restored(_: *mut c_void, _: u64) {}
 
 extern "C" fn changed(_: *mut c_void) {}
 
+extern "C" fn database_version(_: *mut c_void, _: *const c_char) -> u64 {
+    0
+}
+
+extern "C" fn snapshot_failed(_: *mut c_void, _: *const c_char) {}
+
+extern "C" fn profile(_: *mut c_void, _: *mut u8, _: usize) -> usize {
+    0
+}
+
+extern "C" fn answered(_: *mut c_void, _: usize, _: bool) {}
+
 fn main() {
     let Some(dir) = std::env::args().nth(1).filter(|arg| !arg.starts_with('-')) else {
         eprintln!("usage: engine DIRECTORY [ID]");
@@ -92,22 +104,46 @@ fn main() {
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let address = ADDRESS.get_or_init(|| CString::new(free.to_string()).unwrap());
     let dir = CString::new(dir).unwrap();
-    // SAFETY: a struct of C, whose numbers and pointers may all be zero: the engine's own settings.
-    let mut options: sys::glue_options = unsafe { std::mem::zeroed() };
-    options.id = std::env::args().nth(2).map_or(1, |id| id.parse().unwrap());
-    options.address = address.as_ptr();
-    options.dir = dir.as_ptr();
-    options.busy_timeout_ms = 5000;
-    options.snapshot_compression = true;
-    options.prepare = Some(if options.id == 1 { prepare } else { wait });
-    options.connect = Some(connect);
-    options.lost = Some(lost);
-    options.progress = Some(progress);
-    options.whole = Some(whole);
-    options.left_out = Some(left_out);
-    options.applied = Some(applied);
-    options.restored = Some(restored);
-    options.changed = Some(changed);
+    let id = std::env::args().nth(2).map_or(1, |id| id.parse().unwrap());
+    // Every field is named, so that a new callback is a compile error here and not a call of a null pointer.
+    let options = sys::glue_options {
+        id,
+        address: address.as_ptr(),
+        dir: dir.as_ptr(),
+        version: c"bare".as_ptr(),
+        busy_timeout_ms: 5000,
+        network_latency_ms: 0,
+        failure_domain: 0,
+        weight: 0,
+        snapshot_threshold: 0,
+        snapshot_trailing: 0,
+        snapshot_dynamic: false,
+        fetches_pages: false,
+        block_size: 0,
+        snapshot_compression: true,
+        caller_threads: false,
+        prepare: Some(if id == 1 { prepare } else { wait }),
+        connect: Some(connect),
+        lost: Some(lost),
+        progress: Some(progress),
+        whole: Some(whole),
+        left_out: Some(left_out),
+        applied: Some(applied),
+        restored: Some(restored),
+        database_version: Some(database_version),
+        changed: Some(changed),
+        snapshot_failed: Some(snapshot_failed),
+        profile: Some(profile),
+        answered: Some(answered),
+        data: ptr::null_mut(),
+        // The rest concerns only connections that the library hands to the engine.
+        arriving: 0,
+        pause_ms: 0,
+        unread_ms: 0,
+        unacknowledged_ms: 0,
+        check: None,
+        left: None,
+    };
     let mut node = ptr::null_mut();
     let mut reason = [0; 600];
     // SAFETY: the options and what they point to live until the end of main, the buffer has the size that is said.

@@ -37,6 +37,9 @@ void plain_open(struct plain *plain, const char *library, const char *dir)
 	}
 	plain_run(plain, "PRAGMA journal_mode=WAL");
 	plain_run(plain, "PRAGMA synchronous=FULL");
+	/* Grows the WAL past its first checkpoint. A commit that extends the file takes longer than the later ones, which overwrite it. */
+	plain_run(plain, "CREATE TABLE warm AS SELECT zeroblob(8000000)");
+	plain_run(plain, "DROP TABLE warm");
 }
 
 void plain_run(const struct plain *plain, const char *sql)
