@@ -117,7 +117,8 @@ pub(crate) fn spawn<T: Send + 'static>(
         .spawn(body)
 }
 
-/// Returns an id of the calling thread. Unlike `thread::current`, it also works in the host's thread destructors.
+/// Returns an id of the calling thread. Unlike `thread::current`, this also works while the thread is exiting and runs the host
+/// program's thread-local destructors.
 pub(crate) fn this_thread() -> RawPthread {
     // SAFETY: it takes nothing and cannot fail.
     unsafe { libc::pthread_self() }
@@ -210,7 +211,8 @@ impl Epoll {
         self.control(libc::EPOLL_CTL_ADD, fd, token, interest)
     }
 
-    /// Changes the events to wait for. Epoll then reports the current readiness again, so no edge is lost.
+    /// Changes the events to wait for. If `fd` is already ready for one of them, epoll reports that event even in edge-triggered
+    /// mode.
     pub(crate) fn modify(&self, fd: impl AsFd, token: u64, interest: Interest) -> io::Result<()> {
         self.control(libc::EPOLL_CTL_MOD, fd, token, interest)
     }
@@ -324,8 +326,8 @@ pub(crate) fn speaks(fd: impl AsFd) -> Option<bool> {
     }
 }
 
-/// Sends as much as possible without blocking. Never raises SIGPIPE, unlike the standard library's Unix streams in a host that
-/// does not ignore that signal.
+/// Sends as much as possible without blocking, and never raises SIGPIPE. A write to the standard library's `UnixStream` can raise
+/// that signal, which by default kills the host program.
 pub(crate) fn send_now(fd: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
     retry(|| {
         // SAFETY: `bytes` is readable for its length.

@@ -302,8 +302,9 @@ fn our_threads_block_the_hosts_signals() {
     assert_eq!(permanent.join().unwrap(), inside);
 }
 
-/// A dropped connection attempt is retried sooner than the kernel's one-second retry. Here the host drops it because its backlog
-/// is full, and then closes the port.
+/// `dial` repeats an unanswered connection attempt sooner than the kernel would, which is after one second. The first attempt
+/// gets no answer because the listener's backlog is full. The test then closes the listener, and measures how long `dial` takes
+/// to report the refusal.
 #[test]
 fn timed_an_attempt_that_is_swallowed_is_made_again_soon() {
     benchmark(Duration::from_millis(800), || {

@@ -13,9 +13,9 @@ use crate::node::directory::files::{self, CLUSTER_ID, REPLACED};
 
 /// The last line of the file `cluster-id` while the founding node is the cluster's only member.
 ///
-/// If this line is present but `cluster.yaml` lists several members, the node must have run with a 0.2 build of this library that
-/// does not update `cluster-id`. The stored cluster id is then discarded, because the node may have joined another cluster during
-/// that run.
+/// Some builds of libdqlitepy 0.2 do not update `cluster-id`. If this line is present but `cluster.yaml` lists several members,
+/// the node must have run with such a build, and may have joined another cluster during that run. `ClusterIdentity::load`
+/// therefore discards the stored identity in that case.
 const ALONE: &str = "alone\n";
 
 #[derive(Clone)]
@@ -84,8 +84,11 @@ pub(crate) const REPLACED_ADVICE: &str = "to join the recovered cluster, start t
     one for writes that the recovered cluster lacks. If the recovery was a mistake, stop the recovered cluster and delete the file \
     \"replaced\" in the data directory";
 
-/// Records in the file `REPLACED` that a recovered cluster has replaced the cluster `id`, and why. Without that file, old members
-/// that restart while the recovered cluster is down would accept writes that are later lost.
+/// Records in the file `REPLACED` that the cluster `id` is obsolete, because a recovery has created a new cluster from it.
+/// `reason` is the explanation to store.
+///
+/// The record outlasts a restart, during which the new cluster may be unreachable. Without it, the old members could
+/// resume the obsolete cluster and accept writes that the new cluster never receives.
 pub(crate) fn note_replacement(dir: &Path, id: ClusterId, reason: &str) -> Result<()> {
     files::replace(dir, REPLACED, &format!("{id}\n{reason}\n"))
 }

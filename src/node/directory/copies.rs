@@ -3,8 +3,8 @@
 //! The originals cannot hold a checksum, because they must keep go-dqlite's format. A copy is removed before its original changes
 //! and is written afterwards, so a crash leaves no outdated copy.
 //!
-//! go-dqlite and version 0.2 of this library change the originals without updating the copies. That is safe, because both also
-//! delete the file with the seed of the checksums (`manifest::token`). Without that seed, all copies are ignored.
+//! go-dqlite and libdqlitepy 0.2 change the originals without updating the copies. The outdated copies are never used, because
+//! verifying a copy needs the checksum seed (`manifest::token`), and both libraries delete the file that holds this seed.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};

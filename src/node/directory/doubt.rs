@@ -13,8 +13,8 @@ pub(crate) const ADVICE: &str = "Start this node and the members that it waits f
 
 /// If this node may have lost log entries, returns the members in cluster.yaml plus this node. Otherwise returns None.
 ///
-/// The engine needs this list to know which members to ask before it votes again, because its log may have lost membership
-/// changes. If the list is empty, the node keeps waiting and does not vote.
+/// Such a node must consult the other members before it votes again. The engine cannot rely on the log to name them, because the
+/// lost entries may include membership changes. The node does not resume voting if the returned list is empty.
 pub(crate) fn stored_members(dir: &Path, me: &Entry) -> Option<Vec<Entry>> {
     read(dir)?;
     let mut members: Vec<Entry> = Vec::new();

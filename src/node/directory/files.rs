@@ -23,7 +23,8 @@ pub(super) const CLUSTER_ID: &str = "cluster-id";
 pub(super) const REPLACED: &str = "replaced";
 const LOCK: &str = "dqlite-lock";
 
-/// The files that have a checksummed copy, in restore order. cluster.yaml is first because it is used to validate info.yaml.
+/// The files that have a checksummed copy, in the order in which they are restored from their copies. cluster.yaml comes first,
+/// because its member list is needed to decide whether a changed info.yaml is damaged or was replaced on purpose.
 const COPIED: [&str; 5] = [CLUSTER, INFO, CLUSTER_ID, JOIN, REPLACED];
 
 /// The content of the file `join` for `Join::Reset`. `NEW` below is the content for `Join::New`. go-dqlite always leaves the file
@@ -155,8 +156,8 @@ pub(crate) fn has_raft_state(dir: &Path) -> Result<bool> {
     Ok(list(dir)?.iter().any(|name| is_raft_file(name)))
 }
 
-/// Returns true if the directory has a raft log segment or a snapshot. Metadata files do not count: a spare has only those, and
-/// so does a node that crashed while founding a cluster.
+/// Returns true if the directory has a raft log segment or a snapshot. Raft's metadata files do not count, because they can exist
+/// without a log: on a spare, which receives no entries, and on a node that crashed while founding a cluster.
 pub(crate) fn has_raft_log(dir: &Path) -> Result<bool> {
     Ok(list(dir)?.iter().any(|name| is_raft_file(name) && !is_metadata(name)))
 }
@@ -298,7 +299,8 @@ pub(crate) fn check_unlocked(dir: &Path) -> Result<()> {
 pub(crate) struct DirectoryLock(File);
 
 impl DirectoryLock {
-    /// Locks the directory without waiting. Returns None on any failure, which the engine reports when it tries to start.
+    /// Locks the directory without waiting. Returns None on any failure. The caller need not report the failure, because the
+    /// engine takes the same lock when it starts and reports the error then.
     pub(crate) fn take(dir: &Path) -> Option<Self> {
         let mut options = OpenOptions::new();
         let file = options

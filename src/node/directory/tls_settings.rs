@@ -31,8 +31,8 @@ const POOLS: [(Rights, &str, &str); 2] = [
     (Rights::Reader, "DQLITEPY_TLS_READER_CA", "readers.crt"),
 ];
 
-/// The marker file that makes a node require TLS, unless a setting allows plain connections. Some 0.2 builds of this library read
-/// only this marker and ignore `TLS_OPTIONAL`.
+/// The marker file that makes a node require TLS, unless a setting allows plain connections. Some builds of libdqlitepy 0.2 know
+/// this marker but not `TLS_OPTIONAL`.
 const TLS_ONLY: Mark = Mark {
     name: "tls-only",
     text: "The node on this directory takes connections with TLS only.\n",
@@ -52,8 +52,8 @@ impl Mark {
         dir.join(self.name).exists()
     }
 
-    /// Writes this marker file, and then removes the marker file `other`. In this order, a crash cannot leave the directory
-    /// without either.
+    /// Writes this marker file, and then removes the marker file `other`. This order ensures that at least one of the two files
+    /// exists after a crash.
     fn replace(&self, other: &Self, dir: &Path) -> io::Result<()> {
         if !self.is_in(dir) {
             fs::write(dir.join(self.name), self.text)?;
@@ -167,8 +167,10 @@ pub(super) fn of_directory(dir: &Path) -> Result<Option<Arc<Tls>>> {
     own.for_node(pools).map(Some)
 }
 
-/// Returns true, and logs a warning, if the directory has data but no record of whether TLS is required. The node may have run
-/// without TLS before, so it must still accept plain connections. A directory without data is marked as requiring TLS.
+/// Returns true, and logs a warning, if the directory has Raft files but neither TLS marker file. The node may have run without
+/// TLS before, so it must still accept plain connections.
+///
+/// If the directory is new (no Raft files and no marker), this writes the marker `TLS_ONLY` and returns false.
 fn is_undecided(dir: &Path) -> Result<bool> {
     if TLS_ONLY.is_in(dir) || TLS_OPTIONAL.is_in(dir) {
         return Ok(false);

@@ -88,7 +88,7 @@ impl Node {
 }
 
 /// Connects to the leader, and returns the connection and the leader's address. Success also proves that this node is a member,
-/// because a leader that does not list the node is rejected.
+/// because the search accepts only a leader whose member list includes this node.
 fn find_leader(node: &Arc<Instance>, slot: &Arc<WakeSlot>, deadline: Instant) -> Result<(Conn, String)> {
     if let Some(reason) = node.background().why_unjoined() {
         let message = format!("the node has not joined a cluster yet: {reason}");

@@ -198,8 +198,10 @@ impl Node {
         running.instance.warning().map(str::to_owned)
     }
 
-    /// Begins starting the node and returns the `Launch` to wait on. Reuses a `Launch` that is already in progress. Returns None
-    /// if the node is already running but no `start` call has succeeded yet, for example because it is still joining its cluster.
+    /// Begins starting the node and returns the `Launch` to wait on. Reuses a `Launch` that is already in progress.
+    ///
+    /// Returns None if there is nothing to launch, because an earlier `start` call left the node running but did not succeed, or
+    /// the node is still joining a cluster. The caller then only has to wait until the node has joined.
     fn launch(&self, goal: Goal, deadline: Instant) -> Result<Option<Arc<Launch>>> {
         let _changing = self.change(deadline)?;
         let mut phase = self.phase();

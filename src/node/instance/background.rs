@@ -14,8 +14,8 @@ use crate::net::{self};
 use crate::node::directory::files::{self};
 use crate::node::instance::Instance;
 
-/// The delay between a membership change and the background thread's next check. It gives a client that adds a member time to
-/// assign a role before the thread does.
+/// The delay between a membership change and the background thread's next check of the members' roles. A client that has just
+/// added a member can use this time to assign the member's role, before the thread assigns one automatically.
 const AFTER_NEWS: Duration = Duration::from_millis(500);
 
 /// The timeout for finding the leader, and for fetching its member list.
@@ -154,8 +154,8 @@ impl Background {
         self.state.lock().stopping
     }
 
-    /// Prepares to hand over this node's voter role, by keeping the background thread from reclaiming it before the next start.
-    /// Hold the returned guard during the handover. Returns None on timeout.
+    /// Prepares to hand over this node's voter role. After this call, the background thread does not reclaim the role until the
+    /// node is restarted. Hold the returned guard during the handover. Returns None on timeout.
     pub(crate) fn give_vote_away(&self, node: &Instance, deadline: Instant) -> Option<MutexGuard<'_, bool>> {
         let mut returns = self.returns.try_lock_until(deadline)?;
         *returns = false;

@@ -188,8 +188,8 @@ impl EngineCallbacks {
         *self.plan.lock() == Plan::Bootstrap
     }
 
-    /// Creates the cluster identity if this start founds or recovers a cluster. Call it only once a recovery has succeeded,
-    /// because the old members stop when they see the new identity.
+    /// Creates the cluster identity if this start founds or recovers a cluster. In a recovery, call it only after the recovery
+    /// has succeeded, because the members of the old cluster stop serving as soon as they see the new identity.
     pub(crate) fn name_cluster(&self, goal: Goal) -> Result<()> {
         let plan = *self.plan.lock();
         match plan {
@@ -351,7 +351,8 @@ impl EngineCallbacks {
         }
     }
 
-    /// Returns true if the data directory was deleted, moved or replaced. Later writes would be lost.
+    /// Returns true if the data directory was deleted, moved or replaced. The node must not continue in that case, because a
+    /// restart would not find the data that it writes.
     fn is_dir_gone(&self) -> bool {
         let dir = self.dir.clone();
         let now = self.look.within(LOOK_AT_DIR, move || files::identity(&dir));

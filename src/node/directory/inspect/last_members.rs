@@ -45,7 +45,9 @@ impl LastMembers {
         }
     }
 
-    /// Returns the latest member list, or None if it may be outdated, for example because the log ends before index `known_end`.
+    /// Returns the latest member list, or None if a later membership change may have been lost. `known_end` is the highest index
+    /// that the log is known to have reached. If the scanned entries end before that index, the missing ones may have held such a
+    /// change.
     pub(super) fn finish(self, known_end: u64) -> Option<Vec<Entry>> {
         self.members.filter(|_| self.end.is_none_or(|end| end >= known_end))
     }

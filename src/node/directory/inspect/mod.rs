@@ -64,7 +64,8 @@ pub(crate) struct Damage {
     /// Whether the damage affects the stored term and vote.
     pub(crate) of_votes: bool,
     pub(crate) salvage: Salvage,
-    /// Whether another voter can supply the lost entries. False if this node may have acknowledged them as the only voter.
+    /// Whether another voter can supply the log entries that the damage has destroyed. False if this node may have committed them
+    /// while it was the cluster's only voter.
     pub(crate) has_other_voters: bool,
     pub(crate) members: Vec<Entry>,
 }

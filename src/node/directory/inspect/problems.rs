@@ -113,10 +113,11 @@ fn has_other_voters(dir: &Path, me: &Entry, noted: &[Entry], in_log: &[Entry]) -
 }
 
 /// Returns true if this node was the cluster's only voter at the end of its log, and so may hold the only copy of acknowledged
-/// entries. Earlier periods do not matter, because a member receives the log before it becomes a voter.
+/// entries. Having been the only voter at an earlier time does not count, because any voter added since has received the entries
+/// from that time.
 ///
-/// `last_in_log` is the log's last member list. If the log may have lost a membership change, `noted` is used instead. That is
-/// the list in cluster.yaml, which lags slightly behind the log.
+/// `last_in_log` is the log's last member list, and `noted` is the list in cluster.yaml. `noted` can be slightly out of date, so
+/// it is used only if the log may have lost a membership change.
 fn was_only_voter(dir: &Path, me: &Entry, noted: &[Entry], last_in_log: Option<&[Entry]>) -> bool {
     // Neither list is complete while the node joins.
     if matches!(files::load_join(dir), Ok(Some(_))) {

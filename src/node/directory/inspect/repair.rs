@@ -15,7 +15,8 @@ pub(super) struct Repair<'a> {
     /// The node that the directory belongs to, if known.
     me: Option<&'a Entry>,
     members: &'a [Entry],
-    /// The prefix that is added to the names of damaged files. It has the same format as in an automatic repair.
+    /// The prefix, `corrupt-<time>-`, that the commands add to the names of damaged files. A node uses the same format when it
+    /// repairs its directory at startup.
     prefix: String,
     steps: Vec<String>,
 }

@@ -76,8 +76,10 @@ pub(super) fn plan(snapshots: &[Snapshot], segments: &[Segment], manifest: &Mani
 
 impl Salvage {
     /// Plans which log segments to keep: those that continue the log from index `self.reach` without a gap. Advances `self.reach`
-    /// past them, and marks the unusable segments for renaming. `is_numbered` is true if the indexes computed for open segments
-    /// can be trusted.
+    /// past them, and marks the unusable segments for renaming.
+    ///
+    /// If an open segment does not store its first index, that index is inferred from the preceding segments. Pass false for
+    /// `is_numbered` if one of those may be missing, so that the inferred indexes are not trusted.
     fn keep_log(&mut self, segments: &[&Segment], mut is_numbered: bool) {
         let covered = self.reach;
         for segment in segments {

@@ -23,8 +23,8 @@ pub(crate) struct Snapshot {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// No damage was found. For a snapshot older than the newest intact one, only the .meta file is verified, because the engine
-    /// never loads its data.
+    /// No damage was found. If a newer snapshot is intact, only this snapshot's .meta file was verified, because the engine loads
+    /// the databases from the newer snapshot.
     Whole,
     /// The file with the databases is missing or empty.
     NoContent,

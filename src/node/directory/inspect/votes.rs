@@ -55,8 +55,9 @@ pub(super) fn read(dir: &Path, has_log: bool, manifest: &Manifest) -> Votes {
     Votes { newest, problems }
 }
 
-/// Returns true if the term and vote read from the file `name` are consistent with the manifest: they equal the recorded ones, or
-/// are a valid later state.
+/// Returns true if `vote`, the term and vote read from the file `name`, is consistent with the manifest's record of that file and
+/// of the other metadata file. A `vote` that is newer than a recorded one must have a higher term, or have the same term and not
+/// change a vote that was already cast.
 fn agrees(manifest: &Manifest, name: &str, vote: Vote) -> bool {
     let follows = |earlier: Vote| {
         vote.term > earlier.term || (vote.term == earlier.term && [0, vote.voted_for].contains(&earlier.voted_for))
