@@ -38,8 +38,8 @@ static WANTED: AtomicBool = AtomicBool::new(false);
 static STATE: PerProcess<Mutex<State>> = PerProcess::new();
 
 thread_local! {
-    /// A flag that is true on the thread that calls the log callback. Comparing thread ids would not work, because
-    /// `thread::current` is unavailable while a thread exits.
+    /// A flag that is true on the thread that calls the log callback. It is used instead of a thread id, because a thread that is
+    /// exiting cannot call `thread::current` to get its id.
     static HANDS_OVER: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -84,9 +84,11 @@ fn write(level: Level, message: fmt::Arguments<'_>) {
     }
 }
 
-/// Replaces the log callback (`sink`). The old callback receives the queued messages for up to `LOG_DRAIN`, and is never called
-/// after this returns. A call from inside the callback drops the queued messages and returns at once. `spawn` starts a named
-/// thread.
+/// Replaces the log callback with `sink`. First waits up to `LOG_DRAIN` for the old callback to receive the queued messages. The
+/// old callback is never called after this function returns.
+///
+/// If the callback itself calls this function, the queued messages are dropped without waiting. `spawn` is used to start the log
+/// thread, and receives the thread's name and body.
 pub(crate) fn set(sink: Option<Sink>, spawn: fn(&str, fn()) -> io::Result<()>) -> Result<()> {
     let mut state = STATE.get().lock();
     if HANDS_OVER.get() {

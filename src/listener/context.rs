@@ -21,8 +21,8 @@ pub(super) struct Told {
     since: u64,
 }
 
-/// Returns true if this user id may connect without TLS: root, or this process's own user unless that is `nobody`. These users
-/// could read the TLS key anyway.
+/// Returns true if this user id may connect without TLS. Root is trusted, and so is the user that runs this process unless that
+/// user is `nobody`. TLS would not keep these users out, because they can read the node's private key.
 fn is_trusted(user: Option<u32>) -> bool {
     user.is_some_and(|user| user == 0 || (user == sys::user() && user != sys::NOBODY))
 }
@@ -38,8 +38,7 @@ pub(super) struct Context {
     pub(super) told: Told,
     /// The number of open connections that were handed to the engine.
     pub(super) served: usize,
-    /// The maximum number of connections handed to the engine (`served`). Connections that have not sent a valid request yet do
-    /// not count.
+    /// The maximum value of `served`. A connection counts towards this limit only after its first request has been accepted.
     pub(super) most: usize,
     /// The time at which the current iteration of the event loop began.
     pub(super) now: Instant,

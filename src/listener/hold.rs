@@ -5,17 +5,18 @@ use parking_lot::Mutex;
 
 use crate::wire::{Header, Refused, Request};
 
-/// The type code of the OPEN request. OPEN and DUMP are the only requests that name a database, so blocking them blocks all
-/// access.
+/// The type codes of the OPEN and DUMP requests. No other request names a database, so blocking these two keeps clients from
+/// reaching one.
 const OPEN: u8 = 3;
 const DUMP: u8 = 15;
-/// The engine's error code for "not the leader". On this code, clients search for the leader again and retry until their timeout.
+/// The engine's error code for "not the leader". A client that receives it searches for the leader again and retries the request
+/// until the client's timeout expires.
 const NOT_LEADER: u64 = 10250;
 
 #[derive(Default)]
 pub(crate) struct Hold {
-    /// The name of the only database that clients may open during a restore, or an empty string if they may open none. None if no
-    /// restore is blocking clients.
+    /// None if clients are not blocked. Otherwise the name of the only database that they may open, or an empty string if all
+    /// databases are blocked.
     exception: Mutex<Option<String>>,
 }
 

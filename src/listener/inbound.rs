@@ -32,8 +32,8 @@ pub(super) enum Step {
     Stranger,
 }
 
-/// A buffer for the start of a connection: the protocol version and the first request. It never reads past that request, so that
-/// the engine can take over the socket from there.
+/// A buffer for the start of a connection: the protocol version and the first request. It never asks for bytes beyond that
+/// request, so later requests stay in the socket for the engine to read.
 #[derive(Default)]
 pub(super) struct Greeting {
     bytes: Vec<u8>,

@@ -59,8 +59,8 @@ pub(crate) type Admit = Box<dyn Fn(u64, &str) -> bool + Send + Sync>;
 /// join.
 pub(crate) type Join = Box<dyn Fn(u64, &str) -> Result<()> + Send + Sync>;
 
-/// Hands a connection to the engine. The arguments are the socket, the bytes already read, the check for its requests, and its
-/// TLS session, if any.
+/// Hands a connection to the engine. The arguments are the socket, the bytes already read from it, the callback that validates
+/// each request, and the TLS session, if any.
 pub(crate) type Engine = Box<dyn Fn(OwnedFd, &[u8], Check, Option<SharedSession>) -> Result<()> + Send + Sync>;
 
 /// A listener's settings and callbacks. The callbacks run on the listener's only thread, so they must be quick.
@@ -77,8 +77,8 @@ pub(crate) struct Options {
 /// A listener's limits on connections, request sizes and waiting times.
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
-    /// The maximum number of concurrent connections. Each takes up to two descriptors. A small `ulimit -n` lowers this limit,
-    /// because half of the process's descriptors are left to the host program.
+    /// The maximum number of concurrent connections. Each takes up to two file descriptors. The listener lowers this limit if the
+    /// connections would otherwise take more than half of the descriptors that `ulimit -n` allows.
     pub(crate) connections: usize,
     /// The number of extra connections reserved for Raft peers, so that clients cannot cut the node off from its cluster.
     pub(crate) links: usize,
@@ -95,8 +95,8 @@ pub(crate) struct Limits {
     pub(crate) handshake: Duration,
     /// The maximum time between two bytes of a partly received request.
     pub(crate) pause: Duration,
-    /// How long a client may leave a response unread before it is disconnected. The default is long, because a live client may
-    /// pause between reading two rows and the kernel cannot tell that from a dead host.
+    /// How long a client may leave a response unread before it is disconnected. The default is long, because a healthy client may
+    /// stop reading in the middle of a result while it processes a row.
     pub(crate) unread: Duration,
     /// The timeout for sending a connection's final message, usually an error, before closing it.
     pub(crate) drain: Duration,

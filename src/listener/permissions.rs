@@ -99,8 +99,8 @@ const WITHOUT_ARGUMENT: &[&str] = &[
     "user_version",
 ];
 
-/// Restricts read-only clients to a list of harmless PRAGMAs. Many others take effect while the statement is compiled, which
-/// `PRAGMA query_only` does not prevent.
+/// Restricts read-only clients to a list of harmless PRAGMAs. `PRAGMA query_only` is not enough, because it does not stop the
+/// many PRAGMAs that take effect during compilation.
 pub(super) struct ReaderPragmas;
 
 impl PragmaFilter for ReaderPragmas {

@@ -23,7 +23,8 @@ use super::{Closed, ListenerState, Options};
 /// The maximum number of events per call of epoll.
 const EVENTS: usize = 256;
 
-/// The maximum epoll timeout. It lets the thread notice if the host program has closed the epoll descriptor.
+/// The maximum epoll timeout. If the host program closes the epoll descriptor, a wait in progress does not end, so the thread
+/// notices only when it calls epoll again.
 const LOOK: Duration = Duration::from_secs(5);
 
 /// The maximum number of connections accepted in a row before existing ones are served.
@@ -122,8 +123,7 @@ impl Reactor {
         }
     }
 
-    /// Returns the epoll timeout: the time until the next deadline, at most `LOOK`. It is bounded because no event arrives if the
-    /// host program has closed our descriptors.
+    /// Returns the epoll timeout: the time until the next deadline, but at most `LOOK`.
     fn timeout(&self) -> Duration {
         let paused = self.acceptors.iter().map(Acceptor::paused_until);
         let next = paused.fold(self.cx.wake_at, earliest);
@@ -187,8 +187,8 @@ impl Reactor {
         }
     }
 
-    /// Registers a newly accepted connection. At the connection limit, makes room by closing a connection that is half-closed or
-    /// has not sent its first request. If there is none, closes the new connection.
+    /// Registers a newly accepted connection. At the connection limit, first closes an existing connection that is half-closed or
+    /// has not sent its first request. If there is still no room, closes the new connection.
     fn admit(&mut self, stream: Socket) {
         if self.cx.is_full() {
             self.evict(Connection::has_ended);
@@ -210,7 +210,7 @@ impl Reactor {
     }
 
     /// Closes the oldest connection that matches the predicate `kind`. Returns false if none matches. The oldest is chosen
-    /// because a real client sends its first request at once, so an old silent connection is unlikely to be one.
+    /// because legitimate clients send their first request at once: the longer a connection is silent, the more suspect it is.
     fn evict(&mut self, kind: fn(&Connection) -> bool) -> bool {
         let candidates = self.connections.iter().filter(|(_, connection)| kind(connection));
         let Some(oldest) = candidates.map(|(id, _)| *id).min() else {

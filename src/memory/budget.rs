@@ -28,11 +28,11 @@ pub(crate) struct Budget {
     /// The cgroup's limit, and when it was read.
     cgroup: Mutex<(Option<u64>, Instant)>,
     data: AtomicU64,
-    /// The maximum bytes of memory that the databases use in file mode, whatever their size. None in memory mode.
+    /// In file mode, the upper bound on the memory that the databases occupy, in bytes. None in memory mode.
     resident: Option<u64>,
     all_data: &'static AtomicU64,
-    /// The last log index found on disk at startup. It is `u64::MAX` while the node is loading, so that every entry counts as
-    /// coming from disk.
+    /// The index of the last log entry found on disk at startup. `admit_entry` treats entries up to this index as loaded from
+    /// disk, and later ones as received from a leader. It is `u64::MAX` until loading has finished.
     last_stored: AtomicU64,
     warned: AtomicBool,
     refused_writes: AtomicU64,
@@ -151,8 +151,8 @@ impl Budget {
         self.last_stored.store(last_index, Relaxed);
     }
 
-    /// Checks on the leader whether a transaction fits into the memory limit. It writes `written` bytes and grows its database by
-    /// `growth` bytes.
+    /// Checks on the leader whether a transaction fits into the memory limit. The transaction writes `written` bytes and grows
+    /// its database by `growth` bytes.
     pub(crate) fn admit_write(&self, written: u64, growth: u64) -> Result<(), Refusal> {
         let growth = if self.resident.is_some() { 0 } else { growth };
         if growth == 0 && written <= SMALL_TRANSACTION {
@@ -207,15 +207,16 @@ impl Budget {
         }
     }
 
-    /// Checks whether a snapshot of `size` bytes from the leader fits into memory. The old databases stay in memory until all of
-    /// it has arrived.
+    /// Checks whether a snapshot of `size` bytes from the leader fits into memory. The current databases count too, because they
+    /// stay in memory until the whole snapshot has arrived.
     pub(crate) fn admit_snapshot(&self, size: u64) -> Result<(), Refusal> {
         let usage = self.usage();
         let after = self.resident.unwrap_or(size);
         usage.admit_received(after, usage.data.saturating_add(size))
     }
 
-    /// Checks whether fetched databases of `size` bytes fit into memory, together with `replaced` bytes of old pages.
+    /// Checks whether databases that are being fetched from a peer fit into memory. `size` is their final size in bytes.
+    /// `replaced` is the additional bytes that the node's outdated pages occupy during the transfer.
     pub(crate) fn admit_fetched(&self, size: u64, replaced: u64) -> Result<(), Refusal> {
         match self.resident {
             Some(_) => Ok(()),
@@ -223,8 +224,8 @@ impl Budget {
         }
     }
 
-    /// Returns the memory budget, in bytes, for data that is kept only temporarily, or None if it is unlimited. It applies
-    /// separately to old page versions that snapshots in progress hold, and to log entries kept for lagging members.
+    /// Returns the bytes of memory allowed for temporary data, or None if there is no limit. Two kinds of data may each use this
+    /// amount: old page versions that unfinished snapshots need, and log entries that lagging members need.
     pub(crate) fn spare(&self) -> Option<u64> {
         self.usage().spare()
     }

@@ -41,7 +41,8 @@ impl Group {
         self.limit_with(swap.saturating_mul(1024))
     }
 
-    /// Returns the group's limit including the swap that it may use. Data that fits only with swap must not be refused.
+    /// Returns the group's memory limit plus the swap that the group may use, or None if there is no limit. `host_swap` is the
+    /// host's total swap in bytes. Swap counts because the node should accept all data that it can hold without being killed.
     fn limit_with(&self, host_swap: u64) -> io::Result<Option<u64>> {
         let limit = match self {
             Self::V1(folder) => {
@@ -64,8 +65,8 @@ impl Group {
     }
 }
 
-/// Returns the directory of the cgroup `path`, and the mount point that contains it. `mounts` is the content of
-/// /proc/self/mountinfo, and `kind` is the file system type. A container may mount only a part of the hierarchy.
+/// Returns the directory of the cgroup `path`, and the mount point that contains the directory. Returns None if no mount includes
+/// that cgroup. `mounts` is the content of /proc/self/mountinfo, and `kind` is the file system type.
 fn locate(path: &str, mounts: &str, kind: &str) -> Option<(PathBuf, PathBuf)> {
     // A later mount hides an earlier one at the same place.
     mounts.lines().rev().find_map(|line| {

@@ -41,7 +41,7 @@ struct Blocks {
     /// The addresses of the blocks that have a free frame. The lowest is filled first, so that higher blocks can become empty.
     with_room: BTreeSet<usize>,
     count: usize,
-    /// The address at which `trim` continues.
+    /// The address from which the next call of `trim` looks for blocks with free frames.
     trimmed: usize,
 }
 
@@ -148,7 +148,8 @@ impl Pool {
         self.frames.load(Ordering::Relaxed)
     }
 
-    /// Returns the free frames of the next few blocks to the kernel. The result is true if more blocks remain to be trimmed.
+    /// Releases the memory of free frames to the kernel. Each call handles a few blocks, starting where the last call stopped.
+    /// Returns false once all blocks have been handled.
     pub(crate) fn trim(&self) -> bool {
         const BLOCKS_PER_STEP: usize = 2;
         let mut blocks = self.blocks.lock();

@@ -74,8 +74,8 @@ impl Usage {
         self.limit().map(|limit| capacity(limit).saturating_sub(others))
     }
 
-    /// Checks on the leader whether a transaction fits into the memory limit. It writes `written` bytes and grows its database by
-    /// `growth` bytes.
+    /// Checks on the leader whether a transaction fits into the memory limit. The transaction writes `written` bytes and grows
+    /// its database by `growth` bytes.
     pub(super) fn admit_write(&self, written: u64, growth: u64) -> Result<(), Refusal> {
         if growth > 0 && self.capacity().is_some_and(|capacity| self.data + growth > capacity) {
             return Err(self.beyond_limit(Excess::Growth));
@@ -87,8 +87,8 @@ impl Usage {
         self.within_cgroup(after + COPIES * written, Excess::Transaction(after + self.others))
     }
 
-    /// Checks whether data received from the leader fits. `after` is the node's final data size, and `peak` its maximum during
-    /// the transfer.
+    /// Checks whether data received from the leader fits into the memory limit. `after` is the size of the node's databases after
+    /// the transfer, and `peak` is the most memory that they occupy during the transfer.
     pub(super) fn admit_received(&self, after: u64, peak: u64) -> Result<(), Refusal> {
         if self.set.is_some_and(|limit| after > ceiling(limit)) {
             return Err(self.beyond_limit(Excess::Received(after)));
@@ -96,15 +96,14 @@ impl Usage {
         self.within_cgroup(peak, Excess::Received(peak))
     }
 
-    /// Checks whether data loaded from the node's own files fits into the cgroup. A user-set limit does not prevent the start, so
-    /// that the user can still delete data.
+    /// Checks whether `after` bytes of databases, loaded from the node's own files, fit into the cgroup's memory limit. A lower
+    /// user-set limit is ignored, because the node must be able to start before the user can delete data.
     pub(super) fn admit_stored(&self, after: u64) -> Result<(), Refusal> {
         self.within_cgroup(after, Excess::Stored)
     }
 
-    /// Returns the memory budget, in bytes, for data that is kept only temporarily. It applies separately to old page versions
-    /// that snapshots in progress hold, and to log entries kept for lagging members. None means unlimited, which is the case
-    /// without a cgroup limit.
+    /// Returns the bytes of memory allowed for temporary data, or None (unlimited) without a cgroup limit. Two kinds of data may
+    /// each use this amount: old page versions that unfinished snapshots need, and log entries that lagging members need.
     pub(super) fn spare(&self) -> Option<u64> {
         let limit = self.cgroup.and(self.limit())?;
         Some((self.capacity()? + limit / 16).saturating_sub(self.data) / 2)
@@ -130,8 +129,8 @@ impl Usage {
         }
     }
 
-    /// Returns the maximum bytes of old page versions that the node may keep for readers that use the SQLite extension. Like
-    /// other readers they get a third of the free memory (`room`), but at least 4 MiB.
+    /// Returns the maximum bytes of old page versions that the node may keep for readers that use the SQLite extension. The
+    /// result is a third of the free memory (`room`), but at least 4 MiB. None means unlimited.
     pub(super) fn undo_allowance(&self) -> Option<u64> {
         self.room().map(|room| (room / 3).max(4 * MIB))
     }
@@ -143,7 +142,7 @@ impl Usage {
             .map(|limit| ceiling(limit).saturating_sub(self.data + others))
     }
 
-    /// Returns the bytes that can be added before `within_cgroup` fails, or None without a cgroup limit.
+    /// Returns the bytes by which memory use may grow before `within_cgroup` fails, or None without a cgroup limit.
     pub(super) fn room_in_cgroup(&self) -> Option<u64> {
         let limit = self.cgroup?.max(self.set.unwrap_or(0));
         Some(ceiling(limit).saturating_sub(self.data + self.others))
@@ -157,8 +156,8 @@ impl Usage {
         }
     }
 
-    /// Fails if `needed` bytes, plus the databases of the process's other nodes, come too near the cgroup's memory limit (see
-    /// `ceiling`). A higher user-set limit replaces the cgroup's. Always succeeds without a cgroup limit.
+    /// Fails if `needed` bytes, plus the databases of the process's other nodes, exceed `ceiling(limit)`. The limit is the
+    /// cgroup's memory limit or the user-set limit, whichever is higher. Always succeeds without a cgroup limit.
     fn within_cgroup(&self, needed: u64, what: Excess) -> Result<(), Refusal> {
         let Some(cgroup) = self.cgroup else { return Ok(()) };
         let limit = cgroup.max(self.set.unwrap_or(0));

@@ -8,8 +8,8 @@ const MIB: u64 = 1 << 20;
 /// The bytes that a statement may allocate even when the shared allowance is used up. That is enough for a few page caches and a
 /// sort.
 const ALWAYS: u64 = 8 * MIB;
-/// The bytes that a statement may still allocate when the shared allowance is exceeded by more than `EXCESS` bytes. That is
-/// enough for one page cache.
+/// The limit per statement that replaces `ALWAYS` once all statements together exceed the shared allowance by more than `EXCESS`
+/// bytes. It is enough for one page cache.
 const AT_LEAST: u64 = 3 * MIB;
 const EXCESS: u64 = 16 * MIB;
 
@@ -23,8 +23,8 @@ pub(crate) struct StatementMemory {
     allowance: u64,
     /// The bytes that the statement has allocated and not freed.
     taken: u64,
-    /// The bytes of the connection's existing page cache that count against this statement. This is non-zero only if the shared
-    /// allowance was already used up when the statement began, and the statement may grow that cache.
+    /// The size of the connection's page cache when the statement began, which counts as memory of this statement. It is 0 unless
+    /// the statement can grow that cache and the shared allowance was already used up when the statement began.
     held: u64,
     /// The value of `taken` at which the allowance is checked next.
     next_check: u64,
@@ -32,8 +32,8 @@ pub(crate) struct StatementMemory {
 }
 
 impl StatementMemory {
-    /// Starts accounting for a statement. `allowance` is the limit for all statements together. `taken` is the memory that this
-    /// statement allocated for earlier batches of its result, and `held` is the page cache size to charge to it.
+    /// Starts or resumes accounting for a statement. `allowance` is the limit for all statements together. `taken` is the memory
+    /// that the statement still holds from producing earlier batches of rows. For `held`, see the field of that name.
     pub(crate) fn new(allowance: u64, taken: u64, held: u64) -> Self {
         Self {
             allowance,

@@ -17,8 +17,8 @@ use crate::error::{Error, Result};
 /// Set if a thread of the parent held SQLite's global mutexes at the fork.
 static SQLITE_IS_LOST: AtomicBool = AtomicBool::new(false);
 
-/// The number of forks since the library was loaded. It changes only in a child's fork handler, where the process has
-/// one thread.
+/// The number of forks between the process that loaded the library and this one. Only the fork handler changes it, while the new
+/// child still has a single thread.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 
 /// A load-time constructor that installs the fork handler. Installing the handler later could race with a fork.
@@ -91,8 +91,9 @@ impl<T: Default> PerProcess<T> {
         }
     }
 
-    /// Returns the most recently created value, or None if there is none. In a forked child that has not called `get` yet, this
-    /// is a parent process's value. The caller may then use only its atomic fields.
+    /// Returns the most recently created value, or None if there is none. In a forked child that has not called `get` yet, the
+    /// value was created by an ancestor process. The caller must then use only the value's atomic fields, because its locks may
+    /// be held forever.
     pub(crate) fn newest(&'static self) -> Option<&'static T> {
         // SAFETY: as in `get`.
         unsafe { self.current.load(Ordering::Acquire).as_ref() }.map(|(_, value)| value)

@@ -62,8 +62,8 @@ impl Drop for Listening {
 /// The maximum number of attempts to find a port that is free on all addresses of a host name.
 const PORTS: usize = 20;
 
-/// Listens on every local IP address that `address` resolves to. Returns the sockets and the first bound address, which shows the
-/// chosen port. A host name often has several addresses: IPv4, IPv6, and on Debian 127.0.1.1 for the host's own name.
+/// Listens on every local IP address that `address` resolves to. Returns the sockets and the address of the first one. If
+/// `address` has port 0, the returned address contains the port that the kernel chose.
 pub(crate) fn listen(address: &Address) -> Result<(ListenSocket, SocketAddr)> {
     let candidates = address.resolve(Instant::now() + RESOLVE)?;
     let mut tries = if address.port() == 0 { PORTS } else { 1 };

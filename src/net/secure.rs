@@ -141,8 +141,8 @@ impl Secure {
     }
 
     /// Polls the TLS stream without blocking. Returns Some(true) if decrypted data is available, Some(false) if the stream has
-    /// ended, and None otherwise. `peek` polls the raw socket in the same way. Its answer alone is not enough, because some TLS
-    /// records carry no application data.
+    /// ended, and None otherwise. `peek` must report the same three states for the raw socket. Bytes found on the socket are
+    /// decrypted before they count as data, because some TLS records carry no application data.
     pub(super) fn speaks(&self, socket: &impl Raw, peek: impl Fn() -> Option<bool>) -> Option<bool> {
         let mut state = self.0.lock();
         loop {

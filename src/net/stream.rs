@@ -25,13 +25,13 @@ const PROBES: u32 = 3;
 /// its database locks (tests-c/locks.c). go-dqlite uses the same value, so both ends time out together.
 pub(crate) const UNACKNOWLEDGED: Duration = Duration::from_secs(30);
 
-/// The maximum number of unsent bytes that the kernel buffers for a raft connection. A fast network sends this much in a few
-/// milliseconds. The kernel's default is 4 MB.
+/// The maximum number of unsent bytes that the kernel buffers for a raft connection, instead of the default of 4 MB. A fast
+/// network sends these 256 KiB in a few milliseconds.
 const UNSENT: u32 = 256 << 10;
 
 /// The time, in ns, for which a connection is assumed to be open after data has arrived. A request sent within this time skips
-/// the check for a closed connection. This adds little risk, because the time is about one network latency, and the check misses
-/// a close that is still in transit anyway.
+/// the check for a closed connection. This adds little risk: the time is about one network latency, so the FIN of a peer that
+/// closed so recently might still be in transit, and the check would miss it too.
 const JUST: u64 = 20_000;
 
 /// The timeout for sending a TLS control message, which carries no application data.
@@ -46,7 +46,7 @@ pub(crate) trait Shortcut: Send + Sync {
     /// `sent` is the total number of bytes written to `socket` so far. The node declines unless it has read them all.
     fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize>;
     /// Returns the node's last applied Raft log index, or None if the index cannot be read without sending a request. If
-    /// `needs_lease` is true, also returns None unless the node is the leader.
+    /// `needs_lease` is true, also returns None unless the node holds a valid leader lease.
     fn settled(&self, needs_lease: bool) -> Option<u64>;
 }
 
@@ -149,8 +149,8 @@ pub(crate) fn keep_little_unsent(socket: &impl AsFd) -> io::Result<()> {
     SockRef::from(socket).set_tcp_notsent_lowat(UNSENT)
 }
 
-/// The timeout of the first TCP connection attempt. It is short so that a dropped SYN is retried quickly; the kernel would wait a
-/// second. A host may drop a SYN while it is closing the port.
+/// The timeout of the first TCP connection attempt, after which a second attempt begins. It is short because a host that is
+/// closing the port may drop the SYN, and the kernel would wait a full second before resending it.
 const AGAIN: Duration = Duration::from_millis(50);
 
 /// The error of a failed attempt to connect.
@@ -255,8 +255,8 @@ fn connect(candidate: &SocketAddr, limit: Duration) -> io::Result<TcpStream> {
     }
 }
 
-/// Sets the socket options of a new connection. Fails if the socket has connected to itself, which can happen with an unused
-/// local port.
+/// Sets the socket options of a new connection. Fails if the socket has connected to itself. That happens if nobody listens on a
+/// local destination port and the kernel picks the same port as the source port.
 fn settle(stream: TcpStream) -> io::Result<TcpStream> {
     // A port that nobody listens on can be drawn as our own end's port, and then we talk to
     // ourselves.
@@ -268,9 +268,11 @@ fn settle(stream: TcpStream) -> io::Result<TcpStream> {
 }
 
 impl Stream {
-    /// Connects to a node, with TLS if `tls` is given. A node on a loopback address that runs as the same user is reached through
-    /// its Unix socket without TLS, because the kernel identifies both sides. A client whose certificate has restricted rights
-    /// never uses that socket, which would grant it all rights.
+    /// Connects to a node, with TLS if `tls` is given.
+    ///
+    /// If the node has a loopback address and runs as the same user, connects to the node's Unix socket instead, without TLS,
+    /// because the kernel identifies both processes. A client whose certificate has restricted rights always uses TCP, because
+    /// the node would grant it all rights on the Unix socket.
     pub(crate) fn connect(address: &Address, tls: Option<&Tls>, deadline: Instant) -> Result<Self> {
         let hosts = address.resolve(deadline)?;
         let owner = if tls.is_some() {
@@ -470,8 +472,8 @@ impl Stream {
 
     /// Sets the socket's receive timeout so that it expires no later than `deadline`. Returns false if the deadline has passed.
     ///
-    /// To save system calls, the timeout is rounded down to a power of two and is changed only when it no longer fits. If it
-    /// expires early, the read checks the clock and waits again.
+    /// To save system calls, the current timeout is kept unless it exceeds the time left. A new timeout is the time left in ms,
+    /// rounded down to a power of two. A read that times out before the deadline must therefore wait again.
     fn prepare_wait(&self, deadline: Instant) -> io::Result<bool> {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
