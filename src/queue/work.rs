@@ -113,7 +113,7 @@ impl Work {
     }
 }
 
-/// Makes `rows` non-blocking and wraps them in an `Outcome`. A queue's caller must never block, even when it reads further rows.
+/// Makes `rows` non-blocking and wraps them in an `Outcome`, because a queue's caller must not block while it reads the rows.
 fn loaded(rows: ResultRows) -> Outcome {
     rows.never_wait();
     Outcome::Rows(rows)

@@ -1,5 +1,5 @@
-//! Encodes and decodes receipts. A receipt is the result of a write, kept for a client that has lost the response. Receipts are
-//! appended after the database pages in a Raft log entry, where other releases ignore them.
+//! Encodes and decodes receipts. A receipt is the result of a write, kept in case the client loses the response. Receipts are
+//! appended after the database pages in a Raft log entry. Releases that do not know receipts ignore those trailing bytes.
 
 const MARK: u32 = u32::from_le_bytes(*b"rcpt");
 const WORD: usize = 8;

@@ -164,8 +164,8 @@ impl Table {
     }
 }
 
-/// Returns the highest log index at which the write in `question` could still be applied, or Some(0) if that index is not known
-/// yet. Returns None if no future log entry can apply the write: either the write has been applied already, or it never will be.
+/// Checks whether a log entry that `node` has not applied yet could contain the write in `question`. Returns None if not.
+/// Otherwise returns the highest index that such an entry could have, or Some(0) if that index is not known yet.
 fn pending_fence(question: &Question, node: &Standing) -> Option<u64> {
     // Terms rise along the log. Merely knowing a later leader is not enough: if it commits nothing, the old one may return.
     if node.applied_term > question.term {

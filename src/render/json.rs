@@ -17,7 +17,8 @@ pub(crate) struct JsonArray {
     rows: u64,
 }
 
-/// The maximum initial capacity of the output, in bytes: twice the usual size of a protocol message of rows.
+/// The maximum number of bytes that are reserved for the JSON text in advance. A protocol message of rows is usually half as
+/// large.
 const EXPECTED: usize = 128 << 10;
 
 impl JsonArray {
@@ -158,8 +159,8 @@ pub(super) fn string(out: &mut Text, bytes: &[u8]) {
     }
 }
 
-/// Returns true if the bytes are ASCII that needs no escapes. The loops have no early exit, so that they are vectorised. The
-/// input is checked in blocks of 16 bytes, and the last block may overlap the previous one.
+/// Returns true if all bytes are ASCII characters that need no JSON escape. The loops have no early exit, so that the compiler
+/// can vectorise them.
 #[inline]
 fn is_plain(bytes: &[u8]) -> bool {
     let (blocks, rest) = bytes.as_chunks::<16>();
@@ -212,8 +213,8 @@ fn valid(out: &mut Text, mut bytes: &[u8]) {
     out.put(bytes);
 }
 
-/// Returns the position of the first byte that needs a JSON escape. Such a byte is often near the start, so the scan switches to
-/// whole blocks only after 16 plain bytes.
+/// Returns the position of the first byte that needs a JSON escape. The first 16 bytes are checked one by one, because such a
+/// byte is often near the start. The rest is checked in blocks of 16 bytes.
 fn first_special(bytes: &[u8]) -> Option<usize> {
     let special = |b: &u8| ESCAPE[usize::from(*b)] != 0;
     let (near, far) = bytes.split_at(bytes.len().min(16));

@@ -9,8 +9,8 @@ pub(super) fn integer(out: &mut Text, n: i64) {
     whole(out, n.unsigned_abs());
 }
 
-/// Writes an unsigned integer. The digits go directly into the output, because copying them from a scratch buffer would
-/// stall the CPU on the preceding stores.
+/// Writes an unsigned integer. The digits go directly into the output. A scratch buffer would be slower, because the CPU stalls
+/// when a wide load reads bytes that narrow stores have just written.
 #[inline(always)]
 pub(super) fn whole(out: &mut Text, mut n: u64) {
     const PAIRS: &[u8; 200] = &pairs();

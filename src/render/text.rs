@@ -17,8 +17,8 @@ const STEP: usize = 16 << 10;
 /// The smallest capacity, so that a short text needs only one allocation.
 const FIRST: usize = 64;
 
-/// The text length above which the buffer grows straight to at least `LARGE` bytes. The allocator grows buffers of that size
-/// without copying and backs them with huge pages, which are cheaper to fault in.
+/// Once the text is longer than this many bytes, the buffer grows to at least `LARGE` bytes in one step. That is faster, because
+/// the allocator can extend a buffer of `LARGE` bytes without copying it, and backs it with huge pages.
 const LONG: usize = 256 << 10;
 const LARGE: usize = 1 << 20;
 

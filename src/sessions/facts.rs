@@ -7,8 +7,8 @@ use crate::wire::{Process, SessionInfo, State};
 /// The maximum length, in bytes, of the SQL text that is shown or logged for a statement.
 pub(crate) const LONGEST_STATEMENT: usize = 1000;
 
-/// The type codes of the SQLite extension's requests. The engine runs a placeholder statement for these, so its SQL text is not
-/// shown. See docs/reference/protocol.md, section 5.
+/// The type codes of requests that the SQLite extension sends (docs/reference/protocol.md, section 5). The engine runs a
+/// placeholder SQL statement for each such request, so a session's description does not show that statement's text.
 const COMMIT_PAGES: u8 = 207;
 const VERSION: u8 = 210;
 const FETCH: u8 = 211;
@@ -72,9 +72,9 @@ pub(crate) struct Facts {
     pub(super) connected_ms: u64,
     /// The time at which the client last sent data, in milliseconds of the monotonic clock.
     pub(super) active_ms: u64,
-    /// The time at which the session began to wait for the write lock, in milliseconds of the monotonic clock. The SQLite
-    /// extension may send several requests for the same lock. This time refers to the first request, and `Times::wait_began` to
-    /// the latest.
+    /// The time at which the session began to wait for the write lock, in milliseconds of the monotonic clock. If the SQLite
+    /// extension repeats its request for the lock, this field keeps the time of the first request, whereas `Times::wait_began`
+    /// changes to the time of the latest.
     pub(super) waiting_since_ms: u64,
     /// The protocol type code of the client's latest request.
     pub(super) request: u8,

@@ -115,8 +115,8 @@ impl Monitor {
         (limit / 4).clamp(TICKS.0, TICKS.1)
     }
 
-    /// Converts a session id to the session's serial number on this node. Another node's id yields 0 or, almost always, an unused
-    /// number.
+    /// Converts a session id to the session's serial number on this node. The id of a session on another node almost always
+    /// yields a number that no session here has.
     pub(crate) fn serial_of(&self, id: u64) -> u64 {
         id.saturating_sub(self.first_id)
     }
@@ -173,10 +173,11 @@ impl Monitor {
         ));
     }
 
-    /// Decides whether to end a session's idle transaction, keep checking the session, or stop checking it. The session must have
-    /// a database open. Also logs a warning if the session's write lock has blocked other sessions for `BLOCKING`. `facts` is a
-    /// read-only snapshot of the session. `times` holds the session's live timestamps, in which this function stores when the
-    /// blocking began and when the next warning is allowed.
+    /// Decides whether to end a session's idle transaction, keep checking the session, or stop checking it. Also logs a warning
+    /// if the session's write lock has blocked other sessions for `BLOCKING`.
+    ///
+    /// `facts` describes the session, which must have a database open. `times` is the session's own record of timestamps. This
+    /// function updates `times.blocking` and `times.quiet_until` to schedule the warnings.
     pub(crate) fn check(&self, facts: &Facts, times: &mut Times, texts: impl FnOnce() -> Texts) -> Verdict {
         let idle_limit = self.limits.idle_transaction;
         if facts.state() == State::IdleInTransaction && idle_limit.is_some_and(|limit| facts.in_state() >= limit) {
@@ -204,8 +205,8 @@ impl Monitor {
         }
     }
 
-    /// Returns the "database is locked" message that names the lock's holder, the session in `facts`. The message omits the
-    /// holder's SQL, because any writing client may receive it.
+    /// Returns a "database is locked" message that names the session in `facts` as the holder of the lock. The message omits that
+    /// session's SQL, because other clients receive the message.
     pub(crate) fn explain_lock(&self, facts: &Facts, texts: Texts) -> String {
         format!("database is locked: {}", holder(&self.describe(facts, texts)))
     }

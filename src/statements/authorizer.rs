@@ -1,13 +1,14 @@
 //! Refuses unsafe statements while SQLite compiles them.
 //!
-//! PRAGMA optimize may run ANALYZE, but SQLite reports it as read-only. The engine would run it concurrently with another
-//! connection's transaction and deadlock on the write lock, so it is treated as a write. The table `pragma_optimize` and FTS3's
-//! function `optimize` write from inside a SELECT, and are refused. Users can optimize an FTS3 table with its INSERT command
-//! instead.
+//! PRAGMA optimize may write (it runs ANALYZE), although SQLite reports it as read-only. It is treated as a write, because the
+//! engine would otherwise run it during another connection's transaction and deadlock on the write lock. The table
+//! `pragma_optimize` and FTS3's function `optimize` write from inside a SELECT, and are refused. Users can optimize an FTS3 table
+//! with its INSERT command instead.
 //!
 //! PRAGMAs that change SQLite for the whole process are refused, because one client could starve all nodes by setting a heap
-//! limit. So are those that change the journal or the locks, on which the page store relies. ATTACH may open only a temporary
-//! database: any other name could be a file on the machine, or a node's database while bypassing the raft log.
+//! limit. PRAGMAs that change journaling or locking are refused, because the page store relies on those settings. ATTACH may open
+//! only a temporary database, because any other name could give access to a file on the machine, or let a client change a node's
+//! database without going through the Raft log.
 
 use super::text;
 
@@ -34,8 +35,9 @@ pub(crate) enum Verdict {
     /// The action is allowed in a client's statement, but refused in a nested statement that SQLite compiles internally. For
     /// example, the table `pragma_optimize` runs a nested PRAGMA.
     RefusedWithinStatement,
-    /// The action is refused on a client's extra read connections, because its result depends on which connection runs it. The
-    /// client normally keeps such statements on its main connection, but cannot detect them inside views.
+    /// The action is refused on the extra connections that a client opens for reads, because its result differs between
+    /// connections, as that of `last_insert_rowid()` does. A client sends such statements to its main connection, but cannot
+    /// recognize them when the action is inside a view.
     RefusedOnSpare,
     /// `PRAGMA dqlitepy_spare`, with which a client marks this connection as an extra one for reads (see `RefusedOnSpare`).
     MarksSpare,

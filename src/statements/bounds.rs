@@ -1,11 +1,12 @@
 //! Caches, for one connection, which statements are *bounded*: certain to finish quickly, whatever the database contains.
 //!
 //! A bounded statement may run directly on the event loop, because it never has to be interrupted. That matters inside a
-//! transaction, which SQLite rolls back if a write is interrupted (vendor/glue/leader/immediate_statements.c).
+//! transaction, because SQLite rolls back the whole transaction if a write is interrupted
+//! (vendor/glue/leader/immediate_statements.c).
 //!
 //! The cache key is the statement's text without its literal values (`hash::shape`), and an entry is valid for one schema
-//! version. No other connection can change the schema while a statement runs on this connection. Settings and temporary objects
-//! also affect compilation. Only this connection's own statements can change those, and such statements clear the cache.
+//! version. No other connection can change the schema while a statement runs on this connection. How a statement compiles also
+//! depends on the connection's settings and temporary objects, so any statement that may change those clears the cache.
 
 use std::ffi::CStr;
 
@@ -15,8 +16,8 @@ use super::{hash, text};
 /// The maximum length of an SQL text that is examined, in bytes.
 const LONGEST: usize = 4096;
 const SHAPES: usize = 256;
-/// The maximum total run time of a transaction's writes for which its COMMIT is still assumed to be quick. A COMMIT takes about
-/// as long as the writes did.
+/// A COMMIT is assumed to be quick if the transaction's writes have run for at most this many nanoseconds in total, because a
+/// COMMIT takes about as long as the writes did.
 const LONGEST_COMMIT_NS: u64 = 1_000_000;
 
 #[derive(Clone, Copy, Default)]
@@ -56,7 +57,8 @@ impl Default for Bounds {
 }
 
 impl Bounds {
-    /// Records that a statement was compiled. Many PRAGMAs take effect at compile time.
+    /// Records that `sql` was compiled. Clears the cached results if `sql` may change how other statements compile. This cannot
+    /// wait until `sql` runs, because many PRAGMAs take effect when they are compiled.
     pub(crate) fn compiled(&mut self, sql: &[u8]) {
         if text::may_change_programs(sql) {
             self.forget();
@@ -64,8 +66,7 @@ impl Bounds {
         }
     }
 
-    /// Updates the state for a statement that is about to run. Clears the cached results if it may change how other statements
-    /// compile.
+    /// Updates the state before `sql` runs. Clears the cached results if `sql` may change how other statements compile.
     pub(crate) fn enter(&mut self, conn: &impl Connection, sql: &[u8]) {
         let changes_programs = text::may_change_programs(sql);
         // SQLite is asked after such a statement has run, because a table may be called "templates".

@@ -11,7 +11,8 @@ const PLACES: usize = 16;
 
 pub(crate) struct Cache<S> {
     kept: [Option<S>; PLACES],
-    /// The hash of the last SQL text seen for each cache slot. A statement is cached only when its text is seen twice in a row.
+    /// For each cache slot, the hash of the last SQL text that mapped to it. A statement is cached only when the same text maps
+    /// to its slot twice in a row.
     seen: [u32; PLACES],
 }
 
@@ -30,8 +31,8 @@ impl<S> Cache<S> {
         self.kept[key(sql)? as usize % PLACES].take_if(|kept| has_text(kept))
     }
 
-    /// Returns the cache slot in which to store the finished statement `sql`. Returns None if the text is not cacheable or has
-    /// not repeated: it must equal the previous text that mapped to the same slot.
+    /// Returns the cache slot in which to store the statement `sql`, which has finished running. Returns None if `sql` is not
+    /// cacheable, or if it differs from the previous text that mapped to the same slot.
     pub(crate) fn place_for(&mut self, sql: &[u8]) -> Option<&mut Option<S>> {
         let key = key(sql)?;
         let at = key as usize % PLACES;

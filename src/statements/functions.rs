@@ -127,8 +127,8 @@ pub(crate) fn instr_in_text(text: &[u8], needle: &[u8]) -> usize {
     }
 }
 
-/// Yields the slices that, concatenated, form `text` with each `needle` replaced. Each item is an unchanged part followed by
-/// `replacement`, or by an empty slice at the end.
+/// Replaces each `needle` in `text`, and yields the result in pieces for the caller to concatenate. Each item holds the text
+/// before a match, and then `replacement`. The last item holds the remaining text and an empty slice.
 pub(crate) fn replace<'a>(text: &'a [u8], needle: &[u8], replacement: &'a [u8]) -> impl Iterator<Item = [&'a [u8]; 2]> {
     let mut rest = Some(text);
     iter::from_fn(move || {

@@ -84,8 +84,9 @@ fn split_at_values(sql: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// Consumes a leading literal or punctuation mark. Returns the bytes to hash for it and the remaining text, or None for any other
-/// token.
+/// Splits a literal, punctuation mark or whitespace byte off the start of `values`. Returns (the bytes to hash, the remaining
+/// text), or None if `values` starts with anything else. For a number, string or blob, the bytes to hash are a placeholder for
+/// its type.
 fn split_value(values: &[u8]) -> Option<(&[u8], &[u8])> {
     Some(match values {
         [b'-', b'-', ..] => return None,

@@ -71,8 +71,8 @@ pub(crate) trait Connection {
     fn has_attached_databases(&self) -> bool;
 }
 
-/// The largest amount of data that one SQLite VM instruction of a statement may process. SQLite cannot be interrupted within an
-/// instruction, so this amount determines whether the statement can be stopped quickly and retried. The values match C's `enum
+/// The largest amount of data that one SQLite VM instruction of a statement may process. It determines whether the statement can
+/// be stopped quickly and retried, because SQLite can be interrupted only between instructions. The values match C's `enum
 /// glue_extent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]

@@ -17,8 +17,8 @@ use crate::limits::tunable;
 use crate::net::fork;
 use crate::pages::{PAGE_SIZE, Position, StoreFigures, UNKNOWN, Version};
 
-/// The maximum number of changed pages for which a VERSION response also carries the content. This saves the client a FETCH for
-/// each.
+/// If at most this many pages have changed, a VERSION response includes their content as well as their numbers, so that the
+/// client need not request them with FETCH.
 const MOST_SENT: usize = 8;
 
 /// The maximum number of pages in a PAGES response, chosen so that it fits into a client's 1 MiB buffer.
@@ -29,8 +29,8 @@ pub(crate) const LARGEST_VERSION: usize = (6 + MOST_LISTED) * 8 + MOST_SENT * PA
 
 type Write = dyn Fn(&Blocks, &mut Room<'_>, Wait) -> Result<()> + Send;
 
-/// A deferred response whose encoding may read the disk. It owns the page trees it needs, so any thread can encode it, and can
-/// retry after `Fault::WouldBlock`.
+/// A response that is encoded later, because encoding it may need to read the disk. It owns the page trees that it reads, so any
+/// thread can encode it. Encoding may be retried after it fails with `Fault::WouldBlock`.
 pub(crate) struct Answer {
     /// The maximum size of the response in bytes.
     pub(crate) most: usize,
@@ -146,8 +146,9 @@ impl Store {
         })
     }
 
-    /// Returns the response to STORE. It holds the store's statistics, the free memory `room`, whether large transactions are
-    /// allowed, the last change's log index, the total checksum, and each database's checksum.
+    /// Returns the response to STORE. It holds the store's statistics, `room`, whether large transactions are allowed, the last
+    /// change's log index, the total checksum, and each database's checksum. `room` holds two sizes in bytes: how much the
+    /// databases may still grow, and the memory left under the cgroup limit.
     pub(crate) fn report(&self, room: [u64; 2]) -> Answer {
         let (figures, takes_large) = (self.figures(), self.check_large_transactions().is_ok());
         let catalog = self.catalog.lock();
@@ -184,8 +185,8 @@ impl Store {
         }))
     }
 
-    /// Starts recording a database's earlier states, unless it already does. Returns (history id, earliest readable log index),
-    /// or None if the database is unknown.
+    /// Starts keeping the database's history (its earlier states), unless the history is kept already. Returns (the history's id,
+    /// the earliest log index at which the database can be read), or None if the database is unknown.
     pub(crate) fn open_history(&self, name: &[u8]) -> Option<(u64, u64)> {
         let catalog = &mut *self.catalog.lock();
         if catalog.history.get(name).is_none() {
@@ -196,8 +197,9 @@ impl Store {
         catalog.history.get(name).map(|record| (record.lineage, record.oldest))
     }
 
-    /// Writes the response to VERSION into `room`, which has `LARGEST_VERSION` bytes, and returns its size. The response holds
-    /// `now` and the pages changed after log index `since` (0 if unknown). Never waits for the disk.
+    /// Writes the response to VERSION into `room`, which has `LARGEST_VERSION` bytes, and returns the response's size. The
+    /// response holds the current log position `now` and lists the pages changed after the log index `since`. `since` is 0 if the
+    /// client knows no earlier index. Returns None if no history is kept for the database. Never waits for the disk.
     pub(crate) fn describe(&self, name: &[u8], since: u64, now: Position, room: &mut [u8]) -> Option<usize> {
         let catalog = self.catalog.lock();
         let record: &Record = catalog.history.get(name)?;

@@ -21,13 +21,13 @@ use crate::pages::{Field, Page};
 pub(crate) struct Committed<'a> {
     pub(crate) index: u64,
     pub(crate) bytes: &'a [u8],
-    /// The number of this node's pending transactions that the entry holds. Their pages are already in memory, so they are not
-    /// copied from `bytes`.
+    /// The number of transactions in the entry that this node has submitted itself and still holds as pending. Their pages are
+    /// already in memory, so they need not be copied from `bytes`.
     pub(crate) own: usize,
     pub(crate) wait: Wait,
 }
 
-/// The memory limit's checks for applying a log entry.
+/// The checks that enforce the node's memory limit while a log entry is applied.
 pub(crate) trait Limit {
     /// Checks whether the entry at `index`, written by another leader, may grow a database by `pages` pages.
     fn admit_growth(&self, index: u64, pages: u32) -> Result<()>;
@@ -72,8 +72,8 @@ impl Change {
 }
 
 impl Store {
-    /// Records the index and term of an applied entry. Call it for every kind of entry. A new term aborts unfinished large
-    /// transactions.
+    /// Records the index and term of an applied log entry. Call it for every entry, even one that changes no database. If the
+    /// term is new, discards the parts of any large transaction whose last part has not been applied.
     pub(crate) fn advance(&self, index: u64, term: u64) {
         let mut catalog = self.catalog.lock();
         catalog.applied.0 = index;
@@ -174,8 +174,8 @@ impl Store {
         Ok(applied)
     }
 
-    /// Updates the database after an entry was applied: removes the first `own` pending transactions, which the entry has
-    /// committed, and sets the id of the database's new state.
+    /// Updates the database after a log entry was applied. Removes the first `own` transactions from the pending queue, because
+    /// the entry has committed them, and sets the id of the database's new state.
     fn finish(&self, inner: &mut Inner, own: usize, has_deleted: bool) {
         let last = inner.pending.drain(..own).next_back();
         let state = Arc::make_mut(&mut inner.state);
@@ -224,7 +224,8 @@ impl Store {
         pages.try_for_each(|(number, page)| tree.put(&self.blocks, u64::from(number).wrapping_sub(1), 0, page, access))
     }
 
-    /// Adds one part of a large transaction to the tree that collects its parts, and returns the result.
+    /// Adds one part of a large transaction to a copy of the page tree that holds the earlier parts, and returns that copy. The
+    /// first part starts from the database's current tree.
     fn stage(&self, inner: &Inner, part: Part, change: Change, entry: &Committed<'_>) -> Result<Staged> {
         let mut staged = match (part.number, &inner.staged) {
             (0, _) => Staged {

@@ -19,7 +19,7 @@ use crate::pages::{PAGE_SIZE, Page, new_page};
 #[derive(Clone, Copy)]
 pub(crate) struct Access {
     pub(super) wait: Wait,
-    /// Whether the caches are used and filled. Readers of whole databases bypass them.
+    /// Whether the read uses and fills the caches. False when a whole database is read.
     pub(super) is_cached: bool,
 }
 
@@ -85,7 +85,7 @@ pub(super) struct Blocks {
     /// The page file. None in memory mode.
     pub(super) file: Option<PageFile>,
     pub(super) damage: Damage,
-    /// Roughly the number of pages in `pool` that belong to transactions which are not applied.
+    /// The approximate number of pages in `pool` that belong to transactions which have not been applied yet.
     pub(super) uncommitted: Arc<AtomicUsize>,
 }
 
@@ -125,7 +125,7 @@ impl Blocks {
         Ok(Some(node))
     }
 
-    /// Copies page `number` into `into`. The copy is verified, so a bit that flips meanwhile is noticed too.
+    /// Copies page `number` into `into`. The checksum is verified on the copy, so that corruption during copying is detected too.
     pub(super) fn read(&self, entry: &Entry, number: u32, into: &mut Page, access: Access) -> Result<()> {
         if self.read_original(entry, number, into, access)? {
             return Ok(());

@@ -4,7 +4,8 @@ use parking_lot::Mutex;
 
 const WAYS: usize = 4;
 
-/// A cache key: a block's position in the page file and the hash of its content. The hash prevents stale hits after reuse.
+/// A cache key: a block's position in the page file and the hash of its content. Because of the hash, an old item no longer
+/// matches once its position has been overwritten with other content.
 pub(super) type Key = (u32, u64);
 
 /// The items of one set, the most recently used first.

@@ -19,9 +19,10 @@ pub(super) struct Catalog {
     pub(super) databases: BTreeMap<Name, Arc<Database>>,
     /// The index and the term of the last applied log entry.
     pub(super) applied: (u64, u64),
-    /// The log index up to which entries are skipped, because a snapshot or another member's copy already included them.
+    /// Log entries up to this index are not applied, because their changes are already in the databases, which were loaded from a
+    /// snapshot or copied from another member.
     pub(super) contains: u64,
-    /// The log index of the last change to a database, or to the parts of a large transaction.
+    /// The index of the last log entry that changed a database, or that added or discarded parts of a large transaction.
     pub(super) last_write: u64,
     /// Whether applying log entries is paused, because the databases are about to be replaced.
     pub(super) is_held: bool,
@@ -50,7 +51,8 @@ pub(super) struct Share {
 }
 
 impl State {
-    /// Returns the database's checksum. It depends only on the log, and is 0 unless the database exists.
+    /// Returns the database's checksum, or 0 if the database does not exist. Members that have applied the same log entries get
+    /// the same checksum.
     pub(super) fn checksum(&self) -> u64 {
         if self.exists { self.tree.root.sum } else { 0 }
     }
@@ -114,8 +116,9 @@ impl Catalog {
         image
     }
 
-    /// Replaces all databases with those of `image`, which reflects the log up to `index`. Open readers are not affected. `state`
-    /// builds a `State` from a tree, or from None for a missing database.
+    /// Replaces all databases with those of `image`, which reflects the log up to `index`. Reads in progress still see the old
+    /// content. The callback `state` builds a database's `State` from its page tree, and receives None if the database does not
+    /// exist.
     pub(super) fn replace(&mut self, mut image: Image, index: u64, state: impl Fn(Option<Tree>) -> State) {
         for name in image.keys() {
             let name: Name = name.strip_suffix(STAGED).unwrap_or(name).into();

@@ -1,7 +1,8 @@
-//! Writes checkpoints: durable copies of all databases in the page file (storage format 2). A small *record* lists their roots.
+//! Writes checkpoints: durable copies of all databases in the page file (storage format 2).
 //!
-//! The record is the content of raft's snapshot file. A checkpoint writes only to free slots and syncs them before the record
-//! exists, so a crash at any point leaves the earlier checkpoints intact.
+//! A checkpoint's *record* lists the roots of its page trees, and is stored as Raft's snapshot file. A checkpoint writes only to
+//! unused slots (block positions) of the page file, and syncs them before the record is written. A crash at any point therefore
+//! leaves the earlier checkpoints intact.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -75,7 +76,8 @@ impl Checkpoint {
         Ok(Self::new(image, file.slots.claim(slots)))
     }
 
-    /// Fails if the page file is too short or older than this checkpoint. Other damage is found when a block is read.
+    /// Fails if the page file does not hold this checkpoint: the file is too short, or the root of the most recently changed tree
+    /// is unreadable, as in an outdated copy of the file. Other blocks are verified only when they are read.
     pub(super) fn check_file(&self, blocks: &Blocks) -> Result<()> {
         let end = self.claim.0.lock().runs().last().map_or(0, |run| run.end);
         let slots = blocks.file.as_ref().and_then(|file| file.disk.slots().ok());

@@ -11,7 +11,8 @@ const FORMAT: u8 = 1;
 /// The command types OPEN, UNDO and CHECKPOINT. Only old engines wrote them, and they change nothing.
 const UNUSED: [u8; 3] = [1, 3, 4];
 
-/// The number of pages (2 MiB) in each log entry of a large transaction. Other databases' writes wait for one such entry at most.
+/// The number of pages (2 MiB) in each log entry of a large transaction. The entries are this small so that a write to another
+/// database, which waits for at most one of them, is not delayed for long.
 const PART_PAGES: usize = 512;
 
 pub(super) struct Command<'a> {

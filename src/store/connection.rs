@@ -16,7 +16,8 @@ pub(crate) struct Connection {
     view: Option<View>,
     /// The (state id, page count) that SQLite's page cache reflects: that of `view`, or of the connection's last commit.
     cached: (u64, u32),
-    /// Whether the connection also sees transactions that raft has not committed yet, in order to write on top of them.
+    /// Whether the connection also sees transactions that Raft has not committed yet. This lets it start a write without waiting
+    /// for those transactions.
     is_behind: bool,
     has_write_lock: bool,
     /// The WAL frames written since `view` was taken. If a query stays open while its connection commits, SQLite reads the
@@ -28,7 +29,8 @@ pub(crate) struct Connection {
     staged: Written,
     /// The database's new page count, and whether `staged` comes from a restore. None until `staged` is complete.
     seal: Option<(u32, bool)>,
-    /// The committed transaction that waits for `submit`, or the error from building it. The write lock stays held meanwhile.
+    /// The transaction that SQLite has committed and `submit` has not taken yet, or the error from building that transaction. The
+    /// connection keeps the database's write lock until `submit` is called.
     committed: Option<Result<Transaction>>,
     /// The id of the last transaction that `submit` has returned.
     submitted: u64,
@@ -87,8 +89,8 @@ impl Connection {
         self.committed_frames = 0;
     }
 
-    /// Reads a page from the connection's snapshot. Without a read lock it reads from an empty database, because SQLite then
-    /// needs only the page size.
+    /// Reads a page from the connection's snapshot. If SQLite holds no read lock, there is no snapshot, and the page comes from
+    /// an empty database. That suffices, because SQLite reads without a lock only to learn the page size.
     pub(crate) fn read(&self, number: u32, into: &mut Page, wait: Wait) -> Result<()> {
         match &self.view {
             Some(view) => view.read(&self.store.blocks, number, into, Access::cached(wait)),
@@ -99,7 +101,8 @@ impl Connection {
         }
     }
 
-    /// Lets the next transaction run on top of those that raft has not committed yet. Returns false if that is not possible now.
+    /// Lets the connection's next transaction see the transactions that Raft has not committed yet, so that it can write without
+    /// waiting for them. Returns false if there are none, or if that is not possible now.
     pub(crate) fn write_behind(&mut self) -> bool {
         self.is_behind = self.view.is_none() && self.database.inner.lock().admits_behind();
         self.is_behind
@@ -167,7 +170,8 @@ impl Connection {
     }
 
     /// Ends SQLite's write transaction. `frames` is the number of committed WAL frames, and `size` the resulting page count. If
-    /// SQLite wrote nothing, it commits the database's deletion (if `deletes`) or else the pages marked by `seal`.
+    /// SQLite has committed no new frames, this function commits something else instead: the database's deletion if `deletes` is
+    /// true, and otherwise the staged pages if `seal` was called.
     pub(crate) fn unlock(&mut self, frames: usize, size: u32, deletes: bool) {
         self.has_write_lock = false;
         self.wal.items.truncate(frames);
@@ -214,8 +218,8 @@ impl Connection {
         self.committed.is_some()
     }
 
-    /// Queues and returns the transaction that SQLite has committed, if any, and releases the write lock. An error drops the
-    /// transaction.
+    /// Adds the transaction that SQLite has committed, if any, to the database's pending queue, and returns that transaction.
+    /// Releases the write lock. On an error, the transaction is discarded.
     pub(crate) fn submit(&mut self) -> Result<Option<Arc<Transaction>>> {
         let Some(committed) = self.committed.take() else {
             return Ok(None);
