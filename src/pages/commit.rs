@@ -42,9 +42,11 @@ type Checked = Result<(), &'static CStr>;
 const MISSING: &CStr = c"the commit enlarges the database but lacks one of the new pages";
 
 impl Commit {
-    /// Validates and counts consecutive pages starting at page number `first`. The checks are needed because members that apply
-    /// the commit take the database size from page 1 and require every added page to be present. `may_be_large` returns whether
+    /// Validates and counts the pages in `bytes`, which are numbered consecutively from `first`. `may_be_large` returns whether
     /// the commit may exceed `LARGEST_COMMIT`.
+    ///
+    /// A member that applies the commit reads the new database size from page 1, and expects the commit to contain every page by
+    /// which the database grows.
     pub(crate) fn add(&mut self, first: u64, bytes: &[u8], may_be_large: impl FnOnce() -> bool) -> Checked {
         let (pages, rest) = bytes.as_chunks::<PAGE_SIZE>();
         if pages.is_empty() || !rest.is_empty() {

@@ -1,7 +1,8 @@
-//! Builds a valid database without tables whose pages are on the free list, so that their content is irrelevant.
+//! Builds a valid database of a given size that has no tables. Its unused pages are on the free list, so SQLite ignores their
+//! content.
 //!
-//! A large restore fills the free pages in several commits, and replaces page 1 in the final commit. Until then every reader,
-//! snapshot and backup sees an empty database that passes `integrity_check`.
+//! A large restore writes its data into these free pages in several commits, and replaces page 1 in the final commit. Until then
+//! every reader, snapshot and backup sees an empty database that passes `integrity_check`.
 
 use super::header::{BEGINNING, FRACTIONS, Field, for_replication};
 use super::{LOCK_PAGE, PAGE_SIZE, Page};

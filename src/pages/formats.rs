@@ -11,7 +11,8 @@ pub(crate) const MOST_FETCHED: u32 = 64;
 /// The value sent as the number of changed pages if the node does not know which pages have changed.
 pub(crate) const UNKNOWN: u64 = u64::MAX;
 
-/// The format number of a snapshot that holds no pages, only the id of a state (an *offer*) for the receiver to fetch.
+/// The format number of a snapshot that holds only the id of an *offer*, and no pages. An offer is a version of the databases
+/// that the sender keeps so that the receiver can fetch its pages.
 pub(crate) const OFFER_FORMAT: u64 = 3;
 
 /// Returns the offer id in a snapshot of `OFFER_FORMAT`, or None for any other snapshot.
@@ -23,8 +24,8 @@ pub(crate) fn offer_in(snapshot: &[u8]) -> Option<u64> {
 /// Identifies a version of a database, as the base of an incremental backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Version {
-    /// The random id of the change history that this version came from, or 0 for none. The id is needed because the same log
-    /// index can denote different data in another cluster or after a recovery.
+    /// The random id of the database's history, or 0 for none. Two versions are comparable only if they have the same id, because
+    /// the same log index can denote different data in another cluster or after a recovery.
     pub(crate) lineage: u64,
     /// The index of the last applied Raft log entry.
     pub(crate) index: u64,
@@ -73,8 +74,8 @@ impl StoreFigures {
 pub(crate) struct Room {
     /// The number of bytes by which the node's databases may grow.
     pub(crate) growth: u64,
-    /// The bytes of memory available to a single-entry transaction. They must cover the database's growth and three copies of its
-    /// pages.
+    /// The node's free memory in bytes, which limits a transaction that is replicated as one log entry. Such a transaction needs
+    /// three times the size of the pages that it writes, plus the bytes by which it grows the database.
     pub(crate) transaction: u64,
     /// Whether a transaction may have any size, because every member uses file mode.
     pub(crate) takes_large: bool,

@@ -77,8 +77,8 @@ pub(crate) fn is_unused(page: &Page) -> bool {
         && (Field::UserVersion.get(page), Field::ApplicationId.get(page)) == (0, 0)
 }
 
-/// Patches a part of page 1 to show rollback-journal mode and the given header values. `bytes` starts at `offset` within the
-/// page.
+/// Overwrites the header fields in `bytes` so that they show rollback-journal mode and the given values. `bytes` is the part of
+/// page 1 that starts at `offset`. Fields outside that part are skipped.
 pub(crate) fn show_as_file(bytes: &mut [u8], offset: usize, counter: u32, size: u32, schema_version: u32) {
     let [counter, size, schema_version] = [counter, size, schema_version].map(u32::to_be_bytes);
     for (start, values) in [
@@ -96,8 +96,9 @@ pub(crate) fn show_as_file(bytes: &mut [u8], offset: usize, counter: u32, size: 
     }
 }
 
-/// Converts page 1 as `written` by the application's SQLite into the page to replicate. Returns None if it differs from `stored`
-/// only in the journal mode and the fields that every commit changes. Small commits then need not replicate page 1.
+/// Returns the version of page 1 to replicate. `written` is the page as the application's SQLite wrote it, and `stored` is the
+/// page before the commit. Returns None if page 1 need not be replicated, because the two differ only in the journal mode and in
+/// the fields that SQLite updates at every commit.
 pub(crate) fn to_commit(written: &Page, stored: &Page) -> Option<Page> {
     let mut page = *written;
     for range in [JOURNAL_MODE, 24..28, Field::ValidFor as usize..HEADER_SIZE] {

@@ -30,8 +30,8 @@ pub(crate) struct Position {
     /// The short id of the cluster that owns the log, or 0 if the node did not know it. The protocol does not send this id with
     /// each position. Instead, a client requests it once per connection.
     pub(crate) cluster: u64,
-    /// The random id of the change history on the node that issued this position. Other members ignore it, and identify the
-    /// position by its index and term.
+    /// The random id of the record of page changes that the issuing node keeps for the database. Only that node uses the id.
+    /// Other members identify the position by its index and term.
     pub(crate) lineage: u64,
     pub(crate) index: u64,
     pub(crate) term: u64,

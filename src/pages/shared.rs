@@ -4,8 +4,8 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
-/// Readers stop using the shared state this many milliseconds before the leader's lease ends, and send requests instead. These
-/// requests are needed, because the leader renews its lease only when a request arrives in the lease's last 50 ms.
+/// Readers stop using the shared state this many milliseconds before the leader's lease ends, and send requests instead. This
+/// keeps the lease from expiring, because the leader renews it only when a request arrives in the lease's last 50 ms.
 const RENEWAL_MS: u64 = 40;
 /// The maximum time for which a published state is valid. The cap is needed because a sole voter's lease never ends.
 const LONGEST_MS: u64 = 1000;
@@ -15,8 +15,8 @@ const UNKNOWN: u64 = u64::MAX;
 /// The mask for the thread id in `SharedState::owner` (FUTEX_TID_MASK in linux/futex.h).
 const THREAD_ID: u32 = 0x3fff_ffff;
 
-/// A node's applied log index and its expiry time, in shared memory. Only the node writes it, while holding the event loop's
-/// lock. Times are milliseconds since boot.
+/// A node's applied log index, and the time until which readers may rely on that index, in shared memory. Only the node writes
+/// this state, while holding the event loop's lock. Times are milliseconds since boot.
 #[derive(Default)]
 #[repr(C)]
 pub(crate) struct SharedState {
@@ -53,7 +53,8 @@ impl SharedState {
         self.index.store(if valid_ms > 0 { applied } else { UNKNOWN }, SeqCst);
     }
 
-    /// Reads the published state. `now` must not be earlier than the start of the database read that needs the result.
+    /// Reads the published state. The caller must take the time `now` after its database read has begun, because an earlier time
+    /// could make an expired state appear valid.
     pub(crate) fn look(&self, now: u64) -> Seen {
         let index = self.index.load(SeqCst);
         let is_valid = now < self.valid_until.load(SeqCst);

@@ -47,8 +47,9 @@ static IDS: AtomicU64 = AtomicU64::new(1);
 /// The maximum number of results that `Queue::poll` returns when memory is low.
 const FEW: usize = 64;
 
-/// A flag bit in lane ids that marks a request without a session. A lane is a sequence of requests that the thread pool runs in
-/// order. A session's lane id is the session's memory address. Each request without a session gets a lane of its own.
+/// The bit that is set in the lane id of a request without a session. A lane is a sequence of requests that the thread pool runs
+/// in order. The requests of a session share one lane, whose id is the session's memory address. Every other request gets a lane
+/// of its own.
 const ALONE: u64 = 1 << 63;
 
 /// A queue of asynchronous requests and their results. A C queue handle refers to this object.

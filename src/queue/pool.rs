@@ -30,11 +30,11 @@ pub(super) struct Pool<T> {
 
 struct Inner<T> {
     lanes: HashMap<u64, Lane<T>>,
-    /// The ids of the lanes (per-session task sequences) whose next task is urgent and ready to run. An id is stale if its lane
-    /// has since been removed or started.
+    /// The ids of the lanes (per-session task sequences) whose next task is urgent and ready to run. `next` skips the id of a
+    /// lane that has since been removed or is already running.
     urgent: VecDeque<u64>,
-    /// The ids of the lanes (per-session task sequences) whose next task has normal priority and is ready to run. An id is stale
-    /// if its lane has since been removed or started.
+    /// The ids of the lanes (per-session task sequences) whose next task has normal priority and is ready to run. `next` skips
+    /// the id of a lane that has since been removed or is already running.
     ready: VecDeque<u64>,
     threads: usize,
     ordinary_running: usize,
@@ -109,8 +109,8 @@ impl<T: Task> Pool<T> {
         Ok(())
     }
 
-    /// Removes and returns the waiting tasks that match the predicate `meant`. Tasks of the same lane keep their order. If memory
-    /// runs out, the remaining tasks stay queued.
+    /// Removes and returns the waiting tasks that match the predicate `meant`. Tasks of the same lane keep their order. A
+    /// matching task stays queued if there is no memory to add it to the result.
     pub(super) fn remove(&self, meant: impl Fn(&T) -> bool) -> Vec<T> {
         let mut taken = Vec::new();
         self.inner.lock().lanes.retain(|_, lane| {

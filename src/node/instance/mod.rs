@@ -42,8 +42,8 @@ use crate::tls::Tls;
 /// How long the engine may take to report its members or its raft state. It answers from memory.
 const ASK_ENGINE: Duration = Duration::from_millis(500);
 
-/// A callback that handles a JOIN request. Its arguments are this node, the id that the sender expects it to have, and the
-/// leader's address.
+/// A callback that handles a JOIN request. Its arguments are this node, the node id to which the request is addressed, and the
+/// address of the leader to join.
 type Follow = fn(&Arc<Instance>, u64, &str) -> Result<()>;
 
 pub(crate) struct Instance {
@@ -60,7 +60,7 @@ pub(crate) struct Instance {
     /// Whether the engine and listener are being restarted in order to join another cluster. The node counts as running
     /// meanwhile.
     rejoins: AtomicBool,
-    /// A warning for the caller that started the node.
+    /// A warning about the files that were repaired at startup, for the caller that started the node.
     warning: OnceLock<String>,
     background: Arc<Background>,
     follow: Follow,
@@ -76,7 +76,8 @@ pub(crate) struct Core {
 
 impl Instance {
     /// Prepares the data directory according to `plan`, then starts the engine and the listener. On failure, returns the error
-    /// and whether this node had locked the directory. The caller may delete newly created files only if it had.
+    /// and a flag that is true if this node had locked the directory. The caller may delete newly created files only if the flag
+    /// is true, because otherwise they may belong to another node.
     pub(crate) fn open(
         config: &Config,
         me: Entry,
@@ -286,7 +287,8 @@ impl Instance {
         Connector::counted(Some(Arc::new(inside)), Vec::new(), metrics).secured(self.config.tls.clone())
     }
 
-    /// Registers a `WakeSlot`, so that its calls are cancelled when the node fails or stops.
+    /// Registers `wake`, so that any call that waits on it is cancelled when the node fails or stops. Returns an error if the
+    /// node has already failed or stopped.
     pub(crate) fn register(&self, wake: &Arc<WakeSlot>) -> Result<()> {
         self.callbacks.register(wake);
         self.check()
@@ -442,8 +444,8 @@ impl Instance {
         files::store_join(&self.dir, files::Join::Pending)
     }
 
-    /// Stops the node for all its handles. Returns by the deadline; the engine then continues stopping in the
-    /// background.
+    /// Stops the node for all its handles. If the engine has not stopped by the deadline, returns `Kind::Timeout` while the
+    /// engine continues stopping in the background.
     pub(crate) fn stop(&self, deadline: Instant) -> Result<()> {
         self.background.end(deadline);
         // An engine that is about to start again would be there behind this.

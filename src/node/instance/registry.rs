@@ -72,7 +72,8 @@ impl Instance {
         }
     }
 
-    /// Returns this running node for use by another handle, if it matches `config`. Otherwise unregisters that handle and fails.
+    /// Returns this running node for use by another handle, which the caller has already registered with `enter`. If the node
+    /// does not match `config`, unregisters that handle and fails.
     fn attach(self: Arc<Self>, config: &Config) -> Result<Arc<Self>> {
         let refusal = self.refusal(config);
         if let Some(error) = refusal {

@@ -30,8 +30,8 @@ impl Drop for Connection {
 }
 
 impl Traffic {
-    /// Counts a new client connection, and wraps its per-request callback `check` to count later requests. `first` holds the
-    /// protocol version and the first request.
+    /// Counts a new client connection and its first request. Returns the per-request callback `check`, wrapped so that it also
+    /// counts later requests. `first` holds the bytes received so far: the protocol version and the first request.
     pub(crate) fn count(self: &Arc<Self>, first: &[u8], check: Check) -> Check {
         let header = first.get(size_of::<u64>()..).and_then(<[u8]>::first_chunk);
         let Some(header) = header.map(Header::parse).filter(|header| !header.comes_first()) else {

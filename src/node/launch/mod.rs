@@ -156,7 +156,8 @@ impl Launch {
         }
     }
 
-    /// Cancels the start, and waits until it has ended or the deadline has passed. A node that still comes up is stopped at once.
+    /// Cancels the start, and waits until it has ended or the deadline has passed. If the start succeeds despite the
+    /// cancellation, the node is stopped at once.
     pub(crate) fn give_up(&self, deadline: Instant) -> Result<()> {
         self.state.lock().unwanted = true;
         self.changed.notify_all();

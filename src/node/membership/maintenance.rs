@@ -101,8 +101,8 @@ struct Maintenance {
     /// Whether the engine is known to take the member list from its log. While the log may have lost entries, the engine is given
     /// the list from cluster.yaml instead.
     trusts_log: bool,
-    /// A pending removal of a voter from cluster.yaml, as (membership version, last log index when the removal was first seen).
-    /// The file is updated only after that index has been applied.
+    /// A voter's removal that has not been written to cluster.yaml yet, as (membership version, this node's last log index when
+    /// it first saw the removal). The file is updated once that index has been applied, because the removal is then committed.
     dropped_at: Option<(u64, u64)>,
     split_detector: SplitDetector,
     checks: MemberChecks,
@@ -128,9 +128,9 @@ impl Maintenance {
         self.split_detector.look(node, status, &self.members, slot)
     }
 
-    /// Returns true if the cluster is stable, so that the background thread can sleep until the engine reports a change. It is
-    /// not stable while it has no leader or roles may still change. Nor is it while a configured address is not a member, because
-    /// that node may belong to another cluster.
+    /// Returns true if the cluster is stable, so that the background thread can sleep until the engine reports a change. Among
+    /// other things, the cluster must have a leader and need no role changes. Every configured address must also be a member,
+    /// because a node at any other address may belong to a second cluster.
     fn is_at_rest(&self, node: &Instance, status: &Status) -> bool {
         let is_member = |address: &Address| self.members.iter().any(|it| it.address == address.to_string());
         status.leader != 0
@@ -230,8 +230,8 @@ fn members_by_leader(connector: &Connector, slot: &Arc<WakeSlot>) -> Result<Vec<
     client::members(&mut conn, deadline)
 }
 
-/// Runs one round of maintenance: writes the current members to cluster.yaml, and assigns roles if this node is the leader. That
-/// file is read at the next start, also by go-dqlite.
+/// Runs one round of maintenance: writes the current members to cluster.yaml, and assigns roles if this node is the leader. Both
+/// this library and go-dqlite read cluster.yaml when they start a node.
 fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, slot: &Arc<WakeSlot>) -> Result<()> {
     // A leader that is not let in cannot say who the members are.
     let _ = join::confirm_newcomer(node, slot);
@@ -272,8 +272,8 @@ fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, sl
     known.ask_for_copy(node, slot)
 }
 
-/// Returns true if cluster.yaml must not be updated yet, because `members` drops a voter and that change may be uncommitted.
-/// After losing log entries, the node relies on that file to know which voters to ask for them.
+/// Returns true if cluster.yaml must not be updated yet, because `members` drops a voter and that change may be uncommitted. The
+/// file must keep that voter, because a node that loses log entries reads the file to find the voters that can supply them.
 fn drops_voter_early(node: &Instance, status: &Status, known: &mut Maintenance, members: &[Member]) -> bool {
     let stays = |id: u64| members.iter().any(|it| it.id == id && it.role == Role::Voter);
     let is_dropped = |it: &Entry| it.role == u64::from(Role::Voter) && it.id != 0 && !stays(it.id);

@@ -1,15 +1,16 @@
 //! Detects a split cluster: two clusters founded from the same list of addresses.
 //!
-//! The first node of the list (the *founder*) starts a new cluster if it has no data and no other node answers. If it had merely
-//! lost its data while the others were down, two clusters exist once they return. The newer one must then stop and report why.
+//! The first node of the list (the *founder*) starts a new cluster if it has no data and no other node answers. If the founder
+//! had merely lost its data while the other nodes were down, two clusters exist once they return. The newer cluster must then
+//! stop and report why.
 //!
 //! While the founder is its cluster's only member, `find` reports a split if another cluster has several members or lists the
 //! founder. An unrelated single node does not count, because it may have been started by mistake or be about to be added.
 //!
-//! Once this cluster has several members, `SplitDetector` concludes that it is the newer one if two conditions hold. First, a
-//! node in the address list follows a leader outside this cluster. Second, that leader lists a node that now belongs to this
-//! cluster. The older cluster never reaches this conclusion about itself, because the founder's address is still in its member
-//! list, so the founder does not count as a leader outside it. The detection also works with go-dqlite nodes.
+//! Once this node's cluster has several members, `SplitDetector` concludes that this cluster is the newer one if two conditions
+//! hold. First, a node in the address list follows a leader that is not in this cluster's member list. Second, that leader lists
+//! a node that now belongs to this cluster. Members of the older cluster do not see the first condition while the founder leads
+//! the newer one, because their member list still contains the founder's address. The detection also works with go-dqlite nodes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -127,8 +128,8 @@ impl SplitDetector {
         None
     }
 
-    /// Logs a warning if members of the cluster from before a recovery are still running. Some builds of 0.2 do not stop by
-    /// themselves after a recovery. Such members never make the recovered cluster stop.
+    /// Logs a warning if this node belongs to a recovered cluster while members of the old cluster are still running. That can
+    /// happen because some builds of libdqlitepy 0.2 do not notice a recovery. The recovered cluster keeps running regardless.
     fn warn_of_old_members(&mut self, node: &Arc<Instance>, status: &Status, own: &[Member], slot: &Arc<WakeSlot>) {
         let ours = own.iter().find(|member| member.id == status.leader);
         let (false, Some(ours), Some(asked)) = (self.seen.is_some(), ours, self.next_stranger(node, own)) else {
@@ -150,8 +151,8 @@ impl SplitDetector {
     /// Searches for another cluster's leader by asking the configured addresses that are not members, one after another, for up
     /// to `LOOK`.
     ///
-    /// Asking only one address per call would be too slow. Our own leader may detect the split first and stop soon afterwards,
-    /// and this node cannot detect the split without a leader.
+    /// One call asks several addresses because time is short. This node can detect the split only while its own cluster has a
+    /// leader, and that leader stops soon after detecting the split itself.
     fn ask_strangers(&mut self, comparison: &Comparison<'_>) -> Option<Seen> {
         let (until, mut asked) = (soon(), Vec::new());
         while Instant::now() < until {

@@ -9,7 +9,8 @@ use crate::engine::store::Storage;
 use crate::store::{Report, report_of};
 
 const EVERY: Duration = Duration::from_secs(5);
-/// The polling interval while this node uses file mode and some other member is not yet known to.
+/// The interval for asking the other members for their storage mode, while this node uses file mode but does not know that all of
+/// them do.
 const WHILE_SWITCHING: Duration = Duration::from_secs(1);
 /// The delay before asking a member again if it has not yet applied this node's last change.
 const LAG: Duration = Duration::from_millis(50);
@@ -98,8 +99,8 @@ impl Comparison {
     }
 }
 
-/// Asks a member for its storage mode and its checksum at log index `index`. The flag is true if the member's version has no
-/// checksums. Returns None if the member does not answer.
+/// Asks a member for its storage mode and its checksum at log index `index`. Returns its report, and whether the member runs
+/// older software that does not support this request. Returns None if the member does not answer.
 fn ask(peers: &Peers<'_>, member: &Member, index: u64) -> Option<(Report, bool)> {
     let mut link = peers.link(&member.address, QUICK).ok()?;
     let mut report = report_of(&mut link, index);

@@ -18,7 +18,8 @@ use crate::node::instance::background::Background;
 use crate::store::Store;
 use peers::Peers;
 
-/// The maximum time that the thread sleeps, so that it regularly releases expired offers (states held for other members).
+/// The maximum time that the thread sleeps. It must wake regularly to release expired offers, which are versions of the databases
+/// that this node keeps for other members to fetch.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// The polling interval while the node has no engine because it is joining another cluster.
 const WITHOUT_ENGINE: Duration = Duration::from_millis(100);

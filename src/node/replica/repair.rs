@@ -1,4 +1,5 @@
-//! Repairs damaged pages with copies from other members. If that is not enough, it resynchronizes the whole databases.
+//! Repairs damaged pages with copies from other members. If that is not enough, replaces this node's databases with another
+//! member's.
 
 use std::time::{Duration, Instant};
 

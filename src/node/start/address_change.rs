@@ -1,12 +1,13 @@
 //! Handles a node that starts at a different address than its data directory records, as after a new DHCP lease or in a new
 //! container.
 //!
-//! The only member of a cluster writes the new address into its own log. Any other member's address is in the logs of
-//! all members, so the leader must replace it. That happens only at the operator's request, because the directory may
-//! be a copy whose original still runs.
+//! A node that is its cluster's only member writes the new address into its own log. In a larger cluster, the old address is in
+//! every member's log, so the leader must replace it. The leader does so only at the operator's request, because the directory
+//! may have been copied from a node that is still running.
 //!
-//! The leader removes the member, adds it again without a vote, and promotes it once it has the whole log. So a copy
-//! that lacks the original's acknowledged entries or votes does no harm. go-dqlite's leaders support all these steps.
+//! The leader removes the member, adds it again as a non-voter, and promotes it once it has the whole log. This is safe even if
+//! the directory is an outdated copy, because the node cannot vote until it has caught up. go-dqlite's leaders support all these
+//! steps.
 
 use crate::client::{Client, Member, ask_unless_absent, members};
 use crate::error::{Error, Kind, Result};

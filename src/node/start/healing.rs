@@ -1,8 +1,10 @@
 //! Repairs a damaged data directory so that its node can start, or refuses the start and names the damage.
 //!
-//! The engine checks the log and the snapshot while it loads them, and fails without changing any file. The directory is
-//! inspected only after such a failure, so a normal start reads everything only once. A repair renames files and deletes none. It
-//! drops entries only if another voter can supply them. It first marks the member as "in doubt", which suspends its voting.
+//! The engine checks the log and the snapshot while it loads them. If they are damaged, it fails without changing any file. This
+//! module inspects them only after such a failure, so a normal start reads them only once.
+//!
+//! A repair renames files and deletes none. It drops log entries only if another voter can supply them. Before dropping any, it
+//! marks this member as "in doubt", which keeps the member from voting.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -59,9 +61,10 @@ pub(crate) fn before_start(config: &Config) -> Result<Vec<String>> {
 }
 
 /// Suspends this member's voting after its stored term and vote were deleted, and returns a warning. Returns None if there is no
-/// other voter. Without the suspension, the engine might restart in a term below one in which this member has voted.
+/// other voter. The suspension is needed because the member could otherwise vote twice in the same term.
 ///
-/// This runs even with auto-recovery off, because it drops no data and the repair commands that `doctor` prints rely on it.
+/// This runs even with auto-recovery off, because it drops no data, and because the manual repair steps that `dqlitepy doctor`
+/// prints assume that the next start suspends voting.
 fn suspend_voting(dir: &Path) -> Result<Option<String>> {
     let (Some(me), Some(_lock)) = (files::load_info(dir)?, DirectoryLock::take(dir)) else {
         return Ok(None);

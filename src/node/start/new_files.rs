@@ -43,8 +43,9 @@ impl NewFiles {
     }
 }
 
-/// Binds the node's port. Returns the socket, the bound address and the advertised address. Port 0 selects the port in info.yaml
-/// (`known`) if the host is the same, or else a free one.
+/// Binds the node's port. Returns the socket, the bound address and the advertised address. If the configured port is 0, reuses
+/// the port recorded in info.yaml (`known`), provided that the recorded host is the configured one. Otherwise port 0 selects a
+/// free port.
 pub(crate) fn listen(config: &Config, known: Option<&Entry>) -> Result<(ListenSocket, Address, String)> {
     let mut address = config.address.clone();
     if let (0, Some(known)) = (address.port(), known) {

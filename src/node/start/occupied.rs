@@ -41,8 +41,8 @@ fn has_open_log(dir: &Path) -> Result<bool> {
     }))
 }
 
-/// Returns true if this process has the log segment open. That must not count as the directory being in use, because a node that
-/// has failed never closes its log.
+/// Returns true if this process has another file descriptor open for the log segment. Such a descriptor does not show that the
+/// directory is in use, because a failed node of this process never closes its log.
 fn is_open_here(segment: &File) -> bool {
     let file_of = |found: Metadata| (found.dev(), found.ino());
     let (Ok(wanted), Ok(own)) = (segment.metadata().map(file_of), fs::read_dir("/proc/self/fd")) else {
@@ -56,8 +56,8 @@ fn is_open_here(segment: &File) -> bool {
 /// Returns true if the node described by info.yaml (`known`) answers at its address, or on the Unix socket that go-dqlite opens
 /// when it uses TLS. This detects an idle follower, which `has_open_log` misses.
 ///
-/// Call it only if the directory has no lock file. A lock is better evidence than an answer at the address, because another
-/// member may have taken over that address.
+/// Call it only if the directory has no lock file. If there is one, check the lock instead, because an answer may come from
+/// another member that has taken over the address.
 fn answers(known: &Entry, config: &Config) -> Result<bool> {
     let is_known = |member: &Member| (member.id, &member.address) == (known.id, &known.address);
     let name = format!("dqlite-{}", known.id);

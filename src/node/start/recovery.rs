@@ -16,8 +16,8 @@ struct Answer {
     may_vote: bool,
 }
 
-/// Checks that this node may be recovered as the only member. Fails if the directory has no log, or if the other members have a
-/// leader or can elect one. Also fails if a member is stalled, because it may be the leader. `address` is this node's address.
+/// Checks that this node, at `address`, may be recovered as the only member. Fails if the directory has no log, or if the other
+/// members have a leader or can elect one. Also fails if a request to a member times out, because that member may be the leader.
 pub(crate) fn check(config: &Config, address: &str) -> Result<()> {
     let dir = &config.dir;
     // A node that was added has a log, also before it has heard that it is a member.

@@ -38,7 +38,7 @@ fn votes(node: &Node, id: u64) -> bool {
 }
 
 /// A new leader is elected at once when the leader is demoted without a leadership transfer. go-dqlite's clients demote leaders
-/// this way. This library's clients can do so too, if the demoted node has only just become the leader.
+/// this way. With this library's clients, it happens only if the node becomes the leader just before the demotion arrives.
 #[test]
 fn a_leader_that_loses_its_vote_is_replaced_at_once() {
     // Raft's timers take longer than the test waits.
@@ -142,7 +142,8 @@ fn one_of_two_votes_again_after_its_handover() {
     wait_until("it votes again", || votes(&first, 2));
 }
 
-/// After `start` has timed out and the node has joined in the background, calling `start` again succeeds exactly once.
+/// If `start` times out and the node then joins in the background, the next call to `start` succeeds. A further call fails,
+/// because the node is already started.
 #[test]
 fn a_start_that_had_no_result_is_repeated() {
     let dirs = [1, 2].map(|id| Dir::new(&format!("repeated-{id}")));

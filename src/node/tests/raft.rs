@@ -71,8 +71,8 @@ fn two_voters(name: &str, prepare: impl Fn(&mut Config)) -> ([Dir; 2], [Node; 2]
     (dirs, nodes, addresses)
 }
 
-/// A deposed leader must not append entries in the new term. While stepping down, Raft briefly has the new term but is still in
-/// the leader state. A write that fails at that moment must not start the next queued write.
+/// A deposed leader must not append entries in the new term. While a leader steps down, it briefly has the new term but is still
+/// in the leader state. If its pending write fails at that moment, the engine must not start the next queued write.
 #[test]
 fn a_leader_that_steps_down_appends_nothing_under_the_next_term() {
     let (_dirs, [leader, follower], addresses) =
@@ -302,8 +302,8 @@ fn a_busy_database_is_called_busy() {
     }
 }
 
-/// If a failed candidate forces the leader to step down by raising the term, that leader is re-elected at once instead of after
-/// an election timeout.
+/// If a candidate that cannot win the election forces the leader to step down by raising the term, that leader is re-elected at
+/// once instead of after an election timeout.
 #[test]
 fn a_leader_that_hears_of_a_later_term_leads_in_one_after_that() {
     let cluster = Cluster::with("later", |config| config.options.network_latency_ms = Some(1000));

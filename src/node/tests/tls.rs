@@ -256,8 +256,8 @@ fn a_cluster_moves_to_tls_while_it_serves() {
     assert!(failure(plain).contains("takes encrypted connections only"));
 }
 
-/// Allowing plain connections on one node does not affect another node. Nodes of one process share a certificate that comes from
-/// `dqlitepy_set_tls` or the environment.
+/// Allowing unencrypted connections on one node does not affect another node, even if both share one `Tls` object. The nodes of a
+/// process share one when the certificate comes from `dqlitepy_set_tls` or the environment.
 #[test]
 fn a_node_that_accepts_plain_connections_does_not_open_another_one() {
     let shared = Tls::new(&settings(&Authority::new())).unwrap();
