@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 use std::env;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process;
 
-use clap::error::ContextKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory, FromArgMatches};
 
 use crate::cli::options::Options;
@@ -36,9 +36,27 @@ pub(crate) fn parse() -> Options {
             exit_if_mistyped(&command, word);
         }
     }
+    let name = arguments.get(1).cloned().unwrap_or_default();
     let matches = ignore_empty_variables(hide_variables(Options::command())).try_get_matches_from(arguments);
     let options = matches.and_then(|matches| Options::from_arg_matches(&matches));
-    options.unwrap_or_else(|error| exit_with(&error))
+    options.unwrap_or_else(|error| exit_with(&with_advice(error, &name)))
+}
+
+/// Replaces clap's tip for two likely mistakes with `run` and `serve`. It would suggest passing `--join` to the program.
+fn with_advice(mut error: clap::Error, command: &OsStr) -> clap::Error {
+    let (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) =
+        (error.kind(), error.get(ContextKind::InvalidArg))
+    else {
+        return error;
+    };
+    let advice = match (command.to_str(), word.as_str()) {
+        (Some("run" | "serve"), "--join") => "to join a cluster, list its members: --cluster HOST:PORT,HOST:PORT",
+        (Some("run"), word) if !word.starts_with('-') => "write -- before the program: dqlitepy run OPTIONS -- PROGRAM",
+        _ => return error,
+    };
+    error.remove(ContextKind::SuggestedArg);
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![advice.into()]));
+    error
 }
 
 /// Keeps the values of environment variables out of `--help`, because some hold keys.

@@ -9,39 +9,30 @@ use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::Path;
 use std::sync::OnceLock;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::parts::Parts;
 use super::program;
 use super::protocol::{self, Message, variable};
 use super::record::{Record, data_directory};
+use super::starting;
 use super::status::{Exit, NEEDS_OPERATOR, NOT_RUNNING, WRONG_ARGUMENTS};
 use super::supervisor::Supervisor;
 use crate::terminal::warn;
 
-/// How long `run` may take to accept this process.
+/// How long `run` may take to start, and to accept this process.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a `run` that was launched together with this process may take to mark its directory.
+const HEAD_START: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(50);
 
 pub(super) fn run(directory: &Path, program: &[OsString]) -> Result<i32, Exit> {
     refuse_other_options()?;
     program::check(program)?;
-    let data = data_directory(directory);
-    // A first start writes the record only when the cluster has formed, so a later attempt may succeed.
-    let code = if Record::is_missing(&data) {
-        NOT_RUNNING
-    } else {
-        NEEDS_OPERATOR
-    };
-    let record = Record::read(&data).map_err(|failure| Exit(code, failure.message))?;
-    let mut environment = Parts::find()?.environment(&record);
+    let parts = Parts::find()?;
+    let (record, stream) = wait_for_run(directory)?;
+    let mut environment = parts.environment(&record);
     environment.push((variable::ATTACHED, "1".into()));
-    let stream = connect(&record).map_err(|error| {
-        let message = format!(
-            "no `dqlitepy run` is ready for {} ({error}). What to do: start it",
-            directory.display()
-        );
-        Exit(NOT_RUNNING, message)
-    })?;
     let supervisor = Supervisor::new(false, || {})?;
     let (reason_to_stop, wake) = (OnceLock::new(), supervisor.waker());
     let must_stop = || reason_to_stop.get().cloned().map(|reason| Exit(NEEDS_OPERATOR, reason));
@@ -77,6 +68,52 @@ fn refuse_other_options() -> Result<(), Exit> {
         Some(option) => Err(Exit(WRONG_ARGUMENTS, format!("--attach cannot be used with {option}"))),
         None => Ok(()),
     }
+}
+
+/// Connects to the `run` of the directory, and waits for one that is starting.
+fn wait_for_run(directory: &Path) -> Result<(Record, UnixStream), Exit> {
+    let (began, mut has_told) = (Instant::now(), false);
+    loop {
+        let data = data_directory(directory);
+        // Before the attempt, because `run` listens before it removes the mark.
+        let is_starting = starting::is_marked(&data);
+        let exit = match attempt(&data) {
+            Err(exit) if exit.0 == NOT_RUNNING || is_starting => exit,
+            done => return done,
+        };
+        if began.elapsed() >= HEAD_START {
+            if !is_starting {
+                return Err(exit);
+            }
+            let state = format!("the `dqlitepy run` of {} is still starting", directory.display());
+            if began.elapsed() >= PATIENCE {
+                let advice = "What to do: see in its log what it waits for, and try again";
+                return Err(Exit(NOT_RUNNING, format!("{state}. {advice}")));
+            }
+            if !std::mem::replace(&mut has_told, true) {
+                warn(&format!("dqlitepy: {state}; waiting up to {} s", PATIENCE.as_secs()));
+            }
+        }
+        thread::sleep(POLL);
+    }
+}
+
+fn attempt(data: &Path) -> Result<(Record, UnixStream), Exit> {
+    // A first start writes the record only when the cluster has formed, so a later attempt may succeed.
+    let code = if Record::is_missing(data) {
+        NOT_RUNNING
+    } else {
+        NEEDS_OPERATOR
+    };
+    let record = Record::read(data).map_err(|failure| Exit(code, failure.message))?;
+    let stream = connect(&record).map_err(|error| {
+        let message = format!(
+            "no `dqlitepy run` is ready for {} ({error}). What to do: start it, or see in its log why it has ended",
+            data.display()
+        );
+        Exit(NOT_RUNNING, message)
+    })?;
+    Ok((record, stream))
 }
 
 fn connect(record: &Record) -> io::Result<UnixStream> {

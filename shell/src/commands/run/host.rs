@@ -1,6 +1,7 @@
 //! The course of `dqlitepy run`: the node starts, then the folder is prepared, then the program runs, and the node stops last.
 
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, File};
+use std::io;
 use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -22,10 +23,10 @@ use super::rule::Rule;
 use super::socket::Socket;
 use super::status::{Exit, NEEDS_OPERATOR, NODE_FAILED};
 use super::supervisor::{GRACE, Supervisor};
-use super::{program, upkeep};
+use super::{program, starting, upkeep};
 use crate::commands::serve::{Server, forward_log};
 use crate::connect::{CERTIFICATE, KEY};
-use crate::failure::{Failure, Result, file_failed};
+use crate::failure::{Failure, Result};
 use crate::terminal::say;
 
 /// The ports for a node without `--address`. They lie below those that the kernel hands out.
@@ -35,6 +36,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     program::check(&options.program)?;
     let parts = Parts::find()?;
     let rule = create_folders(&options)?;
+    let mark = starting::mark(&rule.directory);
     if options.node.address.is_none() && options.node.cluster.is_empty() && !rule.directory.join("info.yaml").exists() {
         options.node.address = Some(loopback_address(&rule.root)?);
     }
@@ -44,7 +46,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     let supervisor = Supervisor::new(true, move || service.begin_stopping())?;
     forward_log(supervisor.waker())?;
 
-    let ended = host(&mut server, &supervisor, &options, rule, &parts);
+    let ended = host(&mut server, &supervisor, &options, rule, &parts, mark);
     let interruption = supervisor.interruption();
     server.service.begin_stopping();
     match (ended, server.stop()) {
@@ -62,6 +64,7 @@ fn host(
     options: &Run,
     rule: Rule,
     parts: &Parts,
+    mark: Option<File>,
 ) -> std::result::Result<Option<i32>, Exit> {
     let listed = listed(options, &server.address)?;
     // The cause may pass, like a port that is still in use, so a supervisor should try again.
@@ -82,6 +85,7 @@ fn host(
         return Ok(None);
     }
     let prepared = prepare(server, supervisor, options, rule, &listed);
+    drop(mark);
     if server.service.is_stopping() {
         return Ok(None);
     }
@@ -153,12 +157,19 @@ fn create_folders(options: &Run) -> Result<Rule> {
         )));
     }
     let directory = options.dir.clone().unwrap_or_else(|| root.join(DEFAULT_DIRECTORY));
-    fs::create_dir_all(root).map_err(file_failed(root))?;
+    let failed = |path: &Path, option: &str, error: io::Error| {
+        Failure::new(format!(
+            "the folder {} cannot be created: {error}. What to do: correct {option}, or create the folder for this user",
+            path.display()
+        ))
+    };
+    fs::create_dir_all(root).map_err(|error| failed(root, "--databases", error))?;
+    let option = if options.dir.is_some() { "--dir" } else { "--databases" };
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(&directory)
-        .map_err(file_failed(&directory))?;
+        .map_err(|error| failed(&directory, option, error))?;
     Rule::new(root, &directory, &options.except)
 }
 
@@ -185,7 +196,7 @@ fn listed(options: &Run, address: &str) -> Result<Vec<String>> {
     let listed: Vec<String> = std::iter::once(address).chain(others).map(str::to_owned).collect();
     match &options.import_from {
         Some(host) if !listed.contains(host) => Err(Failure::new(format!(
-            "--import-from {host}: the hosts are {}",
+            "--import-from {host}: that is no host of --cluster. What to do: name one of {}",
             listed.join(", ")
         ))),
         _ => Ok(listed),

@@ -10,7 +10,7 @@
 //! | `upkeep` | follows the catalog, and purges deleted databases |
 //! | `folder`, `supervisor` | keep the placeholders in step with the catalog; wait for the program and pass signals on |
 //! | `plain`, `placeholder`, `catalog`, `program` | SQLite files; their stand-ins; the list of databases; the program's start |
-//! | `rule`, `readers`, `record`, `parts`, `alarms`, `options`, `status`, `protocol` | which paths are replicated, and other basics |
+//! | `rule`, `readers`, `record`, `starting`, `parts`, `alarms`, `options`, `status`, `protocol` | which paths are replicated, and other basics |
 
 mod agreement;
 mod alarms;
@@ -34,6 +34,7 @@ mod record;
 mod requests;
 mod rule;
 mod socket;
+mod starting;
 mod status;
 mod supervisor;
 mod upkeep;

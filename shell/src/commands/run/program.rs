@@ -26,7 +26,13 @@ pub(super) fn check(program: &[OsString]) -> Result<(), Exit> {
     let name = program.first().map(OsString::as_os_str).unwrap_or_default();
     let path = locate(name).ok_or_else(|| Exit(NOT_FOUND, not_found(name)))?;
     if !is_executable(&path) {
-        return Err(Exit(NOT_EXECUTABLE, format!("{} is not executable", path.display())));
+        let advice = if path.is_dir() {
+            "name a program, not a folder"
+        } else {
+            "allow it with `chmod +x`, or put its interpreter in front"
+        };
+        let message = format!("{} is not executable. What to do: {advice}", path.display());
+        return Err(Exit(NOT_EXECUTABLE, message));
     }
     // The guard stands behind a file that cannot be read.
     match obstacle(&path) {
@@ -49,8 +55,12 @@ fn not_found(name: &OsStr) -> String {
         format!(
             "{shown}: no such program. What to do: leave out the quotes around the command, or put `sh -c` in front"
         )
+    } else if name.as_encoded_bytes().contains(&b'/') {
+        format!(
+            "{shown}: no such program. What to do: correct the path; a relative one starts at the working directory"
+        )
     } else {
-        format!("{shown}: no such program")
+        format!("{shown}: no such program in PATH. What to do: install it, or write its whole path")
     }
 }
 
@@ -137,10 +147,14 @@ pub(crate) fn launch(Launch { parent, program }: &Launch) -> i32 {
         command.env("LISTEN_PID", process::id().to_string());
     }
     let error = command.args(arguments).exec();
-    let code = if error.kind() == ErrorKind::NotFound {
-        NOT_FOUND
+    // `check` has found the program itself.
+    let (code, advice) = if error.kind() == ErrorKind::NotFound {
+        (
+            NOT_FOUND,
+            "install its interpreter, or correct the #! line that names it",
+        )
     } else {
-        NOT_EXECUTABLE
+        (NOT_EXECUTABLE, "check that it starts without `dqlitepy run`")
     };
-    Exit(code, format!("{}: {error}", name.display())).report()
+    Exit(code, format!("{}: {error}. What to do: {advice}", name.display())).report()
 }

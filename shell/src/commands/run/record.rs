@@ -46,9 +46,14 @@ impl Record {
 
     pub(super) fn read(directory: &Path) -> Result<Self> {
         if Self::is_missing(directory) {
+            let remark = if directory.exists() {
+                ""
+            } else {
+                ", and there is no such folder"
+            };
             return Err(Failure::new(format!(
-                "`dqlitepy run` has not served {} yet. What to do: name its --dir, or its --databases if it has no --dir; or \
-                 wait until its log says \"serves\"",
+                "`dqlitepy run` has not served {} yet{remark}. What to do: name its --dir, or its --databases if it has no \
+                 --dir; or start it, and wait until its log says \"serves\"",
                 directory.display()
             )));
         }

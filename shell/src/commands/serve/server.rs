@@ -170,6 +170,10 @@ fn start(node: &Node, service: &Service) -> Result<bool> {
             // The library's message speaks of a deadline, which is only this loop's interval.
             match is_loading {
                 true => say("info", &format!("the node is still loading its data after {seconds} s")),
+                false if is_in(node, NodeState::Joining) => {
+                    let advice = "check that the members of --cluster run, and that this host reaches their ports";
+                    say("warning", &format!("{}. What to do: {advice}", waiting.message));
+                }
                 false => say("warning", &waiting.message),
             }
         }
