@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 #[cfg(test)]
 use std::time::{Duration, Instant};
 
-/// Returns an unused `ip:port` whose loopback IP (in 127.128.0.0/10) is derived from the process id. A separate IP per process is
-/// used because another process could take a kernel-chosen port before the test binds it.
+/// Returns an unused `ip:port`. The IP is a loopback address in 127.128.0.0/10 that is derived from the process id, so that no
+/// other test process can take the port between this call and the test's own `bind`.
 pub(crate) fn free_address() -> String {
     static NEXT: AtomicU16 = AtomicU16::new(9001);
     let [_, high, middle, low] = std::process::id().to_be_bytes();

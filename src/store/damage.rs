@@ -12,7 +12,8 @@ use crate::memory::Frame;
 /// How long a reader waits for a repair before it fails.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The maximum number of listed damaged pages, and also of repaired copies. Further damage is recorded when it is read again.
+/// The maximum length of each of two lists: damaged pages and repaired copies. A damaged page that is found while its list is
+/// full is not recorded until a later read finds it again.
 const MOST: usize = 1024;
 
 /// Identifies the content of a page by its number and its hash.
@@ -80,7 +81,8 @@ impl Damage {
         new.map(|id| (*id, false)).chain(lost.map(|id| (*id, true))).collect()
     }
 
-    /// Records a repair attempt's result, and wakes waiting readers. Without a `copy` the page stays listed if `is_needed`.
+    /// Records the result of an attempt to repair a page, and wakes waiting readers. `copy` is the intact page, or None if the
+    /// attempt failed. After a failure the page stays on the list of damaged pages only if `is_needed` is true.
     pub(super) fn settle(&self, id: PageId, copy: Option<Frame>, is_needed: bool) {
         let mut lists = self.lists.lock();
         lists.wanted.retain(|other| *other != id);

@@ -13,13 +13,14 @@ use super::tree::Tree;
 use super::written::Transaction;
 use crate::pages::Page;
 
-/// Once the pending transactions hold this many pages, no further transaction may run on top of them. The limit exists because
-/// each read of such a transaction searches all of these pages.
+/// Once the pending transactions hold this many pages, no new transaction may run on top of them. The limit exists because the
+/// new transaction would search all of these pages whenever it reads a page.
 const MOST_PENDING: usize = 1000;
 
 #[derive(Clone)]
 pub(super) struct State {
-    /// The unique id of this content. A log index would not be unique, because an aborted transaction's index is reused.
+    /// A unique id of this version of the database. A log index cannot serve as the id, because the index of an aborted
+    /// transaction is used again for another transaction.
     pub(super) id: u64,
     pub(super) tree: Tree,
     /// Whether the database exists. If it was deleted or never written, `tree` has a single page without tables.
@@ -42,9 +43,9 @@ pub(super) struct Inner {
     pub(super) connections: usize,
     /// The random id of the database's history. An incremental backup needs a base with the same id. 0 before the first backup.
     pub(super) lineage: u64,
-    /// The log index range (first to last part) of each large transaction since `lineage` was set. Incremental backups need these
-    /// ranges, because a page's `changed` index is that of the part that wrote the page, although readers see the page only after
-    /// the last part.
+    /// The log index range of each large transaction (one that is split into several log entries) since `lineage` was set. Such a
+    /// transaction marks each page as changed at the entry that carries the page, but becomes visible only at its last entry.
+    /// Without these ranges, an incremental backup would skip pages that a base backup taken during the transaction lacks.
     large_changes: Vec<Range<u64>>,
 }
 
@@ -131,7 +132,8 @@ impl Inner {
         !self.is_broken && !self.has_writer && (1..MOST_PENDING).contains(&pages)
     }
 
-    /// Takes the write lock for a connection that sees the state `id`. `is_behind` is true if it also sees pending transactions.
+    /// Takes the write lock for a connection that reads the state `id`. `is_behind` is true if the connection's view includes the
+    /// pending transactions. If it does not, the lock is refused while any transaction is pending.
     pub(super) fn lock(&mut self, id: u64, is_behind: bool) -> std::result::Result<(), Busy> {
         if self.has_writer || self.is_broken || (!is_behind && !self.pending.is_empty()) {
             return Err(Busy::Locked);

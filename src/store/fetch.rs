@@ -101,7 +101,9 @@ struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    /// Makes the subtrees of this `height` that begin at the page indexes `positions` equal to the other member's.
+    /// Fetches the pages in which some subtrees of `tree` differ from the other member's, and stores them in `tree`. Each subtree
+    /// has this `height`, and `positions` holds the zero-based index of each subtree's first page. Some pages may only be queued,
+    /// until the next call of `fetch_wanted`.
     fn equalise(&mut self, tree: &mut Tree, height: u32, positions: &[u64]) -> Result<()> {
         let (blocks, access) = (&self.store.blocks, Access::cached(Wait::Disk));
         let head = [question::SUMS, self.source[0], self.source[1], height.into()];

@@ -9,7 +9,7 @@ use crate::limits::tunable;
 use crate::net::fork;
 use crate::pages::PAGE_SIZE;
 
-/// The maximum memory, in pages (64 MiB), that earlier trees keep across all databases. A memory limit may lower it.
+/// The maximum number of pages (64 MiB) kept in memory for earlier versions of all databases. A memory limit may lower it.
 const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
 
 /// The maximum number of changed pages that are listed for a client. If more have changed, the client drops its whole cache.
@@ -59,7 +59,8 @@ impl Record {
         Some(numbers)
     }
 
-    /// Returns the database as of a log index from `oldest` on, or None if it has not changed since.
+    /// Returns the database's tree as of log index `index`, which must be at least `oldest`. Returns None if the database has not
+    /// changed after `index`, in which case the current tree applies.
     pub(super) fn tree_at(&self, index: u64) -> Option<&Tree> {
         self.steps_after(index).next().map(|step| &step.before)
     }
@@ -76,7 +77,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Returns a database's record. If there is none, creates one that starts after index `applied`.
+    /// Returns the change history of a database. If there is none, starts one that records the changes after log index `applied`.
     pub(super) fn open(&mut self, database: &Name, applied: u64) -> &Record {
         self.records.entry(Arc::clone(database)).or_insert_with(|| Record {
             lineage: fork::random().max(1),

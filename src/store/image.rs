@@ -83,7 +83,7 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Sets a page whose hash is known. The tree must be large enough.
+    /// Stores `page`, whose hash is `hash`, as page `number` of `tree`. The tree's size must already be at least `number`.
     pub(super) fn put(&mut self, tree: &mut Tree, number: u32, hash: u64, page: &Page) -> Result<()> {
         const PAGES_PER_FLUSH: usize = 2048;
         let entry = Entry::of_page(number, hash, self.blocks.frame(page)?, self.changed);
@@ -194,7 +194,7 @@ pub(super) fn copy(image: &Image, from: &Blocks, to: &Blocks, index: u64) -> Res
     Ok(copies)
 }
 
-/// The bytes of a snapshot, in pieces that point to the pages instead of copying them.
+/// The content of a snapshot file as a sequence of byte slices. Pages are held by reference, so that they need not be copied.
 #[derive(Default)]
 pub(crate) struct Export {
     /// The snapshot's sections in order, each as (header bytes, pages).

@@ -168,7 +168,7 @@ impl Store {
         database
     }
 
-    /// Returns the maximum number of pages that a tree of `size` pages can hold in memory.
+    /// Estimates how many pages of a tree with `size` pages are in memory at most. In file mode the rest is only on disk.
     fn most_resident(&self, size: u32) -> usize {
         self.most_unsaved.min(size as usize)
     }
@@ -178,7 +178,7 @@ impl Store {
         Some(self.catalog.lock().databases.get(name)?.inner.lock().state.tree.size)
     }
 
-    /// Returns true if an entry after the log index has changed or deleted the database.
+    /// Returns true if a log entry after `index` has changed the database, or if the database does not exist.
     pub(crate) fn has_changed(&self, name: &[u8], index: u64) -> bool {
         self.catalog.lock().databases.get(name).is_none_or(|database| {
             let state = &database.inner.lock().state;
@@ -201,7 +201,7 @@ impl Store {
         self.catalog.lock().pages * PAGE_SIZE as u64
     }
 
-    /// Returns the log index of the last change, and the checksum of all databases after it.
+    /// Returns (log index of the last change to any database, checksum of all databases as of that index).
     pub(crate) fn checksum(&self) -> (u64, u64) {
         self.catalog.lock().newest_checksum()
     }

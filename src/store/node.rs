@@ -30,8 +30,9 @@ pub(super) enum Place {
     /// A page or subtree that holds only zeros and takes no space.
     #[default]
     Hole,
-    /// A block of the page file. For a tree node, `check` is the checksum of the block's bytes. It detects damage to the stored
-    /// positions of the children, which `Entry::sum` would miss.
+    /// A page or tree node that is stored in the page file at block position `slot`. For a tree node, `check` is the checksum of
+    /// the block's bytes. `Entry::sum` is not enough, because it covers only page contents and would not reveal a damaged pointer
+    /// to a child.
     Stored {
         slot: u32,
         check: u32,
@@ -49,14 +50,15 @@ pub(super) fn hash(number: u32, page: &Page) -> u64 {
     }
 }
 
-/// Returns a seeded XXH3 hash of `bytes`. The seed is mixed in afterwards, because XXH3's own seeding is 10% slower.
+/// Returns the XXH3 hash of `bytes`, mixed with `seed`. This is 10% faster than passing the seed to XXH3.
 pub(super) fn checksum(seed: u64, bytes: &[u8]) -> u64 {
     let mixed = (XxHash3_64::oneshot(bytes) ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ mixed >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93)
 }
 
 impl Entry {
-    /// Returns the tree entry for a page. SQLite's unused lock page becomes a hole, because its bytes may differ between engines.
+    /// Returns the tree entry for a page. SQLite's lock-byte page, which holds no data, is always stored as zeros, because
+    /// different implementations of dqlite may write different bytes to it.
     pub(super) fn of_page(number: u32, hash: u64, frame: Frame, changed: u64) -> Self {
         let (sum, place) = match number {
             LOCK_PAGE => (0, Place::Hole),

@@ -141,7 +141,8 @@ impl Store {
         }))
     }
 
-    /// Looks up a page by number and hash in all databases. The response is the word 1 followed by the page, or the word 0.
+    /// Answers a `PAGE` request by searching all databases for a page with the given number and hash. The response is the 64-bit
+    /// value 1 followed by the page, or the value 0 if there is no such page.
     fn page_by_hash(&self, from: &mut Reader<'_>) -> Option<Answer> {
         let (number, hash, image) = (from.half()?, from.word()?, self.catalog.lock().image());
         Some(Answer::new(8 + PAGE_SIZE, move |blocks, out, wait| {

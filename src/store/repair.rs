@@ -144,8 +144,9 @@ impl Store {
         catalog.last_write
     }
 
-    /// Replaces the databases with another member's copy as of log index `index`, and resumes applying entries. Entries up to
-    /// `index` are skipped, and reads resume after them. Returns false if the local databases have changed after `index`.
+    /// Replaces the databases with `image`, another member's copy as of log index `index`, and resumes applying log entries.
+    /// Entries up to `index` then change nothing, because `image` already contains them. Reads are refused until this node has
+    /// reached `index` in its log. Returns false and replaces nothing if the local databases have changed after `index`.
     pub(crate) fn replace(&self, image: Image, index: u64) -> bool {
         let mut catalog = self.catalog.lock();
         catalog.is_held = false;

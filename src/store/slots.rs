@@ -111,8 +111,8 @@ impl Inner {
 }
 
 impl Slots {
-    /// Reserves slots that already hold data. Unless nothing has been written since startup, the caller must hold another claim
-    /// on these slots during the call, because a writer could otherwise reuse them first.
+    /// Reserves slots that already hold data. The caller must ensure that no writer can reuse them before this call returns:
+    /// either by holding another claim on them, or by calling this at startup, before the first write to the page file.
     pub(super) fn claim(&self, slots: Bitmap) -> Arc<Claim> {
         self.0.lock().claim(slots)
     }

@@ -20,7 +20,8 @@ use super::slots::Claim;
 use super::tree::Tree;
 use crate::limits::tunable;
 
-/// The number of unused pages (64 MiB) that justifies a checkpoint, or returning their space to the file system.
+/// The threshold of unused pages (64 MiB) at which the store reclaims disk space. It does so by taking an extra checkpoint, or by
+/// returning free blocks to the file system.
 const MUCH: usize = 16 << 10;
 
 pub(super) const RETRY_AFTER_MS: usize = 250;
@@ -64,7 +65,8 @@ impl Store {
         self.is_in_files() && unsaved >= self.most_unsaved && self.snapshots.is_behind.load(Relaxed)
     }
 
-    /// Returns the last checkpoint's error if it failed and too many changed pages are in memory to accept more writes.
+    /// Checks whether new writes can be accepted. Fails with the last checkpoint's error if that checkpoint failed and at least
+    /// `most_unsaved / 2` changed pages are only in memory.
     pub(crate) fn check_room(&self) -> Result<()> {
         if !self.is_in_files() || !self.snapshots.is_behind.load(Relaxed) {
             return Ok(());
@@ -111,7 +113,8 @@ impl Store {
         self.snapshots.work.lock().is_outdated = true;
     }
 
-    /// Returns the content of the snapshot file `id`, after `begin_snapshot`. Blocks until the pages are durable.
+    /// Returns the content for the snapshot file `id`, from the state that `begin_snapshot` captured. In file mode it first
+    /// writes the changed pages to the page file, and blocks until they are durable.
     pub(crate) fn write_snapshot(&self, id: u64) -> Result<Export> {
         let saving = self.snapshots.work.lock().saving.clone();
         let (image, _) = saving.ok_or(Fault::Malformed("the order of calls"))?;
@@ -186,7 +189,8 @@ impl Store {
         }
     }
 
-    /// Keeps the leader's databases `image` for `restore`, and returns the content of their snapshot file.
+    /// Prepares to install `image`, the databases received from the leader: remembers them for `restore`, and returns the content
+    /// that the caller must write to the snapshot file `id`.
     pub(crate) fn install(&self, image: Image, id: u64) -> Result<Export> {
         let (export, _) = self.export(&image, id)?;
         let mut work = self.snapshots.work.lock();
@@ -283,7 +287,8 @@ fn format_of(from: &mut dyn Read) -> Result<u64> {
     read.map(|()| u64::from_le_bytes(word))
 }
 
-/// Reads the record of a checkpoint, whose format number was read already.
+/// Returns the whole content of a file-mode snapshot file. The caller has already read the format number from `from`, so this
+/// function puts that number back at the start of the result.
 fn record(from: &mut dyn Read) -> Result<Vec<u8>> {
     let mut record = checkpoint::FORMAT.to_le_bytes().to_vec();
     let read = from

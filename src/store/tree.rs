@@ -133,8 +133,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Sets the number of pages. New pages hold zeros. This can fail only for a tree with nodes on disk, which must then be
-    /// dropped.
+    /// Sets the number of pages. New pages hold zeros. Fails only if a tree node cannot be read from disk. After a failure the
+    /// tree may be partly changed, so the caller must discard it.
     pub(super) fn resize(&mut self, blocks: &Blocks, size: u32, changed: u64, access: Access) -> Result<()> {
         fn cut(entry: &mut Entry, height: u32, keep: u64, changed: u64, from: (&Blocks, Access)) -> Result<()> {
             if keep >= span(height) {
@@ -161,8 +161,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Calls `visit` with the number and entry of each page from `first` on, until it returns false. Skips subtrees for which
-    /// `enters` returns false. A hole (zero pages) inherits its parent's `changed` index.
+    /// Calls `visit` with the number and entry of each page from page `first` on, until `visit` returns false. Skips subtrees for
+    /// which `enters` returns false. For a hole (pages of zeros), the callbacks see the `changed` index of the hole's parent.
     pub(super) fn walk(
         &self,
         (blocks, access): (&Blocks, Access),
@@ -194,9 +194,11 @@ impl Tree {
         Ok(())
     }
 
-    /// Frees memory after a checkpoint by replacing subtrees with their equal on-disk copies in the checkpoint's tree `saved`.
-    /// `nodes` maps a position in the page file to the tree node that this checkpoint wrote there. The search descends only into
-    /// these nodes, because the rest of `saved` was already on disk before the checkpoint.
+    /// Frees memory after a checkpoint. `saved` is the tree that the checkpoint has written to disk. Each subtree of `self` that
+    /// is equal in `saved` is replaced by a reference to the copy on disk.
+    ///
+    /// `nodes` holds the tree nodes that this checkpoint wrote, keyed by their position in the page file. The comparison descends
+    /// only into these nodes, because the rest of `saved` was already on disk before the checkpoint.
     pub(super) fn adopt(&mut self, saved: &Self, nodes: &HashMap<u32, Node>) {
         fn adopt(own: &mut Entry, height: u32, saved: &Entry, saved_height: u32, nodes: &HashMap<u32, Node>) {
             if height == saved_height && (own.sum, own.changed) == (saved.sum, saved.changed) {
@@ -226,7 +228,8 @@ impl Tree {
         adopt(&mut self.root, height, &saved.root, saved.height(), nodes);
     }
 
-    /// Adds a checkpoint's reservation of blocks to the tree. Drops the older reservations if the new one covers the whole tree.
+    /// Adds `claim`, which keeps a checkpoint's blocks from being overwritten, to the tree's claims. Drops the tree's other
+    /// claims if `claim` includes every block that the tree uses.
     pub(super) fn renew_claims(&mut self, claim: &Arc<Claim>) {
         /// Returns true if `slots` has all on-disk blocks under `entry`. The children of an on-disk node need no check, because a
         /// checkpoint always reserves a node together with its whole subtree.

@@ -1,7 +1,7 @@
-//! Keeps the pages of the log entries that a member has stored and not applied, so that it need not fetch them again.
+//! Caches the pages of log entries that this member has stored but not applied. When the member catches up by copying the
+//! leader's databases, it takes pages from this cache instead of fetching them.
 //!
-//! A member that has just started does not know which of its entries are committed. That does not matter here: a page is used only
-//! if it has the hash that the leader names.
+//! The entries need not be committed, because a cached page is used only if its hash equals the hash of the leader's page.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -53,7 +53,8 @@ impl Store {
         true
     }
 
-    /// Drops the cached pages if none was added for `age`. They are kept after a failed catch-up, because the retry needs them.
+    /// Empties the cache if nothing has been added to it for the duration `age`. The delay lets the retry of a failed catch-up
+    /// use the cached pages.
     pub(crate) fn forget_unapplied(&self, age: Duration) {
         let mut unapplied = self.unapplied.lock();
         if unapplied.since.is_some_and(|since| since.elapsed() >= age) {

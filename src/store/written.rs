@@ -11,7 +11,8 @@ use crate::limits::tunable;
 use crate::memory::Frame;
 use crate::pages::{Field, Page};
 
-/// The number of pages (8 MiB) above which a transaction is *large*: it travels in several log entries, if all members allow that.
+/// The number of pages (8 MiB) above which a transaction is *large*. A large transaction is split into several log entries if all
+/// members use file mode.
 const LARGE: usize = 2048;
 
 /// The batch size, in pages, for updating the counter of uncommitted pages.
@@ -115,7 +116,7 @@ impl Written {
         })
     }
 
-    /// Removes all pages. A short list keeps its memory for the next transaction.
+    /// Removes all pages. Keeps the allocation of `items` for the next transaction, unless that allocation is large.
     pub(super) fn clear(&mut self) {
         if self.items.capacity() > COUNTED_AT_ONCE {
             *self = Self::default();
@@ -134,7 +135,7 @@ pub(crate) struct Transaction {
     pub(super) pages: Written,
     /// The number of pages of the database before and after the transaction.
     pub(super) sizes: (u32, u32),
-    /// Whether the pages come from a restore, so that they do not continue the database's history.
+    /// Whether the transaction restores the database from a backup. If so, the next backup cannot be incremental.
     pub(super) replaces: bool,
 }
 

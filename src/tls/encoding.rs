@@ -83,9 +83,13 @@ fn blocks(content: &[u8], is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Vec<u8
     Ok(found)
 }
 
-/// Returns true if a PEM block is commented out. `before` is all text before the block. A block counts as commented out if its
-/// line starts with `#`, or if other text precedes it on any line but the first. OpenSSL skips such blocks, so an operator may
-/// have disabled a certificate in this way.
+/// Returns true if a PEM block is commented out. `before` is all text before the block's `-----BEGIN`. A block is commented out
+/// if:
+///
+/// * the block's line starts with `#`, or
+/// * the block is not on the first line, and its line starts with text other than quotes or the end of another block.
+///
+/// Such blocks must be ignored, because OpenSSL ignores them and an operator may rely on that to disable a certificate.
 fn is_commented_out(before: &str) -> bool {
     let (has_lines, line) = before
         .rsplit_once('\n')

@@ -32,7 +32,8 @@ pub(super) struct Files {
     pub(super) fails_next_sync: bool,
     pub(super) has_failed_sync: bool,
     pub(super) syncs: usize,
-    /// The directory states that a power loss at each disk request would leave. None turns the recording off.
+    /// For each disk request so far, the state in which a power loss at that moment would have left the directory. None if these
+    /// states are not being recorded.
     pub(super) crashes: Option<Vec<Self>>,
 }
 

@@ -46,7 +46,7 @@ pub(super) fn check_connection(connection: &Connection, expected: &[Stamp]) -> R
 }
 
 impl Backup {
-    /// Reads the pinned pages, and checks that they complete the earlier backup.
+    /// Finishes the backup in progress, if any: applies its pages to the previous backup, and checks the resulting database.
     fn finish(&mut self, store: &Store) -> Result<()> {
         let Some((pin, expected)) = self.running.clone() else {
             return Ok(());

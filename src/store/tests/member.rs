@@ -128,7 +128,7 @@ impl Member {
         self.applied.max(self.replaced)
     }
 
-    /// Applies the next log entry. `own` is the number of this member's pending transactions that it commits.
+    /// Applies the next log entry, `bytes`. `own` is the number of this member's pending transactions that the entry commits.
     pub(super) fn apply(&mut self, bytes: &[u8], term: u64, own: usize) {
         let (index, checksum, mut wait) = (self.applied + 1, self.store.checksum(), Wait::No);
         while !bytes.is_empty() {
@@ -264,7 +264,8 @@ impl Member {
         log.check_checksum(self.index(), self.store.checksum().1);
     }
 
-    /// Starts a member from each directory that a crash would have left since the last call.
+    /// Checks crash recovery: starts a new member from each simulated power loss that was recorded since the last call, and
+    /// compares its databases with the model.
     pub(super) fn check_crashes(&self, log: &Log) {
         let crashes = self.directory.0.lock().crashes.as_mut().map(std::mem::take);
         for mut files in crashes.unwrap_or_default() {

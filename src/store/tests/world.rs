@@ -10,7 +10,7 @@ use crate::store::{Wait, snapshots};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Faults {
-    /// Restarts in either storage mode after a power loss, full disks, and failed syncs.
+    /// Full disks, failed syncs, and power losses. After a power loss a member restarts in either storage mode.
     Ordinary,
     /// The ordinary faults, plus a simulated power loss at each disk request.
     Crashes,

@@ -17,7 +17,8 @@ pub(super) struct Large {
     pub(super) connection: Option<Connection>,
 }
 
-/// Commits `writes` on a connection that must see `before`, through the WAL or as staged pages.
+/// Checks that the connection reads the content `before`, and then commits `writes` on it. Chooses at random between writing WAL
+/// frames and calling `Connection::stage`.
 fn write(connection: &mut Connection, before: &[Stamp], writes: &Writes) -> Arc<Transaction> {
     connection.begin_read();
     connection.lock().unwrap();
