@@ -94,8 +94,8 @@ fn flaw(name: &str) -> String {
     known.to_owned()
 }
 
-/// Returns the phrase "is signed using ..." for an error message about an unsupported signature algorithm. `key` is the name of
-/// the signer's key type.
+/// Returns the phrase "is signed using ..." for an error message about an unsupported signature algorithm. `signature` is the
+/// encoded algorithm identifier. `key` names the type of the signer's key, if the message should mention that type.
 pub(super) fn unsupported(signature: &[u8], key: Option<String>) -> String {
     let key = key
         .map(|key| format!(" by a key of the type {key}"))

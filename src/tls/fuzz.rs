@@ -20,8 +20,8 @@ static SIDE: LazyLock<Option<Arc<Tls>>> = LazyLock::new(|| {
     Tls::new(&settings).ok()
 });
 
-/// Fuzzes a handshake. The first byte of `data` selects whether the server or the client receives the remaining bytes, and in
-/// what chunk size.
+/// Fuzzes a handshake. The first byte of `data` selects the side under test (server or client) and a chunk size. That side then
+/// receives the rest of `data` in chunks of that size.
 pub(crate) fn handshake(data: &[u8]) {
     let (Some(tls), Some((first, bytes))) = (&*SIDE, data.split_first()) else {
         return;

@@ -23,7 +23,8 @@ pub(super) struct Identity {
     pair: Arc<CertifiedKey>,
     pub(super) facts: Facts,
     members: Certificates,
-    /// The error message if our own certificate chain uses an algorithm that peers cannot verify, otherwise None.
+    /// The phrase "is signed using ..." if our own certificate chain uses an algorithm that peers cannot verify, otherwise None.
+    /// It is added to the error message when a peer refuses our connection.
     pub(super) flaw: Option<String>,
 }
 

@@ -45,8 +45,8 @@ pub(crate) use fault::{Fault, Reason, Rights};
 pub(crate) use process::{of_process, set_for_process};
 pub(crate) use {configured::Tls, session::Session};
 
-/// The TLS session of an accepted connection. It is shared between the engine's event loop, which reads and writes, and the
-/// listener, which sends the final error.
+/// The TLS session of an accepted connection. The engine's event loop uses it to read and write. The listener keeps a reference
+/// too, so that it can encrypt a final error response after the engine has closed its descriptor of the connection.
 pub(crate) type SharedSession = Arc<Mutex<Session>>;
 
 /// The first byte of every TLS connection. dqlite's plain protocol never begins with this byte, so it tells the two apart.

@@ -54,8 +54,8 @@ impl Pool {
         self.certificates().any(|own| own.as_ref() == certificate.as_ref())
     }
 
-    /// Returns true if this set of trusted certificates contains `certificate` or its issuer. The issuer is matched by name only.
-    /// That is safe because `certificate` comes from the operator's configuration, not from a peer.
+    /// Returns true if this set of trusted certificates contains `certificate` or its issuer. The issuer is matched by name,
+    /// without verifying a signature, so `certificate` must come from the operator's configuration and not from a peer.
     pub(super) fn covers(&self, certificate: &CertificateDer<'_>) -> bool {
         let issuer = Facts::read(certificate).filter(|facts| facts.issuer != facts.subject);
         let mut listed = self.certificates().filter_map(|own| Facts::read(own));
@@ -121,9 +121,11 @@ pub(super) fn unix(moment: Moment) -> UnixTime {
     UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds))
 }
 
-/// Replaces two misleading verification errors with `UnknownIssuer`. The first is a bad signature, which usually means that
-/// another cluster's CA has the same name as ours. The second is a flaw in the peer's certificate `own` if it is self-signed. The
-/// real problem is then that `own` is not in the trusted set, because a listed certificate is accepted despite such flaws.
+/// Replaces two misleading errors from verifying the peer's certificate `own` with `UnknownIssuer`:
+///
+/// * A bad signature. This usually means that `own` was signed by another cluster's CA that has the same name as our CA.
+/// * `CertificateError::Other` for a self-signed `own`. Adding `own` to the trusted set would make it pass, so the real problem
+///   is that it is not trusted.
 fn as_unknown(error: Error, own: &CertificateDer<'_>) -> Error {
     let is_self_signed = || Facts::read(own).is_some_and(|facts| facts.issuer == facts.subject);
     match error {

@@ -1,9 +1,10 @@
 //! Decides which rights a peer's certificate grants. There is one set of trusted certificates (a *pool*) for each level of
 //! rights.
 //!
-//! Several pools may accept a certificate if their CAs share a root. The pool that needs the fewest of the peer's intermediate
-//! certificates to verify it then decides the rights. In a tie, the pool with the fewest rights decides. A peer therefore cannot
-//! gain rights by reordering or padding its chain, because that can at most cause a tie.
+//! Several pools may accept the same certificate if their CAs share a root. The peer then gets the rights of the pool that needs
+//! the fewest of the peer's intermediate certificates to verify it. If several pools need equally few, the peer gets the lowest
+//! of their rights. Reordering the intermediates or adding extra ones can at most cause such a tie, so it cannot raise a peer's
+//! rights.
 
 use std::sync::Arc;
 
@@ -25,9 +26,10 @@ const MOST_INTERMEDIATES: usize = 6;
 #[derive(Debug)]
 pub(super) struct Pools {
     members: Pool,
-    /// The certificates trusted for members, plus our own certificate chain. This set is used only if both `members` and one of
-    /// `others` accept a peer. `Pools::rights` then picks the set that verifies the peer with the fewest intermediate
-    /// certificates, and uses this set in place of `members` for that comparison.
+    /// The certificates in `members`, plus our own certificate chain. If both `members` and one of `others` accept a peer,
+    /// `Pools::rights` counts how many intermediate certificates each set needs to verify that peer. The count for members is
+    /// taken with this set, so that a peer signed by our own issuer needs no intermediates even if `members` holds only the root
+    /// CA.
     near_members: Pool,
     /// The sets of trusted certificates for peers with fewer rights than members, in ascending order of rights. No set is empty.
     others: Vec<(Rights, Pool)>,
@@ -77,9 +79,10 @@ impl Pools {
         Ok(pools)
     }
 
-    /// Returns true if the single certificate in `authority` is our own member certificate or its issuer. `own` is our
-    /// certificate chain. The caller must not trust such an `authority` with restricted rights, because the cluster members would
-    /// then get only those rights and refuse each other.
+    /// Returns true if the single certificate in `authority` is our own certificate, or is the CA that issued it as a member's
+    /// certificate. `own` is our certificate chain. The caller must leave such a certificate out of the sets with restricted
+    /// rights. Otherwise the cluster members would grant each other only restricted rights and refuse each other's Raft
+    /// connections.
     fn is_of_members(&self, own: &[CertificateDer<'_>], authority: &Pool) -> bool {
         let Some((own, rest)) = own.split_first() else {
             return false;

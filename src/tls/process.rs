@@ -1,5 +1,5 @@
-//! Holds the process-wide TLS settings. They come from `set_for_process`, or else from the environment, which enables TLS in
-//! unmodified programs.
+//! Holds the process-wide TLS settings. They come from `set_for_process`, or else from environment variables. The variables let
+//! an operator enable TLS without changing the program.
 
 use std::env;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use crate::net::fork::{Inherited, PerProcess};
 /// connections.
 static CHOSEN: Inherited<Settings> = Inherited::new();
 
-/// The cache of this process's loaded certificates. A forked child loads them again, because a `Tls` contains locks.
+/// The cache of this process's loaded certificates. A forked child starts with an empty cache and loads the certificates again,
+/// because another thread may have held a lock inside a cached `Tls` at the time of the fork.
 static LOADED: PerProcess<Mutex<Loaded>> = PerProcess::new();
 
 #[derive(Default)]

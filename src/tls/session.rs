@@ -173,9 +173,9 @@ impl Session {
         Ok(rights)
     }
 
-    /// Returns true if the peer keeps its rights after the trusted certificates have been replaced with `pools`. Cluster members
-    /// always do, so that replacing the CA does not interrupt replication. A certificate that has expired since the handshake
-    /// still counts as valid.
+    /// Returns true if the peer keeps its rights after the trusted certificates have been replaced with `pools`. Always returns
+    /// true for a cluster member, so that replacing the CA does not interrupt replication. Validity dates are checked as of the
+    /// time when the rights were granted, so a certificate that has expired since then still passes.
     pub(super) fn is_granted_by(&self, pools: &Arc<Pools>) -> bool {
         match (self.rights, &self.accepted) {
             (Some((rights, at)), Some(before)) if rights != Rights::Member && !Arc::ptr_eq(before, pools) => {

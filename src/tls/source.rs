@@ -162,7 +162,8 @@ fn private_key(key: &Pem, facts: &Facts) -> Result<PrivateKeyDer<'static>> {
     encoding::private_key(&key.read("key")?, &facts.key).map_err(|problem| key.failed("key", problem))
 }
 
-/// Refuses a key file that other users can access. A file owned by root may allow group access, as in PostgreSQL's client.
+/// Refuses a key file whose mode gives access to anyone but its owner. As an exception, a file owned by root may give access to
+/// its group. PostgreSQL's client makes the same exception.
 fn check_permissions(path: &Path) -> Result<()> {
     // A file that cannot be looked at cannot be read either, and that error says why.
     let Ok(found) = fs::metadata(path) else { return Ok(()) };

@@ -65,7 +65,7 @@ impl Authority {
 }
 
 impl Pair {
-    /// Creates a self-signed authority certificate for all members to share, as go-dqlite's instructions do.
+    /// Creates a self-signed CA certificate that every member presents as its own, as in go-dqlite's documented setup.
     pub(crate) fn own_authority(names: &[&str], years: Years) -> Self {
         let (mut params, key) = (params(names, years), KeyPair::generate().unwrap());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

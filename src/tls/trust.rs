@@ -26,8 +26,8 @@ pub(super) struct Accepted {
 #[derive(Debug)]
 pub(super) struct Expected {
     pub(super) pools: Arc<Pools>,
-    /// The first DNS name in our own certificate. The peer's certificate is also accepted if it has this name instead of the
-    /// dialled host name, because all members of a go-dqlite cluster share one name.
+    /// The first DNS name in our own certificate. The peer's certificate must be valid either for the dialled host name or for
+    /// this name. This name is allowed because all members of a go-dqlite cluster present certificates with the same DNS name.
     pub(super) own_name: Option<ServerName<'static>>,
     pub(super) provider: Arc<CryptoProvider>,
 }

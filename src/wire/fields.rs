@@ -112,8 +112,8 @@ macro_rules! stricter {
 }
 
 stricter! {
-    /// A field type for SQL that may hold several statements. It needs layout version 1 of the PREPARE request, which prepares
-    /// the first statement and returns the offset of the rest. [protocol 5]
+    /// A field type for SQL text that may hold several statements. It is sent in layout version 1 of the PREPARE request. With
+    /// that version, the node prepares the first statement and returns the byte offset of the remaining SQL. [protocol 5]
     Script: Text at schema 1, _sql => {}
 }
 
@@ -142,8 +142,8 @@ const LONGEST_NAME: usize = 200;
 pub(super) const ENDINGS: [&str; 2] = ["-wal", "-journal"];
 
 stricter! {
-    /// The name of a database to open. Its characters are restricted because it becomes part of file names and SQLite URIs. Its
-    /// length is limited because the engine closes the connection for names of nearly 512 bytes. [protocol 5.1]
+    /// The name of a database to open. `/`, `:` and `?` are refused because the name becomes part of file names and SQLite URIs.
+    /// The length is limited because the engine closes the connection if a name is nearly 512 bytes long. [protocol 5.1]
     Database: Text, name => {
         if name.is_empty() || name.len() > LONGEST_NAME {
             return Err(Refused::new(ERROR, format!(

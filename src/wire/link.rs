@@ -22,8 +22,8 @@ const COMMAND: u16 = 1;
 const BARRIER: u16 = 2;
 const CHANGE: u16 = 3;
 
-/// The highest accepted log index. No real log reaches it, and it fits into the 16 digits that a log file's name has for an
-/// index.
+/// The highest accepted log index. No real log reaches it. It has 16 decimal digits, which is the width of an index in the names
+/// of Raft log files.
 const LAST_INDEX: u64 = 1_000_000_000_000_000;
 
 /// The maximum number of members in a Raft configuration. It bounds the time that the engine spends comparing all pairs of
@@ -210,7 +210,8 @@ fn check_frames(from: &mut Cursor<'_>) -> Result {
 }
 
 fn database(from: &mut Cursor<'_>) -> Result {
-    /// The maximum length of a database name. The engine allows 511 bytes, including a suffix that it appends. [C src/vfs.c]
+    /// The maximum length of a database name, in bytes. It leaves room for a suffix that the engine appends, within the engine's
+    /// limit of 511 bytes for name and suffix together. [C src/vfs.c]
     const LONGEST: usize = 500;
     let name = from.text("a database's name")?;
     if name.is_empty() || name.len() > LONGEST || ENDINGS.iter().any(|ending| name.ends_with(ending.as_bytes())) {
@@ -249,8 +250,8 @@ pub(crate) fn check_snapshot(bytes: &[u8]) -> Result {
     Ok(())
 }
 
-/// Checks that a snapshot's WAL consists of a header and whole frames, the last of which is a commit. Only engines before 1.17
-/// send a WAL.
+/// Checks that a snapshot's WAL either has no frames, or consists of a header and whole frames, the last of which is a commit.
+/// Only dqlite versions before 1.17 include a WAL in their snapshots.
 fn check_wal(wal: &[u8]) -> Result {
     const HEADER: usize = 32;
     const FRAME: usize = 24 + PAGE as usize;

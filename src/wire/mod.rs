@@ -72,8 +72,8 @@ pub(crate) const VERSION_LEGACY: u64 = 0x8610_4dd7_6043_3fe5;
 /// The size of a message header in bytes. [protocol 2]
 pub(crate) const HEADER_LEN: usize = 8;
 
-/// The maximum size of a request body that may reach the engine. At 2 GiB, the engine's 32-bit buffer size overflows to zero and
-/// its loop spins forever. [protocol 11]
+/// The maximum size of a request body that may reach the engine, in bytes. A body of 2 GiB would make the engine's 32-bit buffer
+/// size overflow to zero, and the engine would then loop forever. [protocol 11]
 pub(crate) const MAX_REQUEST_BODY: u64 = (1 << 31) - 8;
 
 /// The header that precedes every body. [protocol 2]

@@ -45,8 +45,10 @@ impl Profile {
         encode_marked(SHARING_MARK, out);
     }
 
-    /// Decodes the response to `encode_location_request` as [shared memory segment id, token, creator's user id, node's time
-    /// since boot in ms]. Returns None if the node has not sent these fields.
+    /// Decodes the response to `encode_location_request`. Returns None if the node has not sent a location.
+    ///
+    /// The first three values are the arguments for `Segment::open`: the shared memory segment's id, the token that the segment
+    /// must contain, and the user id of the segment's creator. The fourth is the node's clock reading, in ms since boot.
     pub(crate) fn decode_location(body: &[u8]) -> Result<Option<[u64; 4]>, Malformed> {
         let Some(mut from) = appendix(body)? else {
             return Ok(None);

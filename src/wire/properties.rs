@@ -295,7 +295,7 @@ proptest! {
         }
     }
 
-    /// A query failure that is appended to a partial result is detected, and valid rows are never mistaken for a failure.
+    /// `decode_query` finds the code and message of a failure that follows a query's rows, whatever values those rows hold.
     #[test]
     fn failures_behind_rows(
         owned in vec(value(), 1..20),

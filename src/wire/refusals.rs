@@ -276,7 +276,7 @@ fn responses_that_lie() {
     }
 }
 
-/// A false column count must be refused before memory is allocated for the names.
+/// A column count above SQLite's limit is refused before memory is allocated for the column names.
 #[test]
 fn more_columns_than_sqlite_has() {
     let with = |columns: usize| {

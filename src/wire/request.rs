@@ -16,15 +16,15 @@ const EXTRA: usize = 6;
 
 /// A condition on an EXEC or EXEC_SQL request: the transaction state that the connection must be in for the request to run.
 ///
-/// The condition is sent in the header's unused bytes, which upstream dqlite ignores. This library's nodes
-/// (vendor/glue/gateway/requests.c) refuse a request whose condition is not met with code 12 (unknown statement).
+/// The condition is sent in the header's unused bytes, which upstream dqlite ignores. If the condition is not met, this library's
+/// nodes answer with error code 12 (unknown statement). See vendor/glue/gateway/requests.c.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum When {
     Always = 0,
     InTransaction = 1,
     OutsideTransaction = 2,
-    /// A bulk request, whose parameters hold several sets of values or several statements. It runs only inside a transaction.
-    /// [protocol 5.4]
+    /// Like `InTransaction`, and also marks a bulk request. The parameters of a bulk request hold several sets of values or
+    /// several statements. [protocol 5.4]
     Bulk = 3,
 }
 

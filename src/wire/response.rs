@@ -101,11 +101,11 @@ pub(crate) struct Status<'a> {
     pub(crate) version: &'a [u8],
     /// The name and the size in bytes of each database.
     pub(crate) databases: Vec<(&'a [u8], u64)>,
-    /// The version of each database in `databases`, as a little-endian log index. No later log entry has changed that database.
-    /// Empty if the node runs version 0.2 of this library.
+    /// One little-endian log index for each database in `databases`. No log entry after that index has changed the database. The
+    /// slice is empty if the node runs libdqlitepy 0.2.
     pub(crate) database_versions: &'a [[u8; 8]],
-    /// Why the node has suspended voting, if it may have lost acknowledged log entries. Otherwise None. On the wire it follows
-    /// `database_versions`.
+    /// Present if the node has suspended voting because it may have lost acknowledged log entries. On the wire, this field
+    /// follows `database_versions`.
     pub(crate) doubt: Option<Doubt<'a>>,
 }
 
@@ -126,7 +126,8 @@ pub(crate) struct Doubt<'a> {
 pub(crate) struct Writer {
     pub(crate) id: u64,
     pub(crate) term: u64,
-    /// The index of the last log entry that the leader has applied.
+    /// The leader's last applied log index when it assigned `id`. The connection's later writes have higher indexes, so a lookup
+    /// of their results can start here.
     pub(crate) since: u64,
     pub(crate) voters: u64,
 }
@@ -149,8 +150,8 @@ pub(crate) enum Response<'a> {
     Welcome {
         heartbeat_ms: u64,
     },
-    /// The cluster's members. Only the answer to a CLUSTER request with format 1 can be decoded, because format 0 lacks the
-    /// roles.
+    /// The cluster's members. The CLUSTER request must have asked for format 1. Format 0 lacks the members' roles and is not
+    /// supported by this decoder.
     Nodes(Vec<Member<'a>>),
     /// The database is open.
     Db {
@@ -167,8 +168,8 @@ pub(crate) enum Response<'a> {
         params: u64,
         tail: Option<u64>,
     },
-    /// The statement has run. The rowid and row count are those of the connection's last write, which may be an earlier
-    /// statement.
+    /// The statement has run. The rowid and row count describe the connection's most recent write. If this statement wrote
+    /// nothing, they therefore come from an earlier statement.
     Result {
         last_insert_id: i64,
         rows_affected: u64,
@@ -185,7 +186,7 @@ pub(crate) enum Response<'a> {
         weight: u64,
     },
     Status(Status<'a>),
-    /// The leader's commit index, or 0 if the leader does not replicate its log to the requesting member.
+    /// The leader's commit index, or 0 if the leader does not replicate its log to the member named in the INDEX request.
     Index {
         index: u64,
     },
@@ -273,8 +274,8 @@ impl<'a> Response<'a> {
         }
     }
 
-    /// Decodes a response to QUERY or QUERY_SQL. If a query fails midway, the server appends the FAILURE body to the rows already
-    /// written and changes only the message type. [protocol 11.1]
+    /// Decodes a response to QUERY or QUERY_SQL. Unlike `decode`, it also accepts a FAILURE whose body starts with rows. A node
+    /// sends such a response if a query fails after it has produced some rows. [protocol 11.1]
     pub(crate) fn decode_query(header: Header, body: &'a [u8]) -> Result<Self, Malformed> {
         let decoded = Self::decode(header, body);
         if header.kind == kind::FAILURE && header.schema == 0 && decoded.is_err() {
@@ -496,8 +497,8 @@ fn doubt<'a>(from: &mut Cursor<'a>) -> Result<Doubt<'a>, Malformed> {
     })
 }
 
-/// Decodes the bytes `at` as the body of a FAILURE response. Fails on trailing bytes, which indicate a different layout.
-/// Misreading the error code could make the client repeat a write.
+/// Decodes the bytes `at` as the body of a FAILURE response. Fails if bytes remain after the message, because the body then has
+/// another layout and its first word is not the error code. A wrong error code could make the client repeat a write.
 fn failure(at: &[u8]) -> Result<Response<'_>, Malformed> {
     let mut from = Cursor::new(at);
     let code = from.u64("failure code")?;

@@ -154,7 +154,8 @@ impl<'a> Rows<'a> {
         Value::read(code, &mut self.cursor)
     }
 
-    /// Returns the error for reading past the last column. Unlike other errors, it leaves the remaining rows readable.
+    /// Returns the error for reading past a row's last column. The remaining rows can still be read after this error, whereas
+    /// any other error makes all later reads fail.
     #[cold]
     fn past_the_last(&self) -> Malformed {
         Malformed {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::cursor::{Cursor, Malformed, put_text, put_u64};
 
-/// The text in a "not leader" error message that shows that the node has ended the session. Clients use it to distinguish that
-/// case from a leader change, which has the same error code.
+/// The text in an error message that tells a client that the node has ended its session. Clients match on this text because the
+/// error code is "not leader", the same as after a leader change.
 pub(crate) const SESSION_ENDED: &str = "has ended the session";
 
 /// The wire value for an absent duration.
@@ -68,8 +68,8 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Creates a `Process`, truncating `name` and removing special characters from it. The name comes from the client and appears
-    /// in logs and error messages.
+    /// Creates a `Process`. `name` is truncated and stripped of special characters, because it comes from an untrusted client and
+    /// appears in logs and error messages.
     pub(crate) fn new(id: u32, name: &str) -> Self {
         let is_plain = |c: &char| c.is_alphanumeric() || " ._-:/+".contains(*c);
         let name = name.chars().filter(is_plain).take(LONGEST_NAME).collect();

@@ -25,7 +25,7 @@ pub(crate) struct Spec {
     pub(crate) client: bool,
     /// Whether the request changes the members, their roles or the leader.
     pub(crate) administers: bool,
-    /// The engine's error code for an unknown schema.
+    /// The error code with which the engine refuses a request of this type that has an unsupported schema.
     pub(super) bad_schema: u64,
 }
 

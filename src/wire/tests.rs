@@ -360,8 +360,8 @@ fn a_row_may_be_left_early() {
     }
 }
 
-/// Texts of every length are decoded correctly. Short texts use a bit trick to find the NUL, which must not mistake 0x80 or 0x01
-/// for it.
+/// Texts of every length are decoded correctly. The texts contain the bytes 0x80 and 0x01, because the bit trick in `first_nul`
+/// must not mistake these bytes for a NUL.
 #[test]
 fn texts_of_every_length() {
     for len in 0..150 {

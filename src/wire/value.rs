@@ -2,8 +2,8 @@
 
 use super::cursor::{Cursor, Malformed, put_blob, put_text, put_u64};
 
-/// The type code of an integer value. The constants below hold the other type codes. Each fits into 4 bits, because a row header
-/// packs two into a byte.
+/// The type code of an integer value. The constants below hold the other type codes. Every code must fit into 4 bits, because a
+/// row header stores two codes per byte.
 const INTEGER: u8 = 1;
 const FLOAT: u8 = 2;
 const TEXT: u8 = 3;
