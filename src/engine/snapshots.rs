@@ -6,7 +6,7 @@ use std::ffi::{CStr, c_char, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 
-use super::callbacks;
+use super::callbacks::callbacks;
 use crate::log;
 
 pub(super) unsafe extern "C" fn failed(data: *mut c_void, reason: *const c_char) {

@@ -11,17 +11,21 @@ use crate::node::Bootstrap;
 use crate::sessions::Limits;
 use crate::tls;
 
-const KEYS: [&str; 16] = [
-    "database",
+/// The settings of the local node.
+const NODE_KEYS: [&str; 8] = [
     "address",
     "dir",
-    "cluster",
     "bind",
     "bootstrap",
     "memory_limit_mb",
     "storage",
     "idle_transaction_timeout_ms",
     "slow_statement_ms",
+];
+/// The settings that also apply to a process without a node.
+const CLIENT_KEYS: [&str; 8] = [
+    "database",
+    "cluster",
     "read_mode",
     "timeout_ms",
     "tls_cert",
@@ -90,11 +94,12 @@ impl Settings {
     }
 
     fn new(path: &Path, pairs: &[(&str, &str)]) -> Result<Self> {
+        let keys = [NODE_KEYS, CLIENT_KEYS].concat();
         for (at, (key, value)) in pairs.iter().enumerate() {
-            if !KEYS.contains(key) {
+            if !keys.contains(key) {
                 return Err(Error::invalid(format!(
                     "{key:?} is no setting; the settings are {}",
-                    KEYS.join(", ")
+                    keys.join(", ")
                 )));
             }
             if value.is_empty() || pairs[..at].iter().any(|(earlier, _)| earlier == key) {
@@ -141,19 +146,7 @@ type Get<'a, 'b> = &'b dyn Fn(&str) -> Option<&'a str>;
 
 fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf) -> Result<Option<NodeSettings>> {
     let (Some(address), Some(dir)) = (get("address"), get("dir")) else {
-        return match [
-            "address",
-            "dir",
-            "bind",
-            "bootstrap",
-            "memory_limit_mb",
-            "storage",
-            "idle_transaction_timeout_ms",
-            "slow_statement_ms",
-        ]
-        .into_iter()
-        .find(|key| get(key).is_some())
-        {
+        return match NODE_KEYS.into_iter().find(|key| get(key).is_some()) {
             Some(key) => Err(Error::invalid(format!(
                 "{key} is a setting of a node, which needs both address and dir"
             ))),

@@ -1,0 +1,204 @@
+//! Passes the callbacks of the C code to the node's `Owner`, and stops their panics.
+
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::os::fd::IntoRawFd;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::ptr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+use super::owner::{Owner, Piece, Progress, Reach, Stage, Start};
+use super::store::Storage;
+use super::{cipher, sys, temporary_files, write_text};
+use crate::error::{Error, Kind};
+use crate::sessions::Monitor;
+
+/// The state that the C code reaches through the `data` argument of its callbacks.
+pub(super) struct Callbacks {
+    pub(super) owner: Arc<dyn Owner>,
+    /// The error that `Owner::prepare` returned. It is kept on the Rust side, because passing it through C would lose its `Kind`.
+    pub(super) refusal: Mutex<Option<Error>>,
+    pub(super) lost: AtomicBool,
+    /// A guard that lets SQLite use the data directory for temporary files. The guard must not be dropped while the engine's
+    /// threads run.
+    pub(super) _temporary_files: temporary_files::Fallback,
+    pub(super) address: String,
+    pub(super) snapshot_failures: AtomicU64,
+    pub(super) storage: Arc<Storage>,
+    pub(super) monitor: Arc<Monitor>,
+}
+
+/// Closes the storage and drops the callbacks. If the node has failed, leaks the callbacks instead, because its background jobs
+/// may still call them.
+pub(super) fn forget_if_lost(callbacks: Box<Callbacks>) {
+    callbacks.storage.close();
+    if callbacks.lost.load(Ordering::Acquire) {
+        Box::leak(callbacks);
+    }
+}
+
+/// Casts the `data` argument of a C callback back to the node's `Callbacks`.
+///
+/// # Safety
+/// `data` is the pointer that `Engine::start` passed; the glue calls back only between start and the end of stop, or, for
+/// a lost node, while the callbacks are leaked.
+pub(super) unsafe fn callbacks<'a>(data: *mut c_void) -> &'a Callbacks {
+    // SAFETY: as above.
+    unsafe { &*data.cast::<Callbacks>() }
+}
+
+pub(super) unsafe extern "C" fn prepare(data: *mut c_void, reason: *mut c_char, size: usize) -> sys::glue_decision {
+    // SAFETY: see `callbacks`.
+    let callbacks = unsafe { callbacks(data) };
+    let prepare = || {
+        let start = callbacks.owner.prepare()?;
+        callbacks.storage.open_files().map(|()| start)
+    };
+    let decided = catch_unwind(AssertUnwindSafe(prepare))
+        .unwrap_or_else(|_| Err(Error::new(Kind::Internal, "preparing the data directory panicked")));
+    match decided {
+        Ok(Start::AsIs) => sys::GLUE_START,
+        Ok(Start::Bootstrap) => sys::GLUE_BOOTSTRAP,
+        Ok(Start::Alone) => sys::GLUE_ALONE,
+        Err(error) => {
+            write_text(error.message(), reason, size);
+            *callbacks.refusal.lock() = Some(error);
+            sys::GLUE_REFUSE
+        }
+    }
+}
+
+pub(super) unsafe extern "C" fn connect(
+    data: *mut c_void,
+    address: *const c_char,
+    fd: *mut c_int,
+    copy: *mut c_int,
+    cipher: *mut sys::glue_cipher,
+) -> sys::glue_reach {
+    // SAFETY: see `callbacks`; the glue passes a string, places for two descriptors, and one for a cipher.
+    let (callbacks, address) = unsafe { (callbacks(data), CStr::from_ptr(address)) };
+    let connected = catch_unwind(AssertUnwindSafe(|| {
+        address.to_str().map(|address| callbacks.owner.connect(address))
+    }));
+    match connected {
+        Ok(Ok(Reach::Connected(dialled))) => {
+            // SAFETY: as above; the engine and the glue own what is written here.
+            unsafe {
+                fd.write(dialled.socket.into_raw_fd());
+                copy.write(dialled.copy.map_or(-1, IntoRawFd::into_raw_fd));
+                cipher.write(cipher::cipher(dialled.session, dialled.ended));
+            }
+            sys::GLUE_REACHED
+        }
+        Ok(Ok(Reach::Refused)) => sys::GLUE_REFUSED,
+        _ => sys::GLUE_UNREACHED,
+    }
+}
+
+pub(super) unsafe extern "C" fn lost(data: *mut c_void, reason: *const c_char) {
+    // SAFETY: see `callbacks`; the glue passes a string.
+    let (callbacks, reason) = unsafe { (callbacks(data), CStr::from_ptr(reason)) };
+    callbacks.lost.store(true, Ordering::Release);
+    let _ = catch_unwind(AssertUnwindSafe(|| callbacks.owner.lost(&reason.to_string_lossy())));
+}
+
+pub(super) unsafe extern "C" fn progress(data: *mut c_void, progress: *const sys::glue_progress) {
+    // SAFETY: see `callbacks`; the glue passes a whole struct.
+    let (callbacks, told) = unsafe { (callbacks(data), &*progress) };
+    let stage = match told.stage {
+        sys::GLUE_SENDING => Stage::Sending(told.peer),
+        sys::GLUE_FAILED => Stage::Failed(told.peer),
+        sys::GLUE_BROKEN_OFF => Stage::BrokenOff(told.peer),
+        sys::GLUE_INSTALLING => Stage::Installing(told.peer),
+        sys::GLUE_FOLLOWING => Stage::Following(told.peer),
+        sys::GLUE_CAUGHT_UP => Stage::CaughtUp(told.peer),
+        sys::GLUE_RECEIVING => Stage::Receiving,
+        _ => Stage::Installed,
+    };
+    let progress = Progress {
+        stage,
+        done: told.done,
+        total: told.total,
+    };
+    let _ = catch_unwind(AssertUnwindSafe(|| callbacks.owner.progress(&progress)));
+}
+
+pub(super) unsafe extern "C" fn whole(data: *mut c_void, piece: *const sys::glue_piece) -> bool {
+    // SAFETY: see `callbacks`; the glue passes a whole struct.
+    let (callbacks, raw) = unsafe { (callbacks(data), &*piece) };
+    let bytes = if raw.bytes.is_null() {
+        &[]
+    } else {
+        // SAFETY: the glue passes so many readable bytes.
+        unsafe { std::slice::from_raw_parts(raw.bytes, raw.size) }
+    };
+    let piece = match raw.kind {
+        sys::GLUE_MESSAGE => Piece::Message(raw.type_, bytes),
+        sys::GLUE_ENTRY => Piece::Entry(raw.type_, bytes),
+        _ => Piece::Snapshot(bytes),
+    };
+    let check = || {
+        if raw.kind == sys::GLUE_MESSAGE {
+            callbacks.monitor.hear(raw.peer);
+        }
+        callbacks.owner.is_whole(raw.peer, piece)
+    };
+    catch_unwind(AssertUnwindSafe(check)).unwrap_or(false)
+}
+
+pub(super) unsafe extern "C" fn left_out(data: *mut c_void, peer: u64, what: *const c_char) {
+    // SAFETY: see `callbacks`; the glue passes a string.
+    let (callbacks, what) = unsafe { (callbacks(data), CStr::from_ptr(what)) };
+    let _ = catch_unwind(AssertUnwindSafe(|| {
+        callbacks.owner.left_out(peer, &what.to_string_lossy());
+    }));
+}
+
+pub(super) unsafe extern "C" fn applied(data: *mut c_void, index: u64, database: *const c_char) {
+    // SAFETY: see `callbacks`; the glue passes a string or NULL.
+    let (callbacks, database) = unsafe { (callbacks(data), (!database.is_null()).then(|| CStr::from_ptr(database))) };
+    let _ = catch_unwind(AssertUnwindSafe(|| {
+        let database = database.map(CStr::to_string_lossy);
+        callbacks.owner.applied(index, database.as_deref());
+    }));
+}
+
+pub(super) unsafe extern "C" fn restored(data: *mut c_void, index: u64) {
+    // SAFETY: see `callbacks`.
+    let callbacks = unsafe { callbacks(data) };
+    let _ = catch_unwind(AssertUnwindSafe(|| callbacks.owner.restored(index)));
+}
+
+pub(super) unsafe extern "C" fn database_version(data: *mut c_void, database: *const c_char) -> u64 {
+    // SAFETY: see `callbacks`; the glue passes a string.
+    let (callbacks, database) = unsafe { (callbacks(data), CStr::from_ptr(database)) };
+    let ask = || callbacks.owner.database_version(&database.to_string_lossy());
+    // The highest version tells the client that the database may have changed at any time.
+    catch_unwind(AssertUnwindSafe(ask)).ok().flatten().unwrap_or(u64::MAX)
+}
+
+pub(super) unsafe extern "C" fn changed(data: *mut c_void) {
+    // SAFETY: see `callbacks`.
+    let callbacks = unsafe { callbacks(data) };
+    let _ = catch_unwind(AssertUnwindSafe(|| callbacks.owner.changed()));
+}
+
+pub(super) unsafe extern "C" fn profile(data: *mut c_void, into: *mut u8, room: usize) -> usize {
+    // SAFETY: see `callbacks`.
+    let callbacks = unsafe { callbacks(data) };
+    let profile = catch_unwind(AssertUnwindSafe(|| callbacks.owner.profile())).unwrap_or_default();
+    if profile.len() > room {
+        return 0;
+    }
+    // SAFETY: the glue passes a buffer of `room` bytes, and the profile is no longer.
+    unsafe { ptr::copy_nonoverlapping(profile.as_ptr(), into, profile.len()) };
+    profile.len()
+}
+
+pub(super) unsafe extern "C" fn answered(data: *mut c_void, size: usize, failed: bool) {
+    // SAFETY: see `callbacks`.
+    let callbacks = unsafe { callbacks(data) };
+    let _ = catch_unwind(AssertUnwindSafe(|| callbacks.owner.answered(size, failed)));
+}

@@ -1,0 +1,77 @@
+//! Defines the settings with which the engine starts a node.
+
+use std::path::Path;
+
+use super::store::StorageMode;
+use super::visit;
+use crate::error::{Error, Result};
+use crate::limits;
+use crate::sessions::Limits;
+
+/// The settings with which the engine starts a node.
+pub(crate) struct Options<'a> {
+    pub(crate) id: u64,
+    pub(crate) address: &'a str,
+    pub(crate) dir: &'a Path,
+    pub(crate) busy_timeout_ms: u32,
+    /// The network latency from which the engine derives its timeouts. None selects the default timeouts.
+    pub(crate) network_latency_ms: Option<u32>,
+    pub(crate) snapshot_compression: bool,
+    /// When to take snapshots and how much log to keep. None selects the engine's defaults.
+    pub(crate) snapshots: Option<Snapshots>,
+    pub(crate) block_size: Option<u32>,
+    /// Whether requests from this process may run on the caller's thread instead of the event loop's (docs/internals/adr/0009).
+    pub(crate) caller_threads: bool,
+    pub(crate) failure_domain: u64,
+    pub(crate) weight: u64,
+    /// The memory limit in bytes. None selects the cgroup's limit.
+    pub(crate) memory_limit: Option<u64>,
+    /// The storage mode. None keeps the data directory's current mode.
+    pub(crate) storage: Option<StorageMode>,
+    /// Whether this node, when it lags, fetches only the pages that differ from the leader's instead of a whole snapshot. If
+    /// true, the caller must run a thread that gets these fetch jobs from `Storage::take_offer` and performs them.
+    pub(crate) fetches_pages: bool,
+    pub(crate) strangers: visit::Limits,
+    pub(crate) sessions: Limits,
+}
+
+/// Snapshot settings: the number of entries between snapshots, and the number of entries that the log retains after one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Snapshots {
+    pub(super) threshold: u32,
+    pub(super) trailing: u32,
+    pub(super) strategy: Trailing,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trailing {
+    /// A fixed retention: the log always keeps `Snapshots::trailing` entries after a snapshot.
+    Static,
+    /// A size-based retention: the log keeps fewer than `Snapshots::trailing` entries if they would be larger than the snapshot.
+    Dynamic,
+}
+
+impl Snapshots {
+    pub(crate) fn new(threshold: u32, trailing: u32, strategy: Trailing) -> Result<Self> {
+        let why = if threshold == 0 {
+            "a snapshot after every 0 entries cannot be taken; 1 is the least".to_owned()
+        } else if trailing < limits::TRAILING {
+            format!(
+                "{trailing} entries behind a snapshot are too few; {} are the least",
+                limits::TRAILING
+            )
+        } else if trailing < threshold {
+            // If the newest snapshot cannot be read, the one before it and the log make up for it.
+            format!(
+                "{trailing} entries behind a snapshot do not reach back to the one before it, {threshold} entries ago"
+            )
+        } else {
+            return Ok(Self {
+                threshold,
+                trailing,
+                strategy,
+            });
+        };
+        Err(Error::invalid(why))
+    }
+}

@@ -1,0 +1,113 @@
+//! Defines what the engine asks of the Rust node that owns it, and what it reports to that node.
+
+use std::os::fd::OwnedFd;
+
+use super::cipher;
+use crate::error::Result;
+use crate::tls::SharedSession;
+
+/// How the engine initialises raft's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// Uses the Raft state on disk. If there is none, the node waits to be added to a cluster.
+    AsIs,
+    /// Founds a new cluster with this node as its only member.
+    Bootstrap,
+    /// Uses the data on disk, and makes this node the only member.
+    Alone,
+}
+
+/// The progress of a lagging member that is being brought up to date with a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Progress {
+    pub(crate) stage: Stage,
+    /// The amount transferred so far: bytes of a snapshot, or log entries.
+    pub(crate) done: u64,
+    pub(crate) total: u64,
+}
+
+/// The stage of a snapshot transfer to a lagging member. The sender's variants carry the id of the receiving member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// This node is sending the member a snapshot.
+    Sending(u64),
+    /// The connection broke during the transfer, which will be retried.
+    Failed(u64),
+    /// This node cancelled the transfer to stay within its memory limit, and will retry it.
+    BrokenOff(u64),
+    /// The member has received the snapshot and is installing it.
+    Installing(u64),
+    /// This node is sending the log entries that follow the snapshot.
+    Following(u64),
+    CaughtUp(u64),
+    /// This node is receiving a snapshot.
+    Receiving,
+    /// This node has installed the snapshot.
+    Installed,
+}
+
+/// A part of a received raft message, to be validated. The `u16` is raft's message type or entry type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Piece<'a> {
+    /// A raft message's header, without the preamble (type and length) and the payload.
+    Message(u16, &'a [u8]),
+    /// The data of a log entry.
+    Entry(u16, &'a [u8]),
+    Snapshot(&'a [u8]),
+}
+
+/// A connection to a peer.
+pub(crate) struct Dialled {
+    /// The socket, in blocking mode.
+    pub(crate) socket: OwnedFd,
+    /// A duplicate of the socket's descriptor, for monitoring the connection. None if duplicating failed.
+    pub(crate) copy: Option<OwnedFd>,
+    /// The TLS session, or None for a plain connection.
+    pub(crate) session: Option<SharedSession>,
+    pub(crate) ended: Option<cipher::Ended>,
+}
+
+/// The result of connecting to a peer.
+pub(crate) enum Reach {
+    Connected(Dialled),
+    /// All of the peer's addresses refused the connection, so the peer's process or its proxy is down.
+    Refused,
+    /// The connection failed for a reason other than a refusal. The peer may still be running, because the cause may be local.
+    Failed,
+}
+
+/// The callbacks that the C engine makes to the Rust node that owns it.
+///
+/// Except for `prepare`, `connect` and `lost`, they run on the engine's event loop and must not block.
+pub(crate) trait Owner: Send + Sync {
+    /// Checks and prepares the files in the data directory, and decides how raft starts. Called after the directory is locked and
+    /// before the engine runs.
+    fn prepare(&self) -> Result<Start>;
+    /// Connects to a peer. Several threads of the engine may call this at once.
+    fn connect(&self, address: &str) -> Reach;
+    /// Reports a failed assertion. This runs on the failing thread, so the implementation must only record the failure.
+    fn lost(&self, reason: &str);
+    /// Reports the progress of a member that catches up.
+    fn progress(&self, progress: &Progress);
+    /// Returns true if this part of a raft message from `peer` is well-formed. Returning false closes the connection.
+    fn is_whole(&self, peer: u64, piece: Piece<'_>) -> bool;
+    /// Reports that a Raft message from `peer` was dropped, because it is impossible in a correctly working cluster.
+    fn left_out(&self, peer: u64, what: &str);
+    /// Reports that the log entry `index` was applied, and which database it changed. Also called for entries replayed at
+    /// startup.
+    fn applied(&self, index: u64, database: Option<&str>);
+    /// Reports that a snapshot at `index` has replaced all databases.
+    fn restored(&self, index: u64);
+    /// Returns the database's version, if known: a log index after which no applied entry has changed the database.
+    fn database_version(&self, _database: &str) -> Option<u64> {
+        None
+    }
+    /// Reports that the leader, the members or their roles have changed.
+    fn changed(&self);
+    /// Returns the node's encoded self-description for clients (`wire::Profile`), or an empty vector if it has none.
+    fn profile(&self) -> Vec<u8> {
+        Vec::new()
+    }
+    /// Reports the size of a response sent to a client in another process, and whether the response is an error.
+    fn answered(&self, _bytes: usize, _failed: bool) {}
+}
