@@ -590,7 +590,8 @@ const char *dqlitepy_engine_version(void);
  * @return DQLITEPY_OK or DQLITEPY_INVALID (what)
  * @since 0.2.0
  */
-int dqlitepy_set_default_timeout(int what, unsigned int msecs);
+int dqlitepy_set_default_timeout(int what,
+                                 unsigned int msecs);
 
 /**
  * Frees a string that a function of this library returned.
@@ -644,7 +645,10 @@ char *dqlitepy_version_string(void);
  * @return DQLITEPY_OK or DQLITEPY_INVALID
  * @since 0.1.0
  */
-int dqlitepy_node_create(dqlitepy_node_id id, const char *address, const char *data_dir, dqlitepy_handle *handle_out);
+int dqlitepy_node_create(dqlitepy_node_id id,
+                         const char *address,
+                         const char *data_dir,
+                         dqlitepy_handle *handle_out);
 
 /**
  * Creates a node for the cluster whose member addresses are in `cluster_csv`. This does not start the node.
@@ -795,9 +799,7 @@ int dqlitepy_node_open_db(dqlitepy_handle handle, const char *db_name);
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
  * @since 0.2.0
  */
-int dqlitepy_node_set_read_mode(dqlitepy_handle handle,
-                                int mode,
-                                unsigned int max_age_ms);
+int dqlitepy_node_set_read_mode(dqlitepy_handle handle, int mode, unsigned int max_age_ms);
 
 /**
  * Executes any number of SQL statements. Result rows are discarded.
@@ -872,7 +874,9 @@ int dqlitepy_node_state(dqlitepy_handle handle,
  *   DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
  * @since 0.2.0
  */
-int dqlitepy_node_probe(dqlitepy_handle handle, int probe, char **leader_out);
+int dqlitepy_node_probe(dqlitepy_handle handle,
+                        int probe,
+                        char **leader_out);
 
 /* ======== Options of nodes, before their start ======== */
 
@@ -889,7 +893,8 @@ int dqlitepy_node_probe(dqlitepy_handle handle, int probe, char **leader_out);
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
  * @since 0.1.0
  */
-int dqlitepy_node_set_bind_address(dqlitepy_handle handle, const char *address);
+int dqlitepy_node_set_bind_address(dqlitepy_handle handle,
+                                   const char *address);
 
 /**
  * Sets whether a starting node moves damaged Raft files aside (default: 1). If disabled, the start fails and names the files.
@@ -903,7 +908,8 @@ int dqlitepy_node_set_bind_address(dqlitepy_handle handle, const char *address);
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
  * @since 0.1.0
  */
-int dqlitepy_node_set_auto_recovery(dqlitepy_handle handle, int enabled);
+int dqlitepy_node_set_auto_recovery(dqlitepy_handle handle,
+                                    int enabled);
 
 /**
  * Sets the busy timeout: how long a write on this node waits for another connection's transaction to end.
@@ -1000,7 +1006,8 @@ int dqlitepy_node_set_voters(dqlitepy_handle handle, unsigned int voters);
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
  * @since 0.2.0
  */
-int dqlitepy_node_set_standbys(dqlitepy_handle handle, unsigned int standbys);
+int dqlitepy_node_set_standbys(dqlitepy_handle handle,
+                               unsigned int standbys);
 
 /**
  * Sets the failure domain of the node. Nodes that can fail together, in one rack for example, have the same number. The leader
@@ -1012,7 +1019,8 @@ int dqlitepy_node_set_standbys(dqlitepy_handle handle, unsigned int standbys);
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
  * @since 0.2.0
  */
-int dqlitepy_node_set_failure_domain(dqlitepy_handle handle, unsigned long long domain);
+int dqlitepy_node_set_failure_domain(dqlitepy_handle handle,
+                                     unsigned long long domain);
 
 /**
  * Sets the node's initial weight. When the leader assigns roles, it promotes the suitable node with the lowest weight and
@@ -1024,7 +1032,8 @@ int dqlitepy_node_set_failure_domain(dqlitepy_handle handle, unsigned long long 
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
  * @since 0.2.0
  */
-int dqlitepy_node_set_weight(dqlitepy_handle handle, unsigned long long weight);
+int dqlitepy_node_set_weight(dqlitepy_handle handle,
+                             unsigned long long weight);
 
 /**
  * Sets whether the node may create a cluster if its data directory is empty.
@@ -1112,7 +1121,8 @@ int dqlitepy_node_set_block_size(dqlitepy_handle handle, unsigned int bytes);
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
  * @since 0.2.0
  */
-int dqlitepy_node_set_caller_threads(dqlitepy_handle handle, int enabled);
+int dqlitepy_node_set_caller_threads(dqlitepy_handle handle,
+                                     int enabled);
 
 /**
  * Sets how much memory the node may use.
@@ -1137,7 +1147,8 @@ int dqlitepy_node_set_memory_limit(dqlitepy_handle handle,
  *
  * Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes. Neither
  * go-dqlite nor libdqlitepy 0.2 can open a data directory that uses DQLITEPY_STORAGE_FILE. If the node already runs in this
- * process under another handle, starting this handle does not change the node's mode.
+ * process in the other mode, dqlitepy_node_start fails with DQLITEPY_INVALID. A handle with DQLITEPY_STORAGE_DEFAULT joins a
+ * running node of either mode.
  *
  * @param handle a node that does not run
  * @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE
@@ -1161,7 +1172,8 @@ int dqlitepy_node_set_storage(dqlitepy_handle handle,
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
  * @since 0.3.0
  */
-int dqlitepy_node_hold_clients(dqlitepy_handle handle, const char *exception);
+int dqlitepy_node_hold_clients(dqlitepy_handle handle,
+                               const char *exception);
 
 /**
  * Lets other processes open databases again after dqlitepy_node_hold_clients. Does nothing if they are not blocked.
@@ -1506,7 +1518,9 @@ int dqlitepy_session_open(dqlitepy_handle node, const char *db_name, dqlitepy_ha
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or DQLITEPY_INTERNAL
  * @since 0.2.0
  */
-int dqlitepy_session_open_addresses(const char *addresses_csv, const char *db_name, dqlitepy_handle *session_out);
+int dqlitepy_session_open_addresses(const char *addresses_csv,
+                                    const char *db_name,
+                                    dqlitepy_handle *session_out);
 
 /**
  * Closes a session. An open transaction is rolled back.
@@ -1593,9 +1607,9 @@ int dqlitepy_session_prepare(dqlitepy_handle session,
  * first read fails with DQLITEPY_SQL + 5 (extended code 517): begin it again.
  *
  * In a local read mode (dqlitepy_session_set_read_mode) a transaction with DQLITEPY_READ_ONLY reads one snapshot of this node's
- * own copy, without the leader. The node may end the transaction after 10 s with DQLITEPY_TRANSACTION_LOST, because newer changes
- * accumulate in memory while the transaction is open. Writes in the transaction fail with DQLITEPY_SQL + 8. The equivalent SQL is
- * BEGIN READ ONLY.
+ * own copy, without the leader. The node may end the transaction after 10 s with DQLITEPY_TRANSACTION_LOST, because newer
+ * changes accumulate in memory while the transaction is open. Writes in the transaction fail with DQLITEPY_SQL + 8. The
+ * equivalent SQL is BEGIN READ ONLY.
  *
  * @param session the session
  * @param mode DQLITEPY_DEFERRED, DQLITEPY_IMMEDIATE, DQLITEPY_EXCLUSIVE or DQLITEPY_READ_ONLY
@@ -1712,7 +1726,8 @@ int dqlitepy_session_set_timeout(dqlitepy_handle session, unsigned int msecs);
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
  * @since 0.2.0
  */
-int dqlitepy_session_set_busy_timeout(dqlitepy_handle session, unsigned int msecs);
+int dqlitepy_session_set_busy_timeout(dqlitepy_handle session,
+                                      unsigned int msecs);
 
 /**
  * Sets the session's read mode, which decides whether the leader or the local node answers later reads.
@@ -1792,7 +1807,8 @@ int dqlitepy_session_database_version(dqlitepy_handle session,
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
  * @since 0.2.0
  */
-int dqlitepy_session_set_max_result(dqlitepy_handle session, uint64_t bytes);
+int dqlitepy_session_set_max_result(dqlitepy_handle session,
+                                    uint64_t bytes);
 
 /**
  * Returns the address of the leader that the session is connected to. It connects first if necessary.
@@ -2054,7 +2070,8 @@ int dqlitepy_statement_add_batch(dqlitepy_handle statement);
  * @return as dqlitepy_statement_exec; DQLITEPY_MISUSE also for a statement that only reads
  * @since 0.2.0
  */
-int dqlitepy_statement_exec_batch(dqlitepy_handle statement, int64_t *rows_affected_out);
+int dqlitepy_statement_exec_batch(dqlitepy_handle statement,
+                                  int64_t *rows_affected_out);
 
 /* ======== Rows of a result ======== */
 
@@ -2185,7 +2202,10 @@ int dqlitepy_rows_row(dqlitepy_handle rows, dqlitepy_value *values, uint64_t cou
  * @return as dqlitepy_rows_step: DQLITEPY_ROW with one row or more, DQLITEPY_DONE with none
  * @since 0.2.0
  */
-int dqlitepy_rows_fetch(dqlitepy_handle rows, dqlitepy_value *values, uint64_t max_rows, uint64_t *rows_out);
+int dqlitepy_rows_fetch(dqlitepy_handle rows,
+                        dqlitepy_value *values,
+                        uint64_t max_rows,
+                        uint64_t *rows_out);
 
 /**
  * Closes a query's rows, even if some are unread. Borrowed values become invalid.
@@ -2549,7 +2569,10 @@ int dqlitepy_queue_session_exec(dqlitepy_handle queue,
  *   DQLITEPY_STOPPED
  * @since 0.2.0
  */
-int dqlitepy_queue_session_await_change(dqlitepy_handle queue, uint64_t token, dqlitepy_handle session, uint64_t since);
+int dqlitepy_queue_session_await_change(dqlitepy_handle queue,
+                                        uint64_t token,
+                                        dqlitepy_handle session,
+                                        uint64_t since);
 
 /**
  * Queues an asynchronous dqlitepy_session_query. If `values` are given, they are bound to the statement's parameters, and it
@@ -2632,7 +2655,9 @@ int dqlitepy_queue_session_prepare(dqlitepy_handle queue,
  * @return as described for dqlitepy_queue_open
  * @since 0.2.0
  */
-int dqlitepy_queue_statement_exec(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement);
+int dqlitepy_queue_statement_exec(dqlitepy_handle queue,
+                                  uint64_t token,
+                                  dqlitepy_handle statement);
 
 /**
  * Queues an asynchronous dqlitepy_statement_query with the currently bound values. The result's `handle` refers to the rows,
@@ -2645,7 +2670,9 @@ int dqlitepy_queue_statement_exec(dqlitepy_handle queue, uint64_t token, dqlitep
  * @return as described for dqlitepy_queue_open
  * @since 0.2.0
  */
-int dqlitepy_queue_statement_query(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement);
+int dqlitepy_queue_statement_query(dqlitepy_handle queue,
+                                   uint64_t token,
+                                   dqlitepy_handle statement);
 
 /**
  * Queues an asynchronous dqlitepy_statement_exec_batch. This consumes the parameter sets added with
@@ -2673,7 +2700,9 @@ int dqlitepy_queue_statement_exec_batch(dqlitepy_handle queue, uint64_t token, d
  * @return as described for dqlitepy_queue_open
  * @since 0.2.0
  */
-int dqlitepy_queue_rows_more(dqlitepy_handle queue, uint64_t token, dqlitepy_handle rows);
+int dqlitepy_queue_rows_more(dqlitepy_handle queue,
+                             uint64_t token,
+                             dqlitepy_handle rows);
 
 /**
  * Queues an asynchronous dqlitepy_rows_close. Rows that were read to DQLITEPY_DONE can also be closed directly with
@@ -2709,8 +2738,7 @@ int dqlitepy_queue_rows_close(dqlitepy_handle queue, uint64_t token, dqlitepy_ha
  * @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory) or DQLITEPY_INTERNAL (it cannot be read)
  * @since 0.2.0
  */
-int dqlitepy_directory_inspect(const char *path,
-                               char **json_out);
+int dqlitepy_directory_inspect(const char *path, char **json_out);
 
 /**
  * Reads the addresses of a cluster's members from a data directory or from a file in the format of its cluster.yaml.
@@ -2756,7 +2784,8 @@ int dqlitepy_set_log_callback(dqlitepy_log_callback callback,
  * @return DQLITEPY_OK or DQLITEPY_INVALID
  * @since 0.2.0
  */
-int dqlitepy_metrics(int format, char **text_out);
+int dqlitepy_metrics(int format,
+                     char **text_out);
 
 /**
  * Returns the metrics of a node: calls through this handle and its sessions, whether the node runs, its role, leader,

@@ -411,7 +411,8 @@ pub extern "C" fn dqlitepy_node_set_memory_limit(handle: dqlitepy_handle, bytes:
 ///
 /// Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes. Neither
 /// go-dqlite nor libdqlitepy 0.2 can open a data directory that uses DQLITEPY_STORAGE_FILE. If the node already runs in this
-/// process under another handle, starting this handle does not change the node's mode.
+/// process in the other mode, dqlitepy_node_start fails with DQLITEPY_INVALID. A handle with DQLITEPY_STORAGE_DEFAULT joins a
+/// running node of either mode.
 ///
 /// @param handle a node that does not run
 /// @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE

@@ -49,10 +49,20 @@ def test_the_option_overrides_the_variable(tmp_path, address, monkeypatch):
         assert mode_of(tmp_path) == "memory"
 
 
-def test_a_second_handle_does_not_change_the_mode(tmp_path, address):
-    with closing(start_node(address, tmp_path)), closing(start_node(address, tmp_path, storage="file")):
-        assert write(address) == 1
-        assert mode_of(tmp_path) == "memory"
+@pytest.mark.parametrize(("mode", "other"), [("memory", "file"), ("file", "memory")])
+def test_a_second_handle_is_refused_only_if_it_asks_for_the_other_mode(tmp_path, address, monkeypatch, mode, other):
+    start_node(address, tmp_path, storage=mode).close()
+    monkeypatch.delenv("DQLITEPY_STORAGE", raising=False)
+    with closing(start_node(address, tmp_path)):
+        with pytest.raises(libdqlitepy.ProgrammingError, match=f"runs in {mode} mode, but this handle asks for {other} mode"):
+            start_node(address, tmp_path, storage=other)
+        for rows, option in enumerate([None, mode], 1):
+            with closing(start_node(address, tmp_path, storage=option)):
+                assert write(address) == rows
+        assert mode_of(tmp_path) == mode
+    # The refused handle does not keep the node running.
+    with closing(start_node(address, tmp_path, storage=other)):
+        assert members(address)[0]["storage"]["mode"] == other
 
 
 @pytest.mark.parametrize("mode", ["disk", "FILE", "", 2, b"file", []])

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
+use crate::engine::store::StorageMode;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::metrics::Metrics;
@@ -91,7 +92,7 @@ impl Instance {
         let (kind, advice) = match config.goal {
             Goal::Recover | Goal::ChangeAddress => (Kind::Misuse, config.goal.advice()),
             Goal::Serve if Address::parse_peer(&self.me.address, "address").is_ok_and(is_here) => {
-                return node_id::decide(config, Some(&self.me)).err();
+                return (node_id::decide(config, Some(&self.me)).err()).or_else(|| self.storage_refusal(config));
             }
             Goal::Serve => (Kind::Invalid, ""),
         };
@@ -104,5 +105,19 @@ impl Instance {
                 self.me.address
             ),
         ))
+    }
+
+    /// Returns an error if `config` asks for another storage mode than this node has.
+    fn storage_refusal(&self, config: &Config) -> Option<Error> {
+        let (has, wants) = match (self.storage()?.store.is_in_files(), config.options.storage?) {
+            (true, StorageMode::Memory) => ("file", "memory"),
+            (false, StorageMode::File) => ("memory", "file"),
+            _ => return None,
+        };
+        Some(Error::invalid(format!(
+            "the node of this process in {} runs in {has} mode, but this handle asks for {wants} mode: leave the storage \
+             setting out, or stop the node first",
+            config.dir.display()
+        )))
     }
 }
