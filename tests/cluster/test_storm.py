@@ -17,7 +17,7 @@ FEW = {kind: (int(kind in ("rows", "register", "sqlite_bank")), rate) for kind, 
     [
         pytest.param(3, False, SECONDS, LIGHT, id="3"),
         # The handshakes of all writers after a fault need a processor.
-        pytest.param(4, True, SECONDS / 3, FEW, id="4-tls", marks=pytest.mark.alone),
+        pytest.param(4, True, SECONDS / 3, FEW, id="4-tls", marks=[pytest.mark.long, pytest.mark.alone]),
         pytest.param(5, False, SECONDS, storm.LOAD, id="5", marks=[pytest.mark.long, pytest.mark.alone]),
         pytest.param(3, True, 2 * SECONDS, storm.LOAD, id="3-tls", marks=[pytest.mark.long, pytest.mark.alone]),
     ],

@@ -32,7 +32,7 @@ from .statements import Statements
 from .twins import PLAIN, REPLICATED, connect, content, digest
 
 FIRST_SEED = int(os.environ.get("DIFFERENTIAL_SEED", "1"))
-SECONDS = float(os.environ.get("DIFFERENTIAL_SECONDS", "60"))
+SECONDS = float(os.environ.get("DIFFERENTIAL_SECONDS", "30"))
 STEPS = 250
 BOTH = (REPLICATED, PLAIN)
 
@@ -368,15 +368,16 @@ def play(workers, folder, seed, counts):
     game.end()
 
 
-def test_random_operations_give_the_results_of_a_file(tmp_path):
+@pytest.mark.parametrize("first", [FIRST_SEED, pytest.param(FIRST_SEED + 1000, marks=pytest.mark.long)])
+def test_random_operations_give_the_results_of_a_file(tmp_path, first):
     counts, folder = Counter(), Path(tmp_path / "round")
     folder.mkdir()
     with ExitStack() as stack:
         workers = Workers(tmp_path, stack)
         deadline = time.monotonic() + SECONDS
-        for seed in range(FIRST_SEED, FIRST_SEED + 10_000_000):
+        for seed in range(first, first + 10_000_000):
             play(workers, folder, seed, counts)
-            if time.monotonic() > deadline and (counts["rounds"] or seed > FIRST_SEED + 20):
+            if time.monotonic() > deadline and (counts["rounds"] or seed > first + 20):
                 break
-    print(f"seeds {FIRST_SEED} to {seed}: {dict(counts)}")
+    print(f"seeds {first} to {seed}: {dict(counts)}")
     assert counts["rounds"] > 0

@@ -6,12 +6,8 @@ import subprocess
 import pytest
 from support import godqlite
 
-from . import newer_godqlite
-from .test_mixed import (  # noqa: F401
-    test_each_leads_in_turn,
-    test_the_shell_on_a_mixed_cluster,
-    test_upgrade_in_place_and_back,
-)
+from . import newer_godqlite, test_mixed
+from .test_mixed import test_each_leads_in_turn, test_the_shell_on_a_mixed_cluster  # noqa: F401
 
 
 @pytest.fixture(scope="module")
@@ -39,3 +35,9 @@ def certificate(tmp_path_factory):
 def secured(certificate, monkeypatch):
     for name, path in certificate.items():
         monkeypatch.setenv(f"DQLITEPY_TLS_{name}", str(path))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_upgrade_in_place_and_back(place, end, capsys):
+    test_mixed.test_upgrade_in_place_and_back(place, end, capsys)

@@ -18,10 +18,16 @@ def simulate(*arguments, without=None, bug=None):
     return done.stdout
 
 
+@pytest.mark.long
 def test_a_minute_of_faults():
     # The limit on runs keeps a fast machine from trying seeds that a slow one never reaches.
     output = simulate("--seconds", 60, "--runs", 12_000)
     assert "passed: " in output, output[-6000:]
+
+
+def test_the_first_seeds_pass_and_reach_every_transition():
+    output = simulate("--seconds", 800, "--runs", 1000)
+    assert "passed: 1000 runs" in output, output[-6000:]
     counts = {name: int(count) for count, name in re.findall(r"^ *(\d+)  (.+)$", output, re.MULTILINE)}
     assert len(counts) > 20
     assert not [name for name, count in counts.items() if count == 0]

@@ -204,6 +204,7 @@ def test_another_version_that_was_stamped_as_pinned_is_replaced(checkout):
     assert checkout.engine() == pinned_files("dqlite")
 
 
+@pytest.mark.long
 def test_sqlite_is_the_pinned_one_or_the_build_fails(checkout):
     source, wanted = checkout.vendor / "sqlite/sqlite3.c", (ROOT / "vendor/sqlite/sqlite3.c").read_bytes()
     assert "cannot get sqlite3" in checkout.run("fetch-sqlite", code=1)
