@@ -138,7 +138,7 @@ bench-failover: lib ## time until the next write after each kind of fault, again
 	build/venv/bin/python benches/failover.py $(FAILOVER)
 
 bench-counts: lib ## system calls, wake-ups and short delays of statements, writes and idle nodes, on a quiet machine
-	CHECK_BENCHMARKS=1 JOBS=1 tests-c/run replication turn writers
+	CHECK_BENCHMARKS=1 JOBS=1 tests-c/run reads replication turn writers
 	CHECK_BENCHMARKS=1 RUST_MIN_STACK=8388608 $(CARGO) test --release --locked --lib -- --test-threads=1 ::timed_
 	build/venv/bin/python benches/idle.py
 

@@ -55,7 +55,7 @@ raft: alone/raft.o $(raft_objects)
 	$(CC) $(CFLAGS) $^ $(libraries) -o $@
 
 storage: alone/storage.o $(raft_objects)
-	$(CC) $(CFLAGS) $^ $(libraries) -Wl,--wrap=unlink,--wrap=UvOsFallocate,--wrap=UvOsIoGetevents,--wrap=UvFsSyncDir -o $@
+	$(CC) $(CFLAGS) $^ $(libraries) -Wl,--wrap=unlink,--wrap=UvOsFallocate,--wrap=UvOsIoGetevents,--wrap=UvFsSyncDir,--wrap=glue_make_file -o $@
 
 streams: alone/streams.o alone/check.o glue/connections/encrypted_streams.o
 	$(CC) $(CFLAGS) $^ $(libraries) -o $@

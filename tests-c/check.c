@@ -272,7 +272,8 @@ void check_before_timer(const char *file, int line, double start, double seconds
 {
 	double passed = now() - start;
 	seconds *= getenv("CHECK_UNDER") ? SLOWER : 1;
-	if (passed >= seconds)
+	/* A wait may end a little before its timer, if no time is left for another attempt. */
+	if (passed >= 0.9 * seconds)
 		check_fail(file, line, "took %.2f s, so the timer of %.0f s may have ended it", passed, seconds);
 }
 

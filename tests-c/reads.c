@@ -111,8 +111,7 @@ static void a_read_does_not_wait_for_a_heartbeat(void)
 		CHECK_INT(number(reader, "SELECT a FROM t"), i);
 		slow += now() - began > 0.1;
 	}
-	/* On a busy machine some take long for other reasons. */
-	CHECK(slow < 20);
+	CHECK(slow < 20 || !check_runs_benchmarks());
 	end_cluster();
 }
 
@@ -302,8 +301,8 @@ static void a_change_is_reported_at_once(void)
 		known = version_after(other, known);
 		slow += now() - began > 0.05;
 	}
-	/* At first the leader does not know yet that somebody waits, and a busy machine makes some late. */
-	CHECK(slow < 20);
+	/* At first the leader does not know yet that somebody waits. */
+	CHECK(slow < 20 || !check_runs_benchmarks());
 	end_cluster();
 }
 

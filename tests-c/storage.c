@@ -156,8 +156,22 @@ static void was_stored(struct raft_io_snapshot_put *request, int status)
 	stored = true;
 }
 
-/* The large one takes some tenths of a second to write. What keeps nothing of the log is what the leader sent. */
-enum { LARGE = 400 << 20, SMALL = 8, TRAILING = 1000, INSTALLED = 0 };
+/* What keeps nothing of the log is what the leader sent. */
+enum { SMALL = 8, TRAILING = 1000, INSTALLED = 0 };
+
+/* While the test sets the first, a snapshot waits before it writes its data, and sets the second. */
+static _Atomic bool holds_snapshot, is_snapshot_held;
+
+int __real_glue_make_file(const char *dir, const char *name, struct raft_buffer *bufs, unsigned n, char *reason);
+int __wrap_glue_make_file(const char *dir, const char *name, struct raft_buffer *bufs, unsigned n, char *reason);
+int __wrap_glue_make_file(const char *dir, const char *name, struct raft_buffer *bufs, unsigned n, char *reason)
+{
+	while (holds_snapshot && strstr(name, ".meta") == NULL) {
+		is_snapshot_held = true;
+		usleep(1000);
+	}
+	return __real_glue_make_file(dir, name, bufs, n, reason);
+}
 
 static void make_snapshot(struct raft_snapshot *snapshot, raft_index index, raft_term term, size_t size)
 {
@@ -207,12 +221,11 @@ static void a_truncation_amid_a_snapshot(void)
 	bootstrap();
 	append(1, 3);
 	run_until_finished(1);
-	put_snapshot(4, 1, LARGE, TRAILING, &request, &snapshot);
+	holds_snapshot = true;
+	put_snapshot(4, 1, SMALL, TRAILING, &request, &snapshot);
 	append(1, 2);
 	run_until_finished(2);
-	if (stored) {
-		check_skip("the snapshot was written too soon for this test");
-	}
+	holds_snapshot = false;
 	truncate_at(6);
 	append(2, 3);
 	run_until_finished(3);
@@ -531,14 +544,13 @@ static void a_truncation_of_a_segment_that_cannot_be_made(void)
 	check_log(4, 1, 3);
 	finished = 0;
 	CHECK_INT(mkdir(next, 0700), 0);
-	put_snapshot(3, 1, LARGE, TRAILING, &request, &snapshot);
+	holds_snapshot = true;
+	put_snapshot(3, 1, SMALL, TRAILING, &request, &snapshot);
 	entry.buf = (struct raft_buffer){ .base = calloc(1, 8), .len = 8 };
 	CHECK_INT(io.append(&io, calloc(1, sizeof(struct raft_io_append)), &entry, 1, was_dropped), 0);
 	truncate_at(4);
 	run_until_finished(1);
-	if (stored) {
-		check_skip("the snapshot was written too soon for this test");
-	}
+	holds_snapshot = false;
 	CHECK_INT(rmdir(next), 0);
 	append(2, 2);
 	run_until_finished(2);
@@ -683,7 +695,8 @@ static void two_truncations_and_no_room(void)
 	finished = 0;
 	for (int i = 0; i < 2; i++)
 		CHECK_INT(mkdir(names[i], 0700), 0);
-	put_snapshot(3, 1, LARGE, TRAILING, &request, &snapshot);
+	holds_snapshot = true;
+	put_snapshot(3, 1, SMALL, TRAILING, &request, &snapshot);
 	append(1, 2);
 	run_until_finished(1);
 	truncate_at(6);
@@ -691,9 +704,7 @@ static void two_truncations_and_no_room(void)
 	CHECK_INT(io.append(&io, calloc(1, sizeof(struct raft_io_append)), &entry, 1, was_dropped), 0);
 	truncate_at(5);
 	run_until_finished(2);
-	if (stored) {
-		check_skip("the snapshot was written too soon for this test");
-	}
+	holds_snapshot = false;
 	for (int i = 0; i < 2; i++)
 		CHECK_INT(rmdir(names[i]), 0);
 	append(2, 2);
@@ -729,16 +740,15 @@ static void a_truncation_behind_which_nothing_comes(void)
 	finished = 0;
 	for (int i = 0; i < 2; i++)
 		CHECK_INT(mkdir(names[i], 0700), 0);
-	put_snapshot(3, 1, LARGE, TRAILING, &request, &snapshot);
+	holds_snapshot = true;
+	put_snapshot(3, 1, SMALL, TRAILING, &request, &snapshot);
 	append(1, 2);
 	run_until_finished(1);
 	truncate_at(6);
 	entry.buf = (struct raft_buffer){ .base = calloc(1, 8), .len = 8 };
 	CHECK_INT(io.append(&io, calloc(1, sizeof(struct raft_io_append)), &entry, 1, was_dropped), 0);
 	run_until_finished(2);
-	if (stored) {
-		check_skip("the snapshot was written too soon for this test");
-	}
+	holds_snapshot = false;
 	for (int i = 0; i < 2; i++)
 		CHECK_INT(rmdir(names[i]), 0);
 	run_until_stored();
@@ -748,20 +758,6 @@ static void a_truncation_behind_which_nothing_comes(void)
 	run_until_finished(3);
 	close_storage();
 	check_log(102, 2, 2);
-}
-
-static off_t size_of_files(const char *path)
-{
-	DIR *dir = opendir(path);
-	struct dirent *entry;
-	struct stat found;
-	off_t size = 0;
-	CHECK(dir != NULL);
-	while ((entry = readdir(dir)) != NULL) {
-		size += fstatat(dirfd(dir), entry->d_name, &found, 0) == 0 ? found.st_size : 0;
-	}
-	closedir(dir);
-	return size;
 }
 
 /* A snapshot ends while the segment of a write that failed is still being removed. */
@@ -776,16 +772,16 @@ static void a_truncation_behind_a_slow_disk(void)
 	close_storage();
 	check_log(4, 1, 3);
 	finished = 0;
-	put_snapshot(3, 1, LARGE, TRAILING, &request, &snapshot);
-	for (double until = now() + 30; size_of_files(test_dir()) < 64 << 20;) {
+	holds_snapshot = true;
+	put_snapshot(3, 1, SMALL, TRAILING, &request, &snapshot);
+	for (double until = now() + 30; !is_snapshot_held;) {
 		CHECK(now() < until);
+		usleep(1000);
 	}
 	waits_for = &stored;
 	fail_to_append(1, 0);
 	run_until_finished(1);
-	if (stored) {
-		check_skip("the snapshot was written too soon for this test");
-	}
+	holds_snapshot = false;
 	truncate_at(4);
 	append(2, 2);
 	run_until_finished(2);

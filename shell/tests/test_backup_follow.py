@@ -114,12 +114,14 @@ def check_restore(store: Store, moment: float, writes: list[Write], applied: lis
 def wait_for_coverage(store: Store, load: Load) -> float:
     """Waits until the backup keeps up again: a write that begins after this call lies within a period without a gap.
 
+    Any read makes a period, and so do two that happen to lie within 2 s. Only a longer one shows that reads keep coming.
     Returns the time at which that write was acknowledged.
     """
     first = len(load.writes)
 
     def covered() -> float | None:
         periods = [(seconds(period["from"]), seconds(period["to"])) for period in (listed(store) or {}).get("restorable", [])]
+        periods = [(begin, end) for begin, end in periods if end - begin > 2]
         writes = [
             write for write in load.writes[first:] for begin, end in periods if begin < write.began < write.acknowledged < end
         ]

@@ -256,8 +256,13 @@ def test_ctrl_c_ends_a_watch_that_waits_for_an_answer(tmp_path: Path) -> None:
 
 def test_nobody_is_there() -> None:
     address = free_address()
-    done = run("status", "--json", "--timeout", "1", address)
-    found = json.loads(done.stdout)
-    assert done.returncode == 3
-    assert found["leader"] is None
-    assert "refused" in found["members"][0]["error"]
+
+    def names_cause() -> bool:
+        done = run("status", "--json", "--timeout", "1", address)
+        found = json.loads(done.stdout)
+        assert done.returncode == 3
+        assert found["leader"] is None
+        # The timeout may expire before the connection is refused.
+        return "refused" in found["members"][0]["error"]
+
+    wait_until(names_cause)

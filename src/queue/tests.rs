@@ -306,7 +306,7 @@ fn nothing_runs_without_what_stood_before_it() {
 }
 
 #[test]
-fn many_that_wait_for_one_session_end_at_once() {
+fn timed_many_that_wait_for_one_session_end_at_once() {
     let fixture = Fixture::new("many");
     let queue = Queue::new(limits::QUEUE_MOST as u64).unwrap();
     let session = fixture.session(&queue);
@@ -319,10 +319,12 @@ fn many_that_wait_for_one_session_end_at_once() {
     for _ in 0..1 << 17 {
         submit(&queue, 2, script(&session, ""));
     }
-    let began = Instant::now();
-    assert!(queue.cancel(2));
-    assert_eq!(queue.poll(usize::MAX).len(), 1 << 17);
-    assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
+    benchmark(Duration::from_secs(15), || {
+        let began = Instant::now();
+        assert!(queue.cancel(2));
+        assert_eq!(queue.poll(usize::MAX).len(), 1 << 17);
+        began.elapsed()
+    });
     queue.close();
 }
 

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import re
 
-from support import wait_until
+from support import before_timer, wait_until
 from support.harness import OK, SLOW_TIMERS, Cluster, Node
 from support.network import PORT, run
 
 # With wait_until's allowance this is 90 s. A follower with SLOW_TIMERS that has had no beat gives its leader up after 103 s.
 FAILOVER = 15
+# The kernel may end the connections to a vanished host after 22 s, which also causes an election.
+BEFORE_TCP_GIVES_UP = 20
 
 
 def start_with_slow_followers(three: Cluster) -> Node:
@@ -51,8 +53,11 @@ def wait_for_beats(leader: Node, followers: list[Node]) -> None:
 
 
 def expect_new_leader(old: Node, term: int) -> None:
-    """Waits until the others have elected one of them after that term, and can write."""
+    """Waits until the others have elected one of them after that term, and can write. Call it right after the fault."""
     cluster = old.cluster
+    others = [node for node in cluster.nodes if node is not old]
+    with before_timer(BEFORE_TCP_GIVES_UP):
+        wait_until(lambda: any(cluster.status(node)["term"] > term for node in others), FAILOVER, "an election")
     new = cluster.settle(without=[old], seconds=FAILOVER)
     assert cluster.status(new)["term"] > term
     wait_until(lambda: new.worker.call("open_db").code == OK, FAILOVER, "the database opens")

@@ -28,6 +28,7 @@ COUNT_TO_64 = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WH
 BACK = 30.0  # within this everything must be well again
 TWO_TIMEOUTS = 6.0  # each follower draws its own patience from one to two of them
 PATIENCE = 0.86  # seconds
+SLOW_FOLLOWER_GIVES_UP = 100.0  # seconds of silence after which a follower with SLOW_TIMERS leaves its leader
 TCP_GIVES_UP = 22.0  # seconds after which a connection to a vanished host may end
 
 
@@ -103,7 +104,8 @@ def test_leader_killed(cluster, monkeypatch, tmp_path, encrypted):
     for _ in range(SHORT_ROUNDS):
         leader = three.settle()
         term = term_of(leader)
-        write_after(three, writers, leader, kill)
+        with before_timer(SLOW_FOLLOWER_GIVES_UP):
+            write_after(three, writers, leader, kill)
         assert term_of(three.settle()) > term
         writers[leader] = start_writer(three, leader.start(BACK))
     check_rows(three)

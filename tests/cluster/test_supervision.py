@@ -9,7 +9,7 @@ import subprocess
 import time
 
 import pytest
-from support import PROGRAM, ROOT, wait_until
+from support import NODE_TIMEOUT, PROGRAM, ROOT, before_timer, wait_until
 from support.program import addresses
 
 from .hosts import WAIT
@@ -134,13 +134,13 @@ def test_a_member_without_a_majority_is_alive_and_stops_at_once(site, who):
     last = leader if who == "leader" else next(host for host in hosts if host is not leader)
     site.net.unplug(last.number)
     assert last.get("/livez")[0] == 200
-    began = time.monotonic()
-    last.send(signal.SIGTERM)
-    last.wait_for_log("stopping")
-    assert last.get("/readyz")[0] != 200
-    assert last.wait_for_exit() == 0
-    # The deadline of a handover is 30 s.
-    assert time.monotonic() - began < 25, last.log()
+    with before_timer(NODE_TIMEOUT):
+        last.send(signal.SIGTERM)
+        last.wait_for_log("stopping")
+        assert last.get("/readyz")[0] != 200
+        assert last.wait_for_exit() == 0
+    # A leader may also find that no voter answers.
+    assert last is leader or "no handover, because there is no leader" in last.log()
 
 
 def test_head_and_idle_connections(site):

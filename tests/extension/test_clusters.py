@@ -2,6 +2,7 @@
 
 import os
 import sqlite3
+import struct
 import time
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -10,7 +11,7 @@ import libdqlitepy
 import pytest
 import support
 from python.test_receipts import Proxy
-from support import godqlite
+from support import godqlite, wire
 
 from .hosts import Host, connect, marker, one
 
@@ -43,6 +44,11 @@ def leader_of(hosts):
         return client.leader()
 
 
+def term_of(hosts):
+    with wire.Wire(leader_of(hosts)) as connection:
+        return struct.unpack_from("<3Q", connection.call(wire.STATUS, wire.word(0), wire.STATUS))[2]
+
+
 def test_every_member_reads_what_another_has_just_written(hosts):
     members = list(hosts.values())
     for value in range(60):
@@ -54,6 +60,7 @@ def test_every_member_reads_what_another_has_just_written(hosts):
 def test_writers_on_followers_do_not_starve(hosts, begin):
     for host in hosts.values():
         host.sql("SELECT * FROM t")
+    first_term = term_of(hosts)
     for address, host in hosts.items():
         host.send(f"""
 served = "SELECT count(*) FROM (SELECT 1 FROM t GROUP BY a HAVING count(*) >= 30)"
@@ -67,11 +74,11 @@ while one(db, served) < 3 and one(db, "SELECT count(*) FROM t") < 3000:
         if ({begin!r}, error.sqlite_errorname) != ("BEGIN", "SQLITE_BUSY_SNAPSHOT"):
             # A busy machine can cause elections, after which another writer may be first at the new leader.
             lost, cause = lost + 1, one(db, "PRAGMA dqlitepy_error")
-            assert lost <= 3 and "the write lock was lost with the leader" in str(cause), (error, cause)
+            assert "the write lock was lost with the leader" in str(cause), (error, cause)
         db.rollback()
+result = lost
 """)
-    for host in hosts.values():
-        host.receive()
+    assert max(host.receive() for host in hosts.values()) <= term_of(hosts) - first_term
     assert [count >= 30 for (count,) in host.sql("SELECT count(*) FROM t GROUP BY a")] == [True] * 3
 
 

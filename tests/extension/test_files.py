@@ -8,6 +8,7 @@ from contextlib import closing
 
 import libdqlitepy
 import pytest
+from support import before_timer
 
 from .hosts import connect, marker, one
 
@@ -111,10 +112,10 @@ def test_the_busy_timeout_is_the_programs(path, db):
     db.execute("BEGIN IMMEDIATE")
     for timeout in (0, 0.3):
         began = time.monotonic()
-        with pytest.raises(sqlite3.OperationalError, match="locked"):
-            connect(path, timeout=timeout).execute("INSERT INTO t(a) VALUES (1)")
         # The node's own limit is 5 s.
-        assert timeout * 0.9 <= time.monotonic() - began < 4
+        with before_timer(5), pytest.raises(sqlite3.OperationalError, match="locked"):
+            connect(path, timeout=timeout).execute("INSERT INTO t(a) VALUES (1)")
+        assert time.monotonic() - began >= timeout * 0.9
     assert one(connect(path, timeout=0), "SELECT count(*) FROM t") == 0
     threading.Timer(0.2, db.commit).start()
     connect(path, timeout=60).execute("INSERT INTO t(a) VALUES (1)")

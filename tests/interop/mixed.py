@@ -34,16 +34,21 @@ class Ours:
         self.worker.ok("create", id=id, address=address, dir=str(place.path / address), cluster=members, options=options)
         self.worker.ok("start")
         self.worker.ok("open_db", db="demo")
+        self.known_term = self.term()
         if not join:
             self.insist("exec", MODEL)
 
     def insist(self, op, sql):
-        """The cluster may be changing its leader just then, and to do this twice is no harm."""
-        for _ in range(5):
-            reply = self.worker.call(op, sql=sql)
-            if reply.code not in (harness.UNKNOWN, harness.RETRY):
-                break
+        """Repeats a call that has met a change of the leader. Only the first failure may be due to an earlier election."""
+        terms = []
+        while (reply := self.worker.call(op, sql=sql)).code in (harness.UNKNOWN, harness.RETRY):
+            terms.append(self.term())
+            assert len(terms) <= 1 + terms[-1] - self.known_term, f"{reply}; terms {self.known_term}, then {terms}"
+        self.known_term = max([self.known_term, *terms])
         return reply.ok()
+
+    def term(self):
+        return wait_until(lambda: self.worker.ok("metrics").get("dqlitepy_node_term"), 30)["samples"][0]["value"]
 
     def put(self, key, value):
         return self.insist("exec", f"INSERT OR REPLACE INTO model VALUES ('{key}', '{value}')")[1] == 1
@@ -69,15 +74,13 @@ class Theirs:
         place.demos.append(self.demo)
 
     def put(self, key, value):
-        """It does not repeat what met a change of the leader."""
-        return any(self.demo.put(key, value) for _ in range(5))
+        """It does not repeat what has met a change of the leader, and does not tell its term."""
+        return wait_until(lambda: self.demo.put(key, value), what=f"{self.address} stores {key}")
 
     def get(self, key):
-        for _ in range(5):
-            value = self.demo.get(key)
-            if not value.startswith("Error"):
-                break
-        return value
+        values = []
+        wait_until(lambda: values.append(self.demo.get(key)) or not values[-1].startswith("Error"), what=lambda: values[-1])
+        return values[-1]
 
     def stop(self):
         """It hands over first, for which it may wait for ever."""
@@ -141,10 +144,12 @@ class Place:
     def client(self, op, **arguments):
         addresses = ",".join(self.addresses)
         self.observer.ok("client", addresses=addresses, name=addresses)
-        for _ in range(6):  # on a busy machine an election may take longer than one call
+
+        def answer():
             reply = self.observer.call(op, name=addresses, **arguments)
-            if reply.code != harness.NOLEADER:
-                break
+            return reply.code != harness.NOLEADER and reply
+
+        reply = wait_until(answer, 20, f"a leader for {op}")
         self.observer.ok("client_close", name=addresses)
         return reply
 

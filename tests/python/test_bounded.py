@@ -2,36 +2,14 @@
 anybody else meanwhile, and to interrupt them would end the transaction. All others go by a thread of the pool."""
 
 import random
-from pathlib import Path
 
 import pytest
 
 import support
+from support.sql_threads import by_pool, check_computed_by_pool
 from support.wire import EXEC, EXEC_SQL, PREPARE, QUERY_SQL, RESULT, STMT, Wire, message, text, word
 
 EACH = 30
-
-
-def turns():
-    """Of each thread that runs what the loop does not: how often it lost a processor. None while one of them has not slept yet."""
-    counts = {}
-    for task in Path("/proc/self/task").iterdir():
-        try:
-            if (task / "comm").read_text() == "dqlite-sql\n":
-                status = (task / "status").read_text()
-                if "State:\tR" in status:
-                    return None
-                counts[task] = sum(int(line.split()[1]) for line in status.splitlines() if "ctxt_switches" in line)
-        except (FileNotFoundError, ProcessLookupError):  # it was idle for long
-            pass
-    return [counts]
-
-
-def by_pool(work):
-    (before,) = support.wait_until(turns)
-    work()
-    (after,) = support.wait_until(turns)
-    return sum(count - before.get(task, 0) for task, count in after.items())
 
 
 def inside(node, statements):
@@ -132,17 +110,16 @@ CHANGES = {
 
 @pytest.mark.parametrize("who, what", [("itself", what) for what in CHANGES] + [("another", "trigger"), ("another", "view")])
 def test_a_change_of_the_schema_is_noticed(node, who, what):
-    """An INSERT of a kind that could only be short runs for a second. Others are served meanwhile."""
+    """An INSERT of a kind that could only be short has become long."""
     other = support.running_node(node.address, node.data_dir)
     other.exec("CREATE TABLE t (a)")
     other.exec("CREATE TABLE many (n)")
-    other.exec("INSERT INTO many WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 4000) SELECT n FROM s")
+    other.exec("INSERT INTO many WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 2500) SELECT n FROM s")
     assert most_run_here(node, "INSERT INTO t VALUES ({0})".format)
     for sql in CHANGES[what]:
         (node if who == "itself" else other).exec(sql)
-    other.query("SELECT 1")
     node.exec("BEGIN")
-    support.answered_beside(other, lambda: node.exec("INSERT INTO t VALUES (1)"))
+    check_computed_by_pool(lambda: node.exec("INSERT INTO t VALUES (1)"))
     node.exec("ROLLBACK")
     support.end(other)
 

@@ -10,7 +10,7 @@ from .test_members import cluster, ours  # noqa: F401  (fixtures)
 
 WRITES = 2000
 WRITER = """
-import sys, time
+import sys
 from dqlitepy import Node
 from libdqlitepy._library import check, lib
 address, directory, number, *cluster = sys.argv[1:]
@@ -21,10 +21,8 @@ node.start()
 node.open_db("test.db")
 print("ready", flush=True)
 for line in sys.stdin:
-    began = time.monotonic()
     for number in range(int(line)):
-        if time.monotonic() - began < 100:  # where the disk is slow fewer will do
-            node.exec(f"INSERT INTO t VALUES ({number})")
+        node.exec(f"INSERT INTO t VALUES ({number})")
     print("done", flush=True)
 """
 

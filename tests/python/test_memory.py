@@ -126,10 +126,13 @@ def test_a_schema_that_was_taken_back(tmp_path, address):
 
 OFTEN = """
 import sys
+import support
 from python import test_growth
 node = test_growth.node_with(sys.argv[1], sys.argv[2], 8, 8)
 print("ready", flush=True)
-sys.stdin.read()
+for _ in sys.stdin:
+    failures = support.wait_until(lambda: node.metrics().get("dqlitepy_node_snapshot_failures_total"))
+    print(failures["samples"][0]["value"], flush=True)
 node.close()
 """
 
@@ -151,16 +154,24 @@ def test_a_snapshot_without_memory(tmp_path, address, monkeypatch):
         reader.execute("BEGIN")
         reader.query("SELECT count(*) FROM t")
         writer.execute("INSERT INTO t VALUES (1)")
-        before = resource.prlimit(process.pid, resource.RLIMIT_AS)
-        resource.prlimit(process.pid, resource.RLIMIT_AS, (address_space(process.pid) + (1 << 20), before[1]))
-        for _ in range(40):
-            try:
-                writer.execute("INSERT INTO t VALUES (2)")
-            except wire.Failure as failure:
-                # Pages come in blocks of 2 MB, and the last one may be full.
-                assert "out of memory" in failure.text
+
+        def fails_a_snapshot():
+            # The log stays in memory while snapshots fail, and a node fails if it has no memory to write its log (ADR 11).
+            # So each shortage lasts only for the entries of one snapshot, which take a twentieth of the room.
+            before = resource.prlimit(process.pid, resource.RLIMIT_AS)
+            resource.prlimit(process.pid, resource.RLIMIT_AS, (address_space(process.pid) + (1 << 20), before[1]))
+            for _ in range(10):
+                try:
+                    writer.execute("INSERT INTO t VALUES (2)")
+                except wire.Failure as failure:
+                    # Pages come in blocks of 2 MB, and the last one may be full.
+                    assert "out of memory" in failure.text
+            resource.prlimit(process.pid, resource.RLIMIT_AS, before)
+            print(file=process.stdin, flush=True)
+            return int(process.stdout.readline()) > 0
+
+        support.wait_until(fails_a_snapshot)
         known = taken(tmp_path / "node")
-        resource.prlimit(process.pid, resource.RLIMIT_AS, before)
         assert writer.query("SELECT b FROM t WHERE b = 1") > 0
         for _ in range(20):
             writer.execute("INSERT INTO t VALUES (3)")

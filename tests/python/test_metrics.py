@@ -79,6 +79,7 @@ def test_calls_rows_and_bytes(started):
     session = db.connect(node=started, database="a.db", autocommit=True)
     figures = change(started, lambda: session.execute("CREATE TABLE t (a)"))
     assert figures[("dqlitepy_node_calls_total", "write")] == 1
+    began = time.monotonic()
     sent = change(started, lambda: session.executescript("INSERT INTO t VALUES (1), (2); SELECT 1; BEGIN; COMMIT"))
     assert sent[("dqlitepy_node_calls_total", "write")] == 1
     assert sent[("dqlitepy_node_calls_total", "read")] == 1
@@ -87,7 +88,7 @@ def test_calls_rows_and_bytes(started):
     assert sent[("dqlitepy_node_sent_bytes_total",)] > 100 and sent[("dqlitepy_node_received_bytes_total",)] > 50
     assert sent[("dqlitepy_node_call_duration_seconds_count",)] == 4
     assert sent[("dqlitepy_node_call_duration_seconds_bucket", "+Inf")] == 4
-    assert 0 < sent[("dqlitepy_node_call_duration_seconds_sum",)] < 10
+    assert 0 < sent[("dqlitepy_node_call_duration_seconds_sum",)] < time.monotonic() - began
     assert not any("errors" in key[0] or "retries" in key[0] for key in sent)
     blob = change(started, lambda: session.execute("INSERT INTO t VALUES (?)", (bytes(1 << 20),)))
     assert blob[("dqlitepy_node_sent_bytes_total",)] > 1 << 20

@@ -1,12 +1,13 @@
 """Statements whose like has proved quick run on the engine's own loop. What matters is that nobody can tell, except by the
 clock: also when one of them turns out to be long in the middle, and is taken back and begun anew elsewhere."""
 
-import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import support
-from .test_bounded import by_pool
+from libdqlitepy._library import lib
+from support.sql_threads import POOL, ProcessorTime, by_pool, check_computed_by_pool
 
 MANY = 300_000
 TIMES = 6
@@ -14,15 +15,14 @@ NUMBERS = "WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE 
 
 
 def make_quick(run):
-    """Until no thread of the pool has a part in it. False on a machine that is too slow for that: all of it goes by the pool."""
-    deadline = time.monotonic() + 5
-    while time.monotonic() < deadline:
-        if by_pool(lambda: [run() for _ in range(3)]) == 0:
-            return True
-    return False
+    """Repeats it until no thread of the pool has a part in it."""
+    support.wait_until(lambda: by_pool(lambda: [run() for _ in range(3)]) == 0, what="the statement runs on the loop")
 
 
-TOO_SLOW = "nothing ran on the loop within five seconds: this machine is too slow just now for what is tested"
+def repeat(run):
+    """For a statement that must never run on the loop, and would after these repetitions if the node took it for quick."""
+    for _ in range(100):
+        run()
 
 
 def count(node, n):
@@ -90,18 +90,21 @@ def test_errors_are_the_same_each_time(node):
     assert node.query("SELECT count(*) AS c FROM t") == [{"c": 1}]
 
 
-def others_are_served(node, statement):
-    other = support.running_node(node.address, node.data_dir)
-    other.query("SELECT 1")
-    support.answered_beside(other, statement)
-    support.end(other)
-
-
 def test_the_loop_does_not_stand_still(node):
-    """While a statement of a kind that was quick runs for long, other connections are served as before."""
-    for n in [3] * TIMES:
-        count(node, n)
-    others_are_served(node, lambda: count(node, 3_000_000))
+    """While a statement of a kind that was quick runs without an end, other connections are served as before."""
+    other = support.running_node(node.address, node.data_dir)
+    make_quick(lambda: count(node, 3))
+    pool = ProcessorTime(POOL)
+    with ThreadPoolExecutor(1) as caller:
+        endless = caller.submit(count, node, 10**15)
+        try:
+            support.wait_until(lambda: pool.seconds() >= 0.05 or endless.done(), 4, "the pool runs the statement")
+            assert other.query("SELECT 2 AS two") == [{"two": 2}]
+            assert not endless.done()
+        finally:
+            lib.dqlitepy_node_interrupt(node._handle)
+    assert "interrupt" in str(endless.exception())
+    support.end(other)
 
 
 def like(n):
@@ -110,9 +113,8 @@ def like(n):
 
 
 def test_an_instruction_that_nothing_can_stop(node):
-    if not make_quick(lambda: node.query("SELECT " + like(3))):
-        pytest.skip(TOO_SLOW)
-    others_are_served(node, lambda: node.query("SELECT " + like(20_000)))
+    make_quick(lambda: node.query("SELECT " + like(3)))
+    check_computed_by_pool(lambda: node.query("SELECT " + like(12_000)))
 
 
 def test_patterns_of_any_length(node):
@@ -139,8 +141,9 @@ def test_a_view_that_gets_a_large_value(node):
         return node.query("SELECT length(b) AS n FROM v")[0]["n"]
 
     node.exec("CREATE VIEW v AS SELECT x'00' AS b")
+    make_quick(length)
     for size in (20_000, 15_000, 1):
-        make_quick(length)
+        repeat(length)
         node.exec("DROP VIEW v")
         node.exec(f"CREATE VIEW v AS SELECT x'{'00' * size}' AS b")
         assert [length() for _ in range(TIMES)] == [size] * TIMES
@@ -224,27 +227,25 @@ def test_a_write_whose_time_is_up_as_it_ends(node):
     """SQLite asks whether to go on once more when the transaction is committed. It does so if more steps without a jump lie
     before the end than one more row takes, and the budget ends among them, as it does for some number of rows."""
     node.exec("CREATE TABLE ends (n INTEGER)")
-    written = quick = 0
-    for end in range(40, 50):  # each its own kind, in case the machine is busy just when it counts
+    written = 0
+    for end in range(40, 48):  # each its own kind, because the clock may end a budget before its steps do
         def insert(n):
             nonlocal written
             node.exec(f"INSERT INTO ends {NUMBERS.format(n)} SELECT n {'+ n * 0' * end} FROM (SELECT max(n) AS n FROM s)")
             written += 1
 
-        quick += make_quick(lambda: insert(1))
-        for n in range(770, 870):
-            insert(n)
+        for n in range(800, 1200):
+            make_quick(lambda: insert(1))
+            if by_pool(lambda: insert(n)):
+                break
     assert node.query("SELECT count(*) AS c FROM ends") == [{"c": written}]
-    if not quick:
-        pytest.skip(TOO_SLOW)
 
 
 def test_a_copy_of_large_rows_does_not_keep_the_loop(node):
     """An instruction of SQLite copies a row of any size: what was quick without rows is given up by the clock."""
     for table in ("a", "b"):
         node.exec(f"CREATE TABLE {table} (x)")
-    if not make_quick(lambda: node.exec("INSERT INTO a SELECT * FROM b")):
-        pytest.skip(TOO_SLOW)
+    make_quick(lambda: node.exec("INSERT INTO a SELECT * FROM b"))
     for _ in range(15):
         node.exec(f"{NUMBERS.format(50)} INSERT INTO b SELECT zeroblob(100000) FROM s")
     # Not by how long others wait for an answer, which on a busy machine says nothing.
@@ -294,8 +295,7 @@ def test_a_text_that_has_become_long_with_the_schema(node):
     by = 0
     for _ in range(5):  # the pool may have something else to do just then
         node.exec("CREATE TABLE v (n)")
-        if not make_quick(lambda: node.query("SELECT n FROM v")):
-            pytest.skip(TOO_SLOW)
+        make_quick(lambda: node.query("SELECT n FROM v"))
         node.exec("DROP TABLE v; CREATE VIEW v AS SELECT count(*) AS n FROM large")
         by += by_pool(lambda: node.query("SELECT n FROM v")) > 0
         node.exec("DROP VIEW v")
@@ -318,14 +318,14 @@ def test_large_values_are_left_to_the_pool(node):
     def view():
         return node.query("SELECT length(patched) AS n FROM v")
 
-    if not make_quick(pattern(3)) or not make_quick(value(3)):
-        pytest.skip(TOO_SLOW)
+    make_quick(pattern(3))
     assert by_pool(pattern(2_500)) > 0
+    make_quick(value(3))
     assert by_pool(value(1_000_000)) > 0
 
     assert view()[0]["n"] > 30_000  # SQLite looks at the length of what stands there once
     node.exec("UPDATE t SET x = 0")
-    make_quick(view)
+    repeat(view)
     node.exec("UPDATE t SET x = 1")
     assert by_pool(view) > 0
 

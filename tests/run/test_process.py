@@ -160,4 +160,6 @@ def test_the_program_uses_the_nodes_certificate(hosts, namespaces, tmp_path):
     host.start().ready()
     host.sql("app.db", "CREATE TABLE t(a); INSERT INTO t VALUES (1)")
     assert host.rows("app.db") == ["1"] and len(host.listed()) == 1
-    assert "TLS" in execute(*host.command(PROGRAM, host.address, "app.db", "SELECT 1", "--timeout", "1"), check=False).stderr
+    # The timeout may expire before the node has refused.
+    plain = host.command(PROGRAM, host.address, "app.db", "SELECT 1", "--timeout", "1")
+    wait_until(lambda: "TLS" in execute(*plain, check=False).stderr)

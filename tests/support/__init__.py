@@ -7,6 +7,7 @@
     settling.py      the conditions of `Cluster.settle`, which tests call before each fault
     program.py       the command-line program, and members that it runs
     nodes.py         nodes in the test's own process
+    sql_threads.py   on which threads those nodes run statements
     interpreters.py  Python code in another process
     checkers.py      what must hold for the records of writers
     wire.py          a raw client of the wire protocol
@@ -21,16 +22,7 @@ from .interpreters import python, run_python
 from .network import free_address, host_and_port
 from .nodes import end, last_error, running_node, start_node
 from .paths import LIBRARY, PROGRAM, ROOT, exclusively
-from .waiting import (
-    BUSY,
-    CLIENT_TIMEOUT,
-    NODE_TIMEOUT,
-    Standstill,
-    answered_beside,
-    before_timer,
-    processor_time_below,
-    wait_until,
-)
+from .waiting import BUSY, CLIENT_TIMEOUT, NODE_TIMEOUT, before_timer, processor_time_below, wait_until
 
 __all__ = [
     "BUSY",
@@ -39,8 +31,6 @@ __all__ = [
     "NODE_TIMEOUT",
     "PROGRAM",
     "ROOT",
-    "Standstill",
-    "answered_beside",
     "before_timer",
     "end",
     "exclusively",

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import TypeVar
 
 T = TypeVar("T")
 
@@ -38,7 +36,8 @@ def before_timer(seconds: float) -> Iterator[None]:
     began = time.monotonic()
     yield
     taken = time.monotonic() - began
-    assert taken < seconds, f"took {taken:.2f} s, so the timer of {seconds} s may have ended it"
+    # A wait may end a little before its timer, if no time is left for another attempt.
+    assert taken < 0.9 * seconds, f"took {taken:.2f} s, so the timer of {seconds} s may have ended it"
 
 
 @contextmanager
@@ -48,38 +47,3 @@ def processor_time_below(seconds: float) -> Iterator[None]:
     yield
     taken = time.process_time() - began
     assert taken < seconds, f"computed for {taken:.2f} s"
-
-
-class Standstill:
-    """with Standstill() as still: `still.longest` is the longest time for which this process did not run."""
-
-    def __enter__(self) -> Standstill:
-        self.longest, self.over = 0.0, threading.Event()
-        self.thread = threading.Thread(target=self.watch)
-        self.thread.start()
-        return self
-
-    def watch(self) -> None:
-        before, over = time.monotonic(), False
-        while not over:
-            over = self.over.wait(0.01)
-            self.longest, before = max(self.longest, time.monotonic() - before), time.monotonic()
-
-    def __exit__(self, *_: object) -> None:
-        self.over.set()
-        self.thread.join()
-
-
-def answered_beside(other: Any, run: Callable[[], object]) -> None:
-    """Checks that the node `other` answers queries while `run` takes its time."""
-    slowest, asked = 0.0, 0
-    with ThreadPoolExecutor(1) as pool, Standstill() as still:
-        began = time.monotonic()
-        running = pool.submit(run)
-        while not running.done():
-            before = time.monotonic()
-            assert other.query("SELECT 2 AS two") == [{"two": 2}]
-            slowest, asked = max(slowest, time.monotonic() - before), asked + 1
-        took = time.monotonic() - began
-    running.result()
-    assert asked > 5 and slowest - still.longest < (took - still.longest) / 2, (took, asked, slowest, still.longest)

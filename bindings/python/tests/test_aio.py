@@ -3,10 +3,9 @@
 import asyncio
 import gc
 import os
-import time
 
 import pytest
-from support import run_python, wait_until
+from support import CLIENT_TIMEOUT, NODE_TIMEOUT, before_timer, run_python, wait_until
 
 import libdqlitepy as db
 from libdqlitepy import aio
@@ -84,11 +83,10 @@ def test_tables_are_rebuilt_without_foreign_keys(within):
 
 def test_a_cancelled_task_ends_its_statement(within):
     async def test(connection):
-        began = time.monotonic()
-        with pytest.raises(asyncio.TimeoutError):
-            await asyncio.wait_for(connection.execute(ENDLESS), 0.2)
-        assert time.monotonic() - began < 10
-        assert await (await connection.execute("SELECT 1")).fetchall() == [(1,)]
+        with before_timer(NODE_TIMEOUT):
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(connection.execute(ENDLESS), 0.2)
+            assert await (await connection.execute("SELECT 1")).fetchall() == [(1,)]
 
     within(test)
 
@@ -97,10 +95,8 @@ def test_a_cluster_that_is_not_there_is_given_up_in_time(address):
     async def main():
         await aio.connect(addresses=address, timeout=0.5)
 
-    began = time.monotonic()
-    with pytest.raises(db.NoLeaderError):
+    with before_timer(CLIENT_TIMEOUT), pytest.raises(db.NoLeaderError):
         asyncio.run(main())
-    assert time.monotonic() - began < 10
 
 
 def test_tasks_run_beside_each_other(node, database):

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
-from support import run_python, wait_until
+from support import CLIENT_TIMEOUT, before_timer, run_python, wait_until
 
 import libdqlitepy as db
 
@@ -341,10 +341,8 @@ print(db.connect(node).execute("SELECT count(*) FROM t").fetchone())
 
 def test_a_cluster_that_is_not_there_is_given_up_in_time(address):
     def names_cause():
-        began = time.monotonic()
-        with pytest.raises(db.NoLeaderError) as caught:
+        with before_timer(CLIENT_TIMEOUT), pytest.raises(db.NoLeaderError) as caught:
             db.connect(addresses=address, timeout=0.5)
-        assert time.monotonic() - began < 10
         # On a busy machine the time can end before the thread that dials has run.
         return "refused" in str(caught.value)
 

@@ -4,18 +4,19 @@ import asyncio
 import time
 
 import pytest
-from support import free_address
+from support import before_timer, free_address
 
 import libdqlitepy as db
 from libdqlitepy import aio
 
 PREAMBLE = "PRAGMA journal_mode=WAL; PRAGMA synchronous = OFF; PRAGMA main.journal_mode('memory'); pragma BUSY_TIMEOUT=1234;"
+NODE_BUSY_TIMEOUT = 25
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
     """Waits so long by itself that a shorter wait can be told from it on a busy machine."""
-    with db.Node(free_address(), tmp_path_factory.mktemp("node"), busy_timeout_ms=25_000) as node:
+    with db.Node(free_address(), tmp_path_factory.mktemp("node"), busy_timeout_ms=NODE_BUSY_TIMEOUT * 1000) as node:
         yield node
 
 
@@ -67,9 +68,9 @@ def test_the_busy_timeout_is_the_whole_wait(node, database, connection):
         lambda: db.connect(node, database).load_script("PRAGMA busy_timeout = 300; CREATE TABLE t (a)"),
     ):
         began = time.monotonic()
-        with pytest.raises(db.OperationalError, match="locked"):
+        with before_timer(NODE_BUSY_TIMEOUT), pytest.raises(db.OperationalError, match="locked"):
             write()
-        assert 0.2 < time.monotonic() - began < 20
+        assert time.monotonic() - began > 0.2
 
 
 def test_the_settings_outlast_the_connection_to_the_leader(node, database, connection):
@@ -79,7 +80,5 @@ def test_the_settings_outlast_the_connection_to_the_leader(node, database, conne
     waiter.interrupt()  # closes that connection
     rows.close()
     connection.begin("IMMEDIATE")
-    began = time.monotonic()
-    with pytest.raises(db.OperationalError, match="locked"):
+    with before_timer(NODE_BUSY_TIMEOUT), pytest.raises(db.OperationalError, match="locked"):
         waiter.execute("CREATE TABLE t (a)")
-    assert time.monotonic() - began < 20

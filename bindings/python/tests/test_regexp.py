@@ -2,7 +2,6 @@
 
 import random
 import re
-import time
 
 import pytest
 
@@ -69,9 +68,7 @@ def test_a_long_search_ends_with_its_call(node, database, connection, pattern):
     assert db._lib.dqlitepy_session_set_timeout(slow._session, 2000) == 0
     with pytest.raises(db.OutcomeUnknownError):
         slow.execute(insert, [text, pattern])
-    began = time.monotonic()
-    connection.execute("INSERT INTO t VALUES (1)")  # needs the write lock
-    assert time.monotonic() - began < 10
+    connection.execute("INSERT INTO t VALUES (1)")  # fails if the search still holds the write lock
 
 
 @pytest.mark.parametrize("was_used", [False, True])

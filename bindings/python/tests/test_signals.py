@@ -5,11 +5,10 @@ import signal
 import socket
 import sys
 import threading
-import time
 from contextlib import contextmanager, suppress
 
 import pytest
-from support import free_address
+from support import NODE_TIMEOUT, before_timer, free_address
 
 import libdqlitepy as db
 
@@ -78,15 +77,14 @@ def ended_by_a_signal():
     def handler(*_):
         raise Signalled
 
-    before, began = signal.signal(signal.SIGALRM, handler), time.monotonic()
+    before = signal.signal(signal.SIGALRM, handler)
     signal.setitimer(signal.ITIMER_REAL, 0.3)
     try:
-        with pytest.raises(Signalled):
+        with before_timer(NODE_TIMEOUT), pytest.raises(Signalled):
             yield
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, before)
-    assert time.monotonic() - began < 15
 
 
 @pytest.mark.parametrize("timeout", [None, 30])

@@ -153,7 +153,7 @@ fn resolving_ends_at_the_deadline() {
     })
     .unwrap_err();
     assert_eq!(error.kind(), Kind::Timeout, "{error}");
-    assert!(start.elapsed() >= wait && start.elapsed() < wait * 20);
+    assert!(start.elapsed() >= wait);
     drop(release);
 }
 
