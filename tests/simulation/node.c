@@ -237,7 +237,7 @@ void glue_applied(struct raft *raft, const struct raft_buffer *command)
 	/* In half of the runs entries also leave the memory without a snapshot on the disk. */
 	if (settings.snapshot_threshold % 2 == 1 && raft->last_applied % 3 == 0) {
 		raft_index checked = here->process->seen_commit; /* the checks read the terms of committed entries */
-		glue_log_trim(raft, checked < raft->last_applied ? checked : raft->last_applied - 1);
+		glue_log_trim(raft, checked < raft->last_applied ? checked : raft->last_applied - 1, 0);
 	}
 }
 
