@@ -1,7 +1,8 @@
 """Measures file mode against its targets, with each node in a cgroup of 256 MiB of its own.
 
 The script needs the right to create cgroups, and disk space for the largest of --alone, three times --three,
-and five times --rewritten.
+five times --rewritten,
+and ten times --interrupted.
 """
 
 import argparse
@@ -15,9 +16,10 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +49,26 @@ class Node(large_data.Node):
             for _ in range(count):
                 plain.execute(f"SELECT length(b) FROM big WHERE id = {random.randint(1, rows)}").fetchall()
             return (time.perf_counter() - began) / count
+
+    def settle_snapshots(self) -> None:
+        """Waits until no snapshot is being written."""
+        wait_until(lambda: all(path.with_suffix("").exists() for path in self.folder.glob("snapshot-*.meta")))
+
+    def repeat(self, method: str, argument: str) -> None:
+        self._open("bench.db")
+        getattr(self, method)(argument)
+
+    def begin(self, method: str, argument: str) -> None:
+        threading.Thread(target=self.repeat, args=(method, argument), daemon=True).start()
+
+    def count(self, database: str) -> int:
+        """Returns the number of rows in the large table."""
+        changed = ctypes.c_uint64()
+        self._open(database)
+        self.run("DROP TABLE IF EXISTS counted; CREATE TABLE counted(n)")
+        sql = b"INSERT INTO counted SELECT 1 FROM big WHERE length(b) = 980"
+        self._call("session_exec", self.session, sql, ctypes.c_int64(-1), None, ctypes.byref(changed))
+        return changed.value
 
     def restore(self, path: str) -> None:
         self._open("restored.db")
@@ -154,19 +176,62 @@ def cached(cluster: Cluster, megabytes: int) -> Rows:
 
 
 def after_vacuum(cluster: Cluster, megabytes: int) -> Rows:
-    with cluster.node(0) as node:
-        node("start", TABLES), node("run", ADD_MEGABYTE, megabytes), node("run", "VACUUM")
-        data = node("metric", "database_bytes")
-    with cluster.node(0) as node:
-        node("start", INSERT)
-        peak = node("peak")
-    return [("peak at a start just after VACUUM", f"{peak / MB:,.0f} MB ({peak / data:.2f})", "1.3 times + 100 MB")]
+    rows = []
+    for when, waits in ("killed at once", False), ("killed after the snapshot that follows", True):
+        with cluster.node(0, __file__) as node:
+            node("start", INSERT if waits else TABLES), node("run", ADD_MEGABYTE, 0 if waits else megabytes)
+            node("settle_snapshots"), node("run", "VACUUM")
+            data = node("metric", "database_bytes")
+            if waits:
+                node("settle_snapshots")
+        with cluster.node(0) as node:
+            node("start", INSERT)
+            peak = node("peak")
+        rows.append((f"peak at a start after VACUUM, {when}", f"{peak / MB:,.0f} MB ({peak / data:.2f})", "1.3 times + 100 MB"))
+    return rows
+
+
+def interrupted(cluster: Cluster, megabytes: int) -> Rows:
+    """Kills the leader in the middle of each large transaction, and repeats that under the next leader."""
+    copy, rows, nodes, running = str(cluster.folder / "copy.db"), [], {}, [ExitStack() for _ in range(3)]
+
+    def start(number: int, first_write: str = "") -> None:
+        nodes[number] = running[number].enter_context(limited(cluster, number))
+        nodes[number]("start", first_write)
+
+    def settle() -> int:
+        wait_until(lambda: all(node("metric", "role", 'role="voter"') for node in nodes.values()))
+        wait_until(lambda: len({node("metric", "applied_index") for node in nodes.values()}) == 1)
+        return next(number for number, node in nodes.items() if node("metric", "leads"))
+
+    try:
+        start(0, TABLES), start(1), start(2)
+        nodes[settle()]("run", ADD_MEGABYTE, megabytes)
+        nodes[1]("dump", cluster.addresses[0], copy)
+        index = "CREATE INDEX IF NOT EXISTS i ON big(substr(b, 1, 200))"
+        for name, call in {"VACUUM": ("run", "VACUUM"), "CREATE INDEX": ("run", index), "restore": ("restore", copy)}.items():
+            leader = settle()
+            other, began = nodes[(leader + 1) % 3], time.monotonic()
+            nodes[leader]("begin", *call)
+            middle = other("metric", "applied_index") + megabytes // 20
+            wait_until(lambda: other("metric", "applied_index") >= middle)  # noqa: B023
+            running[leader].close()
+            start(leader)
+            nodes[settle()]("repeat", *call)
+            took, count = time.monotonic() - began, nodes[leader]("count", "restored.db" if name == "restore" else "bench.db")
+            result = f"{took:.0f} s" if count == megabytes * ROWS_PER_MB else f"WRONG: {count} rows"
+            rows.append((f"{name}, repeated after its leader was killed", result, "works"))
+        return [*rows, ("peak memory", f"{max(node('peak') for node in nodes.values()) / MB:.0f} MB", "256 MiB")]
+    finally:
+        for node in running:
+            node.close()
 
 
 PARTS: dict[str, tuple[Callable[[Cluster, int], Rows], int, str]] = {
     "alone": (alone, 20_000, "one node"),
     "rewritten": (rewritten, 2500, "one node"),
     "three": (three, 4000, "three nodes"),
+    "interrupted": (interrupted, 2000, "three nodes"),
     "cached": (cached, 50, "cached"),
     "vacuumed": (after_vacuum, 300, "memory mode, no cgroup"),
 }

@@ -5,7 +5,9 @@
 //! bytes each), the number of entries, each entry's term, type and size, and then the entries' data.
 
 use std::ffi::{CStr, OsStr, c_char};
+use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
 use std::panic::catch_unwind;
 use std::path::Path;
 
@@ -148,4 +150,35 @@ unsafe extern "C" fn glue_segments_differ(dir: *const c_char, one: *const c_char
     };
     let compare = || Some(differ(&content(one)?, &content(other)?));
     catch_unwind(compare).ok().flatten().unwrap_or(true)
+}
+
+/// Returns the term of a finished segment's last entry, and reads only the batches' headers. Returns None if one is damaged.
+fn last_term(segment: &File) -> Option<u64> {
+    /// The maximum size of a header that is read, in bytes. A damaged entry count must not cause a huge allocation.
+    const LARGEST_HEADER: u64 = 1 << 20;
+    let read = |at: u64, size: u64| {
+        let mut bytes = vec![0; size as usize];
+        segment.read_exact_at(&mut bytes, at).ok().map(|()| bytes)
+    };
+    let (mut at, mut term, end) = (8, None, segment.metadata().ok()?.len());
+    while at < end {
+        let size = word(&read(at, 16)?, 8)?.checked_add(1)?.checked_mul(16)?;
+        let bytes = read(at, Some(size).filter(|size| *size <= LARGEST_HEADER)?)?;
+        let batch = header(&bytes)?;
+        (at, term) = (at + batch.size as u64, word(&bytes, batch.data - 16));
+    }
+    term.filter(|_| at == end)
+}
+
+/// Returns the term of the last entry in a finished log segment, or 0 if it cannot be read. storage_glue.h declares this function.
+///
+/// # Safety
+/// Both are NUL-terminated.
+// SAFETY: the C code does not define this name.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_last_term_in(dir: *const c_char, segment: *const c_char) -> u64 {
+    // SAFETY: the caller's promise.
+    let [dir, segment] = [dir, segment].map(|text| OsStr::from_bytes(unsafe { CStr::from_ptr(text) }.to_bytes()));
+    let term = || last_term(&File::open(Path::new(dir).join(segment)).ok()?);
+    catch_unwind(term).ok().flatten().unwrap_or(0)
 }

@@ -48,7 +48,7 @@ struct Blocks {
 /// A shared, immutable page of 4096 bytes.
 pub(crate) struct Frame(NonNull<[u8; FRAME]>);
 
-// SAFETY: the bytes never change while a `Frame` exists, and the reference count is atomic.
+// SAFETY: the bytes never change while they are shared, and the reference count is atomic.
 unsafe impl Send for Frame {}
 // SAFETY: as above.
 unsafe impl Sync for Frame {}
@@ -195,6 +195,20 @@ impl Frame {
         let (block, at) = self.place();
         // SAFETY: this frame is in use.
         unsafe { &header(block).references[at] }
+    }
+
+    /// Returns true if no clone of this frame exists.
+    pub(crate) fn is_unique(&self) -> bool {
+        self.references().load(Ordering::Acquire) == 1
+    }
+
+    /// Replaces the content. Returns None, and changes nothing, if a clone exists.
+    pub(crate) fn overwritten(mut self, page: &[u8; FRAME]) -> Option<Self> {
+        self.is_unique().then(|| {
+            // SAFETY: this is the only `Frame` of these bytes, and it is owned, so nothing refers to them.
+            unsafe { *self.0.as_mut() = *page };
+            self
+        })
     }
 
     fn free(&self) {

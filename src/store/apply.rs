@@ -12,8 +12,9 @@ use super::database::{Database, Inner, Staged, State};
 use super::fault::{Fault, Result, Wait};
 use super::history::{MOST_LISTED, Step};
 use super::node::{self, Entry, FANOUT};
+use super::slots::Bitmap;
 use super::tree::Tree;
-use super::written::size_in;
+use super::written::{is_large, size_in};
 use crate::limits::tunable;
 use crate::pages::{Field, Page};
 
@@ -52,6 +53,8 @@ struct Change {
     /// The database's page count and schema version from page 1, if the entry writes that page.
     header: Option<(u32, u32)>,
     deletes: bool,
+    /// The positions in `pages` that are still empty, because they get the frame of the page that they replace.
+    reusing: Vec<u32>,
 }
 
 impl Change {
@@ -62,7 +65,21 @@ impl Change {
             pages,
             header: None,
             deletes: false,
+            reusing: Vec::new(),
         })
+    }
+
+    /// Moves frames from `tree` to the empty pages, and fills them. The change must then be put into that tree, which in memory mode
+    /// cannot fail. Nobody else can reach these frames, so this fails only after a bug.
+    fn reuse_frames(&mut self, tree: &mut Tree, command: &Command<'_>, index: u64) -> Result<()> {
+        for &at in &self.reusing {
+            let filled = command.page(at as usize).and_then(|(number, page)| {
+                let frame = tree.take_frame(u64::from(number) - 1)?.overwritten(page)?;
+                Some(Entry::of_page(number, node::hash(number, page), frame, index))
+            });
+            self.pages[at as usize].1 = filled.ok_or(Fault::Malformed("a page tree"))?;
+        }
+        Ok(())
     }
 
     fn note_first_page(&mut self, page: &Page) {
@@ -127,9 +144,15 @@ impl Store {
     ) -> Result<Applied> {
         let inner = &mut *database.inner.lock();
         let is_own = !inner.is_broken && (1..=inner.pending.len()).contains(&entry.own);
-        let change = match is_own && command.part.is_none() {
+        // Without this a VACUUM would be in memory three times: as the old pages, as the entry, and as the new pages.
+        let reuses_frames = is_large(command.pages().len())
+            && command.part.is_none()
+            && !self.is_in_files()
+            && Arc::strong_count(&inner.state) == 1
+            && catalog.history.get(&database.name).is_none();
+        let mut change = match is_own && command.part.is_none() {
             true => own_change(inner, entry)?,
-            false => self.copied_change(command, entry.index)?,
+            false => self.copied_change(command, entry.index, reuses_frames.then_some(&inner.state.tree))?,
         };
         let old_size = inner.state.tree.size;
         let stated = command.part.map(|part| part.size);
@@ -161,7 +184,11 @@ impl Store {
                 inner.note_large_change(staged.began..entry.index);
                 Arc::make_mut(&mut inner.state).tree = staged.tree;
             }
-            None => self.change_state(Arc::make_mut(&mut inner.state), change, size, entry)?,
+            None => {
+                let state = Arc::make_mut(&mut inner.state);
+                change.reuse_frames(&mut state.tree, command, entry.index)?;
+                self.change_state(state, change, size, entry)?;
+            }
         }
         self.finish(inner, if is_own { entry.own } else { 0 }, applied.has_deleted);
         catalog.unsaved += applied.pages;
@@ -188,11 +215,22 @@ impl Store {
         }
     }
 
-    fn copied_change(&self, command: &Command<'_>, index: u64) -> Result<Change> {
+    /// Copies the pages of an entry, except those whose frame in the tree `replaced` can be used again.
+    fn copied_change(&self, command: &Command<'_>, index: u64, replaced: Option<&Tree>) -> Result<Change> {
         let mut change = Change::new(command.pages().len())?;
+        let mut reused = Bitmap::default();
+        change
+            .reusing
+            .try_reserve_exact(replaced.map_or(0, |_| command.pages().len()))?;
         for (number, page) in command.pages() {
-            let frame = self.blocks.frame(page)?;
-            let entry = Entry::of_page(number, node::hash(number, page), frame, index);
+            let entry =
+                if replaced.is_some_and(|tree| tree.owns(u64::from(number).wrapping_sub(1))) && !reused.has(number) {
+                    reused.insert(number);
+                    change.reusing.push(change.pages.len() as u32);
+                    Entry::default()
+                } else {
+                    Entry::of_page(number, node::hash(number, page), self.blocks.frame(page)?, index)
+                };
             change.pages.push((number, entry));
             if number == 1 {
                 change.note_first_page(page);

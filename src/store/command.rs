@@ -69,6 +69,11 @@ impl<'a> Command<'a> {
         let numbers = self.numbers.iter().map(|word| u64::from_le_bytes(*word) as u32);
         numbers.zip(self.pages)
     }
+
+    /// Returns the number and the content of the page at this position in the entry.
+    pub(super) fn page(&self, at: usize) -> Option<(u32, &'a Page)> {
+        Some((u64::from_le_bytes(*self.numbers.get(at)?) as u32, self.pages.get(at)?))
+    }
 }
 
 impl Transaction {

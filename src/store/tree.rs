@@ -10,6 +10,7 @@ use super::blocks::{Access, Blocks};
 use super::fault::{Fault, Result};
 use super::node::{self, Entry, FANOUT, Node, Place};
 use super::slots::{Bitmap, Claim};
+use crate::memory::Frame;
 use crate::pages::Page;
 
 #[derive(Clone, Default)]
@@ -131,6 +132,31 @@ impl Tree {
             put(&mut self.root, levels, position, new, (blocks, access))?;
         }
         Ok(())
+    }
+
+    /// Returns true if the page at `position` is in memory, and no other tree or transaction shares it.
+    pub(super) fn owns(&self, position: u64) -> bool {
+        let leaf = (1..=self.height())
+            .rev()
+            .try_fold(&self.root, |entry, level| match &entry.place {
+                Place::Node(node) if Arc::strong_count(node) == 1 => node.get(child_at(position, level)),
+                _ => None,
+            });
+        position < self.size.into()
+            && leaf.is_some_and(|leaf| matches!(&leaf.place, Place::Page(frame) if frame.is_unique()))
+    }
+
+    /// Removes the frame of a page that the tree `owns`. The page is unreadable until `put` has replaced it.
+    pub(super) fn take_frame(&mut self, position: u64) -> Option<Frame> {
+        let mut levels = (1..=self.height()).rev();
+        let leaf = levels.try_fold(&mut self.root, |entry, level| match &mut entry.place {
+            Place::Node(node) => Arc::get_mut(node)?.get_mut(child_at(position, level)),
+            _ => None,
+        })?;
+        match std::mem::take(&mut leaf.place) {
+            Place::Page(frame) => Some(frame),
+            _ => None,
+        }
     }
 
     /// Sets the number of pages. New pages hold zeros. Fails only if a tree node cannot be read from disk. After a failure the

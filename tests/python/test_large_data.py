@@ -94,6 +94,25 @@ def test_loading_joining_and_starting_take_the_data_once(tmp_path):
         assert first.open_db().query("SELECT count(*) AS n FROM t") == [{"n": data * 256}]
 
 
+def test_a_start_skips_a_vacuum_that_its_snapshot_holds(tmp_path):
+    data = 80
+    with Cluster(tmp_path, 1) as one:
+        node = one[1].start()
+        with closing(one.connect(timeout=120)) as connection:
+            empty = memory(node, "VmRSS")
+            fill(connection, data)
+            connection.execute("VACUUM")
+        last = one.status(node)["applied_index"]
+
+        def is_covered():
+            return snapshots(node) and int(snapshots(node)[-1].name.split("-")[2]) >= last
+
+        wait_until(is_covered, 60)
+        node.kill()
+        assert node.start().open_db().query("SELECT count(*) AS n FROM t") == [{"n": data * 256}]
+        assert memory(node, "VmHWM") - empty < 1.7 * data
+
+
 def test_a_member_gets_the_members_whose_entry_has_left_the_memory(tmp_path):
     """The third member's snapshot is newer than any on a disk, and the entry that added the second is not in memory."""
     with Cluster(tmp_path, 3) as three:

@@ -1,9 +1,13 @@
 //! Covers what the random runs do not reach: a fourth level, the lock page, snapshots with a WAL, and malformed input.
 
+use std::sync::Arc;
+
 use super::directory::Files;
 use super::member::{Member, NoLimit, bytes_of, joined, stamps_in};
 use super::model::{Log, NAMES, Writes, below, page_of, seed_random};
 use crate::pages::{LOCK_PAGE, PAGE_SIZE};
+use crate::store::blocks::Access;
+use crate::store::node::Place;
 use crate::store::words::Words;
 use crate::store::{Committed, Store, Wait};
 
@@ -106,4 +110,34 @@ fn malformed_input_causes_no_panic_and_changes_nothing() {
         assert!(receiver.apply(&entry, 1, &NoLimit).is_ok() || receiver.checksum() == before);
     }
     member.check(&log);
+}
+
+#[test]
+fn a_large_entry_reuses_the_frames_that_no_reader_holds() {
+    const PAGES: u32 = 2100;
+    let all = |stamp: u64| {
+        Writes(
+            [(1, PAGES.into())]
+                .into_iter()
+                .chain((2..=PAGES).chain([9]).map(|at| (at, stamp)))
+                .collect(),
+        )
+    };
+    let mut log = Log::new();
+    let mut member = member_after(&log, false);
+    let mut address_after = |stamp| {
+        log.commit(0, &all(stamp));
+        member.apply_up_to(&log, log.last());
+        member.check(&log);
+        let (store, tree) = (Arc::clone(&member.store), member.store.image()[NAMES[0]].clone());
+        match tree.find(&store.blocks, 100, 0, Access::once(Wait::No)).unwrap().place {
+            Place::Page(frame) => (frame.as_ptr().addr(), store, tree),
+            _ => unreachable!(),
+        }
+    };
+    let first = address_after(5).0;
+    let (second, store, held) = address_after(6);
+    assert_eq!(first, second);
+    assert_ne!(second, address_after(7).0);
+    assert!(stamps_in(&store, &held)[1..].iter().all(|stamp| *stamp == 6));
 }
