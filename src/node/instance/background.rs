@@ -9,6 +9,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::client::{self, Role, Wake, WakeSlot};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
+use crate::log;
 use crate::metrics::Metrics;
 use crate::net::{self};
 use crate::node::directory::files::{self};
@@ -71,17 +72,25 @@ impl Background {
         *self.returns.lock() = files::has_handed_over(instance.dir());
         // A thread waits until it is listed, so that it is not listed after its end.
         let mut state = self.state.lock();
-        for (name, run) in [("dqlite-duties", duties), ("dqlite-pages", pages)] {
-            let (background, instance) = (Arc::clone(self), Arc::downgrade(instance));
+        for (name, run, job) in [
+            ("dqlite-duties", duties, "join or assign roles"),
+            ("dqlite-pages", pages, "check, repair or fetch pages"),
+        ] {
+            let (background, weak) = (Arc::clone(self), Arc::downgrade(instance));
             let thread = net::sys::spawn(name, move || {
                 drop(background.state.lock());
-                run(&background, &instance);
+                run(&background, &weak);
                 let me = net::sys::this_thread();
                 background.state.lock().threads.retain(|thread| *thread != me);
                 background.changed.notify_all();
             });
-            // Without a thread the node still serves, but does not maintain roles, or does not repair and fetch pages.
-            state.threads.extend(thread.map(|thread| thread.as_pthread_t()));
+            match thread {
+                Ok(thread) => state.threads.push(thread.as_pthread_t()),
+                Err(error) => log::error(format_args!(
+                    "node {}: starting the thread {name} failed: {error}. The node serves, but does not {job} until it is restarted",
+                    instance.me().id
+                )),
+            }
         }
     }
 
