@@ -73,9 +73,10 @@ impl Bounds {
         if changes_programs && text::may_create_own_objects(sql) {
             self.may_have_own_objects = true;
         } else if self.may_have_own_objects {
-            self.may_have_own_objects = false;
-            self.has_own_objects =
-                conn.has_attached_databases() || conn.first_number(c"SELECT 1 FROM temp.sqlite_schema") == Some(1);
+            // The query fails if the main schema is only on the disk. Then it is repeated for the next statement.
+            let count = conn.first_number(c"SELECT count(*) FROM temp.sqlite_schema");
+            self.may_have_own_objects = count.is_none();
+            self.has_own_objects = conn.has_attached_databases() || count != Some(0);
         }
         if !conn.in_transaction() {
             self.is_unsettled = self.change_is_pending;

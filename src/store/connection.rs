@@ -20,6 +20,8 @@ pub(crate) struct Connection {
     /// for those transactions.
     is_behind: bool,
     has_write_lock: bool,
+    /// Whether new read transactions see an empty database instead of a view.
+    is_hidden: bool,
     /// The WAL frames written since `view` was taken. If a query stays open while its connection commits, SQLite reads the
     /// committed pages from these frames.
     wal: Written,
@@ -49,6 +51,7 @@ impl Connection {
             cached: (0, 1),
             is_behind: false,
             has_write_lock: false,
+            is_hidden: false,
             wal: Written::default(),
             committed_frames: 0,
             staged: Written::default(),
@@ -78,9 +81,30 @@ impl Connection {
 
     /// Takes a snapshot of the database for reading. Returns true if SQLite's page cache is outdated.
     pub(crate) fn begin_read(&mut self) -> bool {
+        if self.is_hidden {
+            return false;
+        }
         let view = self.view.insert(self.database.inner.lock().view(self.is_behind));
         let seen = view.id_and_size();
         std::mem::replace(&mut self.cached, seen) != seen
+    }
+
+    /// Makes the database look empty, or ends that. Only for a connection that has not read it yet.
+    pub(crate) fn hide(&mut self, is_hidden: bool) {
+        self.is_hidden = is_hidden;
+    }
+
+    /// Returns true if page 1 can be read without waiting, and leaves it in the cache then.
+    pub(crate) fn has_first_page(&self) -> bool {
+        let (blocks, mut page) = (&self.store.blocks, [0; PAGE_SIZE]);
+        let mut read = |view: &View| view.read(blocks, 1, &mut page, Access::cached(Wait::No)).is_ok();
+        match &self.view {
+            Some(view) => read(view),
+            None => {
+                let view = self.database.inner.lock().view(false);
+                read(&view)
+            }
+        }
     }
 
     pub(crate) fn end_read(&mut self) {

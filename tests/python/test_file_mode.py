@@ -1,12 +1,14 @@
 """File mode: data beyond the memory, switching the mode, large transactions, catching up, and a disk that fails."""
 
-import os
 import random
 import re
 import shutil
+import sqlite3
 import textwrap
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 
 import libdqlitepy
@@ -204,30 +206,114 @@ def test_a_failed_sync_fails_the_node_and_loses_nothing(tmp_path):
         assert content(one)[0] in (written * 256, (written + 1) * 256)
 
 
+def forget_pages(node):
+    """Restarts a node so that its cache is empty, after a checkpoint has made its whole log unnecessary."""
+    last = node.cluster.status(node)["applied_index"]
+
+    def has_checkpoint():
+        with closing(node.cluster.connect("other.db")) as other:
+            other.execute(f"PRAGMA user_version = {random.getrandbits(30)}")
+        return node.snapshots() and int(node.snapshots()[-1].name.split("-")[2]) > last
+
+    wait_until(has_checkpoint, 60)
+    node.restart()
+    node.cluster.make_leader(node)
+
+
 def test_a_read_that_hangs_delays_neither_heartbeats_nor_other_databases(tmp_path):
+    def survives(statement):
+        """Runs a statement that needs the disk. Meanwhile the node commits with the other members."""
+        node.fault("read-hangs-now").unlink(missing_ok=True)
+        node.fault("read-hangs").touch()
+        with ThreadPoolExecutor() as threads:
+            try:
+                waiting = threads.submit(statement)
+                wait_until(node.fault("read-hangs-now").exists, 30, lambda: f"a read; the statement: {waiting}")
+                other.execute("INSERT INTO o VALUES (1)")
+                assert not waiting.done()
+            finally:
+                node.fault("read-hangs").unlink()
+        return waiting.result()
+
+    def write(run, key):
+        """Inserts of a known shape would skip the thread pool. The first ones leave the page of `key` unread."""
+        run("BEGIN")
+        for number in range(6):
+            run(f"INSERT INTO t VALUES ({key * 10 + number}, 0, '')")
+        survives(partial(run, f"INSERT INTO t VALUES ({key}, 0, '')"))
+        run("COMMIT")
+
     with stored(tmp_path / "three", ["file"] * 3, faulty_disk(tmp_path), snapshot_params=[8, 8, 0]) as cluster:
         with closing(cluster.connect()) as connection:
-            fill(connection, 24)
+            fill(connection, 4)
+            connection.execute("DELETE FROM t WHERE id IN (300, 600)")
         node = cluster.followers()[0]
-        wait_until(lambda: node.snapshots() and int(node.snapshots()[-1].name.split("-")[2]) > 16, 30)
-        node.restart()
-        cluster.make_leader(node)
-        term = cluster.status(node)["term"]
-        assert node.open_db().query("SELECT round FROM t WHERE id = 1")
-        with (node.dir / "pages").open("rb") as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-        node.fault("read-hangs").touch()
-        reply = node.worker.send("query", sql="SELECT round FROM t WHERE id = 2000")
-        with closing(cluster.connect("other.db")) as other:
-            other.execute("CREATE TABLE o(a)")
-            for number in range(3):
-                other.execute("INSERT INTO o VALUES (?)", (number,))
-            assert other.execute("SELECT count(*) FROM o").fetchall() == [(3,)]
-        # Longer than an election takes.
-        assert not reply.arrived.wait(3), reply
-        node.fault("read-hangs").unlink()
-        assert reply.ok()
-        assert cluster.status(node)["term"] == term
+        for case in ("schema and row", "own write", "client's write"):
+            forget_pages(node)
+            term = cluster.status(node)["term"]
+            with closing(cluster.connect("other.db", timeout=20)) as other:
+                other.execute("CREATE TABLE IF NOT EXISTS o(a)")
+                other.execute("INSERT INTO o VALUES (0)")
+                if case == "schema and row":
+                    assert survives(lambda: node.open_db().query("SELECT 1 AS n FROM t WHERE id = 1")) == [{"n": 1}]
+                    assert survives(lambda: node.query("SELECT 1 AS n FROM t WHERE id = 900")) == [{"n": 1}]
+                elif case == "own write":
+                    write(node.open_db().exec, 300)
+                else:
+                    with closing(cluster.connect(timeout=60)) as client:
+                        write(client.execute, 600)
+            assert cluster.status(node)["term"] == term
+        assert node.open_db().query("SELECT count(*) AS n FROM t") == [{"n": 4 * 256 + 12}]
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 6))])
+def test_statements_that_miss_the_caches_give_the_results_of_plain_sqlite(tmp_path, seed):
+    """Such statements poll, start again, or leave the event loop, depending on their kind and their earlier runs."""
+    dice, rows = random.Random(seed), 3000
+
+    def statement():
+        key = dice.randrange(rows)
+        kinds = {
+            f"SELECT a, length(b) AS n FROM t WHERE id = {key}": 30,
+            f"SELECT id FROM t WHERE a = {key} ORDER BY id": 5,
+            f"INSERT INTO t VALUES ({key}, {dice.randrange(rows)}, zeroblob(900))": 20,
+            f"UPDATE t SET a = a + 1 WHERE id = {key}": 10,
+            f"DELETE FROM t WHERE id = {key}": 10,
+            dice.choice(["COMMIT", "ROLLBACK"]) if plain.in_transaction else "BEGIN IMMEDIATE": 3,
+            f"CREATE TABLE extra{dice.randrange(5)} (c)": 1,
+            f"SELECT count(*) AS n FROM extra{dice.randrange(5)}": 1,
+        }
+        return dice.choices(list(kinds), list(kinds.values()))[0]
+
+    def compare(sql):
+        try:
+            expected = [dict(row) for row in plain.execute(sql)]
+        except sqlite3.Error as error:
+            expected = error
+        reply = node.worker.call("query" if sql.startswith("SELECT") else "exec", sql=sql)
+        if isinstance(expected, sqlite3.Error):
+            assert str(expected) in str(reply), sql
+        else:
+            found = reply.ok()
+            assert found == expected or not sql.startswith("SELECT"), sql
+
+    with stored(tmp_path / "one", ["file"], faulty_disk(tmp_path), snapshot_params=[8, 8, 0]) as one:
+        node, plain = one[1].open_db(), sqlite3.connect(":memory:", isolation_level=None)
+        plain.row_factory = sqlite3.Row
+        compare("CREATE TABLE t (id INTEGER PRIMARY KEY, a, b)")
+        compare("CREATE INDEX by_a ON t (a)")
+        evens = f"WITH RECURSIVE n(i) AS (VALUES (0) UNION ALL SELECT i + 2 FROM n WHERE i < {rows})"
+        compare(f"INSERT INTO t {evens} SELECT i, i, zeroblob(3000) FROM n")
+        compare("ANALYZE")
+        for is_slow in (True, False, True):
+            forget_pages(node)
+            node.fault("is-slow").touch() if is_slow else node.fault("is-slow").unlink()
+            node.open_db()
+            for _ in range(400):
+                compare(statement())
+            compare("COMMIT")
+        compare("SELECT id, a, length(b) AS n FROM t")
+        assert node.query("PRAGMA integrity_check") == [{"integrity_check": "ok"}]
 
 
 def test_the_extension_commits_and_rolls_back_more_than_it_keeps_in_memory(tmp_path):

@@ -15,14 +15,20 @@ from .waiting import wait_until
 # Acts on the file `pages` while a file with the function's name exists beside the data directory.
 FAULTY_DISK = r"""
     #define _GNU_SOURCE
+    #include <dlfcn.h>
     #include <errno.h>
+    #include <fcntl.h>
+    #include <stdarg.h>
     #include <stdio.h>
     #include <string.h>
     #include <sys/syscall.h>
     #include <unistd.h>
 
+    static __thread char path[4096];
+
     static int is_set(int fd, const char *fault) {
-        char link[64], path[4096] = "";
+        char link[64];
+        memset(path, 0, sizeof path);
         sprintf(link, "/proc/self/fd/%d", fd);
         ssize_t size = readlink(link, path, 4000);
         if (size < 6 || strcmp(path + size - 6, "/pages") != 0) return 0;
@@ -36,8 +42,26 @@ FAULTY_DISK = r"""
         return is_set(fd, "is-full") ? (errno = ENOSPC, -1) : syscall(SYS_pwrite64, fd, from, size, at);
     }
     ssize_t pread64(int fd, void *into, size_t size, off_t at) {
-        for (int i = 0; i < 6000 && is_set(fd, "read-hangs"); i++) usleep(10000);
+        if (is_set(fd, "read-hangs")) close(creat(strcat(path, "-now"), 0600));
+        for (int i = 0; i < 12000 && is_set(fd, "read-hangs"); i++) usleep(10000);
         return syscall(SYS_pread64, fd, into, size, at);
+    }
+    /* The library asks for cached blocks with preadv2. A slow disk has a block from the third attempt on. */
+    long syscall(long number, ...) {
+        static long (*real)(long, ...);
+        static __thread long block, attempts;
+        long a[6];
+        va_list list;
+        va_start(list, number);
+        for (int i = 0; i < 6; i++) a[i] = va_arg(list, long);
+        va_end(list);
+        if (number == SYS_preadv2) {
+            attempts = a[3] == block ? attempts + 1 : 1;
+            block = a[3];
+            if (is_set(a[0], "read-hangs") || (attempts < 3 && is_set(a[0], "is-slow"))) return errno = EAGAIN, -1;
+        }
+        real = real ? real : dlsym(RTLD_NEXT, "syscall");
+        return real(number, a[0], a[1], a[2], a[3], a[4], a[5]);
     }
 """
 
@@ -85,7 +109,7 @@ def stored(work: Path, modes: list[str], variables: dict[str, str] | None = None
 def faulty_disk(folder: Path) -> dict[str, str]:
     """Returns the variables for a process that has FAULTY_DISK."""
     library = folder / "faulty_disk.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=FAULTY_DISK, text=True, check=True)
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library, "-ldl"], input=FAULTY_DISK, text=True, check=True)
     return {"LD_PRELOAD": str(library)}
 
 

@@ -28,9 +28,10 @@ const COLD_SECONDS: u64 = 10;
 /// wait for the disk only.
 const RESTARTS: c_int = 0;
 const MAY_WAIT: c_int = 1;
+const POLLS: c_int = 2;
 
 unsafe extern "C" {
-    /// Returns how the connection's statement handles a page that is not in memory. Defined in vendor/glue/leader/interrupt.c.
+    /// Returns how the connection's statement handles a page that is not in memory. Defined in vendor/glue/leader/disk_reads.c.
     fn glue_statement_must_wait(connection: *mut c_void) -> c_int;
 }
 
@@ -70,18 +71,22 @@ impl File {
     }
 
     pub(super) fn read_page(&mut self, number: u32, into: &mut Page) -> c_int {
-        let mut read = self.connection.read(number, into, Wait::No);
-        if matches!(read, Err(Fault::WouldBlock)) {
+        let mut wait = Wait::No;
+        loop {
+            let read = self.connection.read(number, into, wait);
+            if wait != Wait::No || !matches!(read, Err(Fault::WouldBlock)) {
+                return self.code(read);
+            }
             self.storage.last_miss.store(since_boot().as_secs().max(1), Relaxed);
             // SAFETY: the pointer is NULL, or the glue keeps it valid until it resets it.
-            let wait = match unsafe { glue_statement_must_wait(self.owner) } {
+            wait = match unsafe { glue_statement_must_wait(self.owner) } {
                 RESTARTS => return ffi::SQLITE_INTERRUPT,
+                // The failed read has made the kernel fetch the page. The glue limits how long this goes on.
+                POLLS => Wait::No,
                 MAY_WAIT => Wait::Repair,
                 _ => Wait::Disk,
             };
-            read = self.connection.read(number, into, wait);
         }
-        self.code(read)
     }
 
     pub(super) fn write_frame(&mut self, at: usize, page: &Page) -> Result<()> {
@@ -143,6 +148,18 @@ extern "C" fn glue_file_is_cached(file: &File) -> bool {
         0 => true,
         missed => since_boot().as_secs() >= missed + COLD_SECONDS,
     })
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_has_first_page(file: &File) -> bool {
+    or_default(|| file.connection.has_first_page())
+}
+
+// SAFETY: as above.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_hide(file: &mut File, is_hidden: bool) {
+    or_fail_node(|| file.connection.hide(is_hidden));
 }
 
 // SAFETY: as above.

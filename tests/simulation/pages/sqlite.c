@@ -228,3 +228,9 @@ enum glue_patience glue_statement_must_wait(struct glue_connection *connection)
 {
 	return GLUE_BLOCKS;
 }
+
+bool glue_compiles_later(struct exec *exec, raft_barrier_cb compile_again)
+{
+	exec->status = glue_prepare(exec->leader->conn, exec->sql, -1, &exec->stmt, &exec->tail);
+	return false;
+}
