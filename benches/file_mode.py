@@ -50,9 +50,9 @@ class Node(large_data.Node):
                 plain.execute(f"SELECT length(b) FROM big WHERE id = {random.randint(1, rows)}").fetchall()
             return (time.perf_counter() - began) / count
 
-    def settle_snapshots(self) -> None:
-        """Waits until no snapshot is being written."""
-        wait_until(lambda: all(path.with_suffix("").exists() for path in self.folder.glob("snapshot-*.meta")))
+    def wait_for_snapshot(self) -> None:
+        """Waits until a snapshot contains the whole log."""
+        wait_until(lambda: self._snapshot() >= self.metric("last_index"))
 
     def repeat(self, method: str, argument: str) -> None:
         self._open("bench.db")
@@ -126,9 +126,14 @@ def rewritten(cluster: Cluster, megabytes: int) -> Rows:
         node("start", TABLES)
         node("run", ADD_MEGABYTE, megabytes)
         node("dump", cluster.addresses[0], copy)
-        turns = [(node("select", keys, 5000), node("select_plain", copy, keys, 5000)) for _ in range(5)]
-        ours, plain = (statistics.median(times) * 1e6 for times in zip(*turns, strict=True))
-        rows = [("SELECT by random key, against plain SQLite", f"{ours / plain:.2f} ({ours:.0f} us / {plain:.0f} us)", "1.5")]
+        rows = []
+        # The dump has left the session connected through a socket.
+        for through, target in ("a socket", ""), ("the node's own session", "1.5"):
+            turns = [(node("select", keys, 5000), node("select_plain", copy, keys, 5000)) for _ in range(7)]
+            ours, plain = (statistics.median(times) * 1e6 for times in zip(*turns, strict=True))
+            figure = f"{ours / plain:.2f} ({ours:.0f} us / {plain:.0f} us)"
+            rows.append((f"SELECT by random key through {through}, against plain SQLite", figure, target))
+            node("repeat", "run", "SELECT 1")
         rows.append(("restore", timed(node, "restore", copy), "works"))
         Path(copy).unlink()
         rows.append(("CREATE INDEX", timed(node, "run", "CREATE INDEX i ON big(substr(b, 1, 200))"), "works"))
@@ -180,10 +185,10 @@ def after_vacuum(cluster: Cluster, megabytes: int) -> Rows:
     for when, waits in ("killed at once", False), ("killed after the snapshot that follows", True):
         with cluster.node(0, __file__) as node:
             node("start", INSERT if waits else TABLES), node("run", ADD_MEGABYTE, 0 if waits else megabytes)
-            node("settle_snapshots"), node("run", "VACUUM")
+            node("force_snapshot"), node("run", "VACUUM")
             data = node("metric", "database_bytes")
             if waits:
-                node("settle_snapshots")
+                node("wait_for_snapshot")
         with cluster.node(0) as node:
             node("start", INSERT)
             peak = node("peak")
