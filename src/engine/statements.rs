@@ -204,7 +204,10 @@ impl Statements {
     /// uses it in a CHECK constraint or an index.
     fn prepare_with_regexp(&mut self, prepare: &mut impl FnMut() -> c_int) -> c_int {
         let mut code = prepare();
-        if code == ffi::SQLITE_CORRUPT && self.set_regexp(false) {
+        // A connection's first SELECT reads the schema only to learn the text encoding, which it knows even after a failure.
+        let is_malformed =
+            code == ffi::SQLITE_CORRUPT && self.conn.error_message().starts_with(b"malformed database schema");
+        if code == ffi::SQLITE_CORRUPT && (self.set_regexp(false) || is_malformed) {
             code = prepare();
         }
         if code == ffi::SQLITE_ERROR

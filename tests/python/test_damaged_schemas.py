@@ -41,6 +41,8 @@ def test_a_schema_that_cannot_be_parsed_can_be_repaired_dumped_and_deleted(tmp_p
         for name in ("repaired", "deleted", "replaced"):
             damage(members, name, TYPO)
         with closing(members.connect("repaired")) as db:
+            # The node answers the SQLite extension's first request after this query.
+            assert db.execute("SELECT 1").fetchall() == [(1,)]
             with pytest.raises(libdqlitepy.DatabaseError, match="malformed database schema"):
                 db.execute("SELECT a FROM t")
             db.dump(tmp_path / "damaged.db")

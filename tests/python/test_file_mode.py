@@ -266,6 +266,20 @@ def test_a_read_that_hangs_delays_neither_heartbeats_nor_other_databases(tmp_pat
         assert node.open_db().query("SELECT count(*) AS n FROM t") == [{"n": 4 * 256 + 12}]
 
 
+def test_a_miss_while_compiling_keeps_the_pending_terms_of_a_full_text_index(tmp_path):
+    with stored(tmp_path / "one", ["file"], faulty_disk(tmp_path), snapshot_params=[8, 8, 0]) as one:
+        node = one[1].open_db()
+        node.exec("CREATE VIRTUAL TABLE a USING fts5(text); CREATE VIRTUAL TABLE b USING fts5(text)")
+        forget_pages(node)
+        node.fault("is-slow").touch()
+        node.open_db().exec("BEGIN")
+        for table, text in ("ax", "bx", "ay"):
+            node.exec(f"INSERT INTO {table} VALUES ('{text}')")
+        assert node.query("SELECT text FROM a('x OR y') ORDER BY text") == [{"text": "x"}, {"text": "y"}]
+        node.exec("COMMIT")
+        assert node.query("PRAGMA integrity_check") == [{"integrity_check": "ok"}]
+
+
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 6))])
 def test_statements_that_miss_the_caches_give_the_results_of_plain_sqlite(tmp_path, seed):
     """Such statements poll, start again, or leave the event loop, depending on their kind and their earlier runs."""
