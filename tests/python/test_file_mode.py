@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import libdqlitepy
 import pytest
@@ -193,11 +194,13 @@ def test_a_full_disk_refuses_writes_until_there_is_room(tmp_path):
 
 
 def test_a_failed_sync_fails_the_node_and_loses_nothing(tmp_path):
-    with stored(tmp_path / "one", ["file"], faulty_disk(tmp_path)) as one, closing(one.connect(timeout=3)) as connection:
+    with stored(tmp_path / "one", ["file"], faulty_disk(tmp_path)) as one:
+        # Unlike a client, the node's own handle reports the failure without waiting for another leader.
+        connection = SimpleNamespace(execute=one[1].open_db().exec)
         fill(connection, 2)
         one[1].fault("sync-fails").touch()
         written = 2
-        with pytest.raises(libdqlitepy.Error):
+        with pytest.raises(AssertionError, match="INSERT"):
             for written in range(2, 100):  # noqa: B007
                 fill(connection, 1)
         one[1].wait_for_log("syncing the file `pages` failed")
