@@ -210,7 +210,8 @@ def interrupted(cluster: Cluster, megabytes: int) -> Rows:
         return next(number for number, node in nodes.items() if node("metric", "leads"))
 
     try:
-        start(0, TABLES), start(1), start(2)
+        for number in range(3):
+            start(number, "" if number else TABLES)
         nodes[settle()]("run", ADD_MEGABYTE, megabytes)
         nodes[1]("dump", cluster.addresses[0], copy)
         index = "CREATE INDEX IF NOT EXISTS i ON big(substr(b, 1, 200))"
