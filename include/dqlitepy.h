@@ -1627,7 +1627,7 @@ int dqlitepy_session_begin(dqlitepy_handle session,
  * @note Blocks as dqlitepy_session_exec.
  * @return DQLITEPY_OK: a majority has applied it. DQLITEPY_UNKNOWN: the outcome is unknown; call
  *   dqlitepy_session_rollback, then check before you repeat it. Any other code: it was not applied. After
- *   DQLITEPY_TRANSACTION_LOST call dqlitepy_session_rollback; after DQLITEPY_SQL + 5 commit again or roll back
+ *   DQLITEPY_TRANSACTION_LOST call dqlitepy_session_rollback; after DQLITEPY_SQL + 5 (SQLITE_BUSY) commit again or roll back
  * @since 0.2.0
  */
 int dqlitepy_session_commit(dqlitepy_handle session);

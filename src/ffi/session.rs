@@ -262,7 +262,7 @@ pub extern "C" fn dqlitepy_session_begin(session: dqlitepy_handle, mode: c_int) 
 /// @note Blocks as dqlitepy_session_exec.
 /// @return DQLITEPY_OK: a majority has applied it. DQLITEPY_UNKNOWN: the outcome is unknown; call
 ///   dqlitepy_session_rollback, then check before you repeat it. Any other code: it was not applied. After
-///   DQLITEPY_TRANSACTION_LOST call dqlitepy_session_rollback; after DQLITEPY_SQL + 5 commit again or roll back
+///   DQLITEPY_TRANSACTION_LOST call dqlitepy_session_rollback; after DQLITEPY_SQL + 5 (SQLITE_BUSY) commit again or roll back
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_commit(session: dqlitepy_handle) -> c_int {

@@ -151,9 +151,9 @@ fn slots_of(blocks: &Blocks, image: &Image, previous: Option<&Checkpoint>) -> Re
     Ok(exact.flatten().unwrap_or(slots))
 }
 
-/// Turns `slots` from the set of slots that the previous checkpoint uses into the set that the new checkpoint uses. Handles only
-/// the subtrees in `cursors`, which all begin at the same page. If a tree node of the previous checkpoint is unreadable, its
-/// descendants' slots stay in the set, and `is_exact` is set to false.
+/// Updates `slots`, the set of used blocks of the page file, from the previous checkpoint to the new one. Handles only the
+/// subtrees in `cursors`, whose page ranges all start at the same page number. If a tree node of the previous checkpoint is
+/// unreadable, its descendants' blocks stay in the set, and `is_exact` is set to false.
 fn compare(blocks: &Blocks, mut cursors: Vec<Cursor>, slots: &mut Bitmap, is_exact: &mut bool) -> Result<()> {
     cursors.retain(|cursor| cursor.entry.slot().is_some());
     let is_among = |cursor: &Cursor, is_new: bool| {

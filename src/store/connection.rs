@@ -94,7 +94,7 @@ impl Connection {
         self.is_hidden = is_hidden;
     }
 
-    /// Returns true if page 1 can be read without waiting, and leaves it in the cache then.
+    /// Returns true if page 1 can be read without waiting for the disk. A successful read also caches the page.
     pub(crate) fn has_first_page(&self) -> bool {
         let (blocks, mut page) = (&self.store.blocks, [0; PAGE_SIZE]);
         let mut read = |view: &View| view.read(blocks, 1, &mut page, Access::cached(Wait::No)).is_ok();

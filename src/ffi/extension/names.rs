@@ -82,8 +82,8 @@ pub(super) fn path_of(name: &CStr) -> &Path {
     Path::new(OsStr::from_bytes(name.to_bytes()))
 }
 
-/// Returns true if `name` is the journal or WAL of an open replicated database. If `name` is a registered pointer rather than a
-/// copy, also records that fact for `Names::is_ambiguous`.
+/// Returns true if `name` is the journal or WAL of an open replicated database. If `name` has the same address that SQLite
+/// used when it opened the database, this also records that SQLite passes the name on without copying it.
 ///
 /// # Safety
 /// `name` is NULL or NUL-terminated.

@@ -22,7 +22,7 @@ const UNKNOWN_REQUEST: u64 = 1005;
 pub(super) struct Peers<'a> {
     pub(super) node: &'a Instance,
     pub(super) connector: Connector,
-    /// The wake slot that interrupts all requests when the node stops.
+    /// Lets another thread cancel the requests to other members when the node stops.
     pub(super) call: &'a Arc<WakeSlot>,
 }
 
