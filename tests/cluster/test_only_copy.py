@@ -9,6 +9,8 @@ from support.program import addresses, run, servers
 
 from .test_doubt import WAIT, flip_bit, insert, kill, sql, wait_until_it_waits_for
 
+VOTER, STANDBY = 0, 1
+
 
 def voters(member):
     return (member.dir / "cluster.yaml").read_text().count("Role: 0")
@@ -30,6 +32,16 @@ def two(tmp_path):
 
 def files(member):
     return {path.name: path.read_bytes() for path in member.dir.iterdir()}
+
+
+def test_cluster_yaml_follows_a_change_that_is_undone_at_once(two):
+    """A start decides from that file whether other voters can supply lost entries."""
+    a, b = two.nodes
+    wait_until(lambda: "has 2 voters" in a.log(), WAIT, a.log)
+    member = next(member["id"] for member in two.members() if member["address"] == b.address)
+    for role, count in [(STANDBY, 1), (VOTER, 2)]:
+        two.watch("assign", id=member, role=role).ok()
+        wait_until(lambda: voters(a) == count, 10, a.log)  # noqa: B023
 
 
 @pytest.mark.parametrize("witness", ["both", "log", "cluster.yaml"])

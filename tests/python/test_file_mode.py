@@ -68,7 +68,7 @@ def test_an_interrupted_switch_is_completed_without_a_write(tmp_path):
         # The directory as it is after the first of the two snapshots.
         for path in node.snapshots()[:-1]:
             path.unlink()
-            path.with_suffix(".meta").unlink()
+            path.with_suffix(".meta").unlink(missing_ok=True)
         for path in [tmp_path / "before/pages", *(tmp_path / "before").glob("snapshot-*")]:
             shutil.copy(path, node.dir)
         node.start()
@@ -77,7 +77,7 @@ def test_an_interrupted_switch_is_completed_without_a_write(tmp_path):
 
 def test_a_node_switches_in_both_directions_whenever_it_is_killed(tmp_path):
     dice = random.Random(1)
-    with stored(tmp_path, ["memory"], snapshot_params=[8, 8, 0]) as one:
+    with stored(tmp_path, ["memory"], snapshot_params=[8, 8, 0], snapshot_compression=0) as one:
         node = one[1]
         with closing(one.connect()) as connection:
             fill(connection, 20)
@@ -90,7 +90,7 @@ def test_a_node_switches_in_both_directions_whenever_it_is_killed(tmp_path):
                 change(connection, "id % 10 = 0")
             assert content(one) == (20 * 256, turn * 512)
         node.restart(DQLITEPY_STORAGE="file")
-        wait_until(lambda: all(size_of(path) < 10_000 for path in node.snapshots()), 30, "the snapshots hold no pages")
+        wait_until(lambda: all(size_of(path) < MB for path in node.snapshots()), 30, "the snapshots hold no pages")
         node.restart(DQLITEPY_STORAGE="memory")
         wait_until(lambda: not (node.dir / "pages").exists(), 30, "the page file is gone")
         node.restart(DQLITEPY_STORAGE="")

@@ -134,7 +134,9 @@ def falsify(node):
     for path in node.snapshots():
         path.write_bytes(path.read_bytes().replace(ROW, ROW.upper()))
         meta = path.with_suffix(".meta")
-        meta.write_bytes(meta.read_bytes()[:-40])
+        # The node may have been killed while it removed an old snapshot.
+        if meta.exists():
+            meta.write_bytes(meta.read_bytes()[:-40])
     node.start()
 
 
