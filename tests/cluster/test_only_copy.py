@@ -38,7 +38,7 @@ def test_cluster_yaml_follows_a_change_that_is_undone_at_once(two):
     """A start decides from that file whether other voters can supply lost entries."""
     a, b = two.nodes
     wait_until(lambda: "has 2 voters" in a.log(), WAIT, a.log)
-    member = next(member["id"] for member in two.members() if member["address"] == b.address)
+    member = two.watch("status", address=b.address).ok()["id"]
     for role, count in [(STANDBY, 1), (VOTER, 2)]:
         two.watch("assign", id=member, role=role).ok()
         wait_until(lambda: voters(a) == count, 10, a.log)  # noqa: B023
