@@ -81,10 +81,10 @@ def test_no_process_outlasts_run(host):
 
 
 def test_a_failed_node_stops_the_program(host):
-    host.start(
-        program=["sh", "-c", "trap 'echo told to stop; exit' TERM; echo waiting; while sleep 0.1; do :; done"]
-    ).wait_for_log("waiting")
-    shutil.rmtree(host.dir)
+    script = "trap 'echo told to stop; exit' TERM; echo program is ready; while sleep 0.1; do :; done"
+    host.start(program=["sh", "-c", script]).wait_for_log("program is ready")
+    # In one step, because the node may still be creating files there.
+    host.dir.rename(host.dir.with_name("moved"))
     assert host.wait_for_exit() == 70 and "told to stop" in host.log()
 
 
