@@ -159,7 +159,9 @@ def test_a_member_that_is_behind_fetches_only_the_pages_that_differ(tmp_path, mo
         def has_discarded_log():
             # Only an entry begins a snapshot, and none does while the one before is being written.
             connection.execute(f"PRAGMA user_version = {random.getrandbits(30)}")
-            return int(cluster[1].snapshots()[0].name.split("-")[2]) > 70
+            # Either of the two may lead when the third returns.
+            kept = [cluster[number].snapshots() for number in (1, 3)]
+            return all(paths and int(paths[0].name.split("-")[2]) > 70 for paths in kept)
 
         wait_until(has_discarded_log, 30)
         cluster[2].start().wait_for_log("has fetched")
@@ -179,6 +181,7 @@ def test_a_full_disk_refuses_writes_until_there_is_room(tmp_path):
         with pytest.raises(libdqlitepy.Error, match="disk of the node's data directory has no room"):
             fill(connection, 100)
         rows, _ = content(one)
+        before = set(one[1].snapshots())
         one[1].fault("is-full").unlink()
 
         def accepts_writes():
@@ -188,6 +191,8 @@ def test_a_full_disk_refuses_writes_until_there_is_room(tmp_path):
                 return False
 
         wait_until(accepts_writes, 30)
+        # Some writes fit while a checkpoint is tried again. The failure stands until one has succeeded.
+        wait_until(lambda: set(one[1].snapshots()) - before, 30, "a checkpoint")
         fill(connection, 40)
         one[1].restart()
         assert content(one) == (rows + 41 * 256, 0)
@@ -250,6 +255,8 @@ def test_a_read_that_hangs_delays_neither_heartbeats_nor_other_databases(tmp_pat
         with closing(cluster.connect()) as connection:
             fill(connection, 4)
             connection.execute("DELETE FROM t WHERE id IN (300, 600)")
+        # The first checkpoint must have all rows, and a follower may be behind.
+        cluster.settle()
         node = cluster.followers()[0]
         for case in ("schema and row", "own write", "client's write"):
             forget_pages(node)

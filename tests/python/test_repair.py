@@ -1,5 +1,6 @@
 """Damaged pages are never served, and a member gets right ones from the others."""
 
+import itertools
 import re
 import sqlite3
 import struct
@@ -51,9 +52,18 @@ def fill_and_save(cluster):
         last = cluster.status(cluster.settle())["applied_index"]
         for number in range(24):
             connection.execute(f"PRAGMA user_version = {number + 1}")
+        cluster.settle()
+        numbers = itertools.count(25)
+
+        def is_saved():
+            if all(any(int(path.name.split("-")[2]) >= last for path in node.snapshots()) for node in cluster.nodes):
+                return True
+            # An entry begins no snapshot while the one before is being written.
+            connection.execute(f"PRAGMA user_version = {next(numbers)}")
+            return False
+
+        wait_until(is_saved, 30)
     cluster.settle()
-    for node in cluster.nodes:
-        wait_until(lambda node=node: any(int(path.name.split("-")[2]) >= last for path in node.snapshots()), 30)
 
 
 def figure(node, name):
