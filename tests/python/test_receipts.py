@@ -465,7 +465,7 @@ def test_threads_of_dqlitepy_see_no_error_on_a_follower(tmp_path):
             with Writers(members, [through_node] * 4) as writers:
                 for leader in (members[1], members[2], members[1]):
                     members.wait_for_voters()
-                    members.make_leader(leader)
+                    members.make_leader(leader, embedded=[members[3]])
                     writers.wait_for_progress()
                     leader.kill()
                     leader.start()

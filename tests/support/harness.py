@@ -356,13 +356,15 @@ class Cluster:
         wait_until(lambda: [role for _, role in self.members().values()].count(0) == count, 30, self.members)
         return self
 
-    def settle(self, without=(), roles=True, seconds=30.0):
+    def settle(self, without=(), roles=True, seconds=30.0, embedded=()):
         """Waits until the roles are assigned, all copies agree on leader and term, and each has applied what is committed.
 
         Returns the leader. Nodes without a process and paused ones are left out, and so are those in `without`: name there
         the nodes that are stopped, cut off or no members. `roles=False` accepts any roles, for tests that assign them.
+        `embedded` names the members that run in the test's own process, any of which may win an election.
         """
         nodes = [node for node in self.nodes if node.alive and not node.worker.stopped and node not in without]
+        nodes += embedded
         listed = ",".join(node.address for node in nodes)
         progress, obstacle = settling.Progress(), None
 
@@ -383,7 +385,7 @@ class Cluster:
                     if reply.code != OK:
                         return str(reply)
                     statuses[members[node.address]["id"]] = reply.value
-                    if reply.value["applied_index"] != reply.value["last_index"]:
+                    if node.alive and reply.value["applied_index"] != reply.value["last_index"]:
                         node.ask_for_commit()
             return progress.lag(members[leader.address]["id"], statuses)
 
@@ -399,11 +401,11 @@ class Cluster:
         """What the node reports of itself: leader, term, last_index, applied_index and more (dqlitepy_client_status)."""
         return self.watch("status", address=node.address).ok()
 
-    def make_leader(self, node):
+    def make_leader(self, node, embedded=()):
         """Settles with this node as the leader. A transfer fails if the node does not win its election in time."""
 
         def leads():
-            if self.settle() is node:
+            if self.settle(embedded=embedded) is node:
                 return True
             self.watch("transfer", id=node.id)
             return False
