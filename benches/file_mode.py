@@ -1,8 +1,7 @@
 """Measures file mode against its targets, with each node in a cgroup of 256 MiB of its own.
 
 The script needs the right to create cgroups, and disk space for the largest of --alone, three times --three,
-five times --rewritten,
-and ten times --interrupted.
+five times --rewritten, and ten times --interrupted.
 """
 
 import argparse
