@@ -1,12 +1,15 @@
 """Existing files are imported once and kept, hosts with different files wait for the operator, and `folder export` goes back."""
 
+import errno
 import os
 import random
 import shutil
+import socket
 import sqlite3
 import sys
 import time
 from contextlib import closing
+from functools import partial
 
 import pytest
 from support import PROGRAM, wait_until
@@ -122,6 +125,12 @@ def test_a_lost_data_directory_does_not_start_the_program_empty(host, tmp_path):
     assert host.once("--restore-from", tmp_path / "store", program=SELECT).stdout == "1\n"
 
 
+def refuses_connections(host):
+    ip, port = host.address.split(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((ip, int(port))) == errno.ECONNREFUSED
+
+
 @pytest.mark.parametrize("rounds", [1, pytest.param(15, marks=pytest.mark.long)])
 def test_a_killed_import_is_repeated(hosts, rounds):
     seed = int(os.environ.get("RUN_SEED", random.randrange(1 << 32)))
@@ -135,6 +144,8 @@ def test_a_killed_import_is_repeated(hosts, rounds):
             wait_until(lambda: any(it in host.log() for it in ("importing", " is replicated", " serves ")), 30, host.log)  # noqa: B023
             time.sleep(chance.uniform(0, 0.3) ** 2)
             host.kill()
+            # If `run` was just starting the program, its child holds the node's socket until it has called exec.
+            wait_until(partial(refuses_connections, host), 30, "the end of the child")
         host.start().ready()
         host.wait_for_files(*(name + suffix for name in names for suffix in ("", ".original", ".original-wal")))
         assert [host.rows(name) for name in names] == [plain_rows(host.folder / f"{name}.original") for name in names] == rows
