@@ -16,6 +16,9 @@ pub(crate) struct Connection {
     view: Option<View>,
     /// The (state id, page count) that SQLite's page cache reflects: that of `view`, or of the connection's last commit.
     cached: (u64, u32),
+    /// Page 1 of the state `cached`, if SQLite has read or committed it. SQLite reads this one page again to roll back. If that
+    /// read fails, SQLite keeps the other rolled back pages in its cache and may commit them later, so the read must not fail.
+    first_page: Option<Page>,
     /// Whether the connection also sees transactions that Raft has not committed yet. This lets it start a write without waiting
     /// for those transactions.
     is_behind: bool,
@@ -49,6 +52,7 @@ impl Connection {
             database,
             view: None,
             cached: (0, 1),
+            first_page: None,
             is_behind: false,
             has_write_lock: false,
             is_hidden: false,
@@ -86,7 +90,11 @@ impl Connection {
         }
         let view = self.view.insert(self.database.inner.lock().view(self.is_behind));
         let seen = view.id_and_size();
-        std::mem::replace(&mut self.cached, seen) != seen
+        let is_outdated = std::mem::replace(&mut self.cached, seen) != seen;
+        if is_outdated {
+            self.first_page = None;
+        }
+        is_outdated
     }
 
     /// Makes the database look empty, or ends that. Only for a connection that has not read it yet.
@@ -115,14 +123,26 @@ impl Connection {
 
     /// Reads a page from the connection's snapshot. If SQLite holds no read lock, there is no snapshot, and the page comes from
     /// an empty database. That suffices, because SQLite reads without a lock only to learn the page size.
-    pub(crate) fn read(&self, number: u32, into: &mut Page, wait: Wait) -> Result<()> {
+    pub(crate) fn read(&mut self, number: u32, into: &mut Page, wait: Wait) -> Result<()> {
+        let (blocks, access) = (&self.store.blocks, Access::cached(wait));
         match &self.view {
-            Some(view) => view.read(&self.store.blocks, number, into, Access::cached(wait)),
-            None => self
-                .store
-                .blank
-                .read(&self.store.blocks, number, into, Access::cached(wait)),
+            None => self.store.blank.read(blocks, number, into, access),
+            Some(_) if self.serves_rollback(number, into) => Ok(()),
+            Some(view) => {
+                view.read(blocks, number, into, access)?;
+                if number == 1 && self.committed_frames == 0 {
+                    self.first_page = Some(*into);
+                }
+                Ok(())
+            }
         }
+    }
+
+    /// Copies `first_page` and returns true if a writer asks for page 1. SQLite holds that page throughout a transaction, so it
+    /// asks only during a rollback.
+    fn serves_rollback(&self, number: u32, into: &mut Page) -> bool {
+        let kept = self.first_page.as_ref().filter(|_| number == 1 && self.has_write_lock);
+        kept.map(|page| *into = *page).is_some()
     }
 
     /// Lets the connection's next transaction see the transactions that Raft has not committed yet, so that it can write without
@@ -163,7 +183,10 @@ impl Connection {
 
     pub(crate) fn read_frame(&self, at: usize, into: &mut Page) -> Result<()> {
         let item = self.wal.items.get(at).ok_or(Fault::Malformed("a read of the WAL"))?;
-        self.wal.read(item, into)
+        match at < self.committed_frames && self.serves_rollback(item.number, into) {
+            true => Ok(()),
+            false => self.wal.read(item, into),
+        }
     }
 
     /// Returns true if a transaction of `pages` pages spills to a temporary file and is split into several log entries.
@@ -200,7 +223,8 @@ impl Connection {
         self.has_write_lock = false;
         self.wal.items.truncate(frames);
         if frames > self.committed_frames {
-            let pages = self.wal.share_from(self.committed_frames);
+            let pages = self.keep_first_page();
+            let pages = pages.and_then(|()| self.wal.share_from(self.committed_frames));
             let transaction = pages.map(|pages| self.transaction(pages, size, false));
             // SQLite keeps its cache, which is right if this transaction is applied.
             self.cached = (transaction.as_ref().map_or(0, |transaction| transaction.id), size);
@@ -216,6 +240,15 @@ impl Connection {
         self.unstage();
     }
 
+    /// Updates `first_page` if the frames that SQLite has just committed include page 1.
+    fn keep_first_page(&mut self) -> Result<()> {
+        let frames = &self.wal.items[self.committed_frames..];
+        match frames.iter().rfind(|item| item.number == 1) {
+            Some(item) => self.wal.read(item, self.first_page.get_or_insert([0; PAGE_SIZE])),
+            None => Ok(()),
+        }
+    }
+
     fn transaction(&self, pages: Written, size: u32, replaces: bool) -> Transaction {
         Transaction {
             id: self.store.new_id(),
@@ -226,7 +259,7 @@ impl Connection {
         }
     }
 
-    fn deletion(&self) -> Result<Transaction> {
+    fn deletion(&mut self) -> Result<Transaction> {
         let (mut page, mut pages) = ([0; PAGE_SIZE], Written::default());
         match self.wal.items.iter().rfind(|item| item.number == 1) {
             Some(item) => self.wal.read(item, &mut page)?,

@@ -205,7 +205,7 @@ def test_a_failed_sync_fails_the_node_and_loses_nothing(tmp_path):
         fill(connection, 2)
         one[1].fault("sync-fails").touch()
         written = 2
-        with pytest.raises(AssertionError, match="INSERT"):
+        with pytest.raises(AssertionError, match="node1: exec"):
             for written in range(2, 100):  # noqa: B007
                 fill(connection, 1)
         one[1].wait_for_log("syncing the file `pages` failed")
@@ -214,8 +214,8 @@ def test_a_failed_sync_fails_the_node_and_loses_nothing(tmp_path):
         assert content(one)[0] in (written * 256, (written + 1) * 256)
 
 
-def forget_pages(node):
-    """Restarts a node so that its cache is empty, after a checkpoint has made its whole log unnecessary."""
+def checkpoint(node):
+    """Writes to another database until a checkpoint has made the node's present log unnecessary."""
     last = node.cluster.status(node)["applied_index"]
 
     def has_checkpoint():
@@ -224,6 +224,11 @@ def forget_pages(node):
         return node.snapshots() and int(node.snapshots()[-1].name.split("-")[2]) > last
 
     wait_until(has_checkpoint, 60)
+
+
+def forget_pages(node):
+    """Restarts a node so that its cache is empty."""
+    checkpoint(node)
     node.restart()
     node.cluster.make_leader(node)
 
@@ -290,10 +295,34 @@ def test_a_miss_while_compiling_keeps_the_pending_terms_of_a_full_text_index(tmp
         assert node.query("PRAGMA integrity_check") == [{"integrity_check": "ok"}]
 
 
+@pytest.mark.parametrize("ending", ["ROLLBACK", "ROLLBACK TO s; COMMIT", "INSERT OR ROLLBACK INTO t VALUES (1, 0)"])
+def test_a_rollback_is_complete_although_the_disk_cannot_be_read(tmp_path, ending):
+    """SQLite reads page 1 again to roll back. If that failed, it would keep the other changed pages and commit them later."""
+    with stored(tmp_path / "one", ["file"], faulty_disk(tmp_path), snapshot_params=[8, 8, 0]) as one:
+        node = one[1].open_db()
+        node.exec("CREATE TABLE t (id INTEGER PRIMARY KEY, filling)")
+        node.exec("INSERT INTO t VALUES (1, 0), (2, zeroblob(20000))")
+        # From now on only SQLite's cache and the file have the pages.
+        checkpoint(node)
+        checkpoint(node)
+        node.exec("SAVEPOINT s")
+        node.exec("DELETE FROM t WHERE id = 2")
+        node.fault("read-fails").touch()
+        reply = node.worker.call("exec", sql=ending)
+        node.fault("read-fails").unlink()
+        assert "UNIQUE" in str(reply) if "INSERT" in ending else reply.ok()
+        node.exec("INSERT INTO t VALUES (3, 0)")
+        assert node.query("SELECT group_concat(id) AS ids FROM t") == [{"ids": "1,2,3"}]
+        assert node.query("PRAGMA integrity_check") == [{"integrity_check": "ok"}]
+
+
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 6))])
 def test_statements_that_miss_the_caches_give_the_results_of_plain_sqlite(tmp_path, seed):
-    """Such statements poll, start again, or leave the event loop, depending on their kind and their earlier runs."""
-    dice, rows = random.Random(seed), 3000
+    """Such statements poll, start again, or leave the event loop, depending on their kind and their earlier runs.
+
+    In the last round the disk fails during some of them. What such a statement has begun must never be committed.
+    """
+    dice, rows, failed = random.Random(seed), 3000, []
 
     def statement():
         key = dice.randrange(rows)
@@ -309,17 +338,27 @@ def test_statements_that_miss_the_caches_give_the_results_of_plain_sqlite(tmp_pa
         }
         return dice.choices(list(kinds), list(kinds.values()))[0]
 
-    def compare(sql):
+    def compare(sql, disk_fails=False):
+        if disk_fails:
+            node.fault("read-fails").touch()
+        reply = node.worker.call("query" if sql.startswith("SELECT") else "exec", sql=sql)
+        node.fault("read-fails").unlink(missing_ok=True)
+        if disk_fails and "is damaged" in str(reply):
+            failed.append(sql)
+            if plain.in_transaction:
+                plain.execute("ROLLBACK" if node.worker.call("exec", sql="COMMIT").code else "COMMIT")
+            return
         try:
-            expected = [dict(row) for row in plain.execute(sql)]
+            cursor = plain.execute(sql)
+            expected = [dict(row) for row in cursor]
         except sqlite3.Error as error:
             expected = error
-        reply = node.worker.call("query" if sql.startswith("SELECT") else "exec", sql=sql)
         if isinstance(expected, sqlite3.Error):
             assert str(expected) in str(reply), sql
+        elif sql.startswith("SELECT"):
+            assert reply.ok() == expected, sql
         else:
-            found = reply.ok()
-            assert found == expected or not sql.startswith("SELECT"), sql
+            assert cursor.rowcount in (reply.ok()[1], -1), sql
 
     with stored(tmp_path / "one", ["file"], faulty_disk(tmp_path), snapshot_params=[8, 8, 0]) as one:
         node, plain = one[1].open_db(), sqlite3.connect(":memory:", isolation_level=None)
@@ -329,14 +368,16 @@ def test_statements_that_miss_the_caches_give_the_results_of_plain_sqlite(tmp_pa
         evens = f"WITH RECURSIVE n(i) AS (VALUES (0) UNION ALL SELECT i + 2 FROM n WHERE i < {rows})"
         compare(f"INSERT INTO t {evens} SELECT i, i, zeroblob(3000) FROM n")
         compare("ANALYZE")
-        for is_slow in (True, False, True):
+        for disk in ("slow", "fast", "slow", "failing"):
             forget_pages(node)
-            node.fault("is-slow").touch() if is_slow else node.fault("is-slow").unlink()
+            node.fault("is-slow").touch() if disk == "slow" else node.fault("is-slow").unlink()
             node.open_db()
-            for _ in range(400):
-                compare(statement())
+            for number in range(400):
+                compare(statement(), disk_fails=disk == "failing" and number > 100 and dice.random() < 0.3)
             compare("COMMIT")
         compare("SELECT id, a, length(b) AS n FROM t")
+        compare("SELECT * FROM pragma_integrity_check")
+        assert failed
         assert node.query("PRAGMA integrity_check") == [{"integrity_check": "ok"}]
 
 

@@ -42,6 +42,7 @@ FAULTY_DISK = r"""
         return is_set(fd, "is-full") ? (errno = ENOSPC, -1) : syscall(SYS_pwrite64, fd, from, size, at);
     }
     ssize_t pread64(int fd, void *into, size_t size, off_t at) {
+        if (is_set(fd, "read-fails")) return errno = EIO, -1;
         if (is_set(fd, "read-hangs")) close(creat(strcat(path, "-now"), 0600));
         for (int i = 0; i < 12000 && is_set(fd, "read-hangs"); i++) usleep(10000);
         return syscall(SYS_pread64, fd, into, size, at);
@@ -56,6 +57,7 @@ FAULTY_DISK = r"""
         for (int i = 0; i < 6; i++) a[i] = va_arg(list, long);
         va_end(list);
         if (number == SYS_preadv2) {
+            if (is_set(a[0], "read-fails")) return errno = EIO, -1;
             attempts = a[3] == block ? attempts + 1 : 1;
             block = a[3];
             if (is_set(a[0], "read-hangs") || (attempts < 3 && is_set(a[0], "is-slow"))) return errno = EAGAIN, -1;

@@ -35,7 +35,7 @@ fn pages_in(from: &mut Reader<'_>) -> Vec<(u32, Stamp)> {
 }
 
 /// Asserts that the pages a connection sees match `expected`. Checks only a sample of a large database.
-pub(super) fn check_connection(connection: &Connection, expected: &[Stamp]) -> Result<()> {
+pub(super) fn check_connection(connection: &mut Connection, expected: &[Stamp]) -> Result<()> {
     assert_eq!(connection.size() as usize, expected.len().max(1));
     let mut page = [0; PAGE_SIZE];
     for (number, stamp) in (1..).zip(expected).filter(|(_, stamp)| **stamp != 0 || chance(5)) {
@@ -85,7 +85,7 @@ impl Member {
             0 => {
                 let mut connection = Connection::open(&self.store, name);
                 connection.begin_read();
-                Box::new(move |_| check_connection(&connection, &expected))
+                Box::new(move |_| check_connection(&mut connection, &expected))
             }
             1 => {
                 let dump = self.store.dump(name).unwrap();

@@ -60,7 +60,7 @@ impl World {
             let mut connection = self.open_at_leader(database);
             if position > 0 {
                 connection.begin_read();
-                check_connection(&connection, &self.log.newest(database)).unwrap();
+                check_connection(&mut connection, &self.log.newest(database)).unwrap();
                 assert_eq!(connection.lock(), Err(Busy::Locked));
                 connection.end_read();
                 assert!(connection.write_behind());
