@@ -166,7 +166,8 @@ def test_a_member_that_is_behind_fetches_only_the_pages_that_differ(tmp_path, mo
         wait_until(has_discarded_log, 30)
         cluster[2].start().wait_for_log("has fetched")
         fetched = int(re.search(r"has fetched (\d+) KiB", cluster[2].log())[1])
-        assert 30 * 4 <= fetched < 30 * 1024 * 0.02
+        # The leader may have offered its pages before the last change. The member gets the later changes from the log.
+        assert 0 < fetched < 30 * 1024 * 0.02
         cluster.make_leader(cluster[2])
         assert content(cluster) == (30 * 256, 64)
         cluster[2].restart()
