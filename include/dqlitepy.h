@@ -187,8 +187,8 @@ extern "C" {
 #define DQLITEPY_NULL 5
 
 /**
- * Type of a value: seconds since 1970, from an integer in a column declared DATETIME, DATE or TIMESTAMP, in the member
- * `integer`. Since 0.2.0.
+ * Type of a value: an integer from a column declared DATETIME, DATE or TIMESTAMP. The member `integer` holds it as seconds
+ * since 1970. Since 0.2.0.
  */
 #define DQLITEPY_UNIXTIME 9
 
@@ -441,8 +441,8 @@ typedef struct {
    */
   uint64_t size;
   /**
-   * The first half of this snapshot's version; `index` is the second. Pass both to the next dqlitepy_session_read_pages to get
-   * only the pages that have changed.
+   * The id of the database's change history. Together with `index` it forms this snapshot's version. Pass both to the next
+   * dqlitepy_session_read_pages to get only the pages that have changed.
    */
   uint64_t lineage;
   /**
@@ -454,8 +454,8 @@ typedef struct {
    */
   uint32_t database_pages;
   /**
-   * A flag: 1 if the call delivers all pages, because the leader does not know the requested version; 0 if it delivers only
-   * the changed pages.
+   * A flag: 1 if dqlitepy_session_read_pages delivers all pages, because the leader does not know the database version that
+   * the caller passed; 0 if it delivers only the pages that have changed since that version.
    */
   uint32_t is_complete;
   /**
@@ -484,7 +484,7 @@ typedef struct {
 typedef int (*dqlitepy_pages_callback)(void *data, const dqlitepy_page_run *run);
 
 /**
- * The result of a request to a queue.
+ * The result of an asynchronous request that was submitted to a queue, as returned by dqlitepy_queue_poll.
  */
 typedef struct {
   /**
@@ -517,7 +517,7 @@ typedef struct {
   int64_t rows_affected;
   /**
    * The number of SQL bytes that a prepare request consumed, as in `tail_out` of dqlitepy_session_prepare. For
-   * dqlitepy_queue_session_await_change, the database's new version.
+   * dqlitepy_queue_session_await_change, the database's new version, as in `version_out` of dqlitepy_session_await_change.
    */
   uint64_t tail;
 } dqlitepy_completion;
@@ -702,8 +702,8 @@ int dqlitepy_node_start(dqlitepy_handle handle);
 int dqlitepy_node_recover(dqlitepy_handle handle);
 
 /**
- * Starts a member of a cluster at a new address, for example after a new DHCP lease or in a new container. Call it once
- * instead of dqlitepy_node_start.
+ * Starts a member of a cluster at a new address, for example after a new DHCP lease or in a new container. Call this function
+ * once instead of dqlitepy_node_start.
  *
  * Create the handle with the new address. The leader updates the address in the cluster's membership; the node keeps its data
  * and its id, and gets its role back when it has caught up. The node looks for the leader at the addresses in the data directory
@@ -711,7 +711,7 @@ int dqlitepy_node_recover(dqlitepy_handle handle);
  * interrupted call can be repeated. A node that is the only member of its cluster does not need this function:
  * dqlitepy_node_start accepts its new address.
  *
- * @param handle the node, which must not run
+ * @param handle a node that is not running
  * @note Blocks as dqlitepy_node_start.
  * @return as dqlitepy_node_start; DQLITEPY_MISUSE also if a node answers at the old address, no other member is known,
  *   or the node is no longer a member
@@ -887,10 +887,10 @@ int dqlitepy_node_probe(dqlitepy_handle handle,
  * With a host name the node listens on all addresses that the name has on this host. Connections to the advertised address must
  * reach this listener. Joining a cluster fails while another node answers at the advertised address.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param address NUL-terminated UTF-8 "host:port"; port 0 means the port of the node's address
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.1.0
  */
 int dqlitepy_node_set_bind_address(dqlitepy_handle handle,
@@ -902,10 +902,10 @@ int dqlitepy_node_set_bind_address(dqlitepy_handle handle,
  * If moving the files aside would lose log entries and the cluster has no other voter, the start fails regardless of this
  * setting. A write that a crash left incomplete does not count as damage.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param enabled 0 or another value
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.1.0
  */
 int dqlitepy_node_set_auto_recovery(dqlitepy_handle handle,
@@ -914,10 +914,10 @@ int dqlitepy_node_set_auto_recovery(dqlitepy_handle handle,
 /**
  * Sets the busy timeout: how long a write on this node waits for another connection's transaction to end.
  *
- * @param handle a node that does not run
- * @param msecs milliseconds (default: 5000); 0: it does not wait
+ * @param handle a node that is not running
+ * @param msecs milliseconds (default: 5000); 0: a write does not wait
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.1.0
  */
 int dqlitepy_node_set_busy_timeout(dqlitepy_handle handle, unsigned int msecs);
@@ -925,10 +925,10 @@ int dqlitepy_node_set_busy_timeout(dqlitepy_handle handle, unsigned int msecs);
 /**
  * Sets whether snapshots are compressed with LZ4 (default: 1).
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param enabled 0 or another value
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.1.0
  */
 int dqlitepy_node_set_snapshot_compression(dqlitepy_handle handle, int enabled);
@@ -940,10 +940,10 @@ int dqlitepy_node_set_snapshot_compression(dqlitepy_handle handle, int enabled);
  * Use the same value on every member. A partitioned leader keeps answering reads until its own election timeout expires. If
  * another member's timeout were shorter, a new leader could be elected earlier, and those reads could be stale.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param ms milliseconds, 1 to 3600000. Without this call, elections begin after 3 s and heartbeats come every 0.5 s
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.1.0
  */
 int dqlitepy_node_set_network_latency_ms(dqlitepy_handle handle,
@@ -952,10 +952,10 @@ int dqlitepy_node_set_network_latency_ms(dqlitepy_handle handle,
 /**
  * Sets the timeout of calls on the node. Starting and stopping have their own timeouts.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
  */
 int dqlitepy_node_set_timeout(dqlitepy_handle handle, unsigned int msecs);
@@ -988,10 +988,10 @@ int dqlitepy_node_set_stop_timeout(dqlitepy_handle handle, unsigned int msecs);
  * The cluster works while more than half of its voters are reachable, so odd numbers from 3 on are best: 2 voters
  * tolerate no failure, 3 or 4 tolerate one, and 5 tolerate two. The log warns once about an even number.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param voters 1 or more (default: 3)
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
  */
 int dqlitepy_node_set_voters(dqlitepy_handle handle, unsigned int voters);
@@ -1000,10 +1000,10 @@ int dqlitepy_node_set_voters(dqlitepy_handle handle, unsigned int voters);
  * Sets the cluster's number of stand-bys: non-voting members that replicate the databases and can replace a failed voter.
  * Further members are spares, which hold no data. Use the same number on every member.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param standbys the number (default: 3)
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
  */
 int dqlitepy_node_set_standbys(dqlitepy_handle handle,
@@ -1013,10 +1013,10 @@ int dqlitepy_node_set_standbys(dqlitepy_handle handle,
  * Sets the failure domain of the node. Nodes that can fail together, in one rack for example, have the same number. The leader
  * spreads voters and stand-bys (non-voting replicas) over the domains.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param domain any number (default: 0)
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
  */
 int dqlitepy_node_set_failure_domain(dqlitepy_handle handle,
@@ -1026,10 +1026,10 @@ int dqlitepy_node_set_failure_domain(dqlitepy_handle handle,
  * Sets the node's initial weight. When the leader assigns roles, it promotes the suitable node with the lowest weight and
  * demotes the one with the highest. dqlitepy_client_set_weight overrides the weight until the node stops.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param weight any number (default: 0)
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
  */
 int dqlitepy_node_set_weight(dqlitepy_handle handle,
@@ -1044,12 +1044,12 @@ int dqlitepy_node_set_weight(dqlitepy_handle handle,
  * DQLITEPY_BOOTSTRAP_UNANIMOUS, starting the first listed node of a new cluster blocks until all other listed nodes are starting
  * too.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param mode DQLITEPY_BOOTSTRAP_AUTO (default), DQLITEPY_BOOTSTRAP_UNANIMOUS, DQLITEPY_BOOTSTRAP_NEVER, or, on one node
  *   only, DQLITEPY_BOOTSTRAP_FORCE
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs). With DQLITEPY_BOOTSTRAP_NEVER,
- *   a node without data and without a list of others fails at start
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running). With
+ *   DQLITEPY_BOOTSTRAP_NEVER, a node without data and without a list of others fails at start
  * @since 0.2.0
  */
 int dqlitepy_node_set_bootstrap(dqlitepy_handle handle,
@@ -1061,10 +1061,10 @@ int dqlitepy_node_set_bootstrap(dqlitepy_handle handle,
  * An empty node then joins only that cluster and never creates one. A start with data of another cluster fails with
  * DQLITEPY_INVALID. dqlitepy_node_recover gives a cluster a new id.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param cluster_id NUL-terminated, 32 hexadecimal digits, as dqlitepy_node_state and dqlitepy_client_status return them
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
  */
 int dqlitepy_node_set_cluster_id(dqlitepy_handle handle,
@@ -1073,23 +1073,26 @@ int dqlitepy_node_set_cluster_id(dqlitepy_handle handle,
 /**
  * Sets when the node writes a snapshot of its databases, and how many older log entries it keeps.
  *
- * In file mode a snapshot writes only the changed pages, and is also taken when the changed pages fill the memory set aside for
- * them.
+ * With DQLITEPY_STORAGE_FILE, a snapshot writes only the changed pages. A snapshot is also taken when the changed pages fill the
+ * memory set aside for them.
  *
- * In memory mode each snapshot writes all databases. If you call this function, all log entries since the last snapshot stay in
- * memory. If you do not, the library writes a snapshot in two cases: when the last snapshot and the log together are larger than
- * the databases by a fifth plus an allowance of 8 to 40 MB, and when the log is larger than both the last snapshot and 64 MB.
- * After such a snapshot, the log entries kept in memory total a sixteenth of the databases' size, between 32 and 256 MB, and
- * number at most 8192. A lagging member catches up from the log if all entries that it lacks were kept. Otherwise it fetches the
- * database pages that differ from its own.
+ * With DQLITEPY_STORAGE_MEMORY, each snapshot writes all databases. If you call this function, all log entries since the last
+ * snapshot stay in memory. If you do not call it, the library writes a snapshot in two cases:
  *
- * @param handle a node that does not run
+ * - The last snapshot and the log together exceed 120% of the databases' size plus an allowance of 8 to 40 MB.
+ * - The log is larger than both the last snapshot and 64 MB.
+ *
+ * After such a snapshot, the node keeps at most 8192 log entries in memory. Their total size is limited to 1/16 of the
+ * databases' size, clamped to between 32 and 256 MB. A lagging member catches up from the log if all entries that it lacks were
+ * kept. Otherwise it fetches the database pages that differ from its own.
+ *
+ * @param handle a node that is not running
  * @param threshold log entries between two snapshots, 1 or more
  * @param trailing entries before a snapshot that are kept: at least 4, and at least `threshold`
  * @param strategy DQLITEPY_TRAILING_STATIC, or DQLITEPY_TRAILING_DYNAMIC, with which `trailing` is the maximum and
  *   `threshold` the minimum
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
  */
 int dqlitepy_node_set_snapshot_params(dqlitepy_handle handle,
@@ -1100,10 +1103,10 @@ int dqlitepy_node_set_snapshot_params(dqlitepy_handle handle,
 /**
  * Sets the block size for writing the Raft log to disk. Each write is padded to a multiple of this size.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param bytes a power of 2 from 512 to 262144 (default: what suits the file system)
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
  */
 int dqlitepy_node_set_block_size(dqlitepy_handle handle, unsigned int bytes);
@@ -1115,10 +1118,10 @@ int dqlitepy_node_set_block_size(dqlitepy_handle handle, unsigned int bytes);
  * stalls if that thread is suspended during the statement. With 0, every statement runs on the node's own threads. Use 0 if the
  * application, a sampling profiler or a debugger suspends individual threads.
  *
- * @param handle a node that does not run
- * @param enabled 0 or another value
+ * @param handle a node that is not running
+ * @param enabled 0 to disable, any other value to enable
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
  */
 int dqlitepy_node_set_caller_threads(dqlitepy_handle handle,
@@ -1133,10 +1136,10 @@ int dqlitepy_node_set_caller_threads(dqlitepy_handle handle,
  * what its leader sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the
  * application that embeds the node needs more than about 30 MiB for itself.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param bytes at least 16 MiB; 0 (default): the limit of the process's cgroup, if it has one; ULLONG_MAX: no limit
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
  */
 int dqlitepy_node_set_memory_limit(dqlitepy_handle handle,
@@ -1150,10 +1153,10 @@ int dqlitepy_node_set_memory_limit(dqlitepy_handle handle,
  * process in the other mode, dqlitepy_node_start fails with DQLITEPY_INVALID. A handle with DQLITEPY_STORAGE_DEFAULT joins a
  * running node of either mode.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.3.0
  */
 int dqlitepy_node_set_storage(dqlitepy_handle handle,
@@ -1166,10 +1169,10 @@ int dqlitepy_node_set_storage(dqlitepy_handle handle,
  * does not affect sessions opened with dqlitepy_session_open, databases that are already open, or membership requests. Call this
  * function on every member that may become the leader.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param exception NUL-terminated UTF-8: one database that clients may still open, or "" for none
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.3.0
  */
 int dqlitepy_node_hold_clients(dqlitepy_handle handle,
@@ -1383,12 +1386,16 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If `waits_for` is "answers", the
  * node waits for a reply from all of `members`. If it is "entries", the node waits for log entries from any one of them.
  *
- * Since 0.3, `storage` describes the node's pages, and each database has a `checksum`. Both are null if the node runs go-dqlite
- * or libdqlitepy 0.2. `storage` has these members: `mode`, "memory" or "file"; `checksum` of all databases after the log entry
- * `changed_index`, which is the same on all healthy members; `differs`, true if the node has found a member with another
- * checksum; `repairing`, true while it does not serve because its databases are being replaced; `unrepaired_pages`, which are
- * damaged now; and the counts since its start, `damaged_pages`, `repaired_pages` and `mismatches`. A checksum is a string of 16
- * hexadecimal digits.
+ * Since 0.3, each database has a `checksum`, a string of 16 hexadecimal digits, and `storage` describes the node's pages. Both
+ * are null if the node runs go-dqlite or libdqlitepy 0.2. `storage` has these members:
+ *
+ * - `mode`: "memory" or "file".
+ * - `changed_index`: the index of the last log entry that changed a database.
+ * - `checksum`: the checksum of all databases after that entry. It is the same on all healthy members.
+ * - `differs`: true if the node has found a member with another checksum.
+ * - `repairing`: true while the node does not serve because its databases are being replaced.
+ * - `unrepaired_pages`: the number of pages that are damaged now.
+ * - `damaged_pages`, `repaired_pages` and `mismatches`: counts since the node's start.
  *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node
@@ -1462,10 +1469,10 @@ int dqlitepy_client_cancel_statement(dqlitepy_handle handle,
  * The transaction is rolled back, and the client's next statement fails with the reason. Use the same timeout on every member,
  * because a transaction that writes is subject to the timeout of the current leader.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param msecs milliseconds; 0 (default): transactions may stay idle for any time
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.3.0
  */
 int dqlitepy_node_set_idle_transaction_timeout(dqlitepy_handle handle,
@@ -1477,10 +1484,10 @@ int dqlitepy_node_set_idle_transaction_timeout(dqlitepy_handle handle,
  *
  * The warning omits bound parameters, and replaces each string, blob and number in the SQL with `?`.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param msecs milliseconds; 0 (default): no statement is logged
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.3.0
  */
 int dqlitepy_node_set_slow_statement_threshold(dqlitepy_handle handle,
@@ -1540,12 +1547,12 @@ int dqlitepy_session_close(dqlitepy_handle session);
  *
  * Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. A
  * statement outside a transaction that finds the database locked by another session is retried
- * (dqlitepy_session_set_busy_timeout). If the leader changes during it, the call waits for the next leader and applies
- * the statement exactly once.
+ * (dqlitepy_session_set_busy_timeout). If the leader changes during a statement outside a transaction, the call waits for
+ * the next leader and applies the statement exactly once.
  *
  * @param session the session
  * @param sql UTF-8 without a NUL inside
- * @param sql_size bytes of `sql`; negative: `sql` ends with a NUL
+ * @param sql_size the length of `sql` in bytes; negative: `sql` ends with a NUL
  * @param last_insert_id_out receives the rowid of the last INSERT or REPLACE, 0 without one or on failure; may be NULL
  * @param rows_affected_out receives the number of rows that the last INSERT, REPLACE, UPDATE or DELETE changed, 0
  *   without one or on failure; may be NULL
@@ -1564,18 +1571,22 @@ int dqlitepy_session_exec(dqlitepy_handle session,
 /**
  * Executes one SQL statement and returns its rows.
  *
- * The first rows have arrived when the function returns. A write is final when its rows were read to DQLITEPY_DONE or
+ * The first rows have arrived when the function returns. A write is final once its rows have been read up to DQLITEPY_DONE or
  * closed without an error. While more rows are to come, other calls on the session return DQLITEPY_MISUSE.
  *
  * @param session the session
- * @param sql as for dqlitepy_session_exec. Several statements are an error; none gives no rows and no columns
+ * @param sql as for dqlitepy_session_exec. Several statements are an error. A text without a statement gives no rows and no
+ *   columns
  * @param sql_size as for dqlitepy_session_exec
  * @param rows_out receives the rows, which the caller closes with dqlitepy_rows_close; 0 on failure
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec
  * @since 0.2.0
  */
-int dqlitepy_session_query(dqlitepy_handle session, const char *sql, int64_t sql_size, dqlitepy_handle *rows_out);
+int dqlitepy_session_query(dqlitepy_handle session,
+                           const char *sql,
+                           int64_t sql_size,
+                           dqlitepy_handle *rows_out);
 
 /**
  * Prepares the first statement in `sql`.
@@ -1733,16 +1744,17 @@ int dqlitepy_session_set_busy_timeout(dqlitepy_handle session,
  * Sets the session's read mode, which decides whether the leader or the local node answers later reads.
  *
  * With DQLITEPY_READ_LINEARIZABLE and DQLITEPY_READ_BOUNDED the node of this process answers from its own copy of the database,
- * also if it does not lead. In every mode a session sees its own writes. Writes, transactions, and reads that depend on the
+ * even if it is not the leader. In every mode a session sees its own writes. Writes, transactions, and reads that depend on the
  * connection (temporary tables, last_insert_rowid(), PRAGMA) still go to the leader. So does a read for which the local copy is
  * not fresh enough, because the node has just started, is cut off, lags behind or is a spare (holds no data). With
  * DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE. Sessions without a node in this process always read from the
  * leader. docs/using/reads.md helps to choose a mode.
  *
  * @param session the session
- * @param mode DQLITEPY_READ_LEADER (default), DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, plus
- *   DQLITEPY_READ_LOCAL_ONLY or 0. The environment variable DQLITEPY_READ_MODE sets another default
- * @param max_age_ms for DQLITEPY_READ_BOUNDED: milliseconds that the data may be old when a read begins; otherwise ignored
+ * @param mode DQLITEPY_READ_LEADER (default), DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, optionally combined with the
+ *   flag DQLITEPY_READ_LOCAL_ONLY. The environment variable DQLITEPY_READ_MODE sets another default
+ * @param max_age_ms for DQLITEPY_READ_BOUNDED: the maximum age of the data when a read begins, in milliseconds; otherwise
+ *   ignored
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
  * @since 0.2.0
@@ -1760,7 +1772,7 @@ int dqlitepy_session_set_read_mode(dqlitepy_handle session,
  * change after the node has received a snapshot.
  *
  * The node of this process reports a change once it has applied it. From then on, reads in every read mode see the change. Other
- * calls on the session run meanwhile.
+ * threads can use the session while this call waits.
  *
  * A session polls the leader every 50 ms instead if it has no node in this process, or if its node is a spare (holds no data) or
  * was removed from the cluster. Such a session may return higher versions than sessions on the members do. Its first call, and
@@ -1769,7 +1781,7 @@ int dqlitepy_session_set_read_mode(dqlitepy_handle session,
  * @param session the session
  * @param since the version that the caller knows; 0 returns at once unless the database was never written to
  * @param version_out receives the new version, larger than `since`; 0 on failure
- * @note Blocks until the database changes. After the session's timeout it asks the leader once more, as
+ * @note Blocks until the database changes. When the session's timeout expires, it asks the leader for the version, as
  *   dqlitepy_session_database_version does. dqlitepy_queue_session_await_change does not block.
  * @return DQLITEPY_OK, DQLITEPY_TIMEOUT (no change), DQLITEPY_INTERRUPTED, or as dqlitepy_session_database_version
  * @since 0.2.0
@@ -2359,7 +2371,7 @@ int dqlitepy_session_exec_script(dqlitepy_handle session,
                                  void *data);
 
 /**
- * Reads the pages of the session's database that have changed since a version, or all pages.
+ * Reads the pages of the session's database that have changed since an earlier call, or all pages.
  *
  * All pages belong to one snapshot, which has everything that was committed before the call and nothing of an open transaction.
  * They arrive in rising order, and `take` is called at least once. The leader begins to track changed pages only when this
@@ -2367,9 +2379,9 @@ int dqlitepy_session_exec_script(dqlitepy_handle session,
  * or restored.
  *
  * @param session the session, whose other calls wait until this one is done
- * @param lineage from an earlier call; 0 for all pages
- * @param index from the same call
- * @param take gets the pages
+ * @param lineage the `lineage` member of a dqlitepy_page_run from the earlier call; 0 for all pages
+ * @param index the `index` member of the same dqlitepy_page_run
+ * @param take the callback that receives the pages
  * @param data passed to `take`
  * @note Blocks without an overall timeout, but fails when nothing arrives for the session's timeout. Writers continue; the
  *   leader keeps their changes in memory until the call ends.
@@ -2839,14 +2851,14 @@ int dqlitepy_set_tls(const char *certificate,
  * default from dqlitepy_set_tls or the environment. Each other member's certificate must be valid either for the host in that
  * member's address or for the first DNS name in this node's `certificate`.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param certificate as for dqlitepy_set_tls, but not NULL
  * @param key as for dqlitepy_set_tls
  * @param pool as for dqlitepy_set_tls
  * @param clients trusted certificates of clients that may read and write databases, but neither change the membership nor
  * replicate; NULL: none
  * @note Blocks while the files are read.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
  */
 int dqlitepy_node_set_tls(dqlitepy_handle handle,
@@ -2859,10 +2871,10 @@ int dqlitepy_node_set_tls(dqlitepy_handle handle,
  * Sets whether a node with TLS also allows unencrypted connections (default: 0). If so, the node accepts them, and uses them to
  * reach members without TLS. Enable this while a cluster migrates to TLS; docs/operating/security.md lists the steps.
  *
- * @param handle a node that does not run
+ * @param handle a node that is not running
  * @param accepted 0 or another value
  * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
  * @since 0.2.0
  */
 int dqlitepy_node_set_tls_plain(dqlitepy_handle handle,

@@ -30,11 +30,11 @@ pub(super) struct World {
     pub(super) outdated: HashMap<u64, Vec<Member>>,
     /// A log of the membership change requests, such as `ASSIGN 2 0` (request, node id, role code).
     pub(super) log: Vec<String>,
-    /// The number of upcoming changes that are applied but not answered.
+    /// The number of upcoming membership change requests that the fake cluster applies without sending a response.
     pub(super) lose_answers: u32,
     /// Whether the cluster also loses its leader when an answer is lost.
     pub(super) lose_leader: bool,
-    /// The number of upcoming changes that are answered with BUSY.
+    /// The number of upcoming membership change requests that the fake leader refuses with SQLITE_BUSY.
     pub(super) busy: u32,
     /// Nodes for which role changes and leadership transfers never succeed.
     pub(super) stubborn: Vec<u64>,

@@ -14,13 +14,13 @@ use parking_lot::{Condvar, Mutex};
 use crate::client::connection::interrupt::{Wake, WakeSlot};
 use crate::error::{Error, Kind, Result};
 
-/// A callback that receives the new version of a database, or an error. It is called once, or dropped if the node
-/// stops. It must not block.
+/// A callback that receives a changed database's new version (a Raft log index), or an error. It is called once, or dropped if
+/// the node stops. It must not block.
 pub(crate) type Changed = Box<dyn FnOnce(Result<u64>) + Send>;
 
 /// The result of `Replica::when_changed`.
 pub(crate) enum Change {
-    /// The database has already changed, and has this version.
+    /// The database has already changed. Holds its version: a Raft log index at or after its last change.
     Made(u64),
     /// The database has not changed yet, and the callback is registered. Holds the id with which `Replica::forget` cancels the
     /// callback.
@@ -59,7 +59,8 @@ struct Waiter {
 }
 
 impl Replica {
-    /// Records that the node has applied the entry `index`, and wakes the waiters of the database that it changed.
+    /// Records that the node has applied log entry `index`. If the entry changed a database, `database` is its name, and the
+    /// callers that wait for a change of that database are notified.
     pub(crate) fn applied(&self, index: u64, database: Option<&str>) {
         let mut state = self.state.lock();
         state.applied = index;
@@ -102,8 +103,8 @@ impl Replica {
         }
     }
 
-    /// Records that the database `name` has reached `version` on the leader. Used on nodes that poll the leader because they
-    /// receive no Raft log.
+    /// Records that, according to the leader, the database `name` may have changed at or before the log index `version`. Used on
+    /// nodes that poll the leader because they receive no Raft log.
     pub(super) fn changed_at_leader(&self, name: &str, version: u64) {
         let due = self.state.lock().change(name, version);
         call(due);
@@ -126,7 +127,8 @@ impl Replica {
         awaited.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns the newest known version of a database.
+    /// Returns the newest known version of a database: the Raft log index of its last change, or the index of the last installed
+    /// snapshot if that is higher.
     pub(crate) fn version(&self, name: &str) -> Result<u64> {
         let state = self.state.lock();
         if state.closed {
@@ -183,7 +185,8 @@ impl Replica {
         drop(found);
     }
 
-    /// Waits until the database has a version above `since`, and returns it.
+    /// Waits until the version of database `name` is above `since`, and returns the new version. A database's version is a Raft
+    /// log index at or after its last change.
     pub(crate) fn wait_changed(&self, name: &str, since: u64, call: &WakeSlot, deadline: Instant) -> Result<u64> {
         let (reply, replies) = mpsc::channel();
         let waits = Arc::new(());
@@ -227,7 +230,8 @@ impl State {
 }
 
 impl Database {
-    /// Removes the waiters that `version` satisfies, and returns their callbacks, each paired with `version`.
+    /// Removes the waiters that know only a version older than `version`, the database's new version. Returns their callbacks,
+    /// each paired with `version`.
     fn due(&mut self, version: u64) -> Vec<(Changed, u64)> {
         let due = self.waiters.extract_if(.., |waiter| waiter.since < version);
         due.map(|waiter| (waiter.changed, version)).collect()

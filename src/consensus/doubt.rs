@@ -21,30 +21,29 @@ pub(crate) struct LogEnd {
 pub(crate) struct Question {
     /// A nonce, sent in the term field of the pre-vote request. Replies echo it, which matches them to this query.
     pub(crate) number: u64,
-    /// The last log term and index that the query (a pre-vote request) claims for this member. By granting the request, a peer
-    /// confirms that its own log is not newer. Peers that run go-dqlite or version 0.2 of this library grant it only while they
-    /// have no leader.
+    /// The last log term and index that this member claims in its pre-vote request. By granting the request, a peer confirms that
+    /// its own log is not newer. Peers that run go-dqlite or version 0.2 of this library grant it only while they have no leader.
     pub(crate) bound: LogEnd,
-    /// The id of the leader if the query must also be sent to it, or else 0. Set only if the leader was elected after this
-    /// member's data loss.
+    /// The leader's id if the leader must also be asked where its log ends, or else 0. Set only if the leader was elected after
+    /// this member's data loss.
     ///
-    /// Normally this member knows that it has caught up once it stores an entry of the leader's term. Older go-dqlite leaders
-    /// write no entry when elected, so this member must ask the leader where its log ends. Because a leader rejects ordinary
-    /// pre-vote requests, the query sets Raft's leadership-transfer flag. The leader then grants the request if its own log is
-    /// not newer than `bound`.
+    /// Asking is needed because older go-dqlite leaders write no entry when elected, so this member cannot tell from an entry of
+    /// the leader's term that it has caught up. The query is a pre-vote request with Raft's leadership-transfer flag, because a
+    /// leader rejects ordinary pre-votes. The leader grants it if its own log is not newer than `bound`.
     pub(crate) leader: u64,
 }
 
-/// The minimum amount by which the fake term of a log query (`Question::number`) exceeds the current term. A receiver tells such
-/// a query from a real pre-vote request by this distance, and by the term's low bits, which equal `SUFFIX`.
+/// The minimum gap between the current term and the fake term of a pre-vote request that only asks where a peer's log ends
+/// (`Question`). The receiver recognises such a request by this gap, and by the term's low bits, which equal `SUFFIX`.
 const DISTANCE: u64 = 1 << 20;
 const SUFFIX_BITS: u32 = 10;
 const SUFFIX: u64 = 0x2d7;
-/// The number of random bits in the fake term of a log query (`Question::number`). It must be small, because members refuse a
-/// term that is more than 2^32 above their own.
+/// The number of random bits in the fake term of a pre-vote request that only asks where a peer's log ends (`Question`). Few bits
+/// are used, because members refuse a term that is more than 2^32 above their own.
 const RANDOM_BITS: u32 = 20;
 
-/// Returns true if a pre-vote request for `term` is really a log query (`Question`) from a member that may have lost entries.
+/// Returns true if a pre-vote request for `term` is really a `Question`: a member that may have lost log entries uses such a
+/// request, with a fake term, to ask where this node's log ends.
 pub(crate) fn is_question(term: u64, current_term: u64) -> bool {
     term % (1 << SUFFIX_BITS) == SUFFIX && term > current_term.saturating_add(DISTANCE)
 }
@@ -54,11 +53,12 @@ pub(crate) fn is_question(term: u64, current_term: u64) -> bool {
 ///
 /// The value must not be much larger, for two reasons:
 /// * A new member refuses terms above 2^32.
-/// * After a skip of more than `DISTANCE` terms, peers could mistake this member's real pre-vote requests for log queries.
+/// * After a skip of more than `DISTANCE` terms, peers could mistake this member's real pre-vote requests for the fake ones with
+///   which a member asks where their logs end (`Question`).
 const SHORTEST_LEAP: u64 = 1 << 16;
 const LEAP_SPREAD: u64 = 1 << 19;
-/// The largest amount by which ordinary elections can put a peer's term ahead of the term that this member chose with `leap`. If
-/// a peer is further ahead, this member has skipped too few terms (see `term_beyond`).
+/// A member that has lost its stored term restarts at a much higher one (see `leap`). Ordinary elections can put a peer at most
+/// this many terms ahead of that new term. If a peer is further ahead, the member must raise its term again (see `term_beyond`).
 const AFTER_LEAP: u64 = 256;
 /// The safety margin that `term_beyond` adds to a peer's term. It is needed because the peer may be a deposed leader or a
 /// candidate that has missed the latest elections, so that its term is lower than the cluster's.
@@ -71,8 +71,8 @@ pub(crate) fn leap(known: u64, random: u64) -> u64 {
     known.saturating_add(SHORTEST_LEAP + random % LEAP_SPREAD)
 }
 
-/// Returns a higher term for this member if it has skipped too few terms after a data loss, or None if it has skipped enough.
-/// `leapt_to` is the term that it chose with `leap`, and `heard` is a peer's term.
+/// Checks whether this member has skipped enough terms after losing its stored term and vote. Returns a higher term to move to if
+/// it has not, or None if it has. `leapt_to` is the term that the member skipped to (see `leap`), and `heard` is a peer's term.
 ///
 /// If `heard` is far above `leapt_to`, this member may already have voted or acknowledged entries in term `heard` before the
 /// loss. The returned term is therefore above `heard`.
@@ -89,9 +89,10 @@ pub(crate) enum Role {
 
 #[derive(Default)]
 struct Peer {
-    /// The end of the peer's log, as it last reported it.
+    /// The term and index of the peer's last log entry, as most recently reported by the peer.
     end: LogEnd,
-    /// An upper bound of the peer's log end, from its reply to the current query. None until it replies.
+    /// An upper bound for the position of the peer's last log entry, taken from its reply when this member last asked where its
+    /// log ends. None until the peer replies.
     answer: Option<LogEnd>,
 }
 
@@ -102,7 +103,7 @@ pub(crate) struct Doubt {
     highest_term: u64,
     /// The members that must report their log end before this member may vote again, by id.
     peers: Vec<(u64, Peer)>,
-    /// Whether this member knows which peers to ask.
+    /// Whether this member knows which peers must report their last log entry before it may vote again.
     knows_peers: bool,
     question: Question,
     was_refused: bool,
@@ -110,8 +111,8 @@ pub(crate) struct Doubt {
     /// counting an acknowledgement that this member sent before its data loss. The peers are therefore asked a second time, and
     /// only the log ends in their second replies are used.
     leaders_have_ended: bool,
-    /// The newest log end that the peers have reported, or None until all have reported reliably. A log that is at least this new
-    /// contains every committed entry that this member has lost.
+    /// The newest log end (last term and index) that any peer has reported, or None while a report is missing. A log that is at
+    /// least this new contains every committed entry that this member has lost.
     end_by_peers: Option<LogEnd>,
     /// The log end that a leader has reported, if any. Once this member's log reaches it, the member has recovered its lost
     /// entries.
@@ -129,9 +130,9 @@ impl Doubt {
         }
     }
 
-    /// Chooses the peers that must report their log end: the other voters, or the non-voting replicas (stand-bys) if there is no
-    /// other voter. `members` must combine the member lists from the log and from cluster.yaml, because the log may have lost
-    /// membership changes.
+    /// Chooses the peers that must report where their logs end before this member, which may have lost log entries, votes again.
+    /// These are the other voters, or the non-voting replicas (stand-bys) if there is no other voter. `members` must combine the
+    /// member lists from the log and from cluster.yaml, because the log may have lost membership changes.
     pub(crate) fn set_members(&mut self, own_id: u64, members: impl Iterator<Item = (u64, Role)> + Clone) {
         let others = |role| (members.clone()).filter_map(move |(id, of)| (of == role && id != own_id).then_some(id));
         let has_voters = others(Role::Voter).next().is_some();
@@ -177,8 +178,8 @@ impl Doubt {
         record(&self.peers, id).is_some_and(|peer| peer.answer.is_none())
     }
 
-    /// Records the term and log end in a peer's vote request, as a hint for the next query. The request may be stale, so it does
-    /// not count as the peer's answer.
+    /// Records the term and last log entry from a peer's vote request, as a hint for the next query of where the peers' logs end.
+    /// The vote request does not count as an answer to such a query, because it may be stale.
     pub(crate) fn hear_candidate(&mut self, from: u64, term: u64, end: LogEnd) {
         self.highest_term = self.highest_term.max(term);
         if let Some(peer) = record_mut(&mut self.peers, from) {
@@ -186,7 +187,8 @@ impl Doubt {
         }
     }
 
-    /// Processes a peer's reply to a pre-vote. Returns true if the next query should be sent immediately.
+    /// Processes a peer's reply to a pre-vote request, which this member uses to ask where the peer's log ends. Returns true if
+    /// the next such request should be sent immediately.
     pub(crate) fn take_vote(&mut self, from: u64, term: u64, granted: bool) -> bool {
         if !is_question(term, 0) {
             self.highest_term = self.highest_term.max(term);
@@ -201,8 +203,8 @@ impl Doubt {
         self.take_answer(from, self.question.bound)
     }
 
-    /// Processes the log end that a non-leader reports in reply to the query `number`. Only libdqlitepy 0.3 and later send this
-    /// report. Returns true if the next query should be sent immediately.
+    /// Processes a non-leader's report of where its log ends, sent in reply to the query `number`. Only libdqlitepy 0.3 and later
+    /// send such a report. Returns true if the next query should be sent immediately.
     pub(crate) fn take_report(&mut self, from: u64, number: u64, end: LogEnd) -> bool {
         if number != self.question.number {
             return false;
@@ -238,9 +240,9 @@ impl Doubt {
         self.knows_peers && self.peers.iter().all(|(_, peer)| peer.answer.is_some())
     }
 
-    /// Returns true if this member must force an election before it can recover from a loss of log entries. This is needed if the
-    /// leader of `term` may predate the loss and has not reported its log end. That leader may still count the lost entries as
-    /// stored on this member, whereas a new leader would not.
+    /// Returns true if this member, which may have lost log entries, must force an election in order to recover. That is the case
+    /// if the leader of `term` may have been elected before the loss and has not said where its own log ends. Such a leader may
+    /// still count the lost entries as stored on this member, whereas a new leader would not.
     pub(crate) fn needs_new_term(&self, term: u64) -> bool {
         term <= self.last_term && self.end_by_leader.is_none()
     }
@@ -250,10 +252,11 @@ impl Doubt {
         self.end_by_peers.is_some_and(|end| candidate >= end)
     }
 
-    /// Returns true if this member has recovered all entries that it may have lost. `stored` is the end of its log on disk.
+    /// Returns true if this member has recovered all log entries that it may have lost. `stored` is the end of its log on disk.
     ///
-    /// That is the case once its log reaches the end reported by the peers or by a leader. It is also the case once the log has
-    /// an entry with a term above `last_term`, because Raft puts all earlier committed entries before that entry.
+    /// That is the case once `stored` reaches the log end that the peers or a leader have reported. It is also the case once the
+    /// log has an entry with a term above `last_term` (the last term in which entries may have been lost), because all earlier
+    /// committed entries precede such an entry.
     pub(crate) fn is_over(&self, stored: LogEnd) -> bool {
         stored.term > self.last_term || self.may_vote_for(stored) || self.end_by_leader.is_some_and(|end| stored >= end)
     }
@@ -262,8 +265,8 @@ impl Doubt {
         self.end_by_peers.is_some()
     }
 
-    /// Returns true if this member's recovery is waiting for peer `id` while there is no leader. The member first waits for every
-    /// peer to report its log end, and then for entries from the peers with the newest log.
+    /// Returns true if this member, which may have lost log entries, needs peer `id` to regain them while there is no leader. The
+    /// member first waits for every peer to report where its log ends, and then for entries from the peers with the newest log.
     pub(crate) fn waits_for(&self, id: u64) -> bool {
         match self.end_by_peers {
             None => self.lacks_answer(id),

@@ -13,8 +13,9 @@ use super::cluster::{Cluster, record, record_mut};
 /// The duration of the leader's read lease, counted from when it sends a round of lease requests.
 pub(super) const LEASE_MS: u64 = 100;
 
-/// The base of the fake log indexes that mark an AppendEntries message as a lease request. The low 48 bits of such an index hold
-/// the term and the round number. The base cannot be higher, because some builds of libdqlitepy 0.2 refuse indexes above 10^15.
+/// The base of the fake log indexes that mark an AppendEntries message as the leader's request for a read lease. The low 48 bits
+/// of such an index hold the term and a counter of the rounds of requests. The base cannot be higher, because some builds of
+/// libdqlitepy 0.2 refuse indexes above 10^15.
 const FIRST_REQUEST: u64 = 1 << 49;
 const ROUND_BITS: u32 = 34;
 const ROUND_MASK: u64 = (1 << ROUND_BITS) - 1;
@@ -25,15 +26,17 @@ const MOST_OPEN_ROUNDS: u64 = 4;
 /// The number of recent rounds of lease requests whose start time is stored. A reply to an older round still confirms the
 /// leadership, but does not extend the lease.
 const REMEMBERED_ROUNDS: usize = 8;
-/// The maximum number of unanswered requests per voter. It bounds the backlog for a voter that does not read them.
+/// The maximum number of unanswered lease requests (checks that this node still leads) per voter. The limit bounds the backlog
+/// for a voter that does not read its messages.
 const MOST_UNANSWERED: u32 = 64;
 
 pub(crate) fn is_lease_request(previous_index: u64) -> bool {
     previous_index >> 48 == FIRST_REQUEST >> 48
 }
 
-/// Encodes `term` and `round` into the fake log index that a lease request carries and its reply echoes. The term is included so
-/// that a late reply cannot be mistaken for one to a request of a later term.
+/// Encodes `term` and `round` as the fake log index of a lease request (an empty AppendEntries message with which a leader checks
+/// that it still leads). The reply echoes this index. The term is included so that a late reply cannot be matched with a request
+/// of a later term.
 fn request_index(term: u64, round: u64) -> u64 {
     FIRST_REQUEST | ((term & TERM_MASK) << ROUND_BITS) | (round & ROUND_MASK)
 }
@@ -92,8 +95,8 @@ impl Lease {
         self.round + 1
     }
 
-    /// Returns true if a read that waits for `round` may be answered: the leader holds a lease, or a majority has confirmed that
-    /// round.
+    /// Returns true if the leader may answer a read: it holds a read lease, or a majority has confirmed its leadership in the
+    /// round of requests numbered `round`, or in a later one.
     pub(crate) fn confirms(&self, cluster: &Cluster, round: u64, now: u64) -> bool {
         self.time_left(cluster, now) > 0 || (Self::is_established(cluster) && self.confirmed_round(cluster) >= round)
     }
@@ -105,8 +108,8 @@ impl Lease {
         time_left < LEASE_MS / 2 && !is_recent && cluster.leads()
     }
 
-    /// Returns true if the caller should begin `round` now: it has not begun, and fewer than `MOST_OPEN_ROUNDS` rounds are
-    /// unconfirmed.
+    /// Returns true if the leader should ask the voters to confirm its leadership, in a round of requests numbered `round`. That
+    /// is so if this round has not begun, and fewer than `MOST_OPEN_ROUNDS` rounds are unconfirmed.
     pub(crate) fn needs_round(&self, cluster: &Cluster, round: u64) -> bool {
         round > self.round && self.round.saturating_sub(self.confirmed_round(cluster)) < MOST_OPEN_ROUNDS
     }
@@ -116,8 +119,8 @@ impl Lease {
         self.began_at[slot(self.round)] = now;
     }
 
-    /// Returns the fake log index to send in the next lease request to member `id`, and counts that request as unanswered.
-    /// Returns None if the member already has too many unanswered requests.
+    /// Returns the fake log index that identifies the next lease request (a check that this node still leads) to member `id`, and
+    /// counts that request as unanswered. Returns None if the member already has too many unanswered requests.
     pub(crate) fn request_for(&mut self, id: u64) -> Option<u64> {
         if let Some(voter) = record_mut(&mut self.voters, id) {
             if voter.unanswered >= MOST_UNANSWERED {
@@ -136,8 +139,9 @@ impl Lease {
         }
     }
 
-    /// Records a voter's reply to a lease request of the current term. `promised` is true if the voter has also promised not to
-    /// vote for a while. go-dqlite and some builds of libdqlitepy 0.2 never make that promise.
+    /// Records a voter's reply to a lease request, with which the leader checks that it still leads. Ignores replies to requests
+    /// of other terms. `promised` is true if the voter has also promised not to vote for a while. go-dqlite and some builds of
+    /// libdqlitepy 0.2 never make that promise.
     pub(crate) fn take_answer(&mut self, from: u64, rejected_index: u64, promised: bool) {
         let age = self.round.wrapping_sub(rejected_index) & ROUND_MASK;
         let round = self.round.saturating_sub(age);

@@ -24,7 +24,8 @@ pub(crate) use promise::Promise;
 pub(crate) use silence::Silence;
 pub(crate) use starts::{Greeting, STORED_SIZE, Starts};
 
-/// The consensus state of one node. Its methods handle the events that affect more than one field.
+/// The state of the rules that this library adds to Raft on one node, such as leader leases and heartbeats. Its methods handle
+/// the events that affect several of these rules.
 #[derive(Default)]
 pub(crate) struct Rules {
     pub(crate) cluster: Cluster,

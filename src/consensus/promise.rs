@@ -18,13 +18,14 @@ pub(crate) struct Promise {
     /// The time until which this node must not vote, for compatibility with early builds of version 0.2 of this library. Their
     /// leaders assume a read lease without requesting it.
     earlier_until: u64,
-    /// The last term in which this node received a lease request. The leader of that term never assumes a read lease without
-    /// asking.
+    /// The last term in which a leader asked this node for a read lease. In that term the node need not extend `earlier_until`,
+    /// which protects only old leaders that assume a lease without asking.
     requested_in: u64,
 }
 
 impl Promise {
-    /// Blocks voting after startup for as long as a promise made before the restart could last. Promises are not stored on disk.
+    /// Blocks voting for a while after startup. Before the restart, this node may have promised a leader not to vote, and such
+    /// promises are not stored on disk. The block lasts as long as the longest possible promise.
     pub(crate) fn after_start(&mut self, election_timeout: u64, now: u64) {
         self.until = now + PROMISE_MS;
         self.earlier_until = now + earlier_promise(election_timeout, 0);
@@ -37,9 +38,9 @@ impl Promise {
         self.earlier_until = 0;
     }
 
-    /// Blocks voting for a while, for compatibility with early builds of version 0.2 of this library. Their leaders assume a read
-    /// lease after each acknowledgement, so call this before acknowledging an entry or a heartbeat. `patience` is the heartbeat
-    /// timeout that the leader has requested, or 0.
+    /// Keeps this node from voting for a while, because a leader that runs an early build of libdqlitepy 0.2 assumes a read lease
+    /// after each acknowledgement. Call this before acknowledging an entry or a heartbeat. `patience` is the heartbeat timeout
+    /// that the leader has requested, or 0.
     pub(super) fn note_earlier_release(&mut self, cluster: &Cluster, term: u64, patience: u64, now: u64) {
         if term != self.requested_in {
             let length = earlier_promise(cluster.standing.election_timeout, patience);
@@ -52,8 +53,8 @@ impl Promise {
     }
 }
 
-/// Returns how long a member must not vote after acknowledging a message, so that a leader that runs an early build of
-/// libdqlitepy 0.2 cannot serve stale reads. The result exceeds the read lease that such a leader assumes.
+/// Returns how long, in ms, a member must not vote after acknowledging a leader's message. A leader that runs an early build of
+/// libdqlitepy 0.2 treats each acknowledgement as a read lease. The result exceeds that lease, which prevents stale reads.
 ///
 /// `patience` is the heartbeat timeout that the leader has requested, or 0 for none. A leader that has requested one assumes a
 /// lease of at most 7/10 of `patience`.

@@ -8,7 +8,8 @@ use super::heartbeat::{Beat, LEAST_TIMEOUT_MS, patience, patience_at_rest};
 /// The valid range of the heartbeat timeout that a leader may request from its followers (`Beat::patience`).
 const PATIENCE_MS: RangeInclusive<u64> = patience(LEAST_TIMEOUT_MS)..=60_000;
 
-/// The maximum time, in election timeouts, for which a follower accepts heartbeats from a leader that sends no raft messages.
+/// The number of election timeouts without a Raft message from the leader after which a follower ignores that leader's
+/// extra heartbeats, which this library sends outside the Raft protocol.
 const MOST_MISSED_TIMEOUTS: u64 = 10;
 
 #[derive(Default)]
@@ -18,14 +19,14 @@ pub(crate) struct Silence {
     heard_raft_at: u64,
     /// The time on the leader's clock at which it sent the last heartbeat.
     beat_sent_at: u64,
-    /// How long to wait in silence before starting an election, as requested by the last heartbeat. 0 if there is no valid
-    /// request.
+    /// How long the leader may be silent before this node starts an election. The leader sets this time in each heartbeat. 0 if
+    /// no such setting is in force.
     patience: u64,
     /// How long the leader had been silent when the heartbeat thread last checked. This is measured by that thread rather than
     /// computed from `heard_at`, so that a pause of this process is not mistaken for a silent leader.
     noticed: u64,
-    /// The id of the last leader that has sent a lease request, and is therefore known to support heartbeats. This node can
-    /// detect that leader's failure early even if no heartbeat has arrived yet (see `patience_before_beats`).
+    /// The id of the last leader that has sent this node a leader lease request. Such a leader also sends this library's own
+    /// heartbeats, so this node can use a short failure timeout even before the first one arrives (see `patience_before_beats`).
     beating_leader: u64,
     refuses_beats: bool,
     /// The deadline of a leadership transfer to this node.
@@ -67,8 +68,9 @@ impl Silence {
         self.patience
     }
 
-    /// Ignores heartbeats for one election timeout, because leadership is being transferred to this node. If the old leader runs
-    /// libdqlitepy 0.2, acknowledging its heartbeats would be a promise not to vote, so this node could not vote for itself.
+    /// Ignores heartbeats for one election timeout, because leadership is being transferred to this node. An old leader that runs
+    /// libdqlitepy 0.2 takes an acknowledged heartbeat as a promise not to vote. Such a promise would keep this node from voting
+    /// for itself.
     pub(crate) fn take_over(&mut self, cluster: &Cluster, now: u64) {
         self.takes_over_until = now + cluster.standing.election_timeout;
     }

@@ -3,9 +3,11 @@
 //! Each time a member starts, it creates a unique *token*, which it and the other members store. If a peer remembers a token that
 //! the member's directory lacks, the directory is a copy from before that startup.
 
-/// The capacity of two stored lists: this member's recent startup tokens, and the last startup token of each peer.
+/// The capacity of two stored lists of tokens (unique ids of a member's startups): this member's recent tokens, and the last
+/// token of each peer.
 const KEPT: usize = 32;
-/// The number of random low bits in a start token. The higher bits count the member's startups. A token of 0 means none.
+/// The number of random low bits in a token, the unique id of one startup of a member. The higher bits count that member's
+/// startups. The value 0 stands for no token.
 const RANDOM_BITS: u32 = 24;
 const LAST_NUMBER: u64 = (1 << 24) - 1;
 
@@ -14,20 +16,20 @@ const WORDS: usize = 3 * KEPT + 2;
 /// checksum.
 pub(crate) const STORED_SIZE: usize = 8 * WORDS;
 
-/// The message in which two members exchange startup tokens, to detect a data directory that was restored from an old copy. C's
-/// `struct glue_greeting` has the same layout.
+/// The message in which two members exchange startup tokens (a unique id for each start of a member). A member that does not
+/// recognize its own token was restored from an old copy of its data directory. C's `struct glue_greeting` has the same layout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) struct Greeting {
-    /// The token that the sender created at its latest startup, or 0 until that token is on disk.
+    /// The unique number (*token*) that identifies the sender's latest startup, or 0 until the sender has stored it on disk.
     pub(crate) mine: u64,
-    /// The receiver's latest startup token, as far as the sender knows.
+    /// The token (a unique number) that the receiver created at its latest startup, as far as the sender knows.
     pub(crate) yours: u64,
-    /// The token that the sender has most recently checked against its data directory: `yours` from the last greeting that it got
-    /// from the receiver.
+    /// The sender's startup token (a unique number per startup) as the receiver last reported it in `yours`. Sending it back
+    /// confirms that the sender has checked this token against its data directory.
     ///
-    /// The receiver keeps the sender's old token until it sees that token here, and only then replaces it with `mine`. Replacing
-    /// the old token earlier could hide a rollback of the sender's directory.
+    /// The receiver replaces its stored token for the sender with `mine` only after this confirmation, because replacing it
+    /// earlier could hide that the sender's directory was restored from an old copy.
     pub(crate) checked: u64,
 }
 
@@ -35,30 +37,30 @@ pub(crate) struct Greeting {
 struct Peer {
     id: u64,
     token: u64,
-    /// The last value of `Greeting::yours` from this peer that was checked against this member's data directory. Kept only in
-    /// memory.
+    /// This member's startup token (a unique number per startup) as the peer last reported it in `Greeting::yours`. The token has
+    /// been checked against this member's data directory. This field is kept only in memory.
     checked: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct Starts {
-    /// True if the data directory had no log when the file `starts` was first created, for example because it had been wiped. A
-    /// peer may still remember a startup token from before the wipe. So if this is true, an unknown token in a peer's first
-    /// greeting does not count as a rollback.
+    /// True if the data directory had no log when the file `starts` was created, for example after a wipe. A peer may then
+    /// remember a startup of this member from before the wipe. So if a peer's first message names an unknown startup, that is not
+    /// taken as a sign that the directory was restored from an old copy.
     began_empty: bool,
-    /// This member's start tokens, newest first.
+    /// The unique ids (tokens) of this member's recent startups, newest first.
     own: [u64; KEPT],
-    /// The other members' start tokens, with the most recently heard member first.
+    /// The unique id (token) of each other member's last known startup. The member that was heard from most recently is first.
     peers: [Peer; KEPT],
     current: u64,
-    /// Whether the current token is on disk. The token is not sent to any peer before that.
+    /// Whether `current`, the unique id (token) of this startup, is on disk. It is not sent to any peer before that.
     current_is_stored: bool,
     has_changed: bool,
 }
 
 impl Starts {
-    /// Loads the state from `stored`, the content of the file `starts`, and creates the token for this startup. A damaged file
-    /// counts as missing.
+    /// Loads the tokens (unique ids) of earlier startups from `stored`, the content of the file `starts`, and creates the token
+    /// for this startup. A damaged file counts as missing.
     pub(crate) fn begin(stored: &[u8], has_log: bool, random: u64) -> Self {
         let mut starts = Self::decode(stored).unwrap_or_else(|| Self {
             began_empty: !has_log,
@@ -95,13 +97,15 @@ impl Starts {
         token == 0 || self.own.contains(&token) || is_forgotten
     }
 
-    /// Returns true if this member's data directory was rolled back to an old copy. The sign is that peer `from` remembers a
-    /// startup token that the directory lacks. The caller must then write the `in-doubt` file before it calls `take`.
+    /// Returns true if this member's data directory was rolled back to an old copy: peer `from` remembers a startup of this
+    /// member that the directory has no record of. The caller must then record the possible loss of log entries in the `in-doubt`
+    /// file, before it passes `greeting` to `take`.
     pub(crate) fn is_set_back(&self, from: u64, greeting: Greeting) -> bool {
         !self.knows(greeting.yours) && (self.peer(from).is_some() || !self.began_empty)
     }
 
-    /// Stores the startup tokens received from peer `from`. Returns true if the caller must send a greeting back.
+    /// Stores the startup tokens (numbers that identify each start of a member) in `greeting`, a message from peer `from`.
+    /// Returns true if the caller must send a `Greeting` back.
     pub(crate) fn take(&mut self, from: u64, greeting: Greeting) -> bool {
         if !self.knows(greeting.yours) {
             self.add_own(greeting.yours);
@@ -120,7 +124,8 @@ impl Starts {
         self.greeting_for(from) != before
     }
 
-    /// Returns the new content of the file `starts`, or None if nothing has changed. Call `note_stored` after writing it.
+    /// Returns the new content of the file `starts`, which records a unique number for each recent startup of this member and for
+    /// the last startup of each peer. Returns None if nothing has changed. Call `note_stored` after writing the file.
     pub(crate) fn to_store(&self) -> Option<[u8; STORED_SIZE]> {
         if !self.has_changed {
             return None;

@@ -109,8 +109,8 @@ impl Group {
         taken
     }
 
-    /// Dequeues the statement of a thread that was chosen to run the group commit but cannot, and chooses the next waiting thread
-    /// instead.
+    /// Removes `ticket` from the queue when its thread was chosen to run the group commit but cannot do so. The next waiting
+    /// thread is chosen instead.
     pub(super) fn resign(&self, ticket: &Arc<Ticket>) {
         *ticket.turn.lock() = Some(Assignment::Lead);
         self.leave(ticket);
@@ -146,7 +146,8 @@ impl Ticket {
     }
 }
 
-/// Runs the tickets' statements and delivers each result to its waiting thread. Returns the result of the caller's ticket `own`.
+/// Runs the queued statements in `tickets`, and delivers each result to the thread that waits for it. Returns the result of
+/// `own`, the calling thread's statement.
 pub(super) fn serve(
     session: &mut Session,
     tickets: &[Arc<Ticket>],

@@ -23,12 +23,14 @@ use crate::error::{Kind, Result};
 use crate::log;
 use crate::net::sys;
 
-/// The file in the data directory that lists the checked databases, one per line. The last line is their checksum.
+/// The file in the data directory that lists, one per line, the databases whose indexes with LIKE or GLOB have been verified. The
+/// last line is a checksum of the list.
 const NOTE: &str = "like-indexes";
 
-/// How often a postponed index rebuild checks whether all members have been upgraded.
+/// The interval between background attempts to rebuild outdated LIKE indexes. A retry is needed if, for example, some members
+/// still run an old version of this library.
 const AGAIN: Duration = Duration::from_secs(5);
-/// The timeout of a check that runs in the background.
+/// The timeout of one background attempt to rebuild a database's outdated LIKE indexes.
 const LONG: Duration = Duration::from_secs(3600);
 
 /// Selects the indexes that may depend on LIKE or GLOB, also through a generated column. False matches do no harm.
@@ -40,12 +42,13 @@ const INDEXES: &str = "
             AND EXISTS (SELECT 1 FROM pragma_table_xinfo(t.name) WHERE hidden = 2)
     ) ORDER BY i.tbl_name";
 
-/// Checks and repairs the LIKE indexes in one node's databases.
+/// Checks the indexes that use LIKE or GLOB in one node's databases, and rebuilds those with wrong entries. Early builds of
+/// libdqlitepy 0.2.0 create such entries, because they evaluate these operators differently for blobs.
 pub(crate) struct LikeIndexes {
     connector: Arc<Connector>,
     wake: Arc<WakeSlot>,
     note: PathBuf,
-    /// The databases opened since this node started. Each is checked only when it is first opened.
+    /// The names of the databases opened since this node started. A database's indexes are checked only when it is first opened.
     opened: Mutex<HashSet<String>>,
 }
 
@@ -59,8 +62,8 @@ impl LikeIndexes {
         })
     }
 
-    /// Checks and repairs the LIKE indexes of a newly opened database. If the repair fails, misses the deadline or must wait
-    /// until other members are upgraded, a background thread retries it.
+    /// Checks a newly opened database's indexes that use LIKE or GLOB, and rebuilds those with wrong entries. If the rebuild
+    /// fails, misses the deadline or must wait until other members are upgraded, a background thread retries it.
     pub(crate) fn check(self: &Arc<Self>, database: &str, deadline: Instant) {
         if !self.opened.lock().insert(database.to_owned()) {
             return;
@@ -110,7 +113,8 @@ impl LikeIndexes {
             .collect())
     }
 
-    /// Rebuilds the damaged indexes. Returns false if that must wait for another member's upgrade.
+    /// Rebuilds the indexes that may depend on LIKE or GLOB, for each table that fails SQLite's integrity check. Returns false
+    /// and does nothing while a member runs one of the first builds of libdqlitepy 0.2.0, which evaluate LIKE differently.
     fn rebuild(&self, database: &str, deadline: Instant) -> Result<bool> {
         if has_release_0_2_0(&self.connector.for_call(&self.wake.child()?), deadline)? {
             return Ok(false);
@@ -147,8 +151,8 @@ impl LikeIndexes {
         self.noted().lines().any(|line| line == database)
     }
 
-    /// Reads the names of the already checked databases from the `NOTE` file, one per line. Returns an empty string if the
-    /// checksum is wrong, because a corrupted name could make another database skip its check.
+    /// Returns the names of the databases whose indexes with LIKE or GLOB have been verified, one per line, from the `NOTE` file.
+    /// Returns an empty string if the file's checksum is wrong, because a corrupted name could match an unverified database.
     fn noted(&self) -> String {
         let text = fs::read_to_string(&self.note).unwrap_or_default();
         let names = &text[..text.trim_end().rfind('\n').map_or(0, |at| at + 1)];
@@ -162,8 +166,8 @@ impl LikeIndexes {
     }
 }
 
-/// Returns `names` followed by the checksum line `crc/<hex>`. Older builds of this library take that line for the name of a
-/// checked database. This is harmless, because no database has a slash in its name.
+/// Returns `names`, a list of database names with one per line, followed by the checksum line `crc/<hex>`. Older builds of this
+/// library read that line as another name, which is harmless because no database has a slash in its name.
 fn with_checksum(names: &str) -> String {
     format!("{names}crc/{:08x}\n", checksum(names.as_bytes(), 0))
 }

@@ -113,7 +113,8 @@ impl Database {
         self.exec_on(&mut *self.lock(interrupts, deadline)?, sql, deadline)
     }
 
-    /// Runs a statement in a group commit with other waiting statements. Used when the session is busy.
+    /// Queues a statement so that it runs in one transaction with the statements of other waiting threads (a group commit). Used
+    /// when another thread is using the session or waiting for it.
     fn exec_with_others(&self, sql: &str, interrupts: u64, deadline: Instant) -> Result<Changes> {
         let ticket = self.group.join(sql);
         match self.group.wait(&ticket, deadline) {
@@ -218,8 +219,8 @@ impl Database {
         }
     }
 
-    /// Locks the main session. `interrupts` is the handle's interrupt count at the start of the call; this fails if the count has
-    /// changed since.
+    /// Locks the main session. Fails if the calling operation has been interrupted since it began. `interrupts` is the value that
+    /// `WakeSlot::interrupts` returned at that beginning.
     fn lock(&self, interrupts: u64, deadline: Instant) -> Result<MutexGuard<'_, Session>> {
         let session = self.session.try_lock_until(deadline).ok_or_else(|| self.too_busy())?;
         self.wake.check()?;
@@ -250,8 +251,8 @@ fn endable<T>(session: &mut Session, call: impl FnOnce(&mut Session) -> Result<T
     done
 }
 
-/// Returns true if an extra read connection has refused a statement that must run on the main connection. The message is checked
-/// too, because SQLite has no distinct error code for a denied function.
+/// Returns true if `error` means that an extra connection, opened for concurrent reads, has refused a statement because its
+/// result depends on the connection. The message is checked too, because SQLite has no distinct error code for a denied function.
 fn is_own_to_connection(error: &Error) -> bool {
     error.sqlite_code() == NOT_AUTHORIZED || error.message().starts_with("not authorized to use function")
 }

@@ -15,14 +15,14 @@ use crate::memory;
 use crate::pages::{PAGE_SIZE, Page, PageSource, Position};
 use crate::wire::{Request, Response, SESSION_ENDED, Update};
 
-/// The COMMIT_PAGES flag that asks the leader to return the database's version after the commit.
+/// The flag of a COMMIT_PAGES request that asks the leader to return the database's Raft log position after the commit.
 const WANTS_VERSION: u64 = 2;
 /// The maximum number of pages per request (1 MiB).
 const PAGES_OF_REQUEST: usize = 256;
 /// The error code of a FETCH request for a database version whose pages the node no longer has.
 const FORGOTTEN: i32 = 4;
 
-/// Which node has answered: the leader, or the follower in this process.
+/// The node that has answered a request for database pages: the leader, or the follower in this process.
 #[derive(Clone, Copy)]
 pub(crate) enum Source {
     Leader,
@@ -37,7 +37,8 @@ pub(crate) struct Wait {
     pub(crate) more: Duration,
 }
 
-/// A callback that receives the database's newest version and changed pages, and which node reported them.
+/// A callback that receives a node's report of the database's newest version and changed pages. The `Source` argument tells
+/// whether the report comes from the leader or the local replica.
 pub(crate) type Learn<'a> = &'a mut dyn FnMut(Source, &Update<'_>);
 
 pub(crate) struct PagedSession {
@@ -71,9 +72,9 @@ impl PagedSession {
         self.session.is_inside()
     }
 
-    /// Asks for the database's current version and the pages changed since the version `known`, and passes both to `learn`. The
-    /// answer is as fresh as the read mode requires. Skips the request and does not call `learn` if the shared memory of a node
-    /// on this host shows that `known` is still current.
+    /// Asks for the database's current Raft log position and the pages changed since the position `known`, and passes both to
+    /// `learn`. The answer may be as stale as the session's read mode allows. Skips the request and does not call `learn` if the
+    /// shared memory of a node on this host shows that `known` is still current.
     pub(crate) fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let read = &self.read;
         // An earlier user may have lost the write lock with the connection.
@@ -95,8 +96,8 @@ impl PagedSession {
         })
     }
 
-    /// Takes the database's write lock. Passes the newest version, and the pages changed since the caller's version `known`, to
-    /// `learn`. Fails with SQLITE_BUSY if another writer keeps the lock for too long.
+    /// Takes the database's write lock. Calls `learn` with the database's newest Raft log position and the pages changed since
+    /// the position `known`. Fails with SQLITE_BUSY if another writer keeps the lock for too long.
     pub(crate) fn lock(&mut self, known: Position, wait: Wait, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let [wait_ms, waited_ms] =
             [wait.more, wait.so_far].map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
@@ -176,9 +177,9 @@ impl PagedSession {
         })
     }
 
-    /// Commits `pages`, which must be in ascending order, and releases the write lock. Passes the new version to `learn`, unless
-    /// the leader's response was lost. `Kind::TransactionLost` means that nothing was committed. `Kind::Unknown` means that the
-    /// commit may have succeeded.
+    /// Commits `pages`, which must be in ascending order, and releases the write lock. Passes the database's new Raft log
+    /// position to `learn`, unless the leader's response was lost. The error `Kind::TransactionLost` means that nothing was
+    /// committed, and `Kind::Unknown` means that the commit may have succeeded.
     pub(crate) fn commit(
         &mut self,
         pages: &[(u32, &impl PageSource)],
@@ -290,8 +291,8 @@ fn version_request(known: &Position, cluster: u64) -> Request<'static> {
     Request::Version { lineage, index, term }
 }
 
-/// Sends a request whose response is a database version with its changed pages, and passes that response to `learn`. Sets the
-/// version's cluster id to `cluster` first, because the response carries none.
+/// Sends a request that the node answers with the database's log position and changed pages, and passes that response to
+/// `learn`. First sets the cluster id in the position to `cluster`, because the node does not send this id.
 fn ask(
     session: &mut Session,
     request: &Request<'_>,

@@ -1,4 +1,5 @@
-//! Lets a client on the leader's host check for changes through shared memory instead of a request (docs/internals/adr/0018).
+//! Lets a client on the leader's host check whether a database has changed by reading the leader's shared memory, instead of
+//! sending a request (docs/internals/adr/0018).
 
 use std::thread;
 use std::time::{Duration, Instant};

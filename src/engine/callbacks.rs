@@ -1,4 +1,4 @@
-//! Passes the callbacks of the C code to the node's `Owner`, and stops their panics.
+//! Forwards callbacks from the C engine to the Rust node that runs it (its `Owner`), and keeps panics from unwinding into C.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::os::fd::IntoRawFd;

@@ -98,7 +98,7 @@ unsafe extern "C" fn read(data: *mut c_void, into: *mut u8, room: usize) -> usiz
     unsafe { with(data, 0, |cipher| cipher.session.lock().read(into)) }
 }
 
-/// Encrypts `bufs`, moves up to `room` bytes of pending TLS output to `into`, and returns their number.
+/// Encrypts `bufs`, and moves up to `room` bytes of pending TLS output to `into`. Returns the number of bytes moved.
 ///
 /// # Safety
 /// As for `with`; `bufs` are `n` readable buffers, and `into` are `room` bytes that nobody else uses.

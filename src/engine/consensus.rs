@@ -34,7 +34,7 @@ struct Member {
 const STAND_BY: c_int = 0;
 const VOTER: c_int = 1;
 
-/// Asserts that the size of the file `starts` matches `GLUE_STARTS_SIZE` in rules.h.
+/// Asserts that `STORED_SIZE`, the size of the file that records the members' startups, matches `GLUE_STARTS_SIZE` in rules.h.
 const _: () = assert!(STORED_SIZE == 784);
 
 /// Raft's current state and member list, with the layout of C's `struct glue_view`.
@@ -115,8 +115,8 @@ extern "C" fn glue_rules_term_beyond(leapt_to: u64, heard: u64) -> u64 {
     or_fail_node(|| term_beyond(leapt_to, heard).unwrap_or(0))
 }
 
-/// Defines C functions whose first argument is the `Shared` mutex. Each body runs with the mutex locked, and a panic in it fails
-/// the node.
+/// Defines functions that C calls with the mutex around the consensus state (`Shared`) as their first argument. Each body runs
+/// with the mutex locked. A panic in a body marks the node as failed.
 macro_rules! with_rules {
     ($(fn $name:ident($rules:ident $(, $argument:ident: $type:ty)*) $(-> $result:ty)? $body:block)*) => {$(
         // SAFETY: as above.

@@ -34,12 +34,12 @@ pub(crate) struct Mark {
     pub(crate) reason: String,
     /// True if raft's stored term and vote may have been lost as well as log entries.
     pub(crate) lost_term: bool,
-    /// The index of the last log entry that the member is known to have stored before the loss, or 0 if unknown.
+    /// The index of the last log entry that the member is known to have stored before it lost data, or 0 if unknown.
     pub(crate) known_end: u64,
 }
 
-/// Reads the `in-doubt` file, or returns None if it does not exist. A damaged or unreadable file gives a `Mark` with `lost_term`
-/// set.
+/// Reads the `in-doubt` file, which records that this member may have lost acknowledged log entries. Returns None if the file
+/// does not exist. If it is damaged or unreadable, assumes the worst: that Raft's term and vote were lost too (`lost_term`).
 pub(crate) fn read(dir: &Path) -> Option<Mark> {
     let bytes = match fs::read(dir.join(MARK)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
@@ -66,7 +66,8 @@ pub(crate) fn mark(dir: &Path, reason: &str, lost_term: bool) -> Result<()> {
     mark_with_end(dir, reason, lost_term, 0)
 }
 
-/// Like `mark`, but also records `known_end`: the index of the last log entry that the member is known to have stored.
+/// Writes the `in-doubt` file, which records a possible loss of log entries, as `mark` does. Also records `known_end`: the index
+/// of the last log entry that the member is known to have stored.
 pub(crate) fn mark_with_end(dir: &Path, reason: &str, lost_term: bool, known_end: u64) -> Result<()> {
     let earlier = read(dir);
     let end = match earlier.as_ref().map_or(0, |mark| mark.known_end).max(known_end) {
@@ -147,7 +148,8 @@ unsafe extern "C" fn glue_doubt_mark(dir: *const c_char, reason: *const c_char, 
     matches!(catch_unwind(store), Ok(Ok(())))
 }
 
-/// Reads the `in-doubt` file into `reason` and `lost_term`, truncating a long reason. Returns false if the file does not exist.
+/// Reads the file `in-doubt`, which records that this member may have lost log entries. Copies the recorded cause to `reason`,
+/// truncated to fit, and sets `lost_term` if the term and vote may be lost too. Returns false if the file does not exist.
 ///
 /// # Safety
 /// `dir` is NUL-terminated, and `reason` has room for `size` bytes, at least one.
@@ -169,7 +171,8 @@ unsafe extern "C" fn glue_doubt_read(dir: *const c_char, reason: *mut u8, size: 
     true
 }
 
-/// Logs an error if the `in-doubt` file shows that the log once reached beyond `last_index`.
+/// Logs an error if log entries after `last_index` are permanently lost. The file `in-doubt`, which records a possible loss of
+/// entries, tells how far the log once reached.
 ///
 /// # Safety
 /// `dir` is NUL-terminated.

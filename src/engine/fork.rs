@@ -17,8 +17,8 @@ use crate::net::fork;
 /// SQLite's static mutexes: from SQLITE_MUTEX_STATIC_MAIN to SQLITE_MUTEX_STATIC_VFS3.
 const MUTEXES: std::ops::Range<c_int> = 2..14;
 
-/// The maximum time that a fork waits for the mutexes. They are normally held for microseconds, but a hung disk must not block
-/// the host's fork.
+/// The maximum time that a fork waits for SQLite's static mutexes. They are normally held for microseconds, but a thread that
+/// hangs on disk I/O while holding one must not block the host program's fork.
 const LONGEST_WAIT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_micros(100);
 
@@ -153,7 +153,8 @@ unsafe extern "C" fn fstat(fd: c_int, out: *mut libc::stat64) -> c_int {
     unsafe { mark_device(libc::fstat64(fd, out), out) }
 }
 
-/// Changes the device number in a successful `stat` result to a value that differs after each fork. Returns `code` unchanged.
+/// Changes the device number in a successful `stat` result to a value that differs after each fork, so that SQLite in a child
+/// process does not reuse the parent's locks and descriptors. `code` is the return value of `stat`, and is returned unchanged.
 ///
 /// # Safety
 /// `out` is the output of a call that returned `code`.

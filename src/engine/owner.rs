@@ -29,11 +29,11 @@ pub(crate) struct Progress {
 /// The stage of a snapshot transfer to a lagging member. The sender's variants carry the id of the receiving member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// This node is sending the member a snapshot.
+    /// This node is sending a snapshot to the member with this id.
     Sending(u64),
-    /// The connection broke during the transfer, which will be retried.
+    /// The connection broke while this node was sending a snapshot to the member with this id. The transfer will be retried.
     Failed(u64),
-    /// This node cancelled the transfer to stay within its memory limit, and will retry it.
+    /// This node stopped sending a snapshot to the member with this id, to stay within its own memory limit. It will retry.
     BrokenOff(u64),
     /// The member has received the snapshot and is installing it.
     Installing(u64),
@@ -49,9 +49,9 @@ pub(crate) enum Stage {
 /// A part of a received raft message, to be validated. The `u16` is raft's message type or entry type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Piece<'a> {
-    /// A raft message's header, without the preamble (type and length) and the payload.
+    /// A raft message's type and header. The bytes include neither the preamble (type and length) nor the payload.
     Message(u16, &'a [u8]),
-    /// The data of a log entry.
+    /// The Raft entry type and the data of a log entry.
     Entry(u16, &'a [u8]),
     Snapshot(&'a [u8]),
 }

@@ -101,7 +101,8 @@ pub(crate) fn holds(block: *const u8) -> bool {
     unsafe { sys::glue_reserve_is_ours(block.cast()) }
 }
 
-/// Calls malloc without falling back to the reserve, so that the application may release the block with libc's `free`.
+/// Calls malloc, and returns NULL if it fails. Never uses the library's emergency memory reserve, because the application must be
+/// able to release the block with libc's `free`.
 pub(crate) fn host_malloc(size: usize) -> *mut u8 {
     // SAFETY: any size is allowed.
     unsafe { sys::glue_host_malloc(size) }.cast()

@@ -76,7 +76,7 @@ pub(super) fn outlines(mut bytes: &[u8]) -> impl Iterator<Item = Outline> {
     })
 }
 
-/// Parses a batch's header. Returns None if it is malformed or its checksum is wrong.
+/// Parses the header of a batch of entries in a log segment. Returns None if the header is malformed or its checksum is wrong.
 pub(super) fn header(bytes: &[u8]) -> Option<Outline> {
     outline(bytes).filter(|batch| checksum(&bytes[8..batch.data], 0) == batch.checksums as u32)
 }
@@ -102,7 +102,7 @@ fn batch(bytes: &[u8]) -> Option<(Vec<LogEntry<'_>>, usize)> {
 pub(crate) enum Remnant<'a> {
     /// An entry of a batch whose header is intact. `data` is None if the batch's data is damaged.
     Entry { kind: u8, data: Option<&'a [u8]> },
-    /// Bytes that may have held any number of entries.
+    /// A damaged range of the log segment. The number of log entries that it held is unknown.
     Unreadable,
 }
 
@@ -152,7 +152,7 @@ unsafe extern "C" fn glue_segments_differ(dir: *const c_char, one: *const c_char
     catch_unwind(compare).ok().flatten().unwrap_or(true)
 }
 
-/// Returns the term of a finished segment's last entry, and reads only the batches' headers. Returns None if one is damaged.
+/// Returns the term of the last entry in a finished log segment, or None if a batch header is damaged. Reads only the headers.
 fn last_term(segment: &File) -> Option<u64> {
     /// The maximum size of a header that is read, in bytes. A damaged entry count must not cause a huge allocation.
     const LARGEST_HEADER: u64 = 1 << 20;

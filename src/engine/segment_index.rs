@@ -21,10 +21,12 @@ const COUNT: Range<usize> = 16..24;
 const INDEX: Range<usize> = 33..36;
 const ENTRY_HEADER: usize = 16;
 
-/// The modulus of the stored index. The stored value is 1 + index % MODULUS, because 0 means that no index was stored.
+/// The modulus that makes a segment's first log index fit into three bytes. The stored value is 1 + index % MODULUS, because 0
+/// means that no index was stored.
 const MODULUS: u64 = (1 << 24) - 1;
 
-/// Stores `index` in the segment's first batch header. Returns None, and changes nothing, if that header is incomplete.
+/// Stores `index`, the log index of the segment's first entry, in the header of the segment's first batch of entries. Returns
+/// None, and changes nothing, if that header is incomplete.
 fn store(segment: &mut [u8], index: u64) -> Option<()> {
     let count = word(segment, COUNT.start)?;
     let size = usize::try_from(count).ok()?.checked_mul(ENTRY_HEADER)?;

@@ -27,14 +27,14 @@ const SECTOR: usize = 512;
 const PREPARED: usize = 8 << 20;
 /// The byte offset of the first batch of entries in a log segment.
 const FIRST_BATCH: usize = 8;
-/// The position, within a batch's header, of the sector count. The value is 1 + the number of non-zero data sectors, or 0 if
-/// unset.
+/// The bytes in the header of a batch of log entries that tell how many disk sectors of the batch's data are not all zeros. They
+/// hold that count plus 1, or 0 if no count is stored.
 const COUNT: Range<usize> = 25..28;
 /// The size of the header of a batch with one entry.
 const SHORTEST_HEADER: usize = 32;
-/// The maximum batch size in bytes for which the single-bit test is conclusive. That test takes a batch to be corrupt, rather
-/// than partly written, if flipping one bit makes its checksum match. A larger batch could match by chance, so it counts as
-/// corrupt only if it also has as many non-zero sectors as its header states.
+/// The maximum size in bytes of a batch of log entries for which the single-bit test is conclusive. That test classifies an
+/// unreadable batch as corrupt, rather than partly written, if flipping one bit makes its checksum match. A larger batch could
+/// match by chance, so it counts as corrupt only if it also has as many non-zero sectors as its header states.
 const SMALL: usize = 32 << 10;
 
 /// The cause of unreadable bytes at the end of the log. The values match C's `enum glue_tail`.
@@ -43,7 +43,8 @@ const SMALL: usize = 32 << 10;
 pub(crate) enum Tail {
     /// An interrupted write. Some of its sectors never reached the disk, so it was not acknowledged.
     Torn,
-    /// The last write may have been interrupted, or damaged after its acknowledgement.
+    /// The cause is unknown: the last write to the log was either interrupted, or completed and corrupted later. In the second
+    /// case its entries may have been acknowledged.
     Unclear,
     Damaged,
 }
@@ -64,7 +65,8 @@ fn filled_sectors(bytes: &[u8], at: usize, batch: &Outline) -> usize {
     data.chunks(SECTOR).filter(|sector| !is_blank(sector)).count()
 }
 
-/// Stores the number of non-zero sectors in the header of the batch at `at`, and updates the header's checksum.
+/// Counts the non-zero disk sectors in the data of the batch of log entries at offset `at`, stores the count in the batch's
+/// header, and updates the header's checksum. Returns None if there is no batch header at `at`.
 fn store_count(bytes: &mut [u8], at: usize) -> Option<()> {
     let batch = outline(bytes.get(at..)?)?;
     let count = (1 + filled_sectors(bytes, at, &batch)).to_le_bytes();
@@ -76,8 +78,8 @@ fn store_count(bytes: &mut [u8], at: usize) -> Option<()> {
 }
 
 /// Decides whether the unreadable bytes at the end of the log come from an interrupted write or from corruption. They start at
-/// offset `at` of `segment`, the last non-empty open segment. `has_counts` is true if this library wrote the segment, so that its
-/// batches hold valid sector counts.
+/// offset `at` of `segment`, the last non-empty open segment. `has_counts` is true if this library wrote the segment, and so has
+/// recorded in the batch headers how many non-zero disk sectors each batch of entries has.
 pub(crate) fn judge(segment: &[u8], at: usize, has_counts: bool) -> Tail {
     let rest = segment.get(at..).unwrap_or_default();
     // A crash interrupts only the last write, which is one batch. It leaves the file's size, and the format valid or zero.
@@ -127,7 +129,8 @@ fn lacks_header_sector(segment: &[u8], at: usize) -> bool {
     is_blank(first) || (first.len() < SHORTEST_HEADER && is_blank(rest_of_sector(segment, at + first.len())))
 }
 
-/// Searches an invalid header for a single flipped bit, and returns the offset of the affected byte.
+/// Checks whether flipping a single bit makes the invalid header of this batch of log entries valid. If so, returns the offset of
+/// the byte that holds that bit.
 fn wrong_byte_of_header(batch: &[u8]) -> Option<usize> {
     let mut copy = batch[..batch.len().min(SECTOR)].to_vec();
     let bit = (0..8 * copy.len()).find(|bit| {
@@ -197,7 +200,8 @@ unsafe extern "C" fn glue_store_sector_count(buffer: *mut u8, size: usize, at: u
     or_default(|| store_count(buffer, at));
 }
 
-/// Calls `judge` for C, to classify the unreadable end of a segment. A panic gives `Tail::Damaged`.
+/// The C entry point of `judge`, which decides whether the unreadable end of a log segment is an interrupted write or corruption.
+/// Returns `Tail::Damaged` after a panic.
 ///
 /// # Safety
 /// `segment` points to `size` bytes.
@@ -209,7 +213,8 @@ unsafe extern "C" fn glue_judge_tail(segment: *const u8, size: usize, at: usize,
     caught(|| judge(segment, at, has_counts)).unwrap_or(Tail::Damaged)
 }
 
-/// Calls `prepare_to_drop` for C. Returns false if the segment's unreadable end must not be dropped.
+/// The C entry point of `prepare_to_drop`, which records a possible data loss before the unreadable end of a log segment is cut
+/// off. Returns false if recording failed. The caller must then not truncate the segment.
 ///
 /// # Safety
 /// Both strings are NUL-terminated.

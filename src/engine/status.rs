@@ -17,7 +17,7 @@ pub(crate) struct Status {
     /// The id of the best voter to transfer leadership to: the one that has replicated most of this leader's log. 0 if there is
     /// none.
     pub(crate) heir: u64,
-    /// The replication lag of the voter `heir`, in bytes of unacknowledged log entries.
+    /// The size in bytes of the log entries that the preferred next leader (the field `heir`) has not acknowledged yet.
     pub(crate) heir_lacks: u64,
     pub(crate) term: u64,
     pub(crate) last_index: u64,

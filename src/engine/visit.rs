@@ -49,7 +49,7 @@ pub(crate) struct Check {
     /// The callback that validates each event, and returns false to close the connection. It runs on the event loop, so it must
     /// be quick.
     pub(crate) ask: Box<dyn FnMut(Event<'_>) -> bool + Send>,
-    /// The restriction of a read-only client, or None if the client may write.
+    /// The filter that decides which PRAGMAs a read-only client may run, or None if the client may write.
     pub(crate) read_only: Option<ReadOnly>,
 }
 
@@ -74,10 +74,11 @@ impl ReadOnly {
     }
 }
 
-/// Calls `F::allows` for C. Returns false if `pragma` is NULL or the filter panics.
+/// A C callback that returns true if the filter `F` lets a read-only client run `pragma`. Returns false if `pragma` is NULL or
+/// the filter panics.
 ///
 /// # Safety
-/// Both are NULL or NUL-terminated strings.
+/// Both arguments are NULL or NUL-terminated strings.
 unsafe extern "C" fn allows<F: PragmaFilter>(pragma: *const c_char, argument: *const c_char) -> bool {
     // SAFETY: as above.
     let bytes = |text: *const c_char| (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) }.to_bytes());
@@ -226,10 +227,12 @@ pub(super) fn millis(duration: Duration) -> c_uint {
     c_uint::try_from(duration.as_millis()).unwrap_or(c_uint::MAX)
 }
 
-/// Passes a connection event from C to `Check::ask`. Returns false if the connection must be closed.
+/// Validates an event on a client's connection, such as the arrival of a request, by passing it from C to `Check::ask`. Returns
+/// false if the connection must be closed.
 ///
 /// # Safety
-/// `data` came from `take` and was not left yet; the glue asks on one thread at a time. `bytes` are `size` readable bytes.
+/// `data` came from `take` and has not been passed to `left`. The C code calls this function on one thread at a time. `bytes` are
+/// `size` readable bytes.
 pub(super) unsafe extern "C" fn check(
     data: *mut c_void,
     moment: sys::glue_moment,

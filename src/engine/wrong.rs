@@ -12,7 +12,7 @@ unsafe extern "C" {
 
 /// The `kind` argument that selects a deliberate heap buffer overread.
 const HEAP: c_int = 0;
-/// The `kind` argument that selects a deliberate data race.
+/// The `kind` argument that makes `dqlitepy_wrong` cause a deliberate data race, which a sanitizer must detect.
 const RACE: c_int = 1;
 /// The offset added to the `kind` argument to trigger the same bug in C instead of Rust (vendor/glue/node/sanitizer_check.c).
 const C: c_int = 10;

@@ -16,17 +16,20 @@ use std::path::{Path, PathBuf};
 
 use super::marker::{self, Content};
 
-/// The identity of the database that a marker file names, as far as this host can tell without asking the cluster.
+/// Identifies a replicated database by its name and location, as read from a marker file (a text file that stands in for the
+/// database). The cluster is not asked to confirm these values.
 pub(super) struct Target {
     database: String,
-    /// The address of this host's node if the marker configures one. Otherwise, the sorted addresses of the cluster's members.
+    /// The addresses from the marker file (the text file that names the replicated database): that of this host's node if the
+    /// file configures one, or else those of the cluster's members, sorted.
     addresses: Vec<String>,
     pub(super) dir: Option<PathBuf>,
 }
 
 impl Target {
-    /// Returns the identity of the database that the marker file at `path` names. Returns None if the marker has no address, or
-    /// declares itself an intended duplicate (`alias = yes`).
+    /// Returns the identity of the database that the marker (a text file that stands in for a SQLite file) at `path` names.
+    /// Returns None if the marker has no address, or if it sets `alias = yes`, which allows it to name the same database as
+    /// another marker.
     pub(super) fn of(path: &Path, content: &Content) -> Option<Self> {
         let addresses = content.get("address").or(content.get("cluster"))?.split(',');
         let mut addresses: Vec<String> = addresses.map(|address| address.trim().to_owned()).collect();
@@ -40,7 +43,7 @@ impl Target {
         })
     }
 
-    /// Returns true if `path` is a marker file that names this database.
+    /// Returns true if `path` is a marker file (a text file that stands in for a replicated database) for this database.
     pub(super) fn is_named_by(&self, path: &Path) -> bool {
         let other = marker::read(path).and_then(|content| Self::of(path, &content.ok()?));
         other.is_some_and(|other| {
@@ -54,8 +57,8 @@ impl Target {
         })
     }
 
-    /// Records on disk that the marker file at `path` names this database. Returns a warning instead if another marker is already
-    /// recorded for the database. `user` is this process's user id.
+    /// Records on disk that the marker file (a text file that stands in for a SQLite file) at `path` names this database. Returns
+    /// a warning instead if another marker is already recorded for the database. `user` is this process's user id.
     pub(super) fn record(&self, path: &Path, user: u32) -> Option<String> {
         let mut hasher = DefaultHasher::new();
         (&self.database, self.addresses.first()).hash(&mut hasher);
@@ -100,8 +103,8 @@ fn read(record: &Path) -> Option<PathBuf> {
     Some(OsString::from_vec(fs::read(record).ok()?).into())
 }
 
-/// Creates and returns the user's private directory in /tmp, which records the marker file of each database. Returns None if that
-/// path is not a directory owned by `user`.
+/// Creates and returns the user's private directory in /tmp, or returns None if that path is not a directory owned by `user`. For
+/// each replicated database, the directory records the path of its marker (the text file that applications open in its place).
 fn private_folder(user: u32) -> Option<PathBuf> {
     // Not TMPDIR, which differs between the processes that have to find each other.
     let folder = PathBuf::from(format!("/tmp/dqlitepy-markers-{user}"));

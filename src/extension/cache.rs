@@ -25,8 +25,8 @@ impl State {
         self.epoch == other.epoch
     }
 
-    /// Returns the database version that `update` describes, with `epoch` copied from `self`. `Cache::learn` may return a newer
-    /// version than `update`; call this on its result to get back to the version of `update`.
+    /// Returns a state with the log position and the last change of `update`, and with the `epoch` of `self`. Callers need it
+    /// because `Cache::learn` returns the newest known state, which may be newer than `update`.
     pub(super) fn back_at(self, update: &Update<'_>) -> Self {
         Self {
             position: update.position,
@@ -44,7 +44,7 @@ impl State {
 }
 
 struct Entry {
-    /// The Raft log index from which this content is valid.
+    /// The earliest Raft log index at which the page is known to have the cached content.
     since: u64,
     page: Box<Page>,
 }
@@ -52,8 +52,8 @@ struct Entry {
 #[derive(Default)]
 pub(super) struct Cache {
     state: State,
-    /// The id of the change history (`Position::lineage`) that the leader and the local replica each last reported, indexed by
-    /// `Source`. A new id may mean a different Raft log, so the cache is then reset.
+    /// The last `Position::lineage` received from the leader and from the local replica, indexed by `Source`. It is the random id
+    /// of that node's record of page changes. The cache is reset when the id changes, because the Raft log may be another one.
     lineages: [u64; 2],
     /// The cached pages, indexed by page number. When the database shrinks, the pages beyond its new end are dropped. They could
     /// otherwise become stale unnoticed, because nodes would not report them as changed if the database grew again.
@@ -68,8 +68,8 @@ impl Cache {
         self.state
     }
 
-    /// Updates the cache with `update`, which lists the pages changed since the version `asked`. Returns the newest version that
-    /// the cache knows. The result is newer than `update` if another thread has updated the cache meanwhile.
+    /// Updates the page cache with `update`, which lists the pages changed since the database state `asked`. Returns the newest
+    /// database state that the cache knows. That state is newer than `update` if another thread has updated the cache meanwhile.
     pub(super) fn learn(&mut self, asked: &State, source: Source, update: &Update<'_>) -> State {
         let (now, known) = (update.position, self.state);
         let lineage = std::mem::replace(&mut self.lineages[source as usize], now.lineage);
@@ -106,8 +106,8 @@ impl Cache {
         self.state
     }
 
-    /// Applies this process's commit of `pages` on top of `base`, after which the database has `size` pages. Returns the state
-    /// right after the commit.
+    /// Updates the cache after this process has committed `pages` on top of the database state `base`. `size` is the database's
+    /// new page count. Returns the database state right after the commit.
     pub(super) fn learn_own(
         &mut self,
         base: &State,
@@ -131,7 +131,7 @@ impl Cache {
         self.state
     }
 
-    /// Returns page `number` as of `state`, if that version of the page is cached.
+    /// Returns the content that page `number` has in the database version `state`, or None if that content is not cached.
     pub(super) fn get(&self, number: u32, state: &State) -> Option<&Page> {
         let entry = self.pages.get(number as usize)?.as_ref()?;
         let is_valid = state.epoch == self.state.epoch
@@ -139,7 +139,8 @@ impl Cache {
         (is_valid || state.has_content_of(&self.state)).then_some(&entry.page)
     }
 
-    /// Caches consecutive pages that were read in `state`. Returns false, and caches nothing, if the database has changed since.
+    /// Caches `pages`, numbered from `first`, which were read from the database version `state`. Returns false, and caches
+    /// nothing, if the database has changed since that version.
     pub(super) fn put(&mut self, first: u32, pages: &[Page], state: &State) -> bool {
         let is_current = state.has_content_of(&self.state);
         for (number, page) in (first..=u32::MAX).zip(pages).filter(|_| is_current) {

@@ -33,8 +33,8 @@ pub(super) struct Database {
     pub(super) cache: Mutex<Cache>,
 }
 
-/// A session, paired with the value that `Keeper::changes` had when the session was created. If `Keeper::changes` is higher now,
-/// the process has switched to another connector since, and the session is outdated.
+/// A session, paired with the value of `Keeper::changes` at the session's creation. That counter grows whenever this process
+/// changes how it reaches the cluster, which makes the session outdated.
 pub(super) struct Session(Box<PagedSession>, u64);
 
 impl Deref for Session {

@@ -1,14 +1,14 @@
-//! Creates the data directory of the node that a marker file configures.
+//! Creates the data directory of a node that is configured in a marker file (a text file that names a replicated database).
 //!
-//! The `dqlitepy` CLI also compiles this file (shell/src/commands/marker), so it uses only the standard library.
+//! The `dqlitepy` CLI also compiles this module (shell/src/commands/marker), so the module uses only the standard library.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
 use std::path::Path;
 
-/// Opens the directory, and creates it and its parents if they are missing. If run as root, gives each new directory the owner of
-/// its parent, so that the application's user can still access it.
+/// Opens the directory `dir`, first creating it and its parents if they are missing. If the process runs as root, each new
+/// directory gets the owner of its parent, so that the application's user can still access it.
 pub(super) fn open(dir: &Path) -> io::Result<File> {
     let parent = match (File::open(dir), dir.parent()) {
         (Err(error), Some(parent)) if error.kind() == io::ErrorKind::NotFound => parent,

@@ -1,13 +1,13 @@
 //! Preserves the order of write transactions when another process on this host takes over running the node.
 //!
-//! The write lock is lost when the node's process exits. The lock's owner reacquires it from the restarted node, but loses its
-//! transaction if another writer gets it first. So the writers on a host announce their transactions, and wait for transactions
-//! that began before the restart. Correctness does not depend on this waiting, because the leader alone decides what is
-//! committed.
+//! When the node's process exits, a writer in another process loses the database's write lock. That writer asks the restarted
+//! node for the lock again, but its transaction fails if another writer gets the lock first. So the writers on a host announce
+//! their transactions, and wait for transactions that began before the restart. Correctness does not depend on this waiting,
+//! because the leader alone decides what is committed.
 //!
-//! An announcement is a shared byte-range lock on the data directory, so it ends with its process. The offset of the locked byte
-//! encodes a timestamp: the time at which the writer asks for the write lock. The node's process publishes the node's start time
-//! in the same way, at the offset `STARTS` plus that time.
+//! A writer announces a transaction with a shared lock on one byte of the data directory, which the kernel releases if the writer
+//! exits. The byte's offset is a timestamp: the time at which the writer asks for the write lock. The node's process publishes
+//! the node's start time in the same way, at the offset `STARTS` plus that time.
 
 use std::fs::File;
 use std::io;
@@ -59,7 +59,8 @@ impl Handover {
         sys::share_bytes(&self.holds, at..at + 1);
     }
 
-    /// Announces a write transaction to the other processes on this host. Call it before asking for the write lock.
+    /// Announces a write transaction to the other processes on this host, until the returned guard is dropped. Call it before
+    /// asking for the write lock.
     pub(super) fn announce_writer(self: &Arc<Self>) -> Turn {
         let time = self.now();
         sys::share_bytes(&self.holds, time..time + 1);
@@ -90,8 +91,8 @@ impl Handover {
 }
 
 impl Turn {
-    /// Checks that this writer may keep the write lock that it was just granted. Returns None if it must yield to a transaction
-    /// that began before the node's last start.
+    /// Checks whether this writer may keep the write lock that it was just granted, and returns its guard if so. Returns None if
+    /// another write transaction on this host began before the node's last restart, and so must get the lock back first.
     pub(super) fn confirm(mut self) -> Option<Self> {
         let Some(start) = self.handover.node_start() else {
             return Some(self);

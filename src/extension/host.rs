@@ -1,5 +1,5 @@
-//! Describes what a replicated file needs to know about the host (the application's own SQLite connection), and classifies the
-//! running statement.
+//! Defines `Host`, through which the SQLite extension inspects the application's SQLite connection that has opened a replicated
+//! database. Also classifies the statement that this connection is running.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub(crate) trait Host {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     Main,
-    /// The main database, through a VFS that is stacked above ours.
+    /// The file is the connection's main database, and SQLite accesses it through another VFS that wraps this extension's VFS.
     Stacked,
     Attached,
 }
@@ -48,7 +48,8 @@ pub(super) enum Intent {
     Read,
     /// The statement is certain to ask for the write lock.
     Write,
-    /// The statement may write, or only read: it may write to another database, or find that there is nothing to do.
+    /// The statement may or may not write to this database. For example, it may write only to another attached database, or find
+    /// nothing to change.
     Unknown,
     /// The statement is a VACUUM. Plain VACUUM writes to the database, but VACUUM INTO only reads it.
     Vacuum,

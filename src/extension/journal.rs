@@ -17,7 +17,8 @@ pub(crate) struct Journal {
     tail: Vec<u8>,
 }
 
-/// Maps a byte range of the journal to its first block: (block number, offset in the block, bytes of the range in the block).
+/// Finds the page-sized block in which a byte range of the journal starts. Returns (block number, offset in that block, number
+/// of the range's bytes that lie in that block).
 fn locate(position: usize, length: usize) -> (u32, usize, usize) {
     let offset = position % PAGE_SIZE;
     ((position / PAGE_SIZE) as u32, offset, length.min(PAGE_SIZE - offset))

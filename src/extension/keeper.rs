@@ -35,22 +35,26 @@ static KEEPERS: PerProcess<Mutex<Vec<Arc<Keeper>>>> = PerProcess::new();
 /// Manages how this process reaches one cluster: through an in-process node, or as a network client. A `Keeper` is never dropped.
 pub(super) struct Keeper {
     cluster: Cluster,
-    /// The current connector or the node's startup error. None while the node starts for the first time.
+    /// The connector through which this process currently reaches the cluster, or the error with which the in-process node failed
+    /// to start. None while that node starts for the first time.
     route: Mutex<Option<Result<Arc<Connector>>>>,
     decided: Condvar,
-    /// The number of times that the connector in `route` has changed. Sessions are recreated after each change.
+    /// The number of times that `route`, this process's way of reaching the cluster, has been set. Sessions are recreated after
+    /// each change.
     changes: AtomicU64,
     /// The value of `changes` right after this process's node last stopped. Sessions created at a lower value still use the
     /// stopped node.
     ended: AtomicU64,
-    /// The coordination of this host's writers across node restarts. Unset if this process cannot open the data directory.
+    /// The file locks with which the writers on this host keep their order when the node restarts in another process. Unset if
+    /// this process cannot open the data directory.
     handover: OnceLock<Arc<Handover>>,
     /// The error that prevents this process from running the configured node, if any.
     obstacle: OnceLock<Error>,
 }
 
 impl Keeper {
-    /// Returns the keeper for `cluster`, creating it if necessary. Does not wait for the node to start.
+    /// Returns the object that manages this process's access to `cluster`, creating it if necessary. If the process is configured
+    /// to run a node of that cluster, this call does not wait for the node to start.
     pub(super) fn of(cluster: &Cluster) -> Result<Arc<Self>> {
         let mut all = KEEPERS.get().lock();
         if let Some(known) = all.iter().find(|known| known.cluster == *cluster) {
@@ -84,8 +88,8 @@ impl Keeper {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Returns true if this process's node has stopped since a session was created. `route` is the value that `Keeper::changes`
-    /// had at the session's creation.
+    /// Returns true if this process's node has stopped since a given SQL session was created. Pass as `route` the value that
+    /// `Keeper::changes` returned when that session was created.
     pub(super) fn has_ended(&self, route: u64) -> bool {
         route < self.ended.load(Ordering::Acquire)
     }
@@ -191,9 +195,10 @@ impl Keeper {
         Ok(())
     }
 
-    /// Waits until this process wins the file lock on the data directory, and then keeps the node running. Never returns. The
-    /// directory lock decides which process runs the node. The engine's own lock file is unsuitable for this, because the engine
-    /// binds the node's port before it locks that file.
+    /// Waits until this process gets the file lock on the data directory, and then keeps the node running. Never returns.
+    ///
+    /// That lock decides which process runs the node. The engine's own lock file cannot decide this, because the engine binds the
+    /// node's port before locking that file.
     fn keep(self: &Arc<Self>, node: &Node, directory: &File, client: &Arc<Connector>) {
         // Where directories cannot be locked, the processes compete for the engine's lock.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {

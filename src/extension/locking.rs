@@ -25,10 +25,11 @@ const QUEUED: Duration = Duration::from_micros(200);
 pub(super) struct Locking {
     is_read_only: bool,
     reads_may_be_stale: bool,
-    /// The SQL checksum of the statement that began the current transaction. None for a read-only statement in autocommit mode.
+    /// A checksum of the SQL text of the statement that began the current transaction, used to recognize a retry of that
+    /// statement. None for a read-only statement in autocommit mode.
     opener: Option<u32>,
-    /// The SQL checksum (see `opener`) of the last transaction that failed with BUSY_SNAPSHOT. A retry of that statement takes
-    /// the write lock up front.
+    /// The checksum of the SQL statement that began the last transaction that failed with BUSY_SNAPSHOT. If the same statement
+    /// begins another transaction, that transaction counts as a retry and takes the write lock at its start.
     outrun: Option<u32>,
     turn: Option<Turn>,
     patience: Patience,
@@ -105,8 +106,9 @@ impl Locking {
     }
 }
 
-/// Takes the write lock by calling `take`, and returns the result with the guard that announces the transaction. If a transaction
-/// from before the node's last start is still open, calls `release`, waits for that transaction, and retries.
+/// Takes the write lock by calling `take`. Returns the result of `take`, and a guard that tells the other processes on this host
+/// about the open write transaction. A transaction that lost the lock in a restart of the node has priority: if one is still
+/// open, this function calls `release`, waits for that transaction to end, and retries.
 fn in_turn<T>(
     database: &Database,
     mut wait: Wait,
@@ -137,8 +139,8 @@ fn in_turn<T>(
 /// The state of a connection's waits for the write lock, which predicts whether the next attempt will have to queue.
 #[derive(Default)]
 struct Patience {
-    /// Whether the last write transaction had to wait for the lock. If so, the next one joins the leader's queue on its first
-    /// attempt.
+    /// Whether the last write transaction had to wait for the write lock. If so, the next transaction asks the leader to wait for
+    /// the lock right away, instead of first trying without waiting.
     expects_queue: bool,
 }
 

@@ -17,11 +17,13 @@ use crate::net::fork::{Inherited, PerProcess};
 use crate::net::sys;
 use crate::node;
 
-/// The marker files that this process has opened, by path. A forked child inherits the map.
+/// The marker files (text files that name a replicated database) that this process has opened, by path. A forked child inherits
+/// the map.
 static OPENED: Inherited<Arc<BTreeMap<Arc<Path>, Arc<Opened>>>> = Inherited::new();
 static CHANGING: PerProcess<Mutex<()>> = PerProcess::new();
 
-/// The settings that a marker file had when it was last opened, and the warnings that were logged for it.
+/// The settings that a marker file (a text file that names a replicated database) had when it was last opened, and the warnings
+/// that were logged then.
 struct Opened {
     settings: Vec<(String, String)>,
     warning: String,
@@ -36,7 +38,8 @@ pub(crate) trait Opener {
     fn warn(&self, message: &str);
 }
 
-/// Returns the settings in the marker file at `path`, or None if SQLite may open the path as an ordinary file.
+/// Returns the settings in the marker file (a text file that stands in for a replicated database) at `path`. Returns None if
+/// SQLite may open the path as an ordinary file.
 pub(crate) fn look_up(path: &Path, opener: &dyn Opener) -> Option<Result<Settings>> {
     let size = match fs::metadata(path) {
         Ok(found) if found.is_file() => found.len(),
@@ -64,12 +67,13 @@ pub(crate) fn look_up(path: &Path, opener: &dyn Opener) -> Option<Result<Setting
     Some(settings.map_err(|error| error.at(format!("the marker {}", path.display()))))
 }
 
-/// Returns true if `path` was a marker file (see `marker`) when this process last opened it.
+/// Returns true if `path` was a marker file (a text file that names a replicated database) when this process last opened it.
 pub(crate) fn was_marker(path: &Path) -> bool {
     opened(path).is_some()
 }
 
-/// Returns the warnings that were logged when the marker file at `path` was opened, or an empty string.
+/// Returns the warnings that were logged when the marker file (a text file that names a replicated database) at `path` was
+/// opened, or an empty string.
 pub(crate) fn warning_about(path: &Path) -> String {
     opened(path).map(|it| it.warning.clone()).unwrap_or_default()
 }
@@ -122,9 +126,9 @@ fn accept(path: &Path, content: Content, opener: &dyn Opener) -> Result<Settings
     Ok(settings)
 }
 
-/// Fails if the marker file would start a node in an empty data directory by mistake, for example after it was moved. Returns a
-/// warning instead if it cannot tell whether the empty directory is intended. `origin` is the marker's original path, if that
-/// differs from `path`.
+/// Checks the marker file at `path`, a text file that points to a replicated database. Fails if the marker would start a node in
+/// an empty data directory by mistake, for example because the marker was moved. Returns a warning instead if the empty directory
+/// may be intended. `origin` is the marker's original path, if that differs from `path`.
 fn check_dir(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Option<String>> {
     let has_node = |dir: &Path| !matches!(dir.join("info.yaml").try_exists(), Ok(false));
     let Some(dir) = content.dir(path).filter(|dir| !has_node(dir)) else {
@@ -162,8 +166,9 @@ fn check_dir(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Op
     Ok(None)
 }
 
-/// Fails if the marker file at `path` is a copy of another marker that still exists on this host. Returns a warning instead if
-/// the two markers may share their database on purpose.
+/// Checks whether another marker file on this host names the same database as the one at `path`. Fails if `path` is a copy of the
+/// marker at `origin`, and that marker still exists and names this database. Returns a warning instead if the two markers may
+/// share their database on purpose.
 fn check_aliases(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Option<String>> {
     let Some(target) = Target::of(path, content) else {
         return Ok(None);

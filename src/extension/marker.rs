@@ -5,26 +5,29 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The prefix of a marker file's first line. The format version follows it.
+/// The start of the first line of a marker file (a text file that names a replicated database). The format version
+/// follows this prefix.
 pub(super) const PREFIX: &str = "dqlitepy marker ";
 pub(super) const VERSION: &str = "1";
 pub(super) const LONGEST: u64 = 16 << 10;
-/// The prefixes of the lines that record a marker file's original path. The lines are comments, so that libdqlitepy 0.2 can still
-/// parse the file.
+/// The prefixes of the lines that record the original path of a marker file (a text file that names a replicated database). The
+/// lines are comments, so that libdqlitepy 0.2 can still parse the file.
 pub(super) const WRITTEN_AT: &str = "# dqlitepy wrote this marker at ";
 pub(super) const CONVERTED_AT: &str = "# dqlitepy converted the database at ";
 
-/// The result of parsing a marker file: its content, or an error message.
+/// The result of parsing a marker file (a text file that names a replicated database): its content, or an error message.
 pub(super) type Parsed = Result<Content, String>;
 
 #[derive(Default)]
 pub(super) struct Content {
     pub(super) settings: Vec<(String, String)>,
-    /// (Key, warning) for each setting whose value looks like a mistake, such as an unexpanded variable or a trailing comment.
+    /// A pair of the setting's key and a warning, for each setting whose value looks like a mistake, such as an unexpanded
+    /// variable or a trailing comment.
     pub(super) doubts: Vec<(String, String)>,
     /// The path at which the marker file was originally written, if the file records it.
     pub(super) origin: Option<PathBuf>,
-    /// Whether the marker file replaced an existing SQLite database, so that the replicated database started with content.
+    /// Whether this marker (a text file that names a replicated database) replaced an existing SQLite file, whose content became
+    /// the replicated database's initial content.
     pub(super) is_converted: bool,
 }
 
@@ -34,7 +37,7 @@ impl Content {
         found.map(|(_, value)| value.as_str())
     }
 
-    /// Returns the database's name: the `database` setting, or else the file name of the marker's `path`.
+    /// Returns the database's name: the marker file's `database` setting, or else the last component of that file's `path`.
     pub(super) fn database<'a>(&'a self, path: &'a Path) -> &'a str {
         let name = self.get("database").or_else(|| path.file_name()?.to_str());
         name.unwrap_or_default()
@@ -46,21 +49,23 @@ impl Content {
     }
 }
 
-/// Returns true if a file of this size can be a marker file but not a SQLite database. A file of any other size may be a
-/// database, so it must be opened only through SQLite: closing any descriptor of a database drops the process's locks on it.
+/// Returns true if a file of this size can be a marker file (a text file that names a replicated database) but not a SQLite
+/// database. Open a file of any other size only through SQLite, because it may be a database, and closing any descriptor of a
+/// database drops the process's locks on that database.
 pub(super) fn has_usual_size(size: u64) -> bool {
     !size.is_multiple_of(512) && size <= LONGEST
 }
 
-/// Reads and parses the marker file at `path`. Returns None if the file is not a marker, or if its size fails `has_usual_size`.
+/// Reads and parses the marker at `path`: a text file that stands in for a SQLite file and names a replicated database. Returns
+/// None if the file is unreadable or not a marker. A file whose size fails `has_usual_size` yields None without being opened.
 pub(super) fn read(path: &Path) -> Option<Parsed> {
     let found = fs::metadata(path).ok()?;
     (found.is_file() && has_usual_size(found.len())).then_some(())?;
     parse(&fs::read(path).ok()?)
 }
 
-/// Parses the content of a marker file. Returns None if it is not a marker. For a long file, the first `LONGEST + 1` bytes
-/// suffice.
+/// Parses `bytes` as a marker file: a text file that names a replicated database. Returns None if the file is of another
+/// kind. The caller need not pass more than the file's first `LONGEST + 1` bytes.
 pub(super) fn parse(bytes: &[u8]) -> Option<Parsed> {
     let text = decode(bytes).filter(|text| !text.starts_with("SQLite format 3\0"))?;
     let lines = text.split(if text.contains('\n') { '\n' } else { '\r' });

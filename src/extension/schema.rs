@@ -15,7 +15,7 @@ pub(super) type ReadPage<'a> = &'a mut dyn FnMut(u32, &mut Page) -> Result<()>;
 /// The schema cookie that one connection sees.
 #[derive(Default)]
 pub(super) struct Cookie {
-    /// The cookie stored in the database. SQLite sees this value plus `offset`.
+    /// The schema cookie (schema version number) stored in the database header. SQLite sees this value plus `offset`.
     stored: u32,
     offset: u32,
     /// The last database version that the connection has seen.
@@ -34,9 +34,9 @@ impl Cookie {
         shown.wrapping_sub(self.offset)
     }
 
-    /// Moves to the database version `state`, written by another connection. That version has the schema cookie `stored` and
-    /// `size` pages. If the database may have been replaced by one with another schema or cookie, this raises the cookie that
-    /// SQLite sees, to force a schema reload.
+    /// Records that this connection reads the database version `state`, which another connection has written. That version has
+    /// the schema cookie `stored` and `size` pages. If the database may have been replaced, and its schema or cookie differs,
+    /// raises the cookie that SQLite sees, so that SQLite reloads the schema.
     pub(super) fn follow(&mut self, state: State, stored: u32, size: u32, read: ReadPage<'_>) -> Result<()> {
         let may_repeat = self.state.is_some_and(|seen| !seen.has_history_of(&state));
         if may_repeat || stored != self.stored || self.checksum.is_none() {
@@ -51,8 +51,8 @@ impl Cookie {
         Ok(())
     }
 
-    /// Advances to the version `state` created by this connection's own commit. SQLite already has that schema, so no reload is
-    /// forced.
+    /// Records the database version `state` and the schema cookie `stored` after this connection's own commit. Does not force a
+    /// schema reload, because SQLite already knows the schema that it has written.
     pub(super) fn follow_own(&mut self, state: State, stored: u32, size: u32, read: ReadPage<'_>) {
         if stored != self.stored {
             (self.stored, self.checksum) = (stored, schema_checksum(size, read).ok());

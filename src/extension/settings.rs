@@ -1,4 +1,5 @@
-//! Reads the name and the settings of a replicated database from a URI or a marker file.
+//! Reads the name and the settings of a replicated database from a URI or a marker file (a text file that the application opens
+//! in place of a SQLite file).
 
 use std::path::{Path, PathBuf};
 
@@ -22,7 +23,7 @@ const NODE_KEYS: [&str; 8] = [
     "idle_transaction_timeout_ms",
     "slow_statement_ms",
 ];
-/// The settings that also apply to a process without a node.
+/// The keys of the settings that apply to every process, even one that runs no node and is only a client.
 const CLIENT_KEYS: [&str; 8] = [
     "database",
     "cluster",

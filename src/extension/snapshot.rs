@@ -1,4 +1,5 @@
-//! A connection's database snapshot, kept while SQLite holds a lock. A writer's snapshot also holds the cluster's write lock.
+//! Keeps a connection's view of a database fixed while SQLite holds a lock on it. For a writer, this snapshot also holds the
+//! database's write lock on the leader.
 
 use std::time::Duration;
 
@@ -25,16 +26,17 @@ pub(super) struct Snapshot {
     pub(super) state: State,
     /// The database's size in pages, or 0 until page 1 has been read.
     size: u32,
-    /// The read-ahead state: the page number after the last fetch, and that fetch's page count. Each sequential fetch doubles the
-    /// count.
+    /// The read-ahead state: the number of the page that follows the pages last fetched from the node, and how many pages were
+    /// fetched. If the next fetch starts at or just after that page, it asks for twice as many pages, up to `MOST_FETCHED`.
     read_ahead: (u32, u32),
-    /// The last fetch (first page number and pages), kept here if the shared cache rejected it as outdated.
+    /// The pages last fetched from the node, with the number of the first one. They are kept here only if the process's shared
+    /// page cache has rejected them because the database has changed since this snapshot.
     fetched: (u32, Vec<Page>),
 }
 
 impl Snapshot {
-    /// Takes a snapshot that is as fresh as the configured read mode requires. If `lock_wait` is Some, also takes the write lock,
-    /// and the snapshot is of the latest version.
+    /// Takes a snapshot of the database for one transaction. If `lock_wait` is Some, also takes the write lock, and the snapshot
+    /// has the latest committed data. Otherwise the configured read mode decides how stale the snapshot may be.
     pub(super) fn take(database: &Database, lock_wait: Option<Wait>) -> Result<Self> {
         let deadline = database.deadline();
         let mut session = database.take_session(deadline)?;

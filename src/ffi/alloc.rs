@@ -19,9 +19,8 @@ static MALLOC: Malloc = Malloc;
 /// The alignment that malloc guarantees. Larger alignments use an aligned allocation.
 const NATURAL: usize = 16;
 
-/// The size threshold for large buffers. A buffer that grows to this size is given a capacity of at least `ROOM` bytes.
-/// `render::text` relies on this behavior. The unused capacity takes no physical memory unless the application has called
-/// mlockall.
+/// The size in bytes at which a growing buffer is given a capacity of at least `ROOM` bytes. Unused capacity takes no physical
+/// memory unless the application has called mlockall. `render::text` relies on this threshold to grow its buffer without copying.
 const LARGE: usize = 1 << 20;
 
 /// The minimum capacity of a large buffer, in bytes. The value exceeds glibc's DEFAULT_MMAP_THRESHOLD_MAX, so glibc allocates the
@@ -178,8 +177,8 @@ pub(super) fn handed_over(bytes: Vec<u8>) -> Result<*mut c_char> {
     Ok(text)
 }
 
-/// Copies bytes that lie in the emergency memory reserve into a malloc block that the caller can free. Returns NULL if memory
-/// runs out.
+/// Copies `bytes` into a new malloc block that the C caller can free. Used for bytes that were allocated from the library's
+/// out-of-memory reserve instead of malloc. Returns NULL if malloc fails.
 #[cold]
 fn from_reserve(bytes: &[u8]) -> *mut c_char {
     let block = reserve::host_malloc(bytes.len());

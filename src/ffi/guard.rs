@@ -38,8 +38,8 @@ pub(super) fn guard_always(body: impl FnOnce() -> Result<()>) -> c_int {
     guard_code(|| body().map(|()| ret::DQLITEPY_OK))
 }
 
-/// Runs the body of an exported function that chooses its own success code, even if memory is low. Converts an error to a C
-/// return code.
+/// Runs the body of an exported function, even if memory is low. Returns the code that `body` returns on success, or else the C
+/// return code for its error.
 pub(super) fn guard_code(body: impl FnOnce() -> Result<c_int>) -> c_int {
     // Without memory for the message the code has to be enough.
     if !reserve::thread_is_ready() {

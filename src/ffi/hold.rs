@@ -12,10 +12,10 @@ use crate::node::Node;
 /// does not affect sessions opened with dqlitepy_session_open, databases that are already open, or membership requests. Call this
 /// function on every member that may become the leader.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param exception NUL-terminated UTF-8: one database that clients may still open, or "" for none
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.3.0
 ///
 /// # Safety

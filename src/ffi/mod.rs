@@ -79,7 +79,7 @@ pub struct dqlitepy_value {
     pub size: u64,
 }
 
-/// The result of a request to a queue.
+/// The result of an asynchronous request that was submitted to a queue, as returned by dqlitepy_queue_poll.
 #[repr(C)]
 pub struct dqlitepy_completion {
     /// The token that the caller gave with the request.
@@ -97,7 +97,7 @@ pub struct dqlitepy_completion {
     /// The number of changed rows, as in `rows_affected_out` of dqlitepy_session_exec. For a batch, this is the total.
     pub rows_affected: i64,
     /// The number of SQL bytes that a prepare request consumed, as in `tail_out` of dqlitepy_session_prepare. For
-    /// dqlitepy_queue_session_await_change, the database's new version.
+    /// dqlitepy_queue_session_await_change, the database's new version, as in `version_out` of dqlitepy_session_await_change.
     pub tail: u64,
 }
 

@@ -140,8 +140,8 @@ pub extern "C" fn dqlitepy_node_recover(handle: dqlitepy_handle) -> c_int {
     })
 }
 
-/// Starts a member of a cluster at a new address, for example after a new DHCP lease or in a new container. Call it once
-/// instead of dqlitepy_node_start.
+/// Starts a member of a cluster at a new address, for example after a new DHCP lease or in a new container. Call this function
+/// once instead of dqlitepy_node_start.
 ///
 /// Create the handle with the new address. The leader updates the address in the cluster's membership; the node keeps its data
 /// and its id, and gets its role back when it has caught up. The node looks for the leader at the addresses in the data directory
@@ -149,7 +149,7 @@ pub extern "C" fn dqlitepy_node_recover(handle: dqlitepy_handle) -> c_int {
 /// interrupted call can be repeated. A node that is the only member of its cluster does not need this function:
 /// dqlitepy_node_start accepts its new address.
 ///
-/// @param handle the node, which must not run
+/// @param handle a node that is not running
 /// @note Blocks as dqlitepy_node_start.
 /// @return as dqlitepy_node_start; DQLITEPY_MISUSE also if a node answers at the old address, no other member is known,
 ///   or the node is no longer a member

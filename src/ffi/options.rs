@@ -43,10 +43,10 @@ pub const DQLITEPY_STORAGE_FILE: c_int = 2;
 /// With a host name the node listens on all addresses that the name has on this host. Connections to the advertised address must
 /// reach this listener. Joining a cluster fails while another node answers at the advertised address.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param address NUL-terminated UTF-8 "host:port"; port 0 means the port of the node's address
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.1.0
 ///
 /// # Safety
@@ -66,10 +66,10 @@ pub unsafe extern "C" fn dqlitepy_node_set_bind_address(handle: dqlitepy_handle,
 /// If moving the files aside would lose log entries and the cluster has no other voter, the start fails regardless of this
 /// setting. A write that a crash left incomplete does not count as damage.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param enabled 0 or another value
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_auto_recovery(handle: dqlitepy_handle, enabled: c_int) -> c_int {
@@ -81,10 +81,10 @@ pub extern "C" fn dqlitepy_node_set_auto_recovery(handle: dqlitepy_handle, enabl
 
 /// Sets the busy timeout: how long a write on this node waits for another connection's transaction to end.
 ///
-/// @param handle a node that does not run
-/// @param msecs milliseconds (default: 5000); 0: it does not wait
+/// @param handle a node that is not running
+/// @param msecs milliseconds (default: 5000); 0: a write does not wait
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_busy_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
@@ -96,10 +96,10 @@ pub extern "C" fn dqlitepy_node_set_busy_timeout(handle: dqlitepy_handle, msecs:
 
 /// Sets whether snapshots are compressed with LZ4 (default: 1).
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param enabled 0 or another value
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_snapshot_compression(handle: dqlitepy_handle, enabled: c_int) -> c_int {
@@ -115,10 +115,10 @@ pub extern "C" fn dqlitepy_node_set_snapshot_compression(handle: dqlitepy_handle
 /// Use the same value on every member. A partitioned leader keeps answering reads until its own election timeout expires. If
 /// another member's timeout were shorter, a new leader could be elected earlier, and those reads could be stale.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param ms milliseconds, 1 to 3600000. Without this call, elections begin after 3 s and heartbeats come every 0.5 s
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_network_latency_ms(handle: dqlitepy_handle, ms: c_uint) -> c_int {
@@ -135,10 +135,10 @@ pub extern "C" fn dqlitepy_node_set_network_latency_ms(handle: dqlitepy_handle, 
 
 /// Sets the timeout of calls on the node. Starting and stopping have their own timeouts.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
@@ -183,10 +183,10 @@ pub extern "C" fn dqlitepy_node_set_stop_timeout(handle: dqlitepy_handle, msecs:
 /// The cluster works while more than half of its voters are reachable, so odd numbers from 3 on are best: 2 voters
 /// tolerate no failure, 3 or 4 tolerate one, and 5 tolerate two. The log warns once about an even number.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param voters 1 or more (default: 3)
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_voters(handle: dqlitepy_handle, voters: c_uint) -> c_int {
@@ -204,10 +204,10 @@ pub extern "C" fn dqlitepy_node_set_voters(handle: dqlitepy_handle, voters: c_ui
 /// Sets the cluster's number of stand-bys: non-voting members that replicate the databases and can replace a failed voter.
 /// Further members are spares, which hold no data. Use the same number on every member.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param standbys the number (default: 3)
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_standbys(handle: dqlitepy_handle, standbys: c_uint) -> c_int {
@@ -220,10 +220,10 @@ pub extern "C" fn dqlitepy_node_set_standbys(handle: dqlitepy_handle, standbys: 
 /// Sets the failure domain of the node. Nodes that can fail together, in one rack for example, have the same number. The leader
 /// spreads voters and stand-bys (non-voting replicas) over the domains.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param domain any number (default: 0)
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_failure_domain(handle: dqlitepy_handle, domain: c_ulonglong) -> c_int {
@@ -236,10 +236,10 @@ pub extern "C" fn dqlitepy_node_set_failure_domain(handle: dqlitepy_handle, doma
 /// Sets the node's initial weight. When the leader assigns roles, it promotes the suitable node with the lowest weight and
 /// demotes the one with the highest. dqlitepy_client_set_weight overrides the weight until the node stops.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param weight any number (default: 0)
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_weight(handle: dqlitepy_handle, weight: c_ulonglong) -> c_int {
@@ -257,12 +257,12 @@ pub extern "C" fn dqlitepy_node_set_weight(handle: dqlitepy_handle, weight: c_ul
 /// DQLITEPY_BOOTSTRAP_UNANIMOUS, starting the first listed node of a new cluster blocks until all other listed nodes are starting
 /// too.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param mode DQLITEPY_BOOTSTRAP_AUTO (default), DQLITEPY_BOOTSTRAP_UNANIMOUS, DQLITEPY_BOOTSTRAP_NEVER, or, on one node
 ///   only, DQLITEPY_BOOTSTRAP_FORCE
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs). With DQLITEPY_BOOTSTRAP_NEVER,
-///   a node without data and without a list of others fails at start
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running). With
+///   DQLITEPY_BOOTSTRAP_NEVER, a node without data and without a list of others fails at start
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_bootstrap(handle: dqlitepy_handle, mode: c_int) -> c_int {
@@ -287,10 +287,10 @@ pub extern "C" fn dqlitepy_node_set_bootstrap(handle: dqlitepy_handle, mode: c_i
 /// An empty node then joins only that cluster and never creates one. A start with data of another cluster fails with
 /// DQLITEPY_INVALID. dqlitepy_node_recover gives a cluster a new id.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param cluster_id NUL-terminated, 32 hexadecimal digits, as dqlitepy_node_state and dqlitepy_client_status return them
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
 ///
 /// # Safety
@@ -307,23 +307,26 @@ pub unsafe extern "C" fn dqlitepy_node_set_cluster_id(handle: dqlitepy_handle, c
 
 /// Sets when the node writes a snapshot of its databases, and how many older log entries it keeps.
 ///
-/// In file mode a snapshot writes only the changed pages, and is also taken when the changed pages fill the memory set aside for
-/// them.
+/// With DQLITEPY_STORAGE_FILE, a snapshot writes only the changed pages. A snapshot is also taken when the changed pages fill the
+/// memory set aside for them.
 ///
-/// In memory mode each snapshot writes all databases. If you call this function, all log entries since the last snapshot stay in
-/// memory. If you do not, the library writes a snapshot in two cases: when the last snapshot and the log together are larger than
-/// the databases by a fifth plus an allowance of 8 to 40 MB, and when the log is larger than both the last snapshot and 64 MB.
-/// After such a snapshot, the log entries kept in memory total a sixteenth of the databases' size, between 32 and 256 MB, and
-/// number at most 8192. A lagging member catches up from the log if all entries that it lacks were kept. Otherwise it fetches the
-/// database pages that differ from its own.
+/// With DQLITEPY_STORAGE_MEMORY, each snapshot writes all databases. If you call this function, all log entries since the last
+/// snapshot stay in memory. If you do not call it, the library writes a snapshot in two cases:
 ///
-/// @param handle a node that does not run
+/// - The last snapshot and the log together exceed 120% of the databases' size plus an allowance of 8 to 40 MB.
+/// - The log is larger than both the last snapshot and 64 MB.
+///
+/// After such a snapshot, the node keeps at most 8192 log entries in memory. Their total size is limited to 1/16 of the
+/// databases' size, clamped to between 32 and 256 MB. A lagging member catches up from the log if all entries that it lacks were
+/// kept. Otherwise it fetches the database pages that differ from its own.
+///
+/// @param handle a node that is not running
 /// @param threshold log entries between two snapshots, 1 or more
 /// @param trailing entries before a snapshot that are kept: at least 4, and at least `threshold`
 /// @param strategy DQLITEPY_TRAILING_STATIC, or DQLITEPY_TRAILING_DYNAMIC, with which `trailing` is the maximum and
 ///   `threshold` the minimum
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_snapshot_params(
@@ -349,10 +352,10 @@ pub extern "C" fn dqlitepy_node_set_snapshot_params(
 
 /// Sets the block size for writing the Raft log to disk. Each write is padded to a multiple of this size.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param bytes a power of 2 from 512 to 262144 (default: what suits the file system)
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_block_size(handle: dqlitepy_handle, bytes: c_uint) -> c_int {
@@ -373,10 +376,10 @@ pub extern "C" fn dqlitepy_node_set_block_size(handle: dqlitepy_handle, bytes: c
 /// stalls if that thread is suspended during the statement. With 0, every statement runs on the node's own threads. Use 0 if the
 /// application, a sampling profiler or a debugger suspends individual threads.
 ///
-/// @param handle a node that does not run
-/// @param enabled 0 or another value
+/// @param handle a node that is not running
+/// @param enabled 0 to disable, any other value to enable
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_caller_threads(handle: dqlitepy_handle, enabled: c_int) -> c_int {
@@ -394,10 +397,10 @@ pub extern "C" fn dqlitepy_node_set_caller_threads(handle: dqlitepy_handle, enab
 /// what its leader sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the
 /// application that embeds the node needs more than about 30 MiB for itself.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param bytes at least 16 MiB; 0 (default): the limit of the process's cgroup, if it has one; ULLONG_MAX: no limit
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_memory_limit(handle: dqlitepy_handle, bytes: c_ulonglong) -> c_int {
@@ -414,10 +417,10 @@ pub extern "C" fn dqlitepy_node_set_memory_limit(handle: dqlitepy_handle, bytes:
 /// process in the other mode, dqlitepy_node_start fails with DQLITEPY_INVALID. A handle with DQLITEPY_STORAGE_DEFAULT joins a
 /// running node of either mode.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_storage(handle: dqlitepy_handle, mode: c_int) -> c_int {

@@ -16,15 +16,15 @@ use crate::pages::{PAGE_SIZE, Version};
 pub struct dqlitepy_page_run {
     /// The size of this struct in bytes. Later versions may add members at its end.
     pub size: u64,
-    /// The first half of this snapshot's version; `index` is the second. Pass both to the next dqlitepy_session_read_pages to get
-    /// only the pages that have changed.
+    /// The id of the database's change history. Together with `index` it forms this snapshot's version. Pass both to the next
+    /// dqlitepy_session_read_pages to get only the pages that have changed.
     pub lineage: u64,
     /// The index of the last Raft log entry that this snapshot includes.
     pub index: u64,
     /// The number of pages in the whole database. The caller must truncate a longer copy to this size.
     pub database_pages: u32,
-    /// A flag: 1 if the call delivers all pages, because the leader does not know the requested version; 0 if it delivers only
-    /// the changed pages.
+    /// A flag: 1 if dqlitepy_session_read_pages delivers all pages, because the leader does not know the database version that
+    /// the caller passed; 0 if it delivers only the pages that have changed since that version.
     pub is_complete: u32,
     /// The number of the first page in `bytes`.
     pub first_page: u32,
@@ -44,7 +44,7 @@ pub struct dqlitepy_page_run {
 pub type dqlitepy_pages_callback =
     Option<unsafe extern "C" fn(data: *mut c_void, run: *const dqlitepy_page_run) -> c_int>;
 
-/// Reads the pages of the session's database that have changed since a version, or all pages.
+/// Reads the pages of the session's database that have changed since an earlier call, or all pages.
 ///
 /// All pages belong to one snapshot, which has everything that was committed before the call and nothing of an open transaction.
 /// They arrive in rising order, and `take` is called at least once. The leader begins to track changed pages only when this
@@ -52,9 +52,9 @@ pub type dqlitepy_pages_callback =
 /// or restored.
 ///
 /// @param session the session, whose other calls wait until this one is done
-/// @param lineage from an earlier call; 0 for all pages
-/// @param index from the same call
-/// @param take gets the pages
+/// @param lineage the `lineage` member of a dqlitepy_page_run from the earlier call; 0 for all pages
+/// @param index the `index` member of the same dqlitepy_page_run
+/// @param take the callback that receives the pages
 /// @param data passed to `take`
 /// @note Blocks without an overall timeout, but fails when nothing arrives for the session's timeout. Writers continue; the
 ///   leader keeps their changes in memory until the call ends.

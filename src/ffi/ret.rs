@@ -76,8 +76,8 @@ pub const DQLITEPY_TEXT: c_int = 3;
 pub const DQLITEPY_BLOB: c_int = 4;
 /// Type of a value: NULL. Since 0.2.0.
 pub const DQLITEPY_NULL: c_int = 5;
-/// Type of a value: seconds since 1970, from an integer in a column declared DATETIME, DATE or TIMESTAMP, in the member
-/// `integer`. Since 0.2.0.
+/// Type of a value: an integer from a column declared DATETIME, DATE or TIMESTAMP. The member `integer` holds it as seconds
+/// since 1970. Since 0.2.0.
 pub const DQLITEPY_UNIXTIME: c_int = 9;
 /// Type of a value: a text in a column declared DATETIME, DATE or TIMESTAMP, as it is stored, in the members `data` and
 /// `size`. Since 0.2.0.

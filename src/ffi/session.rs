@@ -113,12 +113,12 @@ pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
 ///
 /// Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. A
 /// statement outside a transaction that finds the database locked by another session is retried
-/// (dqlitepy_session_set_busy_timeout). If the leader changes during it, the call waits for the next leader and applies
-/// the statement exactly once.
+/// (dqlitepy_session_set_busy_timeout). If the leader changes during a statement outside a transaction, the call waits for
+/// the next leader and applies the statement exactly once.
 ///
 /// @param session the session
 /// @param sql UTF-8 without a NUL inside
-/// @param sql_size bytes of `sql`; negative: `sql` ends with a NUL
+/// @param sql_size the length of `sql` in bytes; negative: `sql` ends with a NUL
 /// @param last_insert_id_out receives the rowid of the last INSERT or REPLACE, 0 without one or on failure; may be NULL
 /// @param rows_affected_out receives the number of rows that the last INSERT, REPLACE, UPDATE or DELETE changed, 0
 ///   without one or on failure; may be NULL
@@ -151,11 +151,12 @@ pub unsafe extern "C" fn dqlitepy_session_exec(
 
 /// Executes one SQL statement and returns its rows.
 ///
-/// The first rows have arrived when the function returns. A write is final when its rows were read to DQLITEPY_DONE or
+/// The first rows have arrived when the function returns. A write is final once its rows have been read up to DQLITEPY_DONE or
 /// closed without an error. While more rows are to come, other calls on the session return DQLITEPY_MISUSE.
 ///
 /// @param session the session
-/// @param sql as for dqlitepy_session_exec. Several statements are an error; none gives no rows and no columns
+/// @param sql as for dqlitepy_session_exec. Several statements are an error. A text without a statement gives no rows and no
+///   columns
 /// @param sql_size as for dqlitepy_session_exec
 /// @param rows_out receives the rows, which the caller closes with dqlitepy_rows_close; 0 on failure
 /// @note Blocks as dqlitepy_session_exec.
@@ -407,16 +408,17 @@ pub extern "C" fn dqlitepy_session_set_busy_timeout(session: dqlitepy_handle, ms
 /// Sets the session's read mode, which decides whether the leader or the local node answers later reads.
 ///
 /// With DQLITEPY_READ_LINEARIZABLE and DQLITEPY_READ_BOUNDED the node of this process answers from its own copy of the database,
-/// also if it does not lead. In every mode a session sees its own writes. Writes, transactions, and reads that depend on the
+/// even if it is not the leader. In every mode a session sees its own writes. Writes, transactions, and reads that depend on the
 /// connection (temporary tables, last_insert_rowid(), PRAGMA) still go to the leader. So does a read for which the local copy is
 /// not fresh enough, because the node has just started, is cut off, lags behind or is a spare (holds no data). With
 /// DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE. Sessions without a node in this process always read from the
 /// leader. docs/using/reads.md helps to choose a mode.
 ///
 /// @param session the session
-/// @param mode DQLITEPY_READ_LEADER (default), DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, plus
-///   DQLITEPY_READ_LOCAL_ONLY or 0. The environment variable DQLITEPY_READ_MODE sets another default
-/// @param max_age_ms for DQLITEPY_READ_BOUNDED: milliseconds that the data may be old when a read begins; otherwise ignored
+/// @param mode DQLITEPY_READ_LEADER (default), DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, optionally combined with the
+///   flag DQLITEPY_READ_LOCAL_ONLY. The environment variable DQLITEPY_READ_MODE sets another default
+/// @param max_age_ms for DQLITEPY_READ_BOUNDED: the maximum age of the data when a read begins, in milliseconds; otherwise
+///   ignored
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
 /// @since 0.2.0
@@ -436,7 +438,7 @@ pub extern "C" fn dqlitepy_session_set_read_mode(session: dqlitepy_handle, mode:
 /// change after the node has received a snapshot.
 ///
 /// The node of this process reports a change once it has applied it. From then on, reads in every read mode see the change. Other
-/// calls on the session run meanwhile.
+/// threads can use the session while this call waits.
 ///
 /// A session polls the leader every 50 ms instead if it has no node in this process, or if its node is a spare (holds no data) or
 /// was removed from the cluster. Such a session may return higher versions than sessions on the members do. Its first call, and
@@ -445,7 +447,7 @@ pub extern "C" fn dqlitepy_session_set_read_mode(session: dqlitepy_handle, mode:
 /// @param session the session
 /// @param since the version that the caller knows; 0 returns at once unless the database was never written to
 /// @param version_out receives the new version, larger than `since`; 0 on failure
-/// @note Blocks until the database changes. After the session's timeout it asks the leader once more, as
+/// @note Blocks until the database changes. When the session's timeout expires, it asks the leader for the version, as
 ///   dqlitepy_session_database_version does. dqlitepy_queue_session_await_change does not block.
 /// @return DQLITEPY_OK, DQLITEPY_TIMEOUT (no change), DQLITEPY_INTERRUPTED, or as dqlitepy_session_database_version
 /// @since 0.2.0

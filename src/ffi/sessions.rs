@@ -116,10 +116,10 @@ pub extern "C" fn dqlitepy_client_cancel_statement(handle: dqlitepy_handle, sess
 /// The transaction is rolled back, and the client's next statement fails with the reason. Use the same timeout on every member,
 /// because a transaction that writes is subject to the timeout of the current leader.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param msecs milliseconds; 0 (default): transactions may stay idle for any time
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_idle_transaction_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
@@ -134,10 +134,10 @@ pub extern "C" fn dqlitepy_node_set_idle_transaction_timeout(handle: dqlitepy_ha
 ///
 /// The warning omits bound parameters, and replaces each string, blob and number in the SQL with `?`.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param msecs milliseconds; 0 (default): no statement is logged
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_slow_statement_threshold(handle: dqlitepy_handle, msecs: c_uint) -> c_int {

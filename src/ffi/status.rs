@@ -29,12 +29,16 @@ use crate::render::Tree;
 /// object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If `waits_for` is "answers", the
 /// node waits for a reply from all of `members`. If it is "entries", the node waits for log entries from any one of them.
 ///
-/// Since 0.3, `storage` describes the node's pages, and each database has a `checksum`. Both are null if the node runs go-dqlite
-/// or libdqlitepy 0.2. `storage` has these members: `mode`, "memory" or "file"; `checksum` of all databases after the log entry
-/// `changed_index`, which is the same on all healthy members; `differs`, true if the node has found a member with another
-/// checksum; `repairing`, true while it does not serve because its databases are being replaced; `unrepaired_pages`, which are
-/// damaged now; and the counts since its start, `damaged_pages`, `repaired_pages` and `mismatches`. A checksum is a string of 16
-/// hexadecimal digits.
+/// Since 0.3, each database has a `checksum`, a string of 16 hexadecimal digits, and `storage` describes the node's pages. Both
+/// are null if the node runs go-dqlite or libdqlitepy 0.2. `storage` has these members:
+///
+/// - `mode`: "memory" or "file".
+/// - `changed_index`: the index of the last log entry that changed a database.
+/// - `checksum`: the checksum of all databases after that entry. It is the same on all healthy members.
+/// - `differs`: true if the node has found a member with another checksum.
+/// - `repairing`: true while the node does not serve because its databases are being replaced.
+/// - `unrepaired_pages`: the number of pages that are damaged now.
+/// - `damaged_pages`, `repaired_pages` and `mismatches`: counts since the node's start.
 ///
 /// @param handle the client
 /// @param address NUL-terminated UTF-8 "host:port" of the node

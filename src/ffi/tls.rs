@@ -72,14 +72,14 @@ pub unsafe extern "C" fn dqlitepy_set_tls(
 /// default from dqlitepy_set_tls or the environment. Each other member's certificate must be valid either for the host in that
 /// member's address or for the first DNS name in this node's `certificate`.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param certificate as for dqlitepy_set_tls, but not NULL
 /// @param key as for dqlitepy_set_tls
 /// @param pool as for dqlitepy_set_tls
 /// @param clients trusted certificates of clients that may read and write databases, but neither change the membership nor
 /// replicate; NULL: none
 /// @note Blocks while the files are read.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
 ///
 /// # Safety
@@ -103,10 +103,10 @@ pub unsafe extern "C" fn dqlitepy_node_set_tls(
 /// Sets whether a node with TLS also allows unencrypted connections (default: 0). If so, the node accepts them, and uses them to
 /// reach members without TLS. Enable this while a cluster migrates to TLS; docs/operating/security.md lists the steps.
 ///
-/// @param handle a node that does not run
+/// @param handle a node that is not running
 /// @param accepted 0 or another value
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (it runs)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_tls_plain(handle: dqlitepy_handle, accepted: c_int) -> c_int {

@@ -31,7 +31,8 @@ pub(crate) trait Object: Sized {
     fn unwrap(slot: Slot) -> Option<Arc<Self>>;
 }
 
-/// Implements `Object` for each listed type, given its tag in handles (`$kind`) and its name in error messages (`$name`).
+/// Implements `Object` for each listed type. `$kind` is the number that identifies the type within a handle, and `$name` is the
+/// type's name in error messages.
 macro_rules! objects {
     ($($kind:literal $object:ident $name:literal;)*) => {
         #[derive(Clone)]

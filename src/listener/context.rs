@@ -38,7 +38,8 @@ pub(super) struct Context {
     pub(super) told: Told,
     /// The number of open connections that were handed to the engine.
     pub(super) served: usize,
-    /// The maximum value of `served`. A connection counts towards this limit only after its first request has been accepted.
+    /// The maximum number of open connections that the listener may hand to the engine (counted in `served`). A connection
+    /// counts only after its first request has been accepted.
     pub(super) most: usize,
     /// The time at which the current iteration of the event loop began.
     pub(super) now: Instant,

@@ -30,7 +30,7 @@ impl Hold {
         *self.exception.lock() = None;
     }
 
-    /// Fails if clients are blocked and the request opens or dumps a database other than the one passed to `begin`.
+    /// Fails if a restore is blocking clients and the request opens or dumps a database. The database named in `begin` is exempt.
     pub(super) fn check(&self, header: Header, body: &[u8]) -> Result<(), Refused> {
         if !matches!(header.kind, OPEN | DUMP) {
             return Ok(());

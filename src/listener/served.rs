@@ -66,7 +66,8 @@ impl Served {
 }
 
 impl Drop for Served {
-    /// Tells the listener that the engine has closed its descriptor, and passes on the final message.
+    /// Tells the listener that the engine has closed its descriptor of the client's socket. Also hands the listener the error
+    /// response, if any, to send to the client before disconnecting.
     fn drop(&mut self) {
         self.shared.left.lock().push(Closed {
             id: self.id,

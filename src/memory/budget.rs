@@ -15,7 +15,8 @@ const READ_AGAIN: Duration = Duration::from_secs(1);
 
 /// The node logs a warning when its databases reach this percentage of the size that the memory limit allows them.
 const NEAR: u64 = 80;
-/// The percentage below which the databases must shrink before that warning is logged again.
+/// The warning that the databases are near their size limit is logged again only after they have shrunk below this percentage of
+/// the limit.
 const FAR: u64 = 70;
 
 /// The total size in bytes of the databases of all nodes in this process.
@@ -66,7 +67,7 @@ impl Budget {
         }
     }
 
-    /// Switches to file mode, in which the databases take at most `resident` bytes of memory and may have any size.
+    /// Records that the databases are kept on disk. They may then have any size, and take at most `resident` bytes of memory.
     pub(crate) fn keep_data_in_files(&mut self, resident: u64) {
         self.resident = Some(resident);
         self.all_data.fetch_add(resident, Relaxed);

@@ -15,11 +15,11 @@ const FRAME: usize = 4096;
 const BLOCK: usize = 2 << 20;
 const FRAMES: usize = BLOCK / FRAME;
 
-/// The number of initial blocks that are allocated without huge pages. A huge page takes its full 2 MiB at the first write, which
-/// would waste memory on a node with little data.
+/// The number of 2 MiB memory blocks that are allocated without huge pages before later blocks use them. A huge page takes its
+/// full 2 MiB at the first write, which would waste memory on a node with little data.
 const SMALL_BLOCKS: usize = 8;
 
-/// The bookkeeping of a 2 MiB block, stored in the block's first frame.
+/// The bookkeeping of a 2 MiB memory block that is divided into 4 KiB frames for database pages. It is stored in the first frame.
 struct Header {
     pool: Arc<Pool>,
     /// One bit for each frame that is in use. Changed only with the pool's lock.
@@ -143,13 +143,13 @@ impl Pool {
         Some(Frame(frame))
     }
 
-    /// Returns the number of frames in use.
+    /// Returns the number of frames (4 KiB buffers that each hold one database page) in use.
     pub(crate) fn frames(&self) -> usize {
         self.frames.load(Ordering::Relaxed)
     }
 
-    /// Releases the memory of free frames to the kernel. Each call handles a few blocks, starting where the last call stopped.
-    /// Returns false once all blocks have been handled.
+    /// Releases the memory of unused page buffers to the kernel. Each call handles a few of the pool's 2 MiB blocks, starting
+    /// where the last call stopped. Returns false once all blocks have been handled.
     pub(crate) fn trim(&self) -> bool {
         const BLOCKS_PER_STEP: usize = 2;
         let mut blocks = self.blocks.lock();
@@ -185,7 +185,7 @@ fn release_free_frames(block: usize, header: &Header) {
 }
 
 impl Frame {
-    /// Returns the address of the frame's block, and the frame's position in it.
+    /// Returns the address of the 2 MiB block that contains this page buffer, and the buffer's index within that block.
     fn place(&self) -> (usize, usize) {
         let address = self.0.addr().get();
         (address / BLOCK * BLOCK, address % BLOCK / FRAME)
@@ -202,7 +202,7 @@ impl Frame {
         self.references().load(Ordering::Acquire) == 1
     }
 
-    /// Replaces the content. Returns None, and changes nothing, if a clone exists.
+    /// Overwrites this page buffer with `page` and returns the buffer. Returns None, without overwriting, if a clone shares it.
     pub(crate) fn overwritten(mut self, page: &[u8; FRAME]) -> Option<Self> {
         self.is_unique().then(|| {
             // SAFETY: this is the only `Frame` of these bytes, and it is owned, so nothing refers to them.

@@ -135,7 +135,8 @@ impl Usage {
         self.room().map(|room| (room / 3).max(4 * MIB))
     }
 
-    /// Returns the free memory: the limit's `ceiling` minus the size of the databases. None means unlimited.
+    /// Returns the free memory in bytes: the memory limit minus a reserve (see `ceiling`) and the size of the databases. None
+    /// means unlimited.
     fn room(&self) -> Option<u64> {
         let others = if self.set.is_some() { 0 } else { self.others };
         self.limit()
@@ -156,8 +157,8 @@ impl Usage {
         }
     }
 
-    /// Fails if `needed` bytes, plus the databases of the process's other nodes, exceed `ceiling(limit)`. The limit is the
-    /// cgroup's memory limit or the user-set limit, whichever is higher. Always succeeds without a cgroup limit.
+    /// Fails if `needed` bytes, plus the databases of the process's other nodes, exceed the memory limit less a safety margin
+    /// (see `ceiling`). The limit is the cgroup's or the user's, whichever is higher. Always succeeds without a cgroup limit.
     fn within_cgroup(&self, needed: u64, what: Excess) -> Result<(), Refusal> {
         let Some(cgroup) = self.cgroup else { return Ok(()) };
         let limit = cgroup.max(self.set.unwrap_or(0));
@@ -170,7 +171,7 @@ impl Usage {
 }
 
 impl Refusal {
-    /// Returns true if the cause is a single oversized transaction rather than the size of the databases.
+    /// Returns true if the memory limit was exceeded by a single oversized transaction rather than by the size of the databases.
     pub(crate) fn is_about_transaction(&self) -> bool {
         matches!(self.what, Excess::Transaction(_))
     }

@@ -5,16 +5,16 @@
 
 const MIB: u64 = 1 << 20;
 
-/// The bytes that a statement may allocate even when the shared allowance is used up. That is enough for a few page caches and a
-/// sort.
+/// The bytes that a statement may allocate even when the memory limit that all statements share is reached. That is enough for a
+/// few page caches and a sort.
 const ALWAYS: u64 = 8 * MIB;
-/// The limit per statement that replaces `ALWAYS` once all statements together exceed the shared allowance by more than `EXCESS`
-/// bytes. It is enough for one page cache.
+/// The bytes that a statement may still allocate when all statements together exceed their shared memory limit by more than
+/// `EXCESS` bytes. In that case it applies instead of `ALWAYS`. It is enough for one SQLite page cache.
 const AT_LEAST: u64 = 3 * MIB;
 const EXCESS: u64 = 16 * MIB;
 
-/// The number of bytes that a statement allocates between two checks of the shared allowance. Checks are batched because the
-/// process's total is slow to compute.
+/// The number of bytes that a statement allocates between two checks of the memory limit that all statements share. The limit is
+/// not checked on every allocation, because the process's total memory use is slow to compute.
 const STEP: u64 = 64 << 10;
 
 /// The memory accounting of one running statement, in bytes.
@@ -23,10 +23,10 @@ pub(crate) struct StatementMemory {
     allowance: u64,
     /// The bytes that the statement has allocated and not freed.
     taken: u64,
-    /// The size of the connection's page cache when the statement began, which counts as memory of this statement. It is 0 unless
-    /// the statement can grow that cache and the shared allowance was already used up when the statement began.
+    /// The size of the connection's page cache when the statement began, which is charged to this statement. It is 0 unless the
+    /// statement can grow that cache and the memory limit that all statements share was already reached when the statement began.
     held: u64,
-    /// The value of `taken` at which the allowance is checked next.
+    /// The threshold for `taken`, the statement's allocated bytes, above which the memory limit is checked again.
     next_check: u64,
     was_refused: bool,
 }

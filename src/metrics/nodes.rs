@@ -26,8 +26,8 @@ impl Counted {
         self.id == id && self.address == address
     }
 
-    /// Moves the counts of destroyed node handles into the running total `self.past`. A handle counts as destroyed once only
-    /// `self.handles` and the process-wide registry `SCOPES` refer to its `Metrics`.
+    /// Adds the counters of destroyed node handles to the total `self.past`, and forgets those handles. A handle is known to be
+    /// destroyed when its `Metrics` has just two references left: from `self.handles` and from the process-wide list `SCOPES`.
     fn settle(&mut self) {
         let past = &mut self.past;
         self.handles.retain(|handle| {
@@ -61,7 +61,7 @@ pub(crate) fn count_for(id: u64, address: &str, handle: &Arc<Metrics>) {
     }
 }
 
-/// Returns the summed counters of all past and present handles of the node identified by `id` and `address`.
+/// Returns the metrics of the node with this `id` and `address`, summed over all its API handles, including destroyed ones.
 pub(crate) fn sum(id: u64, address: &str) -> Snapshot {
     let nodes = NODES.get().lock();
     let Some(node) = nodes.iter().find(|node| node.is(id, address)) else {

@@ -27,8 +27,9 @@ pub(super) enum Owner {
     SameUserOrRoot,
 }
 
-/// Connects to the Unix socket that accompanies the TCP address `to`. Returns None if that fails or if the listener's user is not
-/// one that `wanted` allows. The user is checked because any process can bind an unused abstract socket name.
+/// Connects to the abstract Unix socket that a node opens in addition to its loopback TCP address `to`. Returns None if that
+/// fails or if `wanted` does not allow the user who owns the socket. The user is checked because any process can bind an unused
+/// abstract socket name.
 pub(super) fn connect(to: SocketAddr, wanted: Owner) -> Option<Socket> {
     let name = name(to)?;
     // With a full queue it would wait for as long as the node is busy.

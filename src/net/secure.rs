@@ -111,7 +111,8 @@ impl Secure {
         }))
     }
 
-    /// Reads at least one byte of decrypted data.
+    /// Waits for decrypted data and reads it into `buffer`. Returns the number of bytes read, which is 0 only if `buffer` is
+    /// empty.
     pub(super) fn read(&self, socket: &impl Raw, buffer: &mut [u8]) -> io::Result<usize> {
         let mut state = self.0.lock();
         loop {

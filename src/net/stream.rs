@@ -342,7 +342,8 @@ impl Stream {
         self.shortcut.as_ref()?.settled(needs_lease)
     }
 
-    /// Passes a whole request directly to the in-process node, if this stream leads to one. See [`Shortcut::ask`]. All earlier
+    /// Passes a whole request directly to the in-process node, bypassing the socket (see [`Shortcut::ask`]). Returns the number
+    /// of response bytes written to `answer`, or None if the caller must send the request through the socket instead. All earlier
     /// requests must have been answered.
     pub(crate) fn ask(&self, request: &[u8], answer: &mut [u8]) -> Option<usize> {
         let shortcut = self.shortcut.as_ref()?;

@@ -270,7 +270,7 @@ impl EventFd {
         let _ = unsafe { libc::write(self.0.as_raw_fd(), (&raw const one).cast(), size_of::<u64>()) };
     }
 
-    /// Resets the counter to zero.
+    /// Resets the eventfd's counter to zero.
     pub(crate) fn clear(&self) {
         let mut count = 0_u64;
         // SAFETY: eight writable bytes, the size that an eventfd fills.
@@ -350,7 +350,8 @@ pub(crate) fn receive(fd: impl AsFd, buffer: &mut [u8], wait: bool) -> io::Resul
     check_size(unsafe { libc::recv(fd.as_fd().as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), flags) })
 }
 
-/// Appends up to `most` received bytes to `buffer` without blocking. Uses only the spare capacity, and never grows the buffer.
+/// Appends up to `most` received bytes to `buffer` without blocking, and returns their number. Uses only the buffer's spare
+/// capacity, and never reallocates it.
 pub(crate) fn receive_more(fd: impl AsFd, buffer: &mut Vec<u8>, most: usize) -> io::Result<usize> {
     let received = retry(|| {
         let spare = buffer.spare_capacity_mut();

@@ -29,8 +29,8 @@ pub(crate) struct Config {
     /// Whether connections without TLS are accepted too, or None if that was not set.
     pub(crate) accepts_plain: Option<bool>,
     pub(crate) goal: Goal,
-    /// The switch that blocks clients in other processes from opening databases during a restore. It is shared with the listener,
-    /// so that it can be turned off while the node runs.
+    /// The switch that keeps clients in other processes from opening databases while this process restores them from a backup.
+    /// The listener shares the switch, so that it can be turned off while the node runs.
     pub(crate) hold: Arc<Hold>,
 }
 

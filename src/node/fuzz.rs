@@ -118,7 +118,8 @@ impl Drop for Live {
     }
 }
 
-/// The node of the `port` target. Each target has its own node, so that all targets can be replayed in one process.
+/// The node that the fuzz target `port` sends its inputs to. Each fuzz target has its own node, so that the inputs of all targets
+/// can be replayed in one process.
 static PORT: Mutex<Option<Live>> = Mutex::new(None);
 static STATEMENT: Mutex<Option<Live>> = Mutex::new(None);
 static LINK: Mutex<Option<Live>> = Mutex::new(None);

@@ -42,11 +42,11 @@ type Checked = Result<(), &'static CStr>;
 const MISSING: &CStr = c"the commit enlarges the database but lacks one of the new pages";
 
 impl Commit {
-    /// Validates and counts the pages in `bytes`, which are numbered consecutively from `first`. `may_be_large` returns whether
-    /// the commit may exceed `LARGEST_COMMIT`.
+    /// Validates and counts the next pages of a commit. `bytes` holds consecutive pages, numbered from `first`. `may_be_large`
+    /// returns whether the commit may have more than `LARGEST_COMMIT` pages.
     ///
-    /// A member that applies the commit reads the new database size from page 1, and expects the commit to contain every page by
-    /// which the database grows.
+    /// Fails if a page by which the database grows was skipped, because a member that applies the commit expects every new page
+    /// up to the database size in page 1.
     pub(crate) fn add(&mut self, first: u64, bytes: &[u8], may_be_large: impl FnOnce() -> bool) -> Checked {
         let (pages, rest) = bytes.as_chunks::<PAGE_SIZE>();
         if pages.is_empty() || !rest.is_empty() {
@@ -108,7 +108,8 @@ mod tests {
         page.to_vec()
     }
 
-    /// Validates a test commit: page 1 if `size` is given, followed by `runs` of (first page, count).
+    /// Builds a commit to a database of `old_size` pages, and returns the result of validating it. If `size` is given, the commit
+    /// writes page 1 with that new page count. It then writes zeroed pages for each (first page, count) in `runs`.
     fn commit(old_size: u32, size: Option<u32>, runs: &[(u64, usize)]) -> Checked {
         let mut commit = Commit {
             old_size,

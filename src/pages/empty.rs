@@ -39,7 +39,7 @@ pub(crate) struct EmptyDatabase {
     filled: u32,
 }
 
-/// Returns the page numbers from `first` on, skipping `LOCK_PAGE`.
+/// Returns the page numbers from `first` on, skipping the page that SQLite reserves for file locks.
 fn usable(first: u32) -> impl Iterator<Item = u32> {
     (first..u32::MAX).filter(|number| *number != LOCK_PAGE)
 }

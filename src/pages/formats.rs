@@ -15,7 +15,8 @@ pub(crate) const UNKNOWN: u64 = u64::MAX;
 /// that the sender keeps so that the receiver can fetch its pages.
 pub(crate) const OFFER_FORMAT: u64 = 3;
 
-/// Returns the offer id in a snapshot of `OFFER_FORMAT`, or None for any other snapshot.
+/// Returns the id stored in a snapshot of `OFFER_FORMAT`, or None for any other snapshot. Such a snapshot holds no pages. Its id
+/// names a version of the databases (an *offer*) that the receiver can fetch from the sender.
 pub(crate) fn offer_in(snapshot: &[u8]) -> Option<u64> {
     let id = snapshot.strip_prefix(&OFFER_FORMAT.to_le_bytes())?.try_into().ok()?;
     Some(u64::from_le_bytes(id)).filter(|id| *id != 0)
@@ -31,7 +32,7 @@ pub(crate) struct Version {
     pub(crate) index: u64,
 }
 
-/// The state and the counters of a node's page store, for the STORE response and the metrics.
+/// The status flags and damage counters of a node's database storage. The STORE response and the metrics report them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoreFigures {
     pub(crate) is_in_files: bool,
@@ -77,12 +78,12 @@ pub(crate) struct Room {
     /// The node's free memory in bytes, which limits a transaction that is replicated as one log entry. Such a transaction needs
     /// three times the size of the pages that it writes, plus the bytes by which it grows the database.
     pub(crate) transaction: u64,
-    /// Whether a transaction may have any size, because every member uses file mode.
+    /// Whether a transaction may have any size. That is the case if every member stores its databases on disk (file mode).
     pub(crate) takes_large: bool,
 }
 
 impl Room {
-    /// The capacity of a node in memory mode without a memory limit.
+    /// The capacity of a node that keeps its databases in memory and has no memory limit.
     pub(crate) const UNLIMITED: Self = Self {
         growth: u64::MAX,
         transaction: u64::MAX,

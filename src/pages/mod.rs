@@ -27,19 +27,19 @@ pub(crate) type Page = [u8; PAGE_SIZE];
 /// A position in the raft log, which identifies a state of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// The short id of the cluster that owns the log, or 0 if the node did not know it. The protocol does not send this id with
-    /// each position. Instead, a client requests it once per connection.
+    /// The 64-bit form of the id of the cluster that owns the log, or 0 if the answering node did not know the id. The protocol
+    /// does not send this id with each position. Instead, a client requests it once per connection.
     pub(crate) cluster: u64,
-    /// The random id of the record of page changes that the issuing node keeps for the database. Only that node uses the id.
-    /// Other members identify the position by its index and term.
+    /// The random id of the database's change history on the node that issued this position. Only that node uses the id. Other
+    /// members identify the position by `index` and `term`.
     pub(crate) lineage: u64,
     pub(crate) index: u64,
     pub(crate) term: u64,
 }
 
 impl Position {
-    /// Encodes the position as `[lineage, index, term]` for a node of the cluster `cluster`. A position from another cluster gets
-    /// term 0, so that it cannot match an unrelated log entry with the same index and term.
+    /// Encodes this log position as `[lineage, index, term]`, to send to a node of the cluster with the id `cluster`. A position
+    /// from another cluster gets term 0, so that it cannot match an unrelated log entry with the same index and term.
     pub(crate) fn words_for(&self, cluster: u64) -> [u64; 3] {
         let term = if cluster == self.cluster { self.term } else { 0 };
         [self.lineage, self.index, term]

@@ -1,13 +1,14 @@
-//! Defines the state that a leader shares with the processes on its host, so that they can read without a request
-//! (docs/internals/adr/0018, protocol 5.10).
+//! Defines the shared memory in which a leader publishes its applied log index. Other processes on its host use the index to
+//! check that their cached pages are current without sending a request (docs/internals/adr/0018, protocol 5.10).
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
-/// Readers stop using the shared state this many milliseconds before the leader's lease ends, and send requests instead. This
-/// keeps the lease from expiring, because the leader renews it only when a request arrives in the lease's last 50 ms.
+/// Readers stop using `SharedState` this many milliseconds before the leader's lease ends, and send requests instead. These
+/// requests keep the lease from expiring, because the leader renews its lease only when a request arrives in the last 50 ms.
 const RENEWAL_MS: u64 = 40;
-/// The maximum time for which a published state is valid. The cap is needed because a sole voter's lease never ends.
+/// The maximum time in ms for which readers may rely on the log index that a leader has published in `SharedState`. The limit is
+/// needed because the leader's lease never ends if the leader is the only voter.
 const LONGEST_MS: u64 = 1000;
 /// The value of `SharedState::index` while the node's state may be changing.
 const CHANGING: u64 = 0;
@@ -20,7 +21,7 @@ const THREAD_ID: u32 = 0x3fff_ffff;
 #[derive(Default)]
 #[repr(C)]
 pub(crate) struct SharedState {
-    /// A random number that distinguishes this state from unrelated shared memory.
+    /// A random number with which another process verifies that it has mapped this node's shared memory and not an unrelated one.
     pub(crate) token: AtomicU64,
     /// The last applied log index.
     index: AtomicU64,
@@ -32,7 +33,7 @@ pub(crate) struct SharedState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Seen {
-    /// The up-to-date log index. No later write has been acknowledged or read anywhere in the cluster.
+    /// The node's last applied log index. No write with a higher index has been acknowledged or read anywhere in the cluster.
     Current(u64),
     /// The node is processing an event, so its state may be changing. That usually takes microseconds.
     Changing,
@@ -40,7 +41,8 @@ pub(crate) enum Seen {
 }
 
 impl SharedState {
-    /// Marks the state as changing. Call it before the node processes any event.
+    /// Tells the readers of this shared memory that the node's applied log index may be changing. Call it before the node
+    /// processes any event.
     pub(crate) fn withdraw(&self) {
         self.index.store(CHANGING, SeqCst);
     }

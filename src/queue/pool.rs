@@ -63,7 +63,8 @@ impl<T: Task> Pool<T> {
         })
     }
 
-    /// Queues a task behind the others of its lane (task sequence). If memory or threads run out, returns the error and the task.
+    /// Queues a task at the end of its lane (a sequence of tasks that run in order). If memory or threads run out, returns the
+    /// error and the task.
     pub(super) fn push(self: &Arc<Self>, task: T) -> Result<(), (Error, T)> {
         let mut inner = self.inner.lock();
         let key = task.lane();
@@ -109,8 +110,8 @@ impl<T: Task> Pool<T> {
         Ok(())
     }
 
-    /// Removes and returns the waiting tasks that match the predicate `meant`. Tasks of the same lane keep their order. A
-    /// matching task stays queued if there is no memory to add it to the result.
+    /// Removes and returns the waiting tasks for which `meant` is true. Tasks of one lane (a sequence of tasks that run one
+    /// at a time) keep their order. A matching task stays queued if there is no memory to add it to the result.
     pub(super) fn remove(&self, meant: impl Fn(&T) -> bool) -> Vec<T> {
         let mut taken = Vec::new();
         self.inner.lock().lanes.retain(|_, lane| {
@@ -151,7 +152,8 @@ impl<T: Task> Pool<T> {
 }
 
 impl<T> Lane<T> {
-    /// Moves this lane's tasks that match the predicate `meant` to `taken`. The remaining tasks keep their order.
+    /// Moves the queued tasks for which `meant` returns true to `taken`. A task stays queued if `taken` cannot grow for lack of
+    /// memory. The remaining tasks keep their order.
     fn sift(&mut self, meant: impl Fn(&T) -> bool, taken: &mut Vec<T>) {
         for _ in 0..self.tasks.len() {
             let Some(task) = self.tasks.pop_front() else { return };

@@ -1,4 +1,4 @@
-//! Defines the requests of a queue and their results.
+//! Defines the database calls that can be submitted to a `Queue` for asynchronous execution, and their results.
 
 use std::sync::Arc;
 
@@ -136,8 +136,8 @@ impl Cancellation {
         }
     }
 
-    /// Replaces a successfully opened session with the cancellation error if its request was cancelled meanwhile. Returns all
-    /// other outcomes unchanged.
+    /// Returns `outcome` unchanged, with one exception: if a request has opened a session but was cancelled meanwhile, drops the
+    /// session and returns the cancellation error.
     pub(super) fn explain(&self, outcome: Result<Outcome>) -> Result<Outcome> {
         match outcome {
             Ok(Outcome::Session(session)) => self.opening.check().map(|()| Outcome::Session(session)),

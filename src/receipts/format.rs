@@ -3,7 +3,7 @@
 
 const MARK: u32 = u32::from_le_bytes(*b"rcpt");
 const WORD: usize = 8;
-/// The size of a receipt without its payload, in bytes.
+/// The encoded size in bytes of a receipt (the stored result of a write), excluding its payload of rows or error text.
 const FIXED: usize = 5 * WORD;
 /// The sentinel value of the length field that marks a receipt's payload as too large to store.
 const LOST: u32 = u32::MAX;
@@ -35,7 +35,7 @@ impl<'a> Receipt<'a> {
         FIXED + self.payload.unwrap_or_default().len().next_multiple_of(WORD)
     }
 
-    /// Encodes the receipt into `out`, which must be exactly `self.size()` bytes long.
+    /// Encodes this receipt (the stored result of a write) into `out`, which must be exactly `self.size()` bytes long.
     pub(crate) fn write(&self, out: &mut [u8]) {
         let length = self.payload.map_or(LOST, |payload| payload.len() as u32);
         let last = u64::from(self.code) | u64::from(length) << 32;
@@ -75,8 +75,8 @@ pub(crate) fn trailer_size<'a>(receipts: impl Iterator<Item = Receipt<'a>>) -> u
     WORD + receipts.map(|receipt| receipt.size()).sum::<usize>()
 }
 
-/// Encodes `receipts` as the trailer that follows the database pages in a Raft log entry. `out` must be `trailer_size` bytes
-/// long. Its first 8 bytes receive the magic number `MARK` and the number of receipts.
+/// Encodes `receipts` (the results of writes) as the trailer that follows the database pages in a Raft log entry. `out` must be
+/// `trailer_size` bytes long. The first 8 bytes of `out` receive the magic number `MARK` and the number of receipts.
 pub(crate) fn write_trailer<'a>(receipts: impl ExactSizeIterator<Item = Receipt<'a>>, out: &mut [u8]) {
     let (head, mut out) = out.split_at_mut(WORD);
     head.copy_from_slice(&(u64::from(MARK) | (receipts.len() as u64) << 32).to_le_bytes());
@@ -87,7 +87,8 @@ pub(crate) fn write_trailer<'a>(receipts: impl ExactSizeIterator<Item = Receipt<
     }
 }
 
-/// Calls `take` with each receipt in `command`, the payload of a Raft log entry. Returns None if the entry is malformed.
+/// Calls `take` with each receipt (stored result of a write) in `command`, the payload of a Raft log entry. Returns None if the
+/// entry is malformed.
 pub(super) fn read_command<'a>(command: &'a [u8], mut take: impl FnMut(Receipt<'a>)) -> Option<()> {
     let mut rest = trailer(command)?;
     if rest.is_empty() {

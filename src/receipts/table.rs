@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use super::format::{Receipt, read_command};
 
-/// The table's maximum size in bytes, enough for about 65,000 receipts without rows. When it is exceeded, the older half of the
-/// receipts is evicted.
+/// The maximum size in bytes of the table of receipts (stored results of writes). It is enough for about 65,000 receipts without
+/// result rows. When the table exceeds this size, the older half of the receipts is evicted.
 const CAPACITY: usize = 8 << 20;
 /// The hash map's memory overhead per stored receipt, in bytes, at the map's lowest load factor.
 const OVERHEAD: usize = 128;
@@ -20,7 +20,8 @@ pub(crate) struct Question {
     pub(crate) request: u64,
     /// A lower bound for the write's log index: an index that was already committed when the write was sent.
     pub(crate) since: u64,
-    /// An upper bound for the write's log index, from an earlier `Outcome::NotYet`. 0 if it is unknown.
+    /// An upper bound for the log index of the write that the client asks about, or 0 if unknown. The client takes it from
+    /// an earlier "not decided yet" answer (`Outcome::NotYet`).
     pub(crate) fence: u64,
 }
 
@@ -164,8 +165,8 @@ impl Table {
     }
 }
 
-/// Checks whether a log entry that `node` has not applied yet could contain the write in `question`. Returns None if not.
-/// Otherwise returns the highest index that such an entry could have, or Some(0) if that index is not known yet.
+/// Checks whether the write that `question` asks about could be in a log entry that `node` has not applied yet. Returns None if
+/// not. Otherwise returns an upper bound for that entry's index, or Some(0) if no bound is known yet.
 fn pending_fence(question: &Question, node: &Standing) -> Option<u64> {
     // Terms rise along the log. Merely knowing a later leader is not enough: if it commits nothing, the old one may return.
     if node.applied_term > question.term {

@@ -17,8 +17,8 @@ pub(crate) struct JsonArray {
     rows: u64,
 }
 
-/// The maximum number of bytes that are reserved for the JSON text in advance. A protocol message of rows is usually half as
-/// large.
+/// The maximum number of bytes that are reserved in advance for the JSON text of a query result. This is about twice the usual
+/// size of one ROWS message.
 const EXPECTED: usize = 128 << 10;
 
 impl JsonArray {

@@ -39,7 +39,8 @@ pub(crate) enum Verdict {
     /// connections, as that of `last_insert_rowid()` does. A client sends such statements to its main connection, but cannot
     /// recognize them when the action is inside a view.
     RefusedOnSpare,
-    /// `PRAGMA dqlitepy_spare`, with which a client marks this connection as an extra one for reads (see `RefusedOnSpare`).
+    /// `PRAGMA dqlitepy_spare`, with which a client declares that this is not its main connection, but an additional one for
+    /// reads. Connection-specific functions such as `last_insert_rowid()` are then refused (see `RefusedOnSpare`).
     MarksSpare,
     /// `PRAGMA dqlitepy_busy_timeout = N`, which a client sends in place of `PRAGMA busy_timeout`.
     SetsBusyLimit,

@@ -13,7 +13,7 @@ use std::ffi::CStr;
 use super::program::{self, Bound, Connection};
 use super::{hash, text};
 
-/// The maximum length of an SQL text that is examined, in bytes.
+/// The maximum length in bytes of a statement that is analysed to find out whether it finishes quickly.
 const LONGEST: usize = 4096;
 const SHAPES: usize = 256;
 /// A COMMIT is assumed to be quick if the transaction's writes have run for at most this many nanoseconds in total, because a
@@ -32,8 +32,8 @@ pub(crate) struct Bounds {
     /// Whether a DDL statement, PRAGMA or similar has been compiled but has not run yet. Running it may change how other
     /// statements compile.
     change_is_pending: bool,
-    /// Whether the cached results are unreliable because of a DDL statement, PRAGMA or similar that is about to run or has run in
-    /// the open transaction.
+    /// Whether the cache of which statements finish quickly is unreliable, because a DDL statement, PRAGMA or similar is about to
+    /// run or has run in the open transaction.
     is_unsettled: bool,
     /// True if the last statement may have created a temporary object or attached a database, so that `has_own_objects` must be
     /// refreshed.
@@ -57,8 +57,8 @@ impl Default for Bounds {
 }
 
 impl Bounds {
-    /// Records that `sql` was compiled. Clears the cached results if `sql` may change how other statements compile. This cannot
-    /// wait until `sql` runs, because many PRAGMAs take effect when they are compiled.
+    /// Records that `sql` was compiled. If `sql` may change how other statements compile, clears the cache of which statements
+    /// finish quickly. Clearing cannot wait until `sql` runs, because many PRAGMAs take effect when they are compiled.
     pub(crate) fn compiled(&mut self, sql: &[u8]) {
         if text::may_change_programs(sql) {
             self.forget();
@@ -66,7 +66,8 @@ impl Bounds {
         }
     }
 
-    /// Updates the state before `sql` runs. Clears the cached results if `sql` may change how other statements compile.
+    /// Updates this cache of which statements finish quickly. Call it before `sql` runs. Clears the cache if `sql` may change how
+    /// other statements compile.
     pub(crate) fn enter(&mut self, conn: &impl Connection, sql: &[u8]) {
         let changes_programs = text::may_change_programs(sql);
         // SQLite is asked after such a statement has run, because a table may be called "templates".

@@ -32,7 +32,8 @@ impl<S> Cache<S> {
     }
 
     /// Returns the cache slot in which to store the statement `sql`, which has finished running. Returns None if `sql` is not
-    /// cacheable, or if it differs from the previous text that mapped to the same slot.
+    /// cacheable. Only repeated statements are cached, so it also returns None unless the previous call for that slot had the
+    /// same SQL hash.
     pub(crate) fn place_for(&mut self, sql: &[u8]) -> Option<&mut Option<S>> {
         let key = key(sql)?;
         let at = key as usize % PLACES;

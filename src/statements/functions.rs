@@ -51,15 +51,16 @@ pub(crate) fn until_nul(text: &[u8]) -> &[u8] {
 pub(crate) struct TrimSet<'a>(&'a [&'a [u8]]);
 
 impl<'a> TrimSet<'a> {
-    /// Builds the set in `room`, which must have one element per character of `set`.
+    /// Builds the set of characters to trim from the string `set`. `room` provides the storage, and must have one element per
+    /// character of `set`.
     pub(crate) fn new<'s>(set: &'s [u8], room: &'a mut [&'s [u8]]) -> Self {
         room.iter_mut().zip(characters(set)).for_each(|(place, it)| *place = it);
         room.sort_unstable_by_key(|it| (it.len(), *it, it.as_ptr()));
         Self(room)
     }
 
-    /// Looks up the `candidates` in the set, and returns the byte length of the matching character. If several match, the one
-    /// listed first in `trim`'s argument wins. Returns None if none matches.
+    /// Looks up the `candidates` among the characters that SQL's `trim` removes. Returns the byte length of the matching
+    /// character, or None if none matches. If several match, the one listed first in `trim`'s argument wins.
     fn first_of<'t>(&self, candidates: impl Iterator<Item = &'t [u8]>) -> Option<usize> {
         let find = |wanted: &[u8]| {
             let at = self.0.partition_point(|it| (it.len(), *it) < (wanted.len(), wanted));

@@ -160,7 +160,7 @@ struct Walk {
     refusal: Option<i32>,
     /// The cursor that was opened last.
     cursor: Option<i32>,
-    /// The root page of the table or index that `cursor` refers to.
+    /// The root page number of the table or index on which the SQLite cursor in the field `cursor` was opened.
     root: i32,
     /// The address at which the loop over sqlite_sequence begins.
     loop_start: Option<i32>,

@@ -12,7 +12,7 @@ use super::functions::{self, TrimSet};
 use super::program::{self, Bound, Connection, Extent, Instruction, Listing};
 use super::{hash, text};
 
-/// An instruction as opcode, P1, P2, P3 and P4.
+/// A SQLite bytecode instruction as EXPLAIN lists it: the opcode and the operands P1, P2, P3 and P4.
 type Row = (&'static str, i32, i32, i32, &'static str);
 
 const INSERT: [Row; 7] = [

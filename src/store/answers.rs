@@ -24,7 +24,7 @@ const MOST_SENT: usize = 8;
 /// The maximum number of pages in a PAGES response, chosen so that it fits into a client's 1 MiB buffer.
 pub(super) const PAGES_OF_ANSWER: usize = 240;
 
-/// The maximum size of a VERSION response.
+/// The maximum size in bytes of a VERSION response, which tells a client which pages of a database have changed.
 pub(crate) const LARGEST_VERSION: usize = (6 + MOST_LISTED) * 8 + MOST_SENT * PAGE_SIZE;
 
 type Write = dyn Fn(&Blocks, &mut Room<'_>, Wait) -> Result<()> + Send;
@@ -46,7 +46,7 @@ impl Answer {
         Self { most, write }
     }
 
-    /// Writes the response into `room`, which must have `most` bytes. Returns its size.
+    /// Writes the response into `room`, which must have at least `self.most` bytes. Returns the number of bytes written.
     pub(crate) fn write(&self, store: &Store, room: &mut [u8], wait: Wait) -> Result<usize> {
         let mut out = Room::new(room);
         (self.write)(&store.blocks, &mut out, wait).map(|()| out.size)
@@ -60,7 +60,7 @@ pub(crate) struct Pin {
     version: Version,
     /// The log index of the previous backup; only pages changed after it are sent. None for a full backup.
     since: Option<u64>,
-    /// The number of the next page to look at, and how many pages are left to send.
+    /// The backup's progress: (page number at which the next response starts, count of pages left to send).
     progress: Arc<Mutex<(u32, usize)>>,
 }
 
@@ -80,7 +80,8 @@ impl Pin {
             .walk((from.0, Access::cached(from.1)), first, &is_wanted, visit)
     }
 
-    /// Returns the response to SNAPSHOT: the version, the database's size, and the number of pages that follow.
+    /// Returns the response to a SNAPSHOT request, which starts a backup. It holds the `Version` of the state that is backed up,
+    /// the database's size in pages, and the number of pages that will be sent.
     pub(crate) fn describe(&self) -> Answer {
         let pin = self.clone();
         Answer::new(4 * 8, move |blocks, out, wait| {
@@ -98,7 +99,8 @@ impl Pin {
         })
     }
 
-    /// Returns the response to PAGES: the number of pages, their page numbers, and their contents.
+    /// Returns the response to a PAGES request, which asks for the next pages of this backup. The response holds a page count,
+    /// the page numbers, and the pages' contents.
     pub(crate) fn next_pages(&self) -> Answer {
         let pin = self.clone();
         Answer::new(8 + PAGES_OF_ANSWER * (8 + PAGE_SIZE), move |blocks, out, wait| {
@@ -127,8 +129,8 @@ impl Catalog {
 }
 
 impl Store {
-    /// Pins the current state of a database for a backup. `since` is the version of the previous backup. Returns None if the
-    /// database is unknown.
+    /// Returns a stable view of a database's current state for a backup, or None if the database is unknown. `since` identifies
+    /// the state that the previous backup read, so that unchanged pages can be skipped.
     pub(crate) fn pin(&self, name: &[u8], since: Version) -> Option<Pin> {
         let catalog = self.catalog.lock();
         let mut inner = catalog.databases.get(name)?.inner.lock();
@@ -166,7 +168,8 @@ impl Store {
         })
     }
 
-    /// Returns the response to DUMP: the database and an empty WAL, each with its name and its length.
+    /// Returns the response to a DUMP request: the database file and an empty WAL, each with its name and length. Returns None if
+    /// the database is unknown.
     pub(crate) fn dump(&self, name: &[u8]) -> Option<Answer> {
         let (tree, name) = (self.catalog.lock().tree_of(name)?, name.to_vec());
         let bytes = tree.size as usize * PAGE_SIZE;
@@ -197,9 +200,9 @@ impl Store {
         catalog.history.get(name).map(|record| (record.lineage, record.oldest))
     }
 
-    /// Writes the response to VERSION into `room`, which has `LARGEST_VERSION` bytes, and returns the response's size. The
-    /// response holds the current log position `now` and lists the pages changed after the log index `since`. `since` is 0 if the
-    /// client knows no earlier index. Returns None if no history is kept for the database. Never waits for the disk.
+    /// Answers a VERSION request, which asks for the pages changed after the log index `since` (0 if the client knows no earlier
+    /// index). Writes the current log position `now` and the list of those pages into `room`, which has `LARGEST_VERSION` bytes.
+    /// Returns the response's size, or None if the store does not track this database's changes. Never waits for the disk.
     pub(crate) fn describe(&self, name: &[u8], since: u64, now: Position, room: &mut [u8]) -> Option<usize> {
         let catalog = self.catalog.lock();
         let record: &Record = catalog.history.get(name)?;
@@ -229,8 +232,8 @@ impl Store {
         Some(head.len() + listed + sent * PAGE_SIZE)
     }
 
-    /// Returns the response to FETCH: `count` pages from page `first` on, as of log index `index`. The database's history must
-    /// reach back to that index.
+    /// Returns the response to a FETCH request: `count` pages from page `first` on, as of log index `index`. The store must still
+    /// hold the database's version at that index. Returns None if the database is unknown or its changes are not tracked.
     pub(crate) fn fetch(&self, name: &[u8], index: u64, first: u32, count: u32) -> Option<Answer> {
         let catalog = self.catalog.lock();
         let earlier = catalog.history.get(name)?.tree_at(index).cloned();

@@ -22,17 +22,18 @@ use crate::pages::{Field, Page};
 pub(crate) struct Committed<'a> {
     pub(crate) index: u64,
     pub(crate) bytes: &'a [u8],
-    /// The number of transactions in the entry that this node has submitted itself and still holds as pending. Their pages are
-    /// already in memory, so they need not be copied from `bytes`.
+    /// The number of transactions in this log entry that this node proposed itself and still has in its queue of uncommitted
+    /// transactions. Their pages are already in memory, so they need not be copied from `bytes`.
     pub(crate) own: usize,
     pub(crate) wait: Wait,
 }
 
 /// The checks that enforce the node's memory limit while a log entry is applied.
 pub(crate) trait Limit {
-    /// Checks whether the entry at `index`, written by another leader, may grow a database by `pages` pages.
+    /// Fails if the memory limit does not allow the log entry at `index` to grow a database by `pages` pages. Not called for a
+    /// transaction that this node is itself committing as the leader.
     fn admit_growth(&self, index: u64, pages: u32) -> Result<()>;
-    /// Returns the maximum bytes for earlier database states kept for readers, or None without a limit.
+    /// Returns how many bytes the node may use to keep old versions of the databases for readers, or None if there is no limit.
     fn history_allowance(&self) -> Option<u64>;
 }
 
@@ -43,17 +44,18 @@ pub(crate) struct Applied {
     /// The new schema version, if the entry has written page 1.
     pub(crate) schema_version: Option<u32>,
     pub(crate) has_deleted: bool,
-    /// Whether the entry is a part of a large transaction.
+    /// Whether the log entry is one of several into which a large transaction is split.
     pub(crate) is_part: bool,
 }
 
-/// The pages of an entry, ready to go into a tree.
+/// The pages that one Raft log entry writes, ready to be inserted into the database's page tree.
 struct Change {
     pages: Vec<(u32, Entry)>,
-    /// The database's page count and schema version from page 1, if the entry writes that page.
+    /// The page count and schema version in the database header, or None if the log entry does not write page 1.
     header: Option<(u32, u32)>,
     deletes: bool,
-    /// The positions in `pages` that are still empty, because they get the frame of the page that they replace.
+    /// The indexes of the placeholders in `pages`. To save an allocation, `reuse_frames` later gives each placeholder the memory
+    /// buffer (frame) of the page's old version.
     reusing: Vec<u32>,
 }
 
@@ -69,8 +71,9 @@ impl Change {
         })
     }
 
-    /// Moves frames from `tree` to the empty pages, and fills them. The change must then be put into that tree, which in memory mode
-    /// cannot fail. Nobody else can reach these frames, so this fails only after a bug.
+    /// Fills the placeholders in `pages` with the new content from `command`, reusing the memory buffers (frames) of the pages'
+    /// old versions in `tree`. This removes the buffers from `tree`, so the caller must then apply the change to `tree`, which
+    /// cannot fail in memory mode. An error from this function indicates a bug.
     fn reuse_frames(&mut self, tree: &mut Tree, command: &Command<'_>, index: u64) -> Result<()> {
         for &at in &self.reusing {
             let filled = command.page(at as usize).and_then(|(number, page)| {
@@ -201,8 +204,8 @@ impl Store {
         Ok(applied)
     }
 
-    /// Updates the database after a log entry was applied. Removes the first `own` transactions from the pending queue, because
-    /// the entry has committed them, and sets the id of the database's new state.
+    /// Updates a database's bookkeeping after a log entry was applied. Removes the first `own` transactions from the queue of
+    /// uncommitted transactions, because the entry has committed them, and assigns the id of the database's new version.
     fn finish(&self, inner: &mut Inner, own: usize, has_deleted: bool) {
         let last = inner.pending.drain(..own).next_back();
         let state = Arc::make_mut(&mut inner.state);
@@ -215,7 +218,8 @@ impl Store {
         }
     }
 
-    /// Copies the pages of an entry, except those whose frame in the tree `replaced` can be used again.
+    /// Builds a `Change` with copies of the pages in the log entry `command`. A page is not copied if `replaced`, the database's
+    /// old page tree, has an unshared buffer for that page. The page is then listed in `Change::reusing`, to reuse that buffer.
     fn copied_change(&self, command: &Command<'_>, index: u64, replaced: Option<&Tree>) -> Result<Change> {
         let mut change = Change::new(command.pages().len())?;
         let mut reused = Bitmap::default();
@@ -279,7 +283,8 @@ impl Store {
         Ok(staged)
     }
 
-    /// Builds the history record for `change`. Call it before the change is applied.
+    /// Builds the history record for `change`: the database's previous page tree, and the numbers of the pages that `change`
+    /// overwrites or truncates. Call this before the change is applied.
     fn step(&self, inner: &Inner, index: u64, change: &Change, size: u32) -> Step {
         let before = inner.state.tree.clone();
         let written = || change.pages.iter().map(|(number, _)| *number);

@@ -1,4 +1,4 @@
-//! Reads pages and tree nodes from memory, a cache or the page file, and verifies their checksums.
+//! Reads database pages, and the nodes of the trees that index them, from memory, a cache or the disk. Verifies their checksums.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -94,7 +94,7 @@ impl Blocks {
         self.pool.copy(page).ok_or(Fault::NoMemory)
     }
 
-    /// Returns the children of a node.
+    /// Returns the children of `entry`, an inner node of a page tree. If that node is damaged, records the damage and fails.
     pub(super) fn children(&self, entry: &Entry, access: Access) -> Result<Node> {
         self.children_if_intact(entry, access)?.ok_or_else(|| {
             self.damage.note_lost_node();
@@ -102,7 +102,7 @@ impl Blocks {
         })
     }
 
-    /// Like `children`, but returns None for a damaged node, and does not report it.
+    /// Returns the children of a page tree node, or None if the node is damaged. Unlike `children`, does not record the damage.
     pub(super) fn children_if_intact(&self, entry: &Entry, access: Access) -> Result<Option<Node>> {
         let (slot, check, file) = match (&entry.place, &self.file) {
             (Place::Node(node), _) => return Ok(Some(Arc::clone(node))),

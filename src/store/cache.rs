@@ -8,7 +8,7 @@ const WAYS: usize = 4;
 /// matches once its position has been overwritten with other content.
 pub(super) type Key = (u32, u64);
 
-/// The items of one set, the most recently used first.
+/// One set of the set-associative cache: up to `WAYS` items, the most recently used first.
 type Set<T> = [Option<(Key, T)>; WAYS];
 
 /// A set-associative cache. Each set has its own lock, so threads rarely wait for each other.

@@ -10,7 +10,7 @@ use super::node;
 use super::tree::Tree;
 use crate::pages::PAGE_SIZE;
 
-/// The number of recent checksums that are kept for comparison with other members.
+/// The number of recent checksums over all databases (one per change) that are kept for comparison with other members.
 const CHECKSUMS_KEPT: usize = 16 << 10;
 
 #[derive(Default)]

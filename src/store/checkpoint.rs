@@ -17,14 +17,14 @@ use super::words::{Reader, Words};
 use super::writer::Writer;
 use crate::pages::PAGE_SIZE;
 
-/// The format number at the start of a snapshot whose pages are in the page file.
+/// The format number at the start of a snapshot that holds no pages itself, but refers to pages in the node's on-disk page file.
 pub(crate) const FORMAT: u64 = 2;
 
 #[derive(Clone)]
 pub(super) struct Checkpoint {
-    /// The databases' page trees, which refer only to blocks on disk.
+    /// The tree of pages of each database. All of these pages and tree nodes are on disk.
     pub(super) image: Image,
-    /// The reservation that keeps the trees' blocks from being overwritten.
+    /// The reservation that keeps this checkpoint's disk blocks from being overwritten.
     pub(super) claim: Arc<Claim>,
 }
 
@@ -52,8 +52,8 @@ impl Checkpoint {
         Ok((Self::new(written, claim), std::mem::take(&mut writer.nodes)))
     }
 
-    /// Encodes the content of the snapshot file: the format number, each tree's name, size and root, the ranges of used slots,
-    /// and a checksum.
+    /// Encodes this checkpoint as the content of a snapshot file: the format number; each database's name, page count and page
+    /// tree root; the ranges of blocks that the checkpoint uses in the page file; and a checksum.
     pub(super) fn record(&self) -> Vec<u8> {
         let mut out = Words::default();
         out.words([FORMAT, self.image.len() as u64]);
@@ -69,15 +69,17 @@ impl Checkpoint {
         out.0
     }
 
-    /// Decodes a checkpoint from the output of `record`, and reserves its blocks in the page file.
+    /// Decodes a checkpoint (a saved state of all databases) from bytes that `Self::record` has produced. Reserves the
+    /// checkpoint's blocks on disk, so that they are not overwritten.
     pub(super) fn read(blocks: &Blocks, record: &[u8]) -> Result<Self> {
         let (image, slots) = decode(record).ok_or(Fault::Malformed("the snapshot"))?;
         let file = blocks.file.as_ref().ok_or(Fault::Malformed("the storage mode"))?;
         Ok(Self::new(image, file.slots.claim(slots)))
     }
 
-    /// Fails if the page file does not hold this checkpoint: the file is too short, or the root of the most recently changed tree
-    /// is unreadable, as in an outdated copy of the file. Other blocks are verified only when they are read.
+    /// Fails if the file of database pages does not hold this checkpoint (a saved state of all databases), for example because
+    /// the file is an outdated copy. Checks only the file's length and the root block of the most recently changed database.
+    /// Other blocks are verified when they are read.
     pub(super) fn check_file(&self, blocks: &Blocks) -> Result<()> {
         let end = self.claim.0.lock().runs().last().map_or(0, |run| run.end);
         let slots = blocks.file.as_ref().and_then(|file| file.disk.slots().ok());
@@ -115,7 +117,8 @@ fn decode(record: &[u8]) -> Option<(Image, Bitmap)> {
     Some((image, slots))
 }
 
-/// A tree entry of the previous or the new checkpoint, while `compare` walks both.
+/// A page or inner node in the page tree of a database. `compare` uses such cursors to walk the previous and the new checkpoint
+/// (on-disk copy of the databases) together.
 #[derive(Clone)]
 struct Cursor {
     entry: Entry,
@@ -123,7 +126,8 @@ struct Cursor {
     is_new: bool,
 }
 
-/// Returns the page file slots that `image` uses. Reads only the tree nodes that differ from `previous`.
+/// Returns a bitmap of the file blocks that the databases in `image` occupy. To save disk reads, it starts from the bitmap of
+/// `previous` and visits only the tree nodes that have changed since.
 fn slots_of(blocks: &Blocks, image: &Image, previous: Option<&Checkpoint>) -> Result<Bitmap> {
     let mut slots = previous.map_or_else(Bitmap::default, |previous| previous.claim.0.lock().clone());
     let (empty, mut is_exact) = (Image::new(), true);
@@ -151,8 +155,9 @@ fn slots_of(blocks: &Blocks, image: &Image, previous: Option<&Checkpoint>) -> Re
     Ok(exact.flatten().unwrap_or(slots))
 }
 
-/// Updates `slots`, the set of used blocks of the page file, from the previous checkpoint to the new one. Handles only the
-/// subtrees in `cursors`, whose page ranges all start at the same page number. If a tree node of the previous checkpoint is
+/// Updates `slots`, the set of disk blocks in use, by comparing the page trees of the previous and the new checkpoint.
+///
+/// `cursors` holds the subtrees to compare, which all start at the same page number. If a tree node of the previous checkpoint is
 /// unreadable, its descendants' blocks stay in the set, and `is_exact` is set to false.
 fn compare(blocks: &Blocks, mut cursors: Vec<Cursor>, slots: &mut Bitmap, is_exact: &mut bool) -> Result<()> {
     cursors.retain(|cursor| cursor.entry.slot().is_some());

@@ -17,7 +17,7 @@ const PART_PAGES: usize = 512;
 
 pub(super) struct Command<'a> {
     pub(super) database: &'a [u8],
-    /// The entry's place in a large transaction. None if the entry holds a whole transaction.
+    /// Set if this log entry is one of several into which a large transaction was split. None if it holds a whole transaction.
     pub(super) part: Option<Part>,
     numbers: &'a [[u8; 8]],
     pages: &'a [Page],
@@ -25,7 +25,7 @@ pub(super) struct Command<'a> {
 
 #[derive(Clone, Copy)]
 pub(super) struct Part {
-    /// The zero-based index of this part within its transaction.
+    /// The zero-based position of this log entry among the entries into which a large transaction is split.
     pub(super) number: u64,
     pub(super) is_last: bool,
     /// The number of pages of the database after the transaction.
@@ -70,7 +70,7 @@ impl<'a> Command<'a> {
         numbers.zip(self.pages)
     }
 
-    /// Returns the number and the content of the page at this position in the entry.
+    /// Returns the page number and content of this log entry's page at index `at`, or None if `at` is out of range.
     pub(super) fn page(&self, at: usize) -> Option<(u32, &'a Page)> {
         Some((u64::from_le_bytes(*self.numbers.get(at)?) as u32, self.pages.get(at)?))
     }
@@ -81,12 +81,13 @@ impl Transaction {
         self.count().div_ceil(tunable(PART_PAGES))
     }
 
-    /// Returns the maximum number of bytes that `encode_part` writes.
+    /// Returns the maximum size in bytes of one log entry of a large transaction, as written by `encode_part`.
     pub(crate) fn part_size(database: &[u8]) -> usize {
         5 * 8 + database.len() + tunable(PART_PAGES) * (8 + PAGE_SIZE)
     }
 
-    /// Encodes part `number` of the transaction as a log entry, and returns its size. May block on reading the temporary file.
+    /// Encodes one of the log entries into which a large transaction is split, and returns its size in bytes. `number` counts
+    /// these entries from 0. May block, because the transaction's pages may be in a temporary file.
     pub(crate) fn encode_part(&self, database: &[u8], number: usize, into: &mut [u8]) -> Result<usize> {
         let items = self
             .pages

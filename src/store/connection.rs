@@ -14,25 +14,29 @@ pub(crate) struct Connection {
     database: Arc<Database>,
     /// The snapshot of the database that the connection reads. None unless SQLite holds its read lock.
     view: Option<View>,
-    /// The (state id, page count) that SQLite's page cache reflects: that of `view`, or of the connection's last commit.
+    /// The id and page count of the database version that SQLite's page cache holds. That is the version that the connection
+    /// reads (`view`), or the one that its last commit produced.
     cached: (u64, u32),
-    /// Page 1 of the state `cached`, if SQLite has read or committed it. SQLite reads this one page again to roll back. If that
-    /// read fails, SQLite keeps the other rolled back pages in its cache and may commit them later, so the read must not fail.
+    /// A copy of page 1 in the database state that `cached` identifies, if SQLite has read or committed that page. The copy
+    /// ensures that SQLite's reread of page 1 during a rollback cannot fail. After such a failure, SQLite would keep the other
+    /// rolled-back pages in its cache and might commit them later.
     first_page: Option<Page>,
     /// Whether the connection also sees transactions that Raft has not committed yet. This lets it start a write without waiting
     /// for those transactions.
     is_behind: bool,
     has_write_lock: bool,
-    /// Whether new read transactions see an empty database instead of a view.
+    /// Whether new read transactions see an empty database instead of the real content.
     is_hidden: bool,
     /// The WAL frames written since `view` was taken. If a query stays open while its connection commits, SQLite reads the
     /// committed pages from these frames.
     wal: Written,
     /// The number of frames in `wal` that belong to earlier commits.
     committed_frames: usize,
-    /// Pages that a client has sent, to be committed in place of changes made by SQLite.
+    /// Database pages that a client has sent directly, for example to restore a backup. They are committed as they are, without
+    /// SQLite writing them.
     staged: Written,
-    /// The database's new page count, and whether `staged` comes from a restore. None until `staged` is complete.
+    /// The database's new page count, and whether the pages that a client has sent (`staged`) come from a restore. None until all
+    /// of those pages have arrived.
     seal: Option<(u32, bool)>,
     /// The transaction that SQLite has committed and `submit` has not taken yet, or the error from building that transaction. The
     /// connection keeps the database's write lock until `submit` is called.
@@ -97,7 +101,8 @@ impl Connection {
         is_outdated
     }
 
-    /// Makes the database look empty, or ends that. Only for a connection that has not read it yet.
+    /// Sets whether this connection sees an empty database instead of the real content. Call it only on a connection that has not
+    /// read the real content yet.
     pub(crate) fn hide(&mut self, is_hidden: bool) {
         self.is_hidden = is_hidden;
     }
@@ -138,8 +143,9 @@ impl Connection {
         }
     }
 
-    /// Copies `first_page` and returns true if a writer asks for page 1. SQLite holds that page throughout a transaction, so it
-    /// asks only during a rollback.
+    /// Copies the saved page 1 (`first_page`), if any, to `into` if `number` is 1 and this connection holds the write lock.
+    /// Returns true if it did. Such a read happens only during a rollback, because SQLite keeps page 1 in memory throughout a
+    /// transaction.
     fn serves_rollback(&self, number: u32, into: &mut Page) -> bool {
         let kept = self.first_page.as_ref().filter(|_| number == 1 && self.has_write_lock);
         kept.map(|page| *into = *page).is_some()
@@ -194,7 +200,8 @@ impl Connection {
         written::is_large(pages) && self.store.check_large_transactions().is_ok()
     }
 
-    /// Adds a page from a client to the pages that are committed in place of SQLite's changes.
+    /// Buffers a database page that a client has sent directly. The buffered pages are later committed as they are, without
+    /// SQLite writing them.
     pub(crate) fn stage(&mut self, number: u32, page: &Page) -> Result<()> {
         let at = self.staged.items.len();
         let spills = self.spills(at + 1);
@@ -205,8 +212,8 @@ impl Connection {
         self.staged.items.len()
     }
 
-    /// Marks the staged pages as complete, so that `unlock` commits them instead of dropping them. `size` is the database's new
-    /// page count, and `replaces` is true for a restore.
+    /// Marks the pages that a client has sent (see `stage`) as complete, so that `unlock` commits them instead of dropping them.
+    /// `size` is the database's new page count, and `replaces` is true if the pages restore a backup.
     pub(crate) fn seal(&mut self, size: u32, replaces: bool) {
         self.seal = Some((size, replaces));
     }
@@ -218,7 +225,7 @@ impl Connection {
 
     /// Ends SQLite's write transaction. `frames` is the number of committed WAL frames, and `size` the resulting page count. If
     /// SQLite has committed no new frames, this function commits something else instead: the database's deletion if `deletes` is
-    /// true, and otherwise the staged pages if `seal` was called.
+    /// true, and otherwise the pages that a client has sent (see `stage`), if `seal` has marked them as complete.
     pub(crate) fn unlock(&mut self, frames: usize, size: u32, deletes: bool) {
         self.has_write_lock = false;
         self.wal.items.truncate(frames);

@@ -12,8 +12,8 @@ use crate::memory::Frame;
 /// How long a reader waits for a repair before it fails.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The maximum length of each of two lists: damaged pages and repaired copies. A damaged page that is found while its list is
-/// full is not recorded until a later read finds it again.
+/// The maximum number of damaged pages that are tracked, and also of intact copies that are kept. A damaged page beyond this
+/// limit is not tracked until a later read finds it again.
 const MOST: usize = 1024;
 
 /// Identifies the content of a page by its number and its hash.
@@ -24,7 +24,7 @@ pub(super) struct Damage {
     lists: Mutex<Lists>,
     /// Wakes the repair thread, and the readers that wait for it.
     changed: Condvar,
-    /// Whether the cluster has other members, which can supply pages.
+    /// Whether the cluster has other members, from which intact copies of damaged pages can be fetched.
     pub(super) has_peers: AtomicBool,
     /// Whether an inner node of a page tree is unreadable, so that the pages to repair are unknown.
     pub(super) has_lost_node: AtomicBool,
@@ -35,9 +35,10 @@ pub(super) struct Damage {
 #[derive(Default)]
 struct Lists {
     wanted: Vec<PageId>,
-    /// Pages that no member could supply. Readers do not wait for them.
+    /// Damaged pages for which no member could supply an intact copy. Readers do not wait for these pages to be repaired.
     lost: Vec<PageId>,
-    /// Intact copies of repaired pages. They are kept because open readers' trees still refer to the damaged originals.
+    /// Intact copies of repaired pages. They are kept because a reader that began before the repair still refers to the damaged
+    /// originals.
     copies: VecDeque<(PageId, Frame)>,
     has_work: bool,
 }
@@ -112,7 +113,7 @@ impl Damage {
         self.changed.notify_all();
     }
 
-    /// Waits until there is new damage or `wake` is called, or until the deadline.
+    /// Blocks the repair thread until damage to a database is reported, `wake` is called, or `deadline` passes.
     pub(super) fn wait_for_work(&self, deadline: Instant) {
         let mut lists = self.lists.lock();
         while !lists.has_work && !self.changed.wait_until(&mut lists, deadline).timed_out() {}

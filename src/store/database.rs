@@ -13,8 +13,8 @@ use super::tree::Tree;
 use super::written::Transaction;
 use crate::pages::Page;
 
-/// Once the pending transactions hold this many pages, no new transaction may run on top of them. The limit exists because the
-/// new transaction would search all of these pages whenever it reads a page.
+/// The page limit for pending transactions (submitted to Raft but not applied yet). Once they hold this many pages in total, a
+/// new transaction may not build on their changes, because each of its page reads would have to search all those pages.
 const MOST_PENDING: usize = 1000;
 
 #[derive(Clone)]
@@ -23,7 +23,7 @@ pub(super) struct State {
     /// transaction is used again for another transaction.
     pub(super) id: u64,
     pub(super) tree: Tree,
-    /// Whether the database exists. If it was deleted or never written, `tree` has a single page without tables.
+    /// Whether the database exists. If it was deleted or never written, `tree` holds an empty SQLite database of one page.
     pub(super) exists: bool,
 }
 
@@ -37,25 +37,29 @@ pub(super) struct Inner {
     pub(super) staged: Option<Staged>,
     /// The transactions submitted to raft and not yet applied or aborted, oldest first. Each builds on its predecessor.
     pub(super) pending: VecDeque<Arc<Transaction>>,
-    /// Whether a pending transaction builds on a state that will never be applied. Writes are blocked until `pending` is empty.
+    /// Whether a transaction in `pending` depends on an outdated database state, for example because its predecessor was aborted.
+    /// New writes are then blocked until `pending` is empty.
     pub(super) is_broken: bool,
     pub(super) has_writer: bool,
     pub(super) connections: usize,
-    /// The random id of the database's history. An incremental backup needs a base with the same id. 0 before the first backup.
+    /// The random id of the database's history. An incremental backup can build only on a backup with the same id.
+    /// 0 means that the next backup gets a new id, and so must be a full one.
     pub(super) lineage: u64,
-    /// The log index range of each large transaction (one that is split into several log entries) since `lineage` was set. Such a
-    /// transaction marks each page as changed at the entry that carries the page, but becomes visible only at its last entry.
-    /// Without these ranges, an incremental backup would skip pages that a base backup taken during the transaction lacks.
+    /// The log index range of each transaction that has spanned several log entries since `lineage` was set. Incremental
+    /// backups need the ranges, because such a transaction marks a page as changed at the entry that carries it, but becomes
+    /// visible only at its last entry. A backup taken in between lacks those pages, and the next one would otherwise skip them.
     large_changes: Vec<Range<u64>>,
 }
 
-/// A copy of the database with the parts of an unfinished large transaction applied.
+/// A copy of the database that accumulates a large transaction, which arrives in several log entries (*parts*), until the last
+/// part commits it.
 #[derive(Clone)]
 pub(super) struct Staged {
     pub(super) tree: Tree,
-    /// The number of pages that the parts have written, counting only parts that this process has applied.
+    /// The number of pages written so far by the large transaction, which is split into several log entries. Only entries that
+    /// this process has applied are counted.
     pub(super) written: usize,
-    /// The log index of the first part, or 1 if that is unknown.
+    /// The index of the first of the log entries into which the large transaction is split, or 1 if that is unknown.
     pub(super) began: u64,
 }
 
@@ -75,7 +79,7 @@ pub(super) struct View {
 }
 
 impl View {
-    /// Returns the id of the state and its number of pages.
+    /// Returns the id and the page count of the database version that this view shows, including its uncommitted transactions.
     pub(super) fn id_and_size(&self) -> (u64, u32) {
         let applied = (self.state.id, self.state.tree.size);
         self.pending.last().map_or(applied, |last| (last.id, last.sizes.1))
@@ -126,14 +130,15 @@ impl Inner {
         self.pending.back().map_or(self.state.id, |last| last.id)
     }
 
-    /// Returns true if there are pending transactions and a new transaction may run on top of them.
+    /// Returns true if some transactions still wait for Raft to commit them, and a new transaction may build on their changes.
     pub(super) fn admits_behind(&self) -> bool {
         let pages: usize = self.pending.iter().map(|pending| pending.count()).sum();
         !self.is_broken && !self.has_writer && (1..MOST_PENDING).contains(&pages)
     }
 
-    /// Takes the write lock for a connection that reads the state `id`. `is_behind` is true if the connection's view includes the
-    /// pending transactions. If it does not, the lock is refused while any transaction is pending.
+    /// Takes the write lock for a connection that reads the database state `id`. Fails if that state is not the newest.
+    /// `is_behind` is true if the connection sees the transactions that Raft has not committed yet. If `is_behind` is false, the
+    /// lock is refused while any such transaction exists.
     pub(super) fn lock(&mut self, id: u64, is_behind: bool) -> std::result::Result<(), Busy> {
         if self.has_writer || self.is_broken || (!is_behind && !self.pending.is_empty()) {
             return Err(Busy::Locked);
@@ -145,7 +150,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Appends a transaction to `pending`. Returns false instead if it builds on an outdated state, as after a change of leader.
+    /// Appends `transaction` to the queue of transactions that wait for Raft to commit them, and returns true. Returns false
+    /// without appending if `transaction` is based on an outdated version of the database, as after a change of leader.
     pub(super) fn submit(&mut self, transaction: &Arc<Transaction>) -> bool {
         let is_current = !self.is_broken && transaction.base == self.newest_id();
         if is_current {
@@ -154,7 +160,7 @@ impl Inner {
         is_current
     }
 
-    /// Drops a pending transaction. Does nothing if it was applied.
+    /// Drops the transaction `id`, which was submitted to Raft. Does nothing if the transaction has already been applied.
     pub(super) fn abort(&mut self, id: u64) {
         if let Some(at) = self.pending.iter().position(|pending| pending.id == id) {
             self.pending.remove(at);
@@ -162,7 +168,8 @@ impl Inner {
         }
     }
 
-    /// Notes the log indexes of a large transaction that has been committed.
+    /// Records the log index range of a committed transaction that spans several log entries, for use by incremental backups. If
+    /// too many ranges are stored, resets `lineage` instead, so that the next backup must be a full one.
     pub(super) fn note_large_change(&mut self, indexes: Range<u64>) {
         const MOST: usize = 64;
         if self.lineage == 0 || self.large_changes.len() == MOST {
@@ -172,8 +179,9 @@ impl Inner {
         }
     }
 
-    /// Returns a log index such that a backup taken at `index` lacks only pages whose `changed` index is higher. The result is
-    /// `index`, unless a large transaction was in progress at `index`. Then it is the index before that transaction's first part.
+    /// Returns the log index after which changed pages must be sent to update a backup taken at `index`. The result is `index`,
+    /// unless a transaction that spans several log entries was in progress at `index`. The backup lacks all of that transaction's
+    /// pages, so the result is then the index before the transaction's first entry.
     pub(super) fn stamp_at(&self, index: u64) -> u64 {
         let unfinished = self.large_changes.iter().find(|indexes| indexes.contains(&index));
         unfinished.map_or(index, |indexes| indexes.start - 1)

@@ -10,9 +10,9 @@ pub(crate) trait Disk: Send + Sync {
     /// Writes consecutive blocks.
     fn write(&self, slot: u32, blocks: &[u8]) -> io::Result<()>;
     fn sync(&self) -> io::Result<()>;
-    /// Returns the disk space of `count` unused blocks from `slot` on to the file system, if possible.
+    /// Frees the disk space of `count` unused blocks, starting at the block position `slot`, if the file system supports that.
     fn discard(&self, slot: u32, count: u32);
-    /// Returns the number of slots in the file.
+    /// Returns the size of the file in blocks of 4096 bytes.
     fn slots(&self) -> io::Result<u32>;
     /// Returns the ids of the snapshot files beside this file.
     fn snapshots(&self) -> io::Result<Vec<u64>>;

@@ -1,14 +1,15 @@
-//! Defines why an operation of the page store fails, and how long it may wait.
+//! Defines the page store's errors (`Fault`), and what an operation of the store may block on (`Wait`).
 
 use std::{fmt, io};
 
 /// How long an operation may wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wait {
-    /// No waiting. The event loop uses this, and repeats the operation on another thread after `Fault::WouldBlock`.
+    /// The operation fails with `Fault::WouldBlock` instead of waiting. The event loop uses this mode, and repeats such an
+    /// operation on another thread.
     No,
     Disk,
-    /// Waiting for the disk, and also for the repair of a damaged page.
+    /// The operation may wait for the disk, and also for the repair of a damaged page.
     Repair,
 }
 

@@ -28,7 +28,7 @@ fn ask(peer: &mut dyn Peer, words: impl IntoIterator<Item = u64>) -> Result<Read
     peer.ask(&question.0).map(Reader)
 }
 
-/// Another member's storage mode and checksum.
+/// Another member's reply that gives its storage mode (memory or file) and the checksum of its databases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     pub(crate) is_in_files: bool,
@@ -44,7 +44,7 @@ pub(crate) fn report_of(peer: &mut dyn Peer, index: u64) -> Result<Report> {
     })
 }
 
-/// Returns the member's copy of a page, or None if none of its databases has that page now.
+/// Fetches the page with this number and hash from the member `peer`. Returns None if none of that member's databases has it.
 pub(crate) fn page_of(peer: &mut dyn Peer, (number, hash): PageId) -> Result<Option<Page>> {
     let mut answer = ask(peer, [question::PAGE, number.into(), hash])?;
     if answer.word().ok_or(MALFORMED)? == 0 {
@@ -59,15 +59,15 @@ pub(crate) fn page_of(peer: &mut dyn Peer, (number, hash): PageId) -> Result<Opt
 /// The table of contents of an offer: a state of all databases that another member holds for this node to fetch.
 pub(crate) struct Listing {
     id: u64,
-    /// The log index of the offered state.
+    /// The log index of the database state that the other member holds for this node to fetch.
     pub(crate) index: u64,
-    /// The name, the size and the checksum of each tree.
+    /// The name, the page count and the checksum of each database.
     trees: Vec<(Name, u32, u64)>,
 }
 
 impl Listing {
-    /// Requests the listing of the offer with this id. If `offer` is None, the member first creates an offer of its current
-    /// state.
+    /// Asks `peer` for the name, size and checksum of each database in an offer (a fixed state of all databases that the peer
+    /// keeps for this node to fetch). `offer` is the offer's id. With None, the peer creates an offer of its current state.
     pub(crate) fn of(peer: &mut dyn Peer, offer: Option<u64>) -> Result<Self> {
         let from = &mut ask(peer, [question::TREES].into_iter().chain(offer))?;
         let [id, index, count] = from.words().ok_or(MALFORMED)?;
@@ -80,7 +80,7 @@ impl Listing {
         self.trees.iter().map(|(_, size, _)| u64::from(*size)).sum::<u64>() * PAGE_SIZE as u64
     }
 
-    /// Tells the member that the offer is no longer needed.
+    /// Tells `peer` that it may release the version of its databases that it has kept for this node to copy (its *offer*).
     pub(crate) fn close(&self, peer: &mut dyn Peer) {
         // The offer also expires by itself.
         let _ = ask(peer, [question::DONE, self.id]);
@@ -91,7 +91,8 @@ struct Transfer<'a> {
     store: &'a Store,
     peer: &'a mut dyn Peer,
     builder: Builder<'a>,
-    /// The offer's id, and the index within the offer of the tree that is being copied.
+    /// Identifies the database that is being copied: the id of the fixed state of all databases that the other member holds for
+    /// this transfer (`Offer`), and the database's position in that state's list.
     source: [u64; 2],
     name: Name,
     index: u64,
@@ -101,9 +102,9 @@ struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    /// Fetches the pages in which some subtrees of `tree` differ from the other member's, and stores them in `tree`. Each subtree
-    /// has this `height`, and `positions` holds the zero-based index of each subtree's first page. Some pages may only be queued,
-    /// until the next call of `fetch_wanted`.
+    /// Makes some subtrees of the page tree `tree` equal to the other member's, by fetching the pages that differ. Each subtree
+    /// has this `height`, and `positions` holds the zero-based index of each subtree's first page. Pages are fetched in batches,
+    /// so the caller must call `fetch_wanted` afterwards to get the last batch.
     fn equalise(&mut self, tree: &mut Tree, height: u32, positions: &[u64]) -> Result<()> {
         let (blocks, access) = (&self.store.blocks, Access::cached(Wait::Disk));
         let head = [question::SUMS, self.source[0], self.source[1], height.into()];
@@ -188,9 +189,10 @@ impl Store {
         self.catalog.lock().image()
     }
 
-    /// Makes `image` equal to the databases in `listing` by fetching the pages that differ. Blocks.
+    /// Makes the databases in `image` equal to another member's, which `listing` describes, by fetching the pages that differ
+    /// from `peer`. Blocks until that is done.
     ///
-    /// After an error `image` keeps the fetched pages, so a retry resumes from there, even with another offer or member.
+    /// After an error `image` keeps the fetched pages, so a retry resumes from there, even with another listing or member.
     pub(crate) fn copy_offer(
         &self,
         image: &mut Image,

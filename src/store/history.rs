@@ -1,4 +1,5 @@
-//! Keeps earlier trees of the databases that the SQLite extension reads, so that a reader's snapshot is just a log index.
+//! Keeps earlier versions of the databases that clients read through the SQLite extension. A client can therefore read a
+//! consistent snapshot by naming a Raft log index in its requests.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -9,7 +10,8 @@ use crate::limits::tunable;
 use crate::net::fork;
 use crate::pages::PAGE_SIZE;
 
-/// The maximum number of pages (64 MiB) kept in memory for earlier versions of all databases. A memory limit may lower it.
+/// The maximum number of pages (64 MiB), over all databases, kept in memory so that clients can still read earlier versions of a
+/// database. A memory limit may lower this maximum.
 const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
 
 /// The maximum number of changed pages that are listed for a client. If more have changed, the client drops its whole cache.
@@ -19,15 +21,15 @@ pub(super) const MOST_LISTED: usize = 4096;
 pub(super) struct Step {
     pub(super) index: u64,
     pub(super) before: Tree,
-    /// The pages that were overwritten or cut off, or None if they are too many to list.
+    /// The numbers of the pages that the log entry overwrote or removed by truncation, or None if they are too many to list.
     pub(super) numbers: Option<Vec<u32>>,
-    /// The memory that `before` keeps alive, in pages.
+    /// The memory, in pages, that is needed to keep `before`, the database as it was before this change.
     pub(super) cost: usize,
 }
 
 /// The changes of one database after the log index `oldest`.
 pub(super) struct Record {
-    /// The random id of this record. A client may compare two log indexes only if it has received both with the same id.
+    /// The random id of this change history. A client may compare two log indexes only if it has received both with the same id.
     pub(super) lineage: u64,
     /// The earliest log index at which the database can still be read.
     pub(super) oldest: u64,
@@ -59,8 +61,8 @@ impl Record {
         Some(numbers)
     }
 
-    /// Returns the database's tree as of log index `index`, which must be at least `oldest`. Returns None if the database has not
-    /// changed after `index`, in which case the current tree applies.
+    /// Returns the database's pages as of log index `index`, which must be at least `self.oldest`. Returns None if the database
+    /// has not changed after `index`, in which case the current pages apply.
     pub(super) fn tree_at(&self, index: u64) -> Option<&Tree> {
         self.steps_after(index).next().map(|step| &step.before)
     }
@@ -69,10 +71,10 @@ impl Record {
 #[derive(Default)]
 pub(super) struct History {
     records: HashMap<Name, Record>,
-    /// The database name of each step, oldest first. Steps are evicted in this order, so that the old steps of an idle database
-    /// go before the recent steps of a busy one.
+    /// The database name of each recorded change (`Step`), oldest first. Changes are evicted in this order, so that the old
+    /// changes of an idle database go before the recent changes of a busy one.
     order: VecDeque<Name>,
-    /// The memory that all steps keep alive, in pages.
+    /// The memory, in pages, that the earlier versions of all databases keep alive.
     pub(super) kept: usize,
 }
 

@@ -1,7 +1,7 @@
-//! Holds the trees of all databases at one moment, and converts them from and to dqlite's snapshot format (storage format 1).
+//! Holds the page trees of all databases at one moment, and converts them from and to dqlite's snapshots (storage format 1).
 //!
-//! That format is a format number, the number of databases, and for each database its name, the lengths of its file and its WAL,
-//! and their bytes. Only dqlite before 1.17 stores a WAL.
+//! A snapshot in that format holds a format number and the number of databases. For each database it then holds the name, the
+//! lengths of the main file and of the WAL, and the bytes of both. Only dqlite before 1.17 stores a WAL.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -20,7 +20,8 @@ pub(crate) type Name = Arc<[u8]>;
 /// The page trees of all databases, by name. An unfinished large transaction has its own tree, whose name ends with `STAGED`.
 pub(crate) type Image = BTreeMap<Name, Tree>;
 
-/// The name suffix of the tree of an unfinished large transaction. No client can open a database with such a name.
+/// The suffix of the name under which a snapshot stores an unfinished transaction that spans several log entries. The suffix is
+/// appended to the database's name. No client can open a database with such a name.
 pub(super) const STAGED: &[u8] = b"\x01/staged";
 
 /// The format number at the start of a snapshot that contains the pages themselves.
@@ -63,7 +64,8 @@ fn name(from: &mut dyn Read) -> Result<Name> {
     Err(MALFORMED)
 }
 
-/// Builds trees from pages that arrive one by one. In file mode it moves them to the disk as it goes.
+/// Builds the page trees of databases from pages that arrive one by one. If the databases are stored on disk, the builder writes
+/// the pages there in batches, to limit memory use.
 pub(super) struct Builder<'a> {
     blocks: &'a Blocks,
     /// The log index that is recorded as the last change of each new page.
@@ -106,7 +108,7 @@ impl<'a> Builder<'a> {
         tree.resize(self.blocks, size, self.changed, Access::cached(Wait::Disk))
     }
 
-    /// Moves the tree's pages to the disk, in file mode.
+    /// Moves the pages of `tree` from memory to disk. Does nothing if the databases are kept in memory.
     pub(super) fn finish(&mut self, tree: &mut Tree) -> Result<()> {
         if let Some(writer) = &mut self.writer {
             let written = writer.write(tree)?;

@@ -10,7 +10,7 @@ use super::fault::{Fault, Result};
 pub(super) struct Members {
     /// The ids of the other members.
     others: Vec<u64>,
-    /// The ids of the members whose last answer said that they use file mode.
+    /// The ids of the members that, according to their last answer, store their databases on disk rather than in memory.
     in_files: BTreeSet<u64>,
     /// Whether the last comparison found a member with a different checksum.
     pub(super) differs: bool,
@@ -32,7 +32,8 @@ impl Store {
         self.blocks.damage.has_peers.load(Relaxed)
     }
 
-    /// Records the storage mode that a member has reported. The mode is remembered while the member is down.
+    /// Records whether a member has reported that it stores its databases in files or in memory. The record is kept while the
+    /// member is down.
     pub(crate) fn note_mode(&self, member: u64, is_in_files: bool) {
         let in_files = &mut self.members.lock().in_files;
         match is_in_files {
@@ -41,7 +42,8 @@ impl Store {
         };
     }
 
-    /// Records whether a checksum comparison found a mismatch. Returns true if it did and the previous comparison did not.
+    /// Records whether the databases' checksum differed from another member's in the latest comparison. Returns true if the
+    /// mismatch is new, that is, if the previous comparison found none.
     pub(crate) fn note_comparison(&self, differs: bool) -> bool {
         let mut members = self.members.lock();
         let is_new = !std::mem::replace(&mut members.differs, differs) && differs;
@@ -49,7 +51,8 @@ impl Store {
         is_new
     }
 
-    /// Fails unless all members use file mode, which is required to split a transaction into several log entries.
+    /// Fails unless all members store their databases in files rather than in memory, because only then may a large transaction
+    /// be split into several log entries.
     pub(crate) fn check_large_transactions(&self) -> Result<()> {
         let members = self.members.lock();
         let who = match members.others.iter().find(|id| !members.in_files.contains(id)) {

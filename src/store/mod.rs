@@ -71,7 +71,7 @@ use database::{Database, State};
 use node::Entry;
 use tree::Tree;
 
-/// The settings of file mode.
+/// The settings of a store that keeps its database pages in a file rather than in memory.
 pub(crate) struct FileMode {
     pub(crate) disk: Arc<dyn Disk>,
     /// The size in bytes of the page cache, and also of the tree node cache.
@@ -88,9 +88,9 @@ pub(crate) struct Store {
     offers: Mutex<Vec<Arc<Offer>>>,
     members: Mutex<members::Members>,
     unapplied: Mutex<unapplied::Unapplied>,
-    /// The tree of a database that was never written.
+    /// The pages of a database that was never written.
     blank: Tree,
-    /// `FileMode::most_unsaved` in pages.
+    /// The number of changed pages that may be only in memory before applying log entries pauses (see `FileMode::most_unsaved`).
     most_unsaved: usize,
     last_id: AtomicU64,
     /// Whether the databases are known to differ from the other members'.
@@ -101,7 +101,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Creates an empty store, in memory mode if `files` is None.
+    /// Creates an empty store for database pages. The store keeps the pages in memory if `files` is None, and otherwise on disk.
     pub(crate) fn new(files: Option<FileMode>) -> Result<Arc<Self>> {
         let most_unsaved = files
             .as_ref()
@@ -138,7 +138,8 @@ impl Store {
         self.blocks.file.is_some()
     }
 
-    /// Returns false while the databases must not be read, because they are wrong or ahead of the log.
+    /// Returns false while the databases must not be read: either they are known to differ from the other members' copies, or a
+    /// repair has replaced them with a copy that is newer than the last log entry that this node has applied.
     pub(crate) fn is_sound(&self) -> bool {
         !self.is_unsound.load(Relaxed) && self.serves_from.load(Relaxed) == 0
     }
@@ -147,7 +148,7 @@ impl Store {
         self.last_id.fetch_add(1, Relaxed) + 1
     }
 
-    /// Wraps a tree in a `State` with a new id. None yields the state of a database that does not exist.
+    /// Creates a database state with a new id from the database's page tree. Pass None for a database that does not exist.
     fn state_of(&self, tree: Option<Tree>) -> State {
         State {
             id: self.new_id(),
@@ -168,7 +169,8 @@ impl Store {
         database
     }
 
-    /// Estimates how many pages of a tree with `size` pages are in memory at most. In file mode the rest is only on disk.
+    /// Estimates how many pages of a database with `size` pages are in memory at most. The result is below `size` only in file
+    /// storage mode, where the other pages are on disk.
     fn most_resident(&self, size: u32) -> usize {
         self.most_unsaved.min(size as usize)
     }
@@ -241,7 +243,7 @@ impl Store {
         self.blocks.damage.wake();
     }
 
-    /// Waits until there is damage to repair or `wake` is called, or until the deadline.
+    /// Blocks until new damage to a database is reported, another thread calls `wake`, or the deadline passes.
     pub(crate) fn wait_for_work(&self, deadline: Instant) {
         self.blocks.damage.wait_for_work(deadline);
     }

@@ -1,4 +1,4 @@
-//! Defines the nodes of a page tree, their encoding on the disk, and the hash of a page.
+//! Defines the nodes of the radix tree that holds a database's pages, their encoding on disk, and the hash of a page.
 
 use std::sync::Arc;
 
@@ -15,12 +15,12 @@ const NO_SLOT: u32 = u32::MAX;
 
 pub(super) type Node = Arc<Vec<Entry>>;
 
-/// A reference to a page or to a subtree.
+/// An entry in the tree that holds a database's pages. It refers to a page or to a subtree.
 #[derive(Clone, Default)]
 pub(super) struct Entry {
-    /// The wrapping sum of the hashes of all pages under this entry. It is the same on every member.
+    /// The wrapping sum of the hashes of all pages in this subtree. Members with the same pages compute the same sum.
     pub(super) sum: u64,
-    /// The log index of the last change to any page under this entry.
+    /// The Raft log index of the last change to this page, or to any page in this subtree.
     pub(super) changed: u64,
     pub(super) place: Place,
 }
@@ -74,7 +74,7 @@ impl Entry {
         }
     }
 
-    /// Encodes the entry as three words. It must be `Place::Stored` or `Place::Hole`.
+    /// Encodes this tree entry as three 64-bit words. Its `place` must be `Place::Stored` (on disk) or `Place::Hole` (all zeros).
     pub(super) fn words(&self) -> [u64; 3] {
         let (slot, check) = match self.place {
             Place::Stored { slot, check } => (slot, check),
@@ -96,8 +96,8 @@ pub(super) fn sum_of(children: &[Entry]) -> u64 {
     children.iter().fold(0, |sum, child| sum.wrapping_add(child.sum))
 }
 
-/// Encodes a tree node into `block` as the child count and three words per child, and returns the block's checksum. No child may
-/// be in memory.
+/// Encodes a node of the page tree into `block` as the child count and three 64-bit words per child, and returns the block's
+/// checksum. Each child must already be on disk, or be a hole (all zeros).
 pub(super) fn encode(children: &[Entry], block: &mut Page) -> u32 {
     block.fill(0);
     let words = children.iter().flat_map(Entry::words);

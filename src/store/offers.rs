@@ -19,7 +19,8 @@ use super::words::{Reader, Words};
 use crate::net::fork;
 use crate::pages::PAGE_SIZE;
 
-/// The type codes of REPLICA requests, sent as the first word.
+/// The subtypes of the REPLICA request, with which a member asks another for checksums or pages. The subtype is the first 64-bit
+/// word of the request's payload.
 pub(super) mod question {
     pub(in crate::store) const CHECKSUM: u64 = 1;
     pub(in crate::store) const TREES: u64 = 2;
@@ -29,11 +30,11 @@ pub(super) mod question {
     pub(in crate::store) const PAGE: u64 = 6;
 }
 
-/// The flag in the response to `CHECKSUM` that says that this node uses file mode.
+/// The flag in the response to a `CHECKSUM` request that says that this node keeps its databases on disk rather than in memory.
 pub(super) const IN_FILES: u64 = 1;
 pub(super) const HAS_CHECKSUM: u64 = 2;
 
-/// The idle time after which an offer expires.
+/// How long this node keeps an unused offer (a fixed state of all databases, held for another member to fetch).
 const EXPIRY: Duration = Duration::from_secs(60);
 
 const MALFORMED: Fault = Fault::Malformed("the question");
@@ -42,7 +43,7 @@ pub(crate) struct Offer {
     pub(crate) id: u64,
     index: u64,
     trees: Vec<(Name, Tree)>,
-    /// The total size of the offered databases in bytes.
+    /// The total size in bytes of the databases that the other member can fetch.
     pub(crate) total: u64,
     pub(crate) sent: AtomicU64,
     pub(crate) is_done: AtomicBool,
@@ -50,14 +51,15 @@ pub(crate) struct Offer {
 }
 
 impl Offer {
-    /// Returns the time since the fetching member's last request.
+    /// Returns the time since the last request from the member that is copying this set of databases.
     pub(crate) fn idle_time(&self) -> Duration {
         self.used.lock().elapsed()
     }
 }
 
 impl Store {
-    /// Pins the current state of all databases for another member to fetch, until `withdraw`. Fails during a repair.
+    /// Keeps the current state of all databases (an *offer*) for another member to fetch, until `withdraw` is called or the offer
+    /// expires. Fails while this node's databases are being repaired.
     pub(crate) fn offer(&self) -> Result<Arc<Offer>> {
         let catalog = self.catalog.lock();
         if !self.is_sound() {
@@ -81,13 +83,15 @@ impl Store {
         self.offers.lock().retain(|offer| offer.id != id);
     }
 
-    /// Drops the offers that have been idle for `EXPIRY` and that nothing else on this node refers to.
+    /// Drops each offer (a state of all databases, kept for another member to fetch) that has had no request for `EXPIRY`, unless
+    /// other code on this node still holds a reference to it.
     pub(crate) fn withdraw_expired(&self) {
         let is_wanted = |offer: &Arc<Offer>| Arc::strong_count(offer) > 1 || offer.idle_time() < EXPIRY;
         self.offers.lock().retain(is_wanted);
     }
 
-    /// Returns an offer as a whole snapshot, for a member that cannot fetch pages. Blocks, and loads all pages into memory.
+    /// Converts `offer`, a fixed state of all databases, to a full Raft snapshot, for a member that cannot fetch individual
+    /// pages. Blocks, and loads all pages into memory.
     pub(crate) fn export_offer(&self, offer: &Offer) -> Result<Export> {
         Export::of_image(&self.blocks, &offer.trees.iter().cloned().collect::<Image>())
     }
@@ -100,7 +104,7 @@ impl Store {
         Ok(offer)
     }
 
-    /// Returns the response to another member's REPLICA request.
+    /// Returns the response to a REPLICA request, with which another member asks for this node's checksums or database pages.
     pub(crate) fn answer(&self, question: &[u8]) -> Result<Answer> {
         let from = &mut Reader(question);
         let mut out = Words::default();
@@ -163,7 +167,8 @@ impl Store {
     }
 }
 
-/// Reads a tree index from the request, and returns that tree of the offer.
+/// Reads a database's position in `offer` from the request, and returns that database's tree of pages. `offer` is the fixed state
+/// of all databases that another member is fetching.
 fn tree_of(offer: &Offer, from: &mut Reader<'_>) -> Option<Tree> {
     offer.trees.get(from.half()? as usize).map(|(_, tree)| tree.clone())
 }
@@ -172,7 +177,8 @@ fn remaining_words(from: &mut Reader<'_>, most: usize) -> Option<Vec<u64>> {
     (from.0.len() <= 8 * most).then(|| std::iter::from_fn(|| from.word()).collect())
 }
 
-/// Answers a `SUMS` request with the children's checksums for each requested tree node. Returns None if it is malformed.
+/// Answers a `SUMS` request, which names nodes of a database's page tree, with the checksums of each node's children. Returns
+/// None if the request is malformed.
 fn sums(offer: Arc<Offer>, from: &mut Reader<'_>) -> Option<Answer> {
     let (tree, height) = (tree_of(&offer, from)?, from.half()?);
     let positions = remaining_words(from, FANOUT).filter(|_| (1..=tree.height()).contains(&height))?;

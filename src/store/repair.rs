@@ -61,7 +61,8 @@ impl Store {
         damaged.map(|(name, _)| name).collect()
     }
 
-    /// Replaces a damaged page with the intact `copy`, and wakes waiting readers. None records that no member supplied a copy.
+    /// Replaces the damaged page `id` with the intact `copy`, and wakes the readers that wait for the repair. Pass None for
+    /// `copy` to record that no member could supply the page.
     pub(crate) fn mend(&self, id @ (number, hash): PageId, copy: Option<&Page>) {
         let (names, copy) = (
             self.databases_with(id),
@@ -92,7 +93,8 @@ impl Store {
         self.blocks.damage.settle(id, copy, !names.is_empty());
     }
 
-    /// Returns true if a node of a tree was unreadable, so that only `replace` can repair the store.
+    /// Returns true if an inner node of a database's page tree was unreadable. The only repair is then to `replace` all databases
+    /// with another member's copy.
     pub(crate) fn has_lost_node(&self) -> bool {
         self.blocks.damage.has_lost_node.load(Relaxed)
     }
@@ -109,7 +111,8 @@ impl Store {
         image
     }
 
-    /// Returns a copy of `entry` with holes in place of unreadable nodes and the pages in `lost`, or None if it is intact.
+    /// Returns a copy of the subtree at `entry` in which unreadable tree nodes and the pages in `lost` are replaced with empty
+    /// entries. Returns None if the subtree is intact.
     fn prune(&self, entry: &Entry, height: u32, position: u64, lost: &[(PageId, bool)]) -> Option<Entry> {
         if height == 0 {
             let id = (position as u32 + 1, entry.sum);
@@ -132,12 +135,14 @@ impl Store {
         })
     }
 
-    /// Marks the databases as wrong, which stops reads until `replace` is called.
+    /// Records that this node's databases differ from those of a majority of the members. Reads are refused until `replace` has
+    /// installed a correct copy.
     pub(crate) fn mark_unsound(&self) {
         self.is_unsound.store(true, Relaxed);
     }
 
-    /// Pauses or resumes the applying of log entries. Returns the log index of the last change.
+    /// Pauses the applying of log entries if `is_held` is true, and otherwise resumes it. Returns the log index of the last
+    /// change to any database.
     pub(crate) fn hold(&self, is_held: bool) -> u64 {
         let mut catalog = self.catalog.lock();
         catalog.is_held = is_held;

@@ -72,7 +72,7 @@ impl Bitmap {
         (!is_in).then(|| from.max(self.0.len() as u64 * 64))
     }
 
-    /// Returns the ranges of consecutive slots, in order.
+    /// Returns the ranges of consecutive set bits, in ascending order.
     pub(super) fn runs(&self) -> impl Iterator<Item = Range<u32>> {
         let mut end = 0;
         std::iter::from_fn(move || {
@@ -83,7 +83,7 @@ impl Bitmap {
     }
 }
 
-/// A reservation that keeps slots of the page file from being reused until it is dropped.
+/// A reservation of blocks in the file of database pages. The blocks are not reused until the reservation is dropped.
 pub(super) struct Claim(pub(super) Mutex<Bitmap>);
 
 #[derive(Default)]
@@ -91,7 +91,7 @@ pub(super) struct Slots(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    /// The slots of all claims, including claims that were dropped since the last `reclaim`.
+    /// The blocks (slots) of the page file that a `Claim` has reserved. A dropped `Claim` still counts until the next `reclaim`.
     taken: Bitmap,
     /// The slot at which the search for a free slot starts. All lower slots are taken.
     first_free: u64,
@@ -111,18 +111,20 @@ impl Inner {
 }
 
 impl Slots {
-    /// Reserves slots that already hold data. The caller must ensure that no writer can reuse them before this call returns:
-    /// either by holding another claim on them, or by calling this at startup, before the first write to the page file.
+    /// Protects the existing blocks at the page file positions `slots` from being overwritten until the returned `Claim` is
+    /// dropped. The caller must ensure that no writer can reuse those positions before this call returns: either by holding
+    /// another `Claim` on them, or by calling this at startup, before the first write to the page file.
     pub(super) fn claim(&self, slots: Bitmap) -> Arc<Claim> {
         self.0.lock().claim(slots)
     }
 
-    /// Marks the file's `count` existing slots as taken at startup, because earlier runs may have left data in any of them.
+    /// Marks the first `count` slots (block positions) of the page file as taken. Call it at startup with the number of existing
+    /// slots, because earlier runs may have left data in any of them.
     pub(super) fn begin_with(&self, count: u32) {
         self.0.lock().taken.insert_run(0..count);
     }
 
-    /// Adds the lowest free slot to `claim`, and returns it.
+    /// Adds the lowest free block (slot) of the page file to the reservation `claim`, and returns the block's position.
     pub(super) fn allocate(&self, claim: &Claim) -> Result<u32> {
         let mut inner = self.0.lock();
         let free = inner.taken.find(inner.first_free, false);
@@ -135,7 +137,7 @@ impl Slots {
         Ok(slot)
     }
 
-    /// Frees the slots of the claims that were dropped.
+    /// Frees the blocks (slots) of the page file that were reserved only by `Claim`s that have been dropped.
     pub(super) fn reclaim(&self) {
         let inner = &mut *self.0.lock();
         let mut taken = Bitmap::default();

@@ -1,5 +1,5 @@
-//! Produces the content of raft's snapshot files, and loads it again. In memory mode a snapshot holds all pages. In file mode it
-//! is the record of a checkpoint.
+//! Produces the content of Raft's snapshot files, and loads it again. If the databases are stored in memory, a snapshot holds all
+//! their pages. If they are stored on disk, a snapshot only records where their pages are in the page file (see `checkpoint`).
 
 use std::collections::HashMap;
 use std::io::Read;
@@ -32,25 +32,28 @@ const KEPT: u32 = 2;
 #[derive(Default)]
 pub(super) struct Snapshots {
     work: Mutex<Work>,
-    /// The (snapshot file id, reserved blocks) of each checkpoint whose snapshot file may still exist, oldest first.
+    /// For each snapshot file that refers to pages in the page file and may still exist, oldest first: the snapshot file's id,
+    /// and the reservation that keeps those pages from being overwritten.
     retained: Mutex<Vec<(u64, Arc<Claim>)>>,
-    /// Whether a snapshot is being written, or the last one has failed.
+    /// Whether a snapshot is being written, or the last attempt to write one has failed.
     is_behind: AtomicBool,
-    /// The number of snapshots to take even without new writes. Such snapshots are needed after a change of storage mode, to make
-    /// a repair durable, or to free disk space.
+    /// The number of snapshots that must still be taken even if nothing is written. Such snapshots are needed after switching
+    /// between memory and file storage, to make the repair of a damaged page durable, or to free disk space.
     pub(super) owed: AtomicU32,
 }
 
 #[derive(Default)]
 struct Work {
-    /// The databases of the snapshot in progress, and the number of pages written since the previous snapshot.
+    /// The state of all databases that the snapshot in progress is saving, and the number of pages written since the previous
+    /// snapshot. None if no snapshot is in progress.
     saving: Option<(Image, usize)>,
-    /// The tree nodes that the snapshot in progress has written, by slot. None until its pages are durable.
+    /// The inner nodes of the page trees that the snapshot in progress has written, keyed by their position in the page file.
+    /// None until the snapshot's pages are durable.
     nodes: Option<HashMap<u32, Node>>,
     /// Whether the databases were repaired after the snapshot in progress began. If so, that snapshot may still refer to the
     /// damaged blocks.
     is_outdated: bool,
-    /// The databases of a snapshot that was loaded or received, for `restore`.
+    /// The databases of a snapshot that was loaded from disk or received from the leader. `restore` makes them the current ones.
     prepared: Option<Image>,
     last: Option<Checkpoint>,
     /// The total page count of the databases in the last checkpoint.
@@ -76,7 +79,8 @@ impl Store {
         failure.filter(|_| is_full).map_or(Ok(()), |(fault, _)| Err(fault))
     }
 
-    /// Returns true if the store needs a snapshot, regardless of the log's length. With `is_idle`, non-urgent reasons count too.
+    /// Returns true if the store needs a snapshot, regardless of the log's length. If `is_idle` is true, reasons that can wait
+    /// also count, such as freeing disk space.
     pub(crate) fn wants_snapshot(&self, is_idle: bool) -> bool {
         let is_owed = is_idle && self.snapshots.owed.load(Relaxed) > 0;
         if !self.is_in_files() {
@@ -107,8 +111,8 @@ impl Store {
         true
     }
 
-    /// Marks the snapshot in progress as outdated after a repair, so that `end_snapshot` does not replace repaired pages with the
-    /// snapshot's damaged blocks. The caller must hold the catalog's lock.
+    /// Records that damaged pages were repaired while a snapshot was being written. `end_snapshot` then keeps the repaired pages,
+    /// instead of switching to the snapshot's copies, which may be damaged. The caller must hold the lock of `Store::catalog`.
     pub(super) fn outdate_snapshot(&self) {
         self.snapshots.work.lock().is_outdated = true;
     }
@@ -181,7 +185,7 @@ impl Store {
         }
     }
 
-    /// Reads a snapshot that a leader has sent as a whole. `index` is its log index.
+    /// Reads a leader's snapshot that contains all database pages, and returns the databases as of log index `index`.
     pub(crate) fn receive(&self, from: &mut dyn Read, index: u64) -> Result<Image> {
         match format_of(from)? {
             image::FORMAT => image::import(&self.blocks, from, index),
@@ -208,10 +212,10 @@ impl Store {
         }
     }
 
-    /// Loads a snapshot of either storage mode from the directory, and keeps its databases for `restore`.
+    /// Reads a Raft snapshot from `from`, and keeps its databases until `restore` installs them.
     ///
-    /// The callbacks are used only if a node in memory mode loads a snapshot of file mode: `pages` opens the page file, and
-    /// `admit` checks that databases of the given size in bytes fit into memory.
+    /// The callbacks are used only if this node keeps its databases in memory, but the snapshot refers to pages in a separate
+    /// file. `pages` opens that file, and `admit` checks that databases of the given size in bytes fit into memory.
     pub(crate) fn load(
         &self,
         from: &mut dyn Read,
@@ -270,7 +274,7 @@ impl Store {
         }
     }
 
-    /// Returns the disk space of unreferenced blocks to the file system. Blocks.
+    /// Releases the disk space of unreferenced blocks to the file system. May wait for disk I/O.
     pub(crate) fn release_space(&self) {
         self.release_deleted_snapshots();
         if let Some(file) = &self.blocks.file {

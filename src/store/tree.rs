@@ -1,7 +1,8 @@
 //! Holds one state of a database as a copy-on-write radix tree of pages.
 //!
-//! A clone is a stable view: it shares all nodes and pages with the original, and a change copies only the nodes on its path. Each
-//! entry carries the sum of the hashes below it, so two members find their differences from the root down.
+//! A clone is a stable view: it shares all nodes and pages with the original, and a change copies only the nodes on its path.
+//! Each tree entry stores the sum of the hashes of the pages below it. Two cluster members can therefore find the pages in which
+//! they differ by descending only into subtrees whose sums differ.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,11 +16,11 @@ use crate::pages::Page;
 
 #[derive(Clone, Default)]
 pub(crate) struct Tree {
-    /// The root entry: the only page if `size` is 1, otherwise a tree node.
+    /// The root of the page tree. It is the page itself if the database has only one page, and an inner node otherwise.
     pub(super) root: Entry,
     /// The number of pages.
     pub(super) size: u32,
-    /// The reservations that keep this tree's blocks in the page file from being overwritten.
+    /// Guards that keep the on-disk blocks of this tree from being overwritten while the tree exists.
     pub(super) claims: Vec<Arc<Claim>>,
 }
 
@@ -28,12 +29,12 @@ pub(super) fn height_for(size: u32) -> u32 {
     (u32::BITS - size.saturating_sub(1).leading_zeros()).div_ceil(FANOUT.ilog2())
 }
 
-/// Returns the number of pages below an entry at this height.
+/// Returns the maximum number of pages in a subtree of this height. A single page has height 0.
 pub(super) fn span(height: u32) -> u64 {
     1 << (height * FANOUT.ilog2())
 }
 
-/// Returns the index of the child that leads to page index `position` (page number minus 1), in a node at `height`.
+/// Returns which child of a tree node at `height` contains the page at `position` (the page number minus 1).
 fn child_at(position: u64, height: u32) -> usize {
     (position / span(height - 1)) as usize % FANOUT
 }
@@ -54,8 +55,8 @@ impl Tree {
         height_for(self.size)
     }
 
-    /// Returns the entry at `height` that begins at page index `position`. Pages beyond the end of the tree count as zeros, and
-    /// `height` may exceed the tree's own height.
+    /// Returns the root entry of the subtree that has this `height` (0 is a single page) and begins at the zero-based page index
+    /// `position`. Pages beyond the end of the tree count as zeros, and `height` may exceed the tree's own height.
     pub(super) fn find(&self, blocks: &Blocks, position: u64, height: u32, access: Access) -> Result<Entry> {
         fn descend(
             entry: &Entry,
@@ -92,7 +93,8 @@ impl Tree {
         blocks.read(&entry, number, into, access)
     }
 
-    /// Replaces the entry at `height` whose pages begin at `position`. A failure leaves the content as it was.
+    /// Replaces a page or subtree with `new`. `height` is its height in the tree (0 for a page), and `position` is the zero-based
+    /// index of its first page. After a failure the tree's content is unchanged.
     pub(super) fn put(
         &mut self,
         blocks: &Blocks,
@@ -146,7 +148,8 @@ impl Tree {
             && leaf.is_some_and(|leaf| matches!(&leaf.place, Place::Page(frame) if frame.is_unique()))
     }
 
-    /// Removes the frame of a page that the tree `owns`. The page is unreadable until `put` has replaced it.
+    /// Removes and returns the memory buffer of the page at `position`, for which `owns` must be true. The page is unreadable
+    /// until `put` has replaced it.
     pub(super) fn take_frame(&mut self, position: u64) -> Option<Frame> {
         let mut levels = (1..=self.height()).rev();
         let leaf = levels.try_fold(&mut self.root, |entry, level| match &mut entry.place {
@@ -187,8 +190,9 @@ impl Tree {
         Ok(())
     }
 
-    /// Calls `visit` with the number and entry of each page from page `first` on, until `visit` returns false. Skips subtrees for
-    /// which `enters` returns false. For a hole (pages of zeros), the callbacks see the `changed` index of the hole's parent.
+    /// Calls `visit` with the number and tree entry of each page from page `first` on, until `visit` returns false. Skips
+    /// subtrees for which `enters` returns false. An entry for pages of zeros (a hole) is passed to the callbacks with its
+    /// parent's `changed` field, the log index of the last change.
     pub(super) fn walk(
         &self,
         (blocks, access): (&Blocks, Access),
@@ -254,11 +258,11 @@ impl Tree {
         adopt(&mut self.root, height, &saved.root, saved.height(), nodes);
     }
 
-    /// Adds `claim`, which keeps a checkpoint's blocks from being overwritten, to the tree's claims. Drops the tree's other
-    /// claims if `claim` includes every block that the tree uses.
+    /// Makes the tree hold `claim`, a reservation that keeps on-disk blocks from being overwritten. Releases the tree's other
+    /// reservations if `claim` covers every block that the tree uses.
     pub(super) fn renew_claims(&mut self, claim: &Arc<Claim>) {
-        /// Returns true if `slots` has all on-disk blocks under `entry`. The children of an on-disk node need no check, because a
-        /// checkpoint always reserves a node together with its whole subtree.
+        /// Returns true if `slots`, a set of positions in the page file, includes every on-disk block of the subtree `entry`. The
+        /// children of an on-disk tree node are not checked, because a checkpoint always reserves a node with its whole subtree.
         fn is_within(entry: &Entry, slots: &Bitmap) -> bool {
             match &entry.place {
                 Place::Stored { slot, .. } => slots.has(*slot),

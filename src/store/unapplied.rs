@@ -19,7 +19,7 @@ use crate::pages::PAGE_SIZE;
 pub(super) struct Unapplied {
     databases: HashMap<Vec<u8>, HashMap<u32, Frame>>,
     pages: usize,
-    /// When the last entry was added.
+    /// When the pages of a log entry were last added to this cache.
     since: Option<Instant>,
 }
 
@@ -53,8 +53,8 @@ impl Store {
         true
     }
 
-    /// Empties the cache if nothing has been added to it for the duration `age`. The delay lets the retry of a failed catch-up
-    /// use the cached pages.
+    /// Empties the cache of pages from unapplied log entries, if nothing has been added to it for the duration `age`. Because of
+    /// this delay, the cached pages are still available when a failed attempt to copy the leader's databases is retried.
     pub(crate) fn forget_unapplied(&self, age: Duration) {
         let mut unapplied = self.unapplied.lock();
         if unapplied.since.is_some_and(|since| since.elapsed() >= age) {

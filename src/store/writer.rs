@@ -1,4 +1,4 @@
-//! Writes the pages and nodes of a tree that are only in memory to free slots of the page file.
+//! Saves a database's page tree to disk: writes the pages and tree nodes that are only in memory to free blocks of the page file.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,22 +10,22 @@ use super::slots::{Bitmap, Claim};
 use super::tree::{Tree, span};
 use crate::pages::{PAGE_SIZE, Page};
 
-/// The maximum size of one write, in bytes.
+/// The maximum number of bytes that are buffered for one write to disk.
 const BUFFER: usize = 1 << 20;
 
 pub(super) struct Writer<'a> {
     blocks: &'a Blocks,
     file: &'a PageFile,
     claim: Arc<Claim>,
-    /// Blocks for consecutive slots, which begin at `first_slot`.
+    /// The blocks that wait to be written to consecutive positions (slots) in the page file, starting at `first_slot`.
     buffer: Vec<u8>,
     first_slot: u32,
-    /// The nodes that were written, by slot.
+    /// The page tree nodes that this writer has written, keyed by their block position in the page file.
     pub(super) nodes: HashMap<u32, Node>,
 }
 
 impl<'a> Writer<'a> {
-    /// Creates a writer for the page file. Returns None in memory mode.
+    /// Creates a writer for the file that stores the database pages. Returns None if the databases are kept only in memory.
     pub(super) fn new(blocks: &'a Blocks) -> Option<Self> {
         let file = blocks.file.as_ref()?;
         file.slots.reclaim();
@@ -39,7 +39,8 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Writes the in-memory parts of `tree`, and returns an equal tree that is entirely on disk. Call `flush` before reading it.
+    /// Writes the in-memory parts of `tree` to disk, and returns an equal tree that is entirely on disk. Call `flush` before
+    /// reading the returned tree.
     pub(super) fn write(&mut self, tree: &Tree) -> Result<Tree> {
         let mut written = tree.clone();
         written.root = self.write_entry(&tree.root, tree.height(), 0)?;
@@ -96,7 +97,7 @@ impl<'a> Writer<'a> {
         Ok(slot)
     }
 
-    /// Hands the remaining blocks to the kernel, without a sync.
+    /// Writes the buffered blocks to the page file, without syncing the file.
     pub(super) fn flush(&mut self) -> Result<()> {
         if self.buffer.is_empty() {
             return Ok(());

@@ -12,10 +12,10 @@ use crate::memory::Frame;
 use crate::pages::{Field, Page};
 
 /// The number of pages (8 MiB) above which a transaction is *large*. A large transaction is split into several log entries if all
-/// members use file mode.
+/// members store their databases on disk (file mode).
 const LARGE: usize = 2048;
 
-/// The batch size, in pages, for updating the counter of uncommitted pages.
+/// The number of pages that a transaction adds at a time to the shared count of uncommitted pages in memory.
 const COUNTED_AT_ONCE: usize = 64;
 
 pub(crate) fn is_large(pages: usize) -> bool {
@@ -31,8 +31,8 @@ pub(super) struct Item {
     slot: u32,
 }
 
-/// A guard that represents `COUNTED_AT_ONCE` pages in the store's counter of uncommitted pages. Dropping the guard subtracts that
-/// number from the counter.
+/// A guard for `COUNTED_AT_ONCE` pages that were added to the store's counter of uncommitted pages. Dropping the guard subtracts
+/// them again.
 struct Tally(Arc<AtomicUsize>);
 
 impl Drop for Tally {
@@ -50,7 +50,8 @@ pub(super) struct Written {
 }
 
 impl Written {
-    /// Overwrites the page at list index `at`, or appends it if `at` is the length. With `spills` it goes to the temporary file.
+    /// Stores `page`, whose page number is `number`, at position `at` of `items`, or appends it if `at` is the list's length. If
+    /// `spills` is true and the databases are kept on disk, the page's content goes to a temporary file instead of memory.
     pub(super) fn set(&mut self, blocks: &Blocks, at: usize, number: u32, page: &Page, spills: bool) -> Result<()> {
         self.items.try_reserve(1)?;
         let slot = at as u32;
@@ -104,7 +105,7 @@ impl Written {
         self.items.iter().any(|item| item.frame.is_none())
     }
 
-    /// Returns a list that shares the pages from index `first` on. They stay readable in `self` too.
+    /// Returns a new list of the pages from index `first` on, without copying their content. They stay readable in `self` too.
     pub(super) fn share_from(&mut self, first: usize) -> Result<Self> {
         let mut items = Vec::new();
         items.try_reserve_exact(self.items.len() - first)?;
@@ -128,7 +129,7 @@ impl Written {
 
 /// A transaction that SQLite has committed and raft has not.
 pub(crate) struct Transaction {
-    /// The id of the state that the transaction produces.
+    /// The id of the database state that results from this transaction.
     pub(super) id: u64,
     /// The id of the database state that the transaction builds on.
     pub(super) base: u64,

@@ -74,6 +74,6 @@ pub(crate) struct PoolSource {
     pub(crate) rights: Rights,
     /// The trusted certificates as PEM text, or the path of a PEM file.
     pub(crate) pem: String,
-    /// Whether the file may be missing at startup.
+    /// Whether the file that `pem` names may be missing at startup.
     pub(crate) is_optional: bool,
 }

@@ -26,10 +26,10 @@ const MOST_INTERMEDIATES: usize = 6;
 #[derive(Debug)]
 pub(super) struct Pools {
     members: Pool,
-    /// The certificates in `members`, plus our own certificate chain. If both `members` and one of `others` accept a peer,
-    /// `Pools::rights` counts how many intermediate certificates each set needs to verify that peer. The count for members is
-    /// taken with this set, so that a peer signed by our own issuer needs no intermediates even if `members` holds only the root
-    /// CA.
+    /// The certificates in `members`, plus our own certificate chain. Used only for a peer that both `members` and one of
+    /// `others` accept: its rights then come from the set that lists the peer's certificate, or else from the one that needs the
+    /// fewest intermediate certificates to verify it. With our chain included, a peer signed by our own issuer needs no
+    /// intermediates, even if `members` holds only the root CA.
     near_members: Pool,
     /// The sets of trusted certificates for peers with fewer rights than members, in ascending order of rights. No set is empty.
     others: Vec<(Rights, Pool)>,
@@ -79,10 +79,10 @@ impl Pools {
         Ok(pools)
     }
 
-    /// Returns true if the single certificate in `authority` is our own certificate, or is the CA that issued it as a member's
-    /// certificate. `own` is our certificate chain. The caller must leave such a certificate out of the sets with restricted
-    /// rights. Otherwise the cluster members would grant each other only restricted rights and refuse each other's Raft
-    /// connections.
+    /// Returns true if the single certificate in `authority` would match cluster members: it is this node's certificate, or it is
+    /// the CA that issued this node's member certificate. `own` is this node's certificate chain. The caller must not trust such
+    /// a certificate with restricted rights, because the members would then get only those rights from each other, and would
+    /// refuse each other's Raft connections.
     fn is_of_members(&self, own: &[CertificateDer<'_>], authority: &Pool) -> bool {
         let Some((own, rest)) = own.split_first() else {
             return false;

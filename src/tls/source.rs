@@ -104,7 +104,8 @@ pub(super) fn pool(pem: &Pem, is_optional: bool) -> Result<Vec<CertificateDer<'s
     certificates(pem, "trusted pool")
 }
 
-/// Reads a certificate and its key, and checks that they are usable together.
+/// Reads a certificate and its key, and checks that they are usable together. Returns the pair and the certificate's parsed
+/// fields.
 pub(super) fn identity(certificate: &Pem, key: &Pem, provider: &CryptoProvider) -> Result<(CertifiedKey, Facts)> {
     let chain = certificates(certificate, "certificate")?;
     let facts = chain.first().and_then(|own| Facts::read(own));

@@ -37,7 +37,7 @@ pub(crate) enum Piece<'a> {
 }
 
 impl Files {
-    /// Creates a parser, or returns None if the header announces another response.
+    /// Creates a parser, or returns None unless `header` belongs to a FILES response with schema 0.
     pub(crate) fn new(header: Header) -> Option<Self> {
         (header.kind == FILES && header.schema == 0).then(|| Self {
             files: None,
@@ -163,7 +163,7 @@ mod tests {
 
     type Found = Vec<(String, Vec<u8>)>;
 
-    /// Parses a body in chunks of `step` bytes. Returns the files, and whether all have arrived.
+    /// Parses the body of a FILES response in chunks of `step` bytes. Returns the files, and whether the body was complete.
     fn read(body: &[u8], step: usize) -> Result<(Found, bool), Malformed> {
         let mut files = Files::new(HEADER).unwrap();
         let mut found = Found::new();

@@ -116,7 +116,7 @@ fn term(from: &mut Cursor<'_>, most: u64) -> Result<u64> {
     }
 }
 
-/// Checks one log entry.
+/// Fails if `bytes` is not a well-formed payload for a Raft log entry of type `kind`, or if that type is unknown.
 pub(crate) fn check_entry(kind: u16, bytes: &[u8]) -> Result {
     match kind {
         COMMAND => check_command(bytes),

@@ -35,7 +35,7 @@ pub(crate) struct Profile {
 }
 
 impl Profile {
-    /// Appends a LEADER request that also asks for the profile.
+    /// Appends a LEADER request that also asks the node for a description of itself (its `Profile`).
     pub(crate) fn encode_request(out: &mut Vec<u8>) {
         encode_marked(MARK, out);
     }
@@ -45,10 +45,11 @@ impl Profile {
         encode_marked(SHARING_MARK, out);
     }
 
-    /// Decodes the response to `encode_location_request`. Returns None if the node has not sent a location.
+    /// Decodes the location of the shared memory segment in which a node publishes its applied log index. `body` is the response
+    /// to `encode_location_request`. Returns None if the node has not sent a location.
     ///
-    /// The first three values are the arguments for `Segment::open`: the shared memory segment's id, the token that the segment
-    /// must contain, and the user id of the segment's creator. The fourth is the node's clock reading, in ms since boot.
+    /// The first three values are the arguments for `Segment::open`: the segment's id, the random number that the segment must
+    /// contain, and the user id of the segment's creator. The fourth is the node's clock reading, in ms since boot.
     pub(crate) fn decode_location(body: &[u8]) -> Result<Option<[u64; 4]>, Malformed> {
         let Some(mut from) = appendix(body)? else {
             return Ok(None);
@@ -61,7 +62,7 @@ impl Profile {
         ]))
     }
 
-    /// Appends the profile. It follows the standard fields of a NODE response.
+    /// Appends the encoded profile (the node's description of itself) to `out`, after the standard fields of a NODE response.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let flags = [
             (self.is_new, NEW),
@@ -74,7 +75,7 @@ impl Profile {
         put_text(self.identity.as_bytes(), out);
     }
 
-    /// Reads the profile from the body of a NODE answer; None if the node has sent none.
+    /// Decodes a node's description of itself from the body of a NODE response. Returns None if the node has sent no description.
     pub(crate) fn decode(body: &[u8]) -> Result<Option<Self>, Malformed> {
         let Some(mut from) = appendix(body)? else {
             return Ok(None);

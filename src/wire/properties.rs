@@ -202,7 +202,7 @@ fn drain(response: Response<'_>) -> usize {
     values
 }
 
-/// Feeds the bytes to every decoder there is.
+/// Feeds a message to every decoder, to check that none panics. The returned number is meaningless.
 fn decode_all(header: Header, body: &[u8]) -> usize {
     let mut read = usize::from(Request::decode(header, body).is_ok());
     for kind in 0..12 {

@@ -4,7 +4,7 @@ use super::cursor::Malformed;
 
 /// SQLITE_ERROR, for errors without a more specific code. [protocol 8]
 pub(super) const ERROR: u64 = 1;
-/// SQLITE_PROTOCOL, which the engine returns for an unknown format. [protocol 8]
+/// SQLITE_PROTOCOL, the error code for a request that asks for an unknown response format. [protocol 8]
 pub(super) const PROTOCOL: u64 = 15;
 /// The engine's code for a request that it cannot parse. [protocol 8]
 pub(super) const PARSE: u64 = 1005;

@@ -29,7 +29,7 @@ pub(crate) enum When {
 }
 
 impl Header {
-    /// Validates type, schema and size before the body arrives.
+    /// Validates a request's type, layout version (`schema`) and size, before its body arrives.
     pub(crate) fn check_request(self) -> Result<(), Refused> {
         let Some(spec) = spec(self.kind) else {
             let refused = Refused::unknown_type();

@@ -1,4 +1,4 @@
-//! Decodes the answers of a node. [protocol 6]
+//! Decodes the responses that a node sends to a client (docs/reference/protocol.md, section 6).
 
 use super::Header;
 use super::cursor::{Cursor, Malformed};
@@ -218,7 +218,7 @@ pub(crate) enum Response<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Update<'a> {
     pub(crate) position: Position,
-    /// A log index after which the database has not changed.
+    /// A log index at or after the database's last change, as of `position`.
     pub(crate) last_change: u64,
     /// The numbers of the changed pages, little-endian. None if the node does not know which pages changed.
     pub(crate) changed: Option<&'a [[u8; 8]]>,
@@ -497,8 +497,8 @@ fn doubt<'a>(from: &mut Cursor<'a>) -> Result<Doubt<'a>, Malformed> {
     })
 }
 
-/// Decodes the bytes `at` as the body of a FAILURE response. Fails if bytes remain after the message, because the body then has
-/// another layout and its first word is not the error code. A wrong error code could make the client repeat a write.
+/// Decodes the bytes `at` as the body of a FAILURE response. Fails if bytes remain after the error text, because the body then
+/// has another layout and its first word is not the error code. A wrong error code could make the client repeat a write.
 fn failure(at: &[u8]) -> Result<Response<'_>, Malformed> {
     let mut from = Cursor::new(at);
     let code = from.u64("failure code")?;

@@ -14,7 +14,8 @@ const CODES_PER_WORD: usize = 16;
 /// The end marker of a ROWS message, which tells whether the result continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// This was the last message. If the query was a write, only this marker confirms its success.
+    /// The ROWS message is the last one of the query result. If the query writes, only this end marker confirms that the write
+    /// has succeeded.
     Complete,
     /// Another ROWS message or a FAILURE follows.
     More,

@@ -35,7 +35,7 @@ fn same_as(schema: u8, request: Request<'_>, hex: &str) {
     assert_eq!(Request::decode(header, body), Ok(request));
 }
 
-/// Like `same_as`, with the schema that `Request::encode` chooses.
+/// Asserts that `request`, in its default schema (layout version), encodes to the bytes in `hex` and decodes back from them.
 fn sent_as(request: Request<'_>, hex: &str) {
     same_as(request.schema(), request, hex);
 }

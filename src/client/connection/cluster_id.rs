@@ -14,7 +14,7 @@ const LONGEST_TEXT: usize = 4000;
 pub(crate) struct ClusterId(u128);
 
 impl ClusterId {
-    /// Placeholder id for a replaced cluster that had no id.
+    /// The id that a recovered cluster records for its predecessor if the predecessor had no id.
     const UNKNOWN: Self = Self(0);
 
     fn random() -> Self {
@@ -49,7 +49,8 @@ impl fmt::Display for ClusterId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) id: ClusterId,
-    /// The (cluster id, address) of each member of the clusters that this one was recovered from, newest first.
+    /// The members of this cluster's predecessors, as (cluster id, address), newest cluster first. A cluster gets a predecessor
+    /// when it is created by a forced recovery from another cluster's data.
     replaced: Vec<(ClusterId, String)>,
 }
 
@@ -90,8 +91,8 @@ impl Identity {
     }
 
     /// Returns true if this cluster was recovered from the cluster `other`, and `address` was a member of `other` at that time.
-    /// The id alone is not enough, because a cluster that was recovered from a copy of `other`'s data on other hosts records the
-    /// same id, while `other` keeps running.
+    /// The address matters because `other` may still be running, if this cluster was recovered on other hosts from a copy of its
+    /// data.
     pub(crate) fn replaces(&self, other: ClusterId, address: &str) -> bool {
         self.replaced.iter().any(|(id, place)| *id == other && place == address)
     }

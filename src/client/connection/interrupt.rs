@@ -27,18 +27,18 @@ impl Wake for Waker {
     }
 }
 
-/// An interrupt handle for blocking calls. A call registers a waker (`Wake`) for each wait, and an interrupt invokes all wakers.
-/// Concurrent calls each need their own child slot.
+/// A handle through which another thread interrupts a blocking call. The call registers a waker (`Wake`) for each wait, and an
+/// interrupt invokes all wakers. Concurrent calls each need their own `WakeSlot`, created with `child`.
 #[derive(Default)]
 pub(crate) struct WakeSlot {
     state: Mutex<State>,
-    /// Notified when the slot is interrupted or closed. It wakes calls that sleep in `pause`.
+    /// Notified when this `WakeSlot` is interrupted or closed, to wake the calls that sleep in `pause`.
     ended: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    /// Set once the slot is closed: the error that all calls return.
+    /// The error that all calls return once the `WakeSlot` has been closed. None while it is open.
     closed: Option<Error>,
     /// Whether the current call has been interrupted. Later calls are not affected.
     interrupted: bool,
@@ -46,7 +46,7 @@ struct State {
     /// The token that can cancel the current call.
     cancel: Option<Arc<Cancel>>,
     wakers: Vec<Box<dyn Wake>>,
-    /// Slots that are closed together with this one.
+    /// The interrupt handles that are closed when this one is closed.
     children: Vec<Weak<WakeSlot>>,
     /// How many times `interrupt_children` has been called.
     interrupts: u64,
@@ -63,7 +63,7 @@ thread_local! {
     static COVER: RefCell<Option<Arc<Cancel>>> = const { RefCell::new(None) };
 }
 
-/// Clears this thread's token on drop, also after a panic.
+/// A guard that clears the thread-local cancellation token (`COVER`) on drop, even after a panic.
 struct Uncover;
 
 impl Drop for Uncover {
@@ -85,7 +85,7 @@ impl Cancel {
         self.cancelled.store(true, Ordering::Release);
     }
 
-    /// Returns this thread's token, if it has one. Fails if the token is already cancelled.
+    /// Returns the cancellation token of this thread's current call, if any. Fails if the token is already cancelled.
     pub(crate) fn of_this_thread() -> Result<Option<Arc<Self>>> {
         // A thread whose variables are gone calls as it ends, and no call of a queue's is made there.
         let cancel = COVER.try_with(|cover| cover.borrow().clone()).ok().flatten();
@@ -107,7 +107,7 @@ pub(crate) fn cancelled() -> Error {
 }
 
 impl WakeSlot {
-    /// Makes all current and later calls fail with `why`, in this slot and its children.
+    /// Makes all current and later blocking calls that use this interrupt handle, or one of its children, fail with `why`.
     pub(crate) fn close(&self, why: Error) {
         let children = {
             let mut state = self.state.lock();
@@ -121,7 +121,7 @@ impl WakeSlot {
         }
     }
 
-    /// Makes `child` close together with this slot.
+    /// Registers the interrupt handle `child`, so that it is closed when `self` is closed.
     pub(crate) fn adopt(&self, child: &Arc<Self>) -> Result<()> {
         let mut state = self.state.lock();
         state.check()?;
@@ -130,16 +130,16 @@ impl WakeSlot {
         Ok(())
     }
 
-    /// Creates a slot that closes together with this one.
+    /// Creates a new `WakeSlot` (an interrupt handle for blocking calls) that is closed when `self` is closed.
     pub(crate) fn child(&self) -> Result<Arc<Self>> {
         let child = Arc::default();
         self.adopt(&child)?;
         Ok(child)
     }
 
-    /// Runs `body` with a new child slot, so that `interrupt_children` can interrupt it. If `body` fails after an interrupt, the
-    /// error becomes `Kind::Interrupted`. `Kind::Unknown` stays unchanged, because it means that the operation may have taken
-    /// effect.
+    /// Runs `body` with a new child `WakeSlot`, so that `interrupt_children` can interrupt `body`. If `body` fails after an
+    /// interrupt, the error becomes `Kind::Interrupted`. `Kind::Unknown` stays unchanged, because it means that the operation may
+    /// have taken effect.
     pub(crate) fn call<T>(&self, body: impl FnOnce(&Arc<Self>) -> Result<T>) -> Result<T> {
         let slot = self.child()?;
         slot.enter()?;
@@ -150,7 +150,7 @@ impl WakeSlot {
         }
     }
 
-    /// Interrupts the current calls of all child slots.
+    /// Interrupts the current call of each child `WakeSlot` (see `child` and `adopt`).
     pub(crate) fn interrupt_children(&self) {
         let children = {
             let mut state = self.state.lock();
@@ -217,7 +217,7 @@ impl WakeSlot {
         self.state.lock().under_way
     }
 
-    /// Sleeps for `time`. Fails early if the slot is interrupted or closed.
+    /// Sleeps for `time`. Returns early with an error if this `WakeSlot` is interrupted or closed.
     pub(crate) fn pause(&self, time: Duration) -> Result<()> {
         let until = Instant::now() + time;
         let mut state = self.state.lock();
@@ -233,7 +233,7 @@ impl WakeSlot {
         self.state.lock().check()
     }
 
-    /// Registers a waker, which is called when the slot is interrupted or closed.
+    /// Registers a waker to call when this interrupt handle is interrupted or closed. Fails if that has already happened.
     pub(crate) fn watch(&self, by: Box<dyn Wake>) -> Result<()> {
         let mut state = self.state.lock();
         state.check()?;

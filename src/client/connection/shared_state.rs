@@ -5,7 +5,8 @@ use std::time::Instant;
 use super::{Broken, Conn, garbled};
 use crate::wire::{Profile, Request};
 
-/// A callback that returns the log index up to which the leader has acknowledged writes, or None if only a request can tell.
+/// A callback that reads from shared memory the log index up to which the leader has acknowledged writes. It returns None if the
+/// caller must send the leader a request to learn that index.
 type CurrentIndex = Box<dyn Fn() -> Option<u64> + Send + Sync>;
 
 /// Whether a connection can read its node's log index from shared memory, which saves a request.
@@ -18,8 +19,9 @@ pub(super) enum Watch {
 }
 
 impl Conn {
-    /// Returns true if the caller should now call `locate_shared_state`: it has not been called on this connection, and the node
-    /// has already sent a `Response::Version`. The second condition saves the extra request in a program that reads only once.
+    /// Returns true if the caller should ask for the location of the node's shared memory with `locate_shared_state`. A
+    /// connection asks only once, and only after it has received a `Response::Version` for an earlier read, because the extra
+    /// request is wasted in a program that reads only once.
     pub(crate) fn may_locate_shared_state(&self) -> bool {
         self.version != 0 && matches!(self.watch, Watch::NotAsked)
     }
@@ -46,9 +48,9 @@ impl Conn {
         self.watch = Watch::Shared(current_index);
     }
 
-    /// Returns the index recorded by `note_version` if it is still current. This check sends no request. Returns None if the node
-    /// has applied a later log entry, or if only a request could tell, as for a node on another host. If `needs_lease` is true,
-    /// also returns None unless the node is still the leader.
+    /// Returns the Raft log index that `note_version` recorded, if it is still the node's last applied index. Sends no request.
+    /// Returns None if the node has applied a later entry, or if that cannot be determined without a request, as for a node on
+    /// another host. If `needs_lease` is true, also returns None unless the node is still the leader.
     pub(crate) fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
         let index = match &self.watch {
             Watch::Shared(current_index) => current_index(),

@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::log;
 use crate::net::{Address, parse_csv};
 
-/// The prefix of the address list entry that pins the cluster id.
+/// The prefix of the optional entry in a client's address list that restricts the client to the cluster with the given id.
 const PIN: &str = "cluster_id=";
 
 /// The timeout for asking the nodes in the client's address list which cluster they belong to.
@@ -51,9 +51,9 @@ pub(super) struct ClusterChoice {
     pinned: Option<ClusterId>,
     /// The cluster of the last leader that was accepted.
     known: Mutex<Option<ClusterId>>,
-    /// The nodes' reports of which cluster they belong to, saved from checks that rejected a leader, each with the time of that
-    /// check. If a node does not answer during a later check, its saved report counts instead. Otherwise one slow node could make
-    /// the client accept the wrong leader.
+    /// The cluster that each node reported belonging to, with the time of the report. Reports are saved whenever they cause a
+    /// leader to be rejected. A saved report stands in for a node that does not answer the next time, because otherwise one slow
+    /// node could make the client accept the leader of the wrong cluster.
     refusals: Mutex<Vec<(Instant, Report)>>,
 }
 
@@ -78,8 +78,8 @@ impl ClusterChoice {
         }
     }
 
-    /// Fails if the leader at `address` does not belong to the cluster that the client wants: the pinned one, or the one that the
-    /// nodes in its address list belong to.
+    /// Fails if the leader at `address` belongs to the wrong cluster. The right cluster is the one whose id the client was given,
+    /// or else the one that most nodes in the client's address list belong to.
     pub(super) fn check_leader(
         &self,
         dialer: &Dialer,
@@ -134,8 +134,8 @@ impl ClusterChoice {
 }
 
 /// Fails if the nodes that report the cluster `id` are outnumbered by stalled nodes, which accept connections but do not answer.
-/// Only stalled nodes outside `its_members`, the member list of `id`, are counted, because they might all belong to a different
-/// cluster that would win the vote.
+/// The client picks the cluster that most listed nodes belong to, and the stalled nodes might all belong to another cluster.
+/// Stalled nodes in `its_members`, the member list of `id`, are not counted.
 fn check_not_outnumbered(id: ClusterId, its_members: &[Member], surveyed: &Survey) -> Result<()> {
     let votes = votes(&surveyed.reports, id).max(1);
     let is_member = |address: &String| its_members.iter().any(|member| member.address == *address);

@@ -40,9 +40,9 @@ pub(crate) struct Connector {
 /// The timeouts for a node's response to a LEADER request.
 #[derive(Clone, Copy)]
 struct Patience {
-    /// The timeout when nodes are asked one at a time.
+    /// The timeout for one node's response while the connector asks the likeliest nodes for the leader, one at a time.
     alone: Duration,
-    /// The timeout when nodes are asked in parallel.
+    /// The timeout for one node's response while the connector asks many nodes for the leader in parallel.
     in_search: Duration,
 }
 
@@ -267,8 +267,8 @@ impl FindLeader for Connector {
 }
 
 impl FindSuccessor for Connector {
-    /// Returns the address of the leader that has replaced the one at `address`, if that new leader confirms it. Asks the local
-    /// node if there is one, and otherwise each configured address in turn. Gives up when `wanted` returns false.
+    /// Returns the address of the leader that has replaced the one at `address`, if the new leader itself confirms that it leads.
+    /// Asks the local node if there is one, and otherwise each configured address in turn. Gives up when `wanted` returns false.
     fn successor(&self, address: &str, wanted: &dyn Fn() -> bool, deadline: Instant) -> Option<String> {
         let informants: Vec<String> = match &self.dialer.local {
             Some(local) => vec![local.address().to_owned()],

@@ -28,7 +28,7 @@ pub(crate) struct Inquirer {
 }
 
 impl Inquirer {
-    /// Asks the node at `address` for the leader. It must answer within `limit`.
+    /// Asks the node at `address` who the leader is. Fails if the node does not answer within `limit`, or by `deadline`.
     pub(crate) fn ask(&self, address: &str, limit: Duration, deadline: Instant) -> Result<Answer> {
         self.ask_for(self.dialer.call(), address, limit, deadline)
     }

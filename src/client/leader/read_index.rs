@@ -32,7 +32,7 @@ const RECOVERY_PAUSE: Duration = Duration::from_millis(200);
 /// The interval for sending INDEX requests while callers wait for database changes. Each request subscribes this node to the
 /// current leader's commit notifications, so the notifications resume after a leader change.
 const LISTEN_PAUSE: Duration = Duration::from_secs(1);
-/// The duration in ms of the subscription to the leader's commit notifications that one INDEX request sets up.
+/// How long, in ms, the leader keeps notifying this node of commits after the node has subscribed with an INDEX request.
 const LISTEN_MS: u64 = 5000;
 /// The minimum interval between the background thread's requests for the leader's commit index. It limits the request rate when
 /// reads allow almost no staleness.

@@ -34,8 +34,8 @@ pub(super) struct Search<'a> {
     candidates: Vec<Candidate>,
     /// The addresses of the cluster's voters, from the most recent member list received.
     voters: Vec<String>,
-    /// The known members of the cluster whose leader is wanted. They are collected from the member lists of the caller's
-    /// addresses, and of nodes verified to be in the same cluster.
+    /// The known members of the cluster whose leader is wanted. They come from the member lists that two kinds of nodes report:
+    /// those at the addresses that the caller gave, and those verified to be in the same cluster.
     cluster: Vec<Member>,
     asked: usize,
     replies: Receiver<News>,
@@ -66,7 +66,7 @@ struct Candidate {
     conn: Option<Conn>,
 }
 
-/// An event that wakes the search.
+/// An event that wakes the thread that is searching for the leader.
 enum News {
     Reply(Box<Reply>),
     /// The caller was interrupted.
@@ -78,8 +78,7 @@ struct Reply {
     said: std::result::Result<Conn, Denial>,
 }
 
-/// The result of asking a node that did not turn out to be an acceptable leader: why it is not, and the leader and members that
-/// it reported.
+/// The reason why a node was not accepted as the leader during a search, and the leader and members that this node reported.
 struct Denial {
     why: Error,
     /// Whether the failure is permanent, such as a TLS mismatch.
@@ -182,7 +181,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Returns the time until the next request is due, or None if nothing can happen before the deadline.
+    /// Returns how long the leader search should wait for answers: until the next request is due, or else until the deadline.
+    /// Returns None if the deadline has passed, or if no request is in flight and none is due before the deadline.
     fn wait(&self) -> Option<Duration> {
         let now = Instant::now();
         let next = self.candidates.iter().filter_map(|candidate| candidate.due).min();
@@ -247,8 +247,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Schedules an immediate request to `address`, because another node has reported it as the leader. `hearsay` is true if that
-    /// other node was itself found only through member lists.
+    /// Schedules an immediate request to `address`, because another node has reported it as the leader. `hearsay` is true if the
+    /// client knows the reporting node's address only from other nodes' member lists.
     fn ask_soon(&mut self, address: String, hearsay: bool) {
         match self
             .candidates
@@ -309,8 +309,8 @@ impl Drop for Search<'_> {
 
 /// A waker that unblocks a leader search when its caller is interrupted.
 struct SearchWaker {
-    /// Tells `is_alive` whether this waker is still needed. It points to `Search::over`, which is dropped once the search and all
-    /// its requests have ended.
+    /// A weak reference that stays alive until the leader search and all its requests have ended. `is_alive` uses it to tell
+    /// whether this waker is still needed.
     search: Weak<AtomicBool>,
     news: Sender<News>,
 }

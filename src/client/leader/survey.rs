@@ -130,7 +130,7 @@ fn report(dialer: &Dialer, address: &str, deadline: Instant) -> Result<Report> {
     })
 }
 
-/// Wakes a caller that waits for the reports of a survey.
+/// Wakes a caller that has asked several nodes in parallel about their cluster (a *survey*) and is waiting for their replies.
 struct SurveyWaker(Weak<()>, Sender<Reply>);
 
 impl Wake for SurveyWaker {

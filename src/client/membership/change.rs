@@ -197,7 +197,8 @@ fn is_done(conn: &mut Conn, done: &dyn Fn(&[Member]) -> bool, deadline: Instant)
     members(conn, deadline).is_ok_and(|list| done(&list))
 }
 
-/// Sends the request once, to the node at the other end of `conn`.
+/// Sends a membership change request once, to the node at the other end of `conn`. Returns whether the change was made and
+/// whether it may be retried. `address` and `doing` (a description of the change) are used in error messages.
 pub(crate) fn send(conn: &mut Conn, address: &str, request: &Request<'_>, doing: &str, deadline: Instant) -> Outcome {
     let catches_up = matches!(request, Request::Assign { role, .. } if *role == u64::from(Role::Voter));
     let limit = if catches_up {

@@ -79,7 +79,7 @@ impl Client {
         done
     }
 
-    /// Returns a copy of the client whose calls fail when `slot` is interrupted or closed.
+    /// Returns a copy of the client whose calls fail when the interrupt handle `slot` is interrupted or closed.
     pub(crate) fn for_call(&self, slot: &Arc<WakeSlot>) -> Self {
         Self {
             connector: self.connector.for_call(slot),
@@ -97,7 +97,7 @@ impl Client {
         Ok(self.connector.leader(self.deadline())?.1)
     }
 
-    /// Returns the cluster's identity, or None if the leader does not know it.
+    /// Asks the leader for the cluster's id and the clusters that it was recovered from. None if the leader does not know them.
     pub(crate) fn identity(&self) -> Result<Option<Identity>> {
         let deadline = self.deadline();
         Ok(introduce(&mut self.connector.leader(deadline)?.0, deadline)?.identity)

@@ -15,8 +15,8 @@ const ANSWER: Duration = Duration::from_secs(1);
 /// but with different wording.
 const REFUSAL: &[u8] = b"unknown request";
 
-/// Returns true if a member runs one of the first builds of 0.2.0. Fails if a member does not answer, because its release is then
-/// unknown.
+/// Returns true if any member runs one of the first builds of libdqlitepy 0.2.0, which evaluate SQL's LIKE differently. Fails if
+/// a member does not answer, because its version is then unknown.
 pub(crate) fn has_release_0_2_0(connector: &Connector, deadline: Instant) -> Result<bool> {
     let (mut leader, _) = connector.leader(deadline)?;
     for member in members(&mut leader, deadline)? {

@@ -35,7 +35,7 @@ pub(crate) struct Peer {
     pub(crate) id: u64,
     pub(crate) address: String,
     pub(crate) role: Role,
-    /// Whether the member has answered the probe.
+    /// Whether the member answered when it was contacted to check that it is reachable.
     pub(crate) online: bool,
     pub(crate) failure_domain: u64,
     /// Nodes with a lower weight are promoted first. Nodes with a higher weight are demoted first.
@@ -79,8 +79,8 @@ pub(crate) fn assume_with(targets: Targets, peers: &[Peer], me: u64) -> Option<C
     promote(Role::Voter, others, &domains(voters))
 }
 
-/// Returns one change that brings the roles nearer to the targets, or None if there is none. Only the leader calls it.
-/// [protocol 9.2]
+/// Returns one role change that brings the cluster nearer to the wanted numbers of voters and stand-bys (`targets`), or None if
+/// there is no such change. Only the leader calls this function. [protocol 9.2]
 pub(crate) fn adjust(targets: Targets, peers: &[Peer], leader: u64) -> Option<Change> {
     // A leader without a vote is about to lose its office; the next one will see to it.
     find(peers, leader).filter(|peer| votes(peer))?;
@@ -111,8 +111,8 @@ pub(crate) fn adjust(targets: Targets, peers: &[Peer], leader: u64) -> Option<Ch
     }
 }
 
-/// Returns the promotion of the spare to stand-by in a two-member cluster, so that the data has two replicas. A go-dqlite leader
-/// neither makes nor undoes this change.
+/// In a two-member cluster, returns the role change that turns the spare (a member without data) into a stand-by (a non-voting
+/// replica), so that the data has two copies. A go-dqlite leader neither makes nor undoes this change.
 pub(crate) fn second_copy(targets: Targets, peers: &[Peer]) -> Option<Change> {
     let is_wanted = peers.len() == 2 && targets.standbys > 0;
     change(Role::StandBy, ids(online(peers, Role::Spare).filter(|_| is_wanted)))

@@ -132,8 +132,8 @@ fn ask_in_background(dialer: Dialer, address: String, deadline: Instant) -> mpsc
     answer
 }
 
-/// Returns the connected node's sessions. If the node does not describe itself with a `Profile`, this fails without sending the
-/// SESSIONS request. Such a node may run an old dqlite version, which would leave that request unanswered.
+/// Returns the connected node's sessions. Fails without sending the SESSIONS request if the node's LEADER response lacks a
+/// `Profile` (the node's description of itself), because such a node may run an old dqlite that would never answer SESSIONS.
 fn sessions_if_supported(conn: &mut Conn, deadline: Instant) -> Result<Vec<SessionInfo>> {
     match introduce(conn, deadline)?.profile {
         Some(_) => ask_sessions(conn, 0, deadline),

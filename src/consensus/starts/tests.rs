@@ -35,8 +35,8 @@ impl Member {
     }
 }
 
-/// Exchanges greetings until neither member has a reply. Returns the ids of the members that detected a rollback of their own
-/// directory.
+/// Lets two members exchange `Greeting` messages until neither has a reply. Returns the ids of the members that detected that
+/// their own data directory was restored from an old copy.
 fn meet<'a>(mut from: &'a mut Member, mut to: &'a mut Member) -> Vec<u64> {
     let mut set_back = Vec::new();
     for sent in 0..10 {

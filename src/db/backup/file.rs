@@ -66,7 +66,8 @@ pub(super) fn replace(
     replaced.map_err(|error| load.explain(error))
 }
 
-/// Fails if the database already has an object with a name from the file, or a conflicting user_version or application_id.
+/// Fails if the SQLite file being loaded conflicts with the database: both have a schema object of the same name, or they have
+/// different non-zero values of user_version or application_id.
 fn refuse_what_is_there(task: &mut Task<'_>, plan: &Plan) -> Result<()> {
     let there = task.texts("SELECT name FROM sqlite_schema")?;
     let twice: Vec<&str> = plan
@@ -92,7 +93,8 @@ fn refuse_what_is_there(task: &mut Task<'_>, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// The progress of a load: the number of rows inserted, tables created, and other schema objects created (`rest`).
+/// The progress of loading a SQLite file into a database: the numbers of rows inserted, of tables created, and of other schema
+/// objects created (`rest`).
 #[derive(Clone, Default)]
 struct Position {
     rows: u64,
@@ -109,7 +111,7 @@ struct Load<'t, 'a> {
     /// The bytes written in the open transaction.
     bytes: usize,
     done: Position,
-    /// The progress at the last commit.
+    /// How much of the SQLite file had been loaded at the last commit.
     kept: Position,
     /// Whether the whole load runs in a single transaction.
     is_atomic: bool,

@@ -119,13 +119,13 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    /// Returns the deadline for the next step.
+    /// Returns the deadline for a request that starts now, based on the timeout of the caller's session.
     fn deadline(&self) -> Instant {
         self.session.deadline()
     }
 
-    /// Fails if the caller's session is in a transaction. A load uses a second connection, which would wait for any write lock
-    /// that this transaction holds.
+    /// Fails if the caller's session is in a transaction, because an import or restore uses a second connection, which would wait
+    /// for any write lock that this transaction holds.
     fn check_alone(&self) -> Result<()> {
         if self.inside {
             return Err(Error::misuse(

@@ -1,4 +1,4 @@
-//! Lists the objects of a SQLite file that a load creates.
+//! Lists the tables, indexes, views and triggers that must be created to import a SQLite file.
 
 use crate::db::handles::session::quoted;
 use crate::engine::sqlite::SqliteFile;

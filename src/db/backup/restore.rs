@@ -62,7 +62,8 @@ struct Target {
     application_id: u32,
 }
 
-/// The state after one commit of a restore: the database holds the file's first `filled` pages, and has the given schema version.
+/// The state of the database after one of a restore's commits: it holds the first `filled` pages of the backup file, and its
+/// schema version is `schema_version`.
 #[derive(Clone, Copy)]
 struct Part {
     filled: u32,
@@ -108,9 +109,9 @@ impl Restore<'_> {
         }
     }
 
-    /// Checks that the database may be replaced by a file of `size` pages, and backs it up to `safety_copy`. Returns true if the
-    /// restore may use several commits. `pages` is the number of pages that the restore would write if it used a single commit.
-    /// The caller must hold the write lock.
+    /// Checks that the database may be replaced by a file of `size` pages. Backs up a database with tables to the path
+    /// `safety_copy`, if that is set. Returns true if the restore may use several commits. `pages` is the number of pages that
+    /// the restore would write if it used a single commit. The caller must hold the write lock.
     fn prepare(&self, task: &mut Task<'_>, target: Target, size: u32, pages: u32) -> Result<bool> {
         let growth = bytes(size.saturating_sub(target.size));
         let room = match task.own.has_current_leader() && pages > PART {
@@ -295,8 +296,8 @@ impl Target {
     }
 }
 
-/// Frees the pages that a failed restore has committed. It does so by deleting the database, which has no tables at that point.
-/// `part` is the restore's last commit. Fails if another session has changed the schema since that commit.
+/// Frees the pages that a failed restore has committed, by deleting the database, which has no tables at that point. `part`
+/// describes the database after the restore's last commit. Fails if another session has changed the schema since that commit.
 fn discard_parts(session: &Session, part: Part) -> Result<()> {
     // A session of its own, because the restore's session may have been interrupted.
     let mut session = session.uninterrupted_sibling();
@@ -330,8 +331,9 @@ fn bytes(pages: u32) -> u64 {
     u64::from(pages) * PAGE_SIZE as u64
 }
 
-/// Sends the pages for one commit of a restore to the leader, without committing: page 1 and the file's pages
-/// `next..=part.filled`. Except in the last commit, page 1 is replaced with that of an empty database.
+/// Sends the pages for one commit of a restore to the leader: page 1 and the file's pages `next..=part.filled`. Returns the
+/// uncommitted transaction. Except in the last commit, page 1 describes an empty database, so that other sessions never see a
+/// partly restored one.
 fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, part: Part) -> Result<Staging> {
     let empty = (part.filled < source.pages).then(|| EmptyDatabase::new(part.filled));
     let mut first_page = [0; PAGE_SIZE];
@@ -366,9 +368,10 @@ fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, pa
     Ok(staging)
 }
 
-/// Returns true if the leader supports page-level restores. Fails if SQLite's integrity check could not run on the file and a
-/// member runs go-dqlite or version 0.2. Such a member could never start again after the restore, because it would reject every
-/// Raft snapshot that contains this database.
+/// Returns true if the leader supports restoring a backup by sending its pages.
+///
+/// Fails instead if SQLite's integrity check could not run on the backup and a reachable member runs go-dqlite or an early build
+/// of libdqlitepy 0.2. Such a member could never restart, because it would reject every Raft snapshot with the restored database.
 fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     task.catch_up()?;
     let (true, Checked::PagesOnly(reason)) = (task.own.has_current_leader(), checked) else {

@@ -161,8 +161,8 @@ impl Script<'_, '_> {
     }
 }
 
-/// Returns true if the statement must run outside the loader's implicit transactions. That applies to transaction control, and to
-/// statements that SQLite may ignore or refuse inside a transaction.
+/// Returns true if a script's statement must not be batched with others into one transaction. That applies to transaction
+/// control, and to statements that SQLite may ignore or refuse inside a transaction.
 fn stands_alone(statement: &Statement<'_>) -> bool {
     let word = statement.text.split_whitespace().next().unwrap_or_default();
     statement.controls_transaction()

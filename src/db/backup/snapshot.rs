@@ -1,4 +1,4 @@
-//! Reads a snapshot of the database from the leader: either all pages, or only the pages changed since a given version.
+//! Reads a snapshot of the database from the leader: either all pages, or only the pages changed since an earlier snapshot.
 
 use crate::client::Conn;
 use crate::db::backup::Task;
@@ -26,8 +26,8 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Requests the pages changed after version `since`. Returns None if the leader does not support page requests, as is the
-    /// case for go-dqlite and some builds of libdqlitepy 0.2.
+    /// Asks the leader for the database pages that changed after the database version `since`, and returns a reader for them.
+    /// Returns None if the leader does not support this request, as is the case for go-dqlite and some builds of libdqlitepy 0.2.
     pub(super) fn open(task: &mut Task<'_>, since: Version) -> Result<Option<Self>> {
         task.catch_up()?;
         if !task.own.has_current_leader() {

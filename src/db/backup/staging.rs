@@ -19,7 +19,8 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// Starts a page transaction on the task's connection, which must hold the write lock. Takes ownership of the connection.
+    /// Starts a transaction that writes raw pages instead of running SQL. Takes ownership of the task's connection, which must
+    /// hold the write lock.
     pub(super) fn begin(task: &mut Task<'_>) -> Result<Self> {
         Ok(Self {
             conn: task.take_connection()?,
@@ -51,7 +52,8 @@ impl Staging {
         }
     }
 
-    /// Commits the staged pages. Fails with `Kind::Unknown` if the outcome of the commit is unknown.
+    /// Commits the pages sent with `add`, which replace the whole database. Fails with `Kind::Unknown` if the commit may or may
+    /// not have succeeded.
     pub(super) fn commit(mut self, task: &Task<'_>) -> Result<()> {
         self.await_answer(task)?;
         let answer = self.conn.call(

@@ -163,7 +163,8 @@ impl ResultRows {
         Ok(())
     }
 
-    /// Goes to the next row.
+    /// Moves to the next row. Returns `Next::Row` if there is one, `Next::Done` at the end of the result, and `Next::Later` if a
+    /// non-blocking cursor would have to wait for more rows.
     pub(crate) fn step(&self) -> Result<Next> {
         let mut stream = self.lock()?;
         loop {
@@ -188,9 +189,9 @@ impl ResultRows {
         Ok((!more).then_some(Next::Done))
     }
 
-    /// Passes up to `most` rows to `take`. Returns the number of rows passed, together with `Next::Row` if there were any, or
-    /// else `Next::Done` or `Next::Later`. Blocks only if no row is buffered. The values given to `take` stay valid until the
-    /// next `fetch` or `step`.
+    /// Passes up to `most` rows to `take`, and returns their number. Also returns `Next::Row` if there were any. If there were
+    /// none, returns `Next::Done`, or `Next::Later` if a non-blocking cursor has yet to receive more rows. Blocks only if no row
+    /// is buffered. The values given to `take` stay valid until the next `fetch` or `step`.
     pub(crate) fn fetch(&self, most: usize, take: TakeValue<'_>) -> Result<(usize, Next)> {
         let mut stream = self.lock()?;
         loop {
@@ -224,7 +225,7 @@ impl ResultRows {
         })
     }
 
-    /// Returns a column's name, which stays valid as long as the result.
+    /// Returns the name of the column at `index`. The name stays valid as long as the query result exists.
     pub(crate) fn name(part: &Part, index: i64) -> Result<&CString> {
         let at = Self::column(part, index)?;
         part.names()

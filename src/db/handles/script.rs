@@ -16,7 +16,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 impl SharedSession {
     /// Runs all statements of `sql`, each with the session's timeout. `progress` gets the number of bytes of `sql` that have run,
-    /// and the total. It is called once more at the end, even after an error, so the caller learns how far the script got.
+    /// and the total. `progress` is called once more at the end, even after an error, to report how far the script got.
     pub(crate) fn exec_script(&self, sql: &str, progress: &mut dyn FnMut(u64, u64) -> bool) -> Result<()> {
         let mut script = Script {
             sql,

@@ -66,8 +66,8 @@ pub(crate) struct SharedSession {
     in_transaction: AtomicBool,
     closed: AtomicBool,
     reads: Arc<Reads>,
-    /// The source of database versions and change notifications. This weak reference points to the in-process node's `ReadIndex`,
-    /// or to the one in `remote` if this process has no node.
+    /// Reports a database's version, and notifies of changes to it. This weak reference points to the in-process node's
+    /// `ReadIndex`, or to the one in `remote` if this process has no node.
     local: Weak<ReadIndex>,
     /// Keeps the target of the weak reference `local` alive if the session has no in-process node.
     remote: Option<Arc<ReadIndex>>,
@@ -169,8 +169,8 @@ impl SharedSession {
         Ok(())
     }
 
-    /// Waits until the database's version is above `since`, and returns it. Other calls on the session can run
-    /// meanwhile.
+    /// Waits until the database's version (a Raft log index at or after its last change) is above `since`, and returns the new
+    /// version. Other calls on the session can run meanwhile.
     pub(crate) fn await_change(&self, since: u64) -> Result<u64> {
         let index = self.changes()?;
         let deadline = self.deadline();
@@ -186,7 +186,7 @@ impl SharedSession {
             })
     }
 
-    /// Returns the database's current version, confirmed with the leader.
+    /// Returns the database's version, a Raft log index at or after its last change. Checks with the leader that it is current.
     pub(crate) fn database_version(&self) -> Result<u64> {
         self.changes()?.confirmed_version(&self.database)
     }
@@ -350,7 +350,7 @@ impl SharedSession {
         })
     }
 
-    /// Takes the connection back from a result that is complete.
+    /// Gives `conn` back to the session after the query result that borrowed the connection has received all its rows.
     pub(super) fn rows_ended(&self, conn: Conn) {
         self.take_back(|core| core.give_back(conn));
     }

@@ -15,7 +15,7 @@ pub(super) struct BusyWait {
 }
 
 impl BusyWait {
-    /// Begins a wait that lasts for `busy` at most, and ends by the deadline.
+    /// Begins to wait for a locked database. The wait ends after the busy timeout `busy` or at `deadline`, whichever is earlier.
     pub(crate) fn new(busy: Duration, deadline: Instant) -> Self {
         Self {
             until: deadline.min(Instant::now() + busy),

@@ -115,7 +115,8 @@ pub(crate) fn ended(statement: &Statement<'_>, broken: Broken) -> Failed {
     Failed::Ended(Error::new(kind, format!("{}; {outcome}", broken.reason)))
 }
 
-/// Classifies a statement that is still running when the caller's deadline passes.
+/// Returns the error for a statement that is still running when the caller's deadline passes: an unknown outcome if the statement
+/// may write, or else a timeout.
 pub(crate) fn overdue(statement: &Statement<'_>, reason: &str) -> Failed {
     ended(
         statement,
@@ -140,15 +141,17 @@ pub(crate) fn refused(statement: &Statement<'_>, code: u64, message: &[u8]) -> F
     }
 }
 
-/// The prefix of the error messages that `undecided` creates.
+/// The prefix of the error message for a statement that the leader reports it could not finish (see `undecided`).
 const ANSWER: &str = "the leader says: ";
 
-/// Returns true if `undecided` built this error from a response of the leader, as opposed to an error for a lost connection.
+/// Returns true if `error` stems from the leader's reply that it could not finish a statement (see the function `undecided`).
+/// Returns false for other errors, such as a lost connection.
 pub(super) fn is_answer(error: &Error) -> bool {
     error.message().starts_with(ANSWER)
 }
 
-/// Classifies a statement that the leader could not finish. The other members may still commit it.
+/// Builds the failure for a statement that the leader began but could not finish, as when it lost leadership. For a write the
+/// outcome is unknown, because the other members may still commit it. For a read the error says that a retry is safe.
 pub(crate) fn undecided(statement: &Statement<'_>, text: &str) -> Failed {
     let reason = format!("{ANSWER}{text}");
     if may_change(statement) {

@@ -86,7 +86,8 @@ impl Reads {
         }
     }
 
-    /// Records the time of a response from the leader, so that later reads from the replica are at least as fresh.
+    /// Records that the leader has just answered a statement. Later reads from this node's replica must be current as of this
+    /// time, so that they never see older data than that statement did.
     pub(super) fn note_leader(&self) {
         if self.setting.load(Ordering::Relaxed) != 0 {
             self.leader_at.advance(BootTime::now());
@@ -166,8 +167,9 @@ impl Session {
         }
     }
 
-    /// Runs `attempt` on this node's replica if the read mode allows it, and returns true on success. It does not check the
-    /// replica's freshness, so `attempt` must request a specific database version.
+    /// Runs the read `attempt` on this node's replica, and returns true on success. Returns false without running it if the read
+    /// mode requires the leader, this process has no node, or its node is the leader. The replica may be stale, so `attempt` must
+    /// name the database version that it wants to read.
     pub(crate) fn try_own_copy(
         &mut self,
         statement: &Statement<'_>,

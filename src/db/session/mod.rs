@@ -106,7 +106,7 @@ pub(crate) struct Session {
 enum Role {
     /// Runs any statement on the leader.
     Main,
-    /// Runs reads on the leader while the handle's main session is busy.
+    /// An additional connection to the leader, which runs reads while the main connection is busy.
     Spare,
     /// Runs reads on this node's replica.
     Copy,
@@ -262,8 +262,8 @@ impl Session {
         self.copy.as_ref().is_some_and(|copy| copy.in_transaction())
     }
 
-    /// Returns true if this connection has an open transaction. Unlike `in_transaction`, it ignores a lost transaction and one on
-    /// the local replica.
+    /// Returns true if this connection has an open transaction. Unlike `in_transaction`, it does not count a transaction that was
+    /// lost with an earlier connection, or a read-only transaction on this node's replica.
     pub(super) fn is_inside(&self) -> bool {
         self.transaction.is_open()
     }
@@ -279,7 +279,7 @@ impl Session {
         Ok(self.address.clone())
     }
 
-    /// Runs a statement and returns its changes. Any result rows are discarded.
+    /// Runs a statement and returns the last inserted rowid and the number of changed rows. Any result rows are discarded.
     pub(crate) fn exec(&mut self, statement: &Statement<'_>, deadline: Instant) -> Result<Changes> {
         if statement.kind == Sql::BeginReadOnly {
             return self.counted(Call::Transaction, |session| session.begin_read_only(deadline));
@@ -319,7 +319,8 @@ impl Session {
         failure::behind_kept(error)
     }
 
-    /// Runs a statement with parameters and returns its changes. The prepared statement is cached.
+    /// Runs a statement with parameters, and returns the last inserted rowid and the number of changed rows. The prepared
+    /// statement is cached.
     pub(super) fn exec_with(
         &mut self,
         statement: &Statement<'_>,

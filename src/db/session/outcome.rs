@@ -15,9 +15,9 @@ use crate::metrics::Count;
 use crate::receipts::{Outcome, Question};
 use crate::wire::{Request, Response, Writer};
 
-/// The interval at which a connection renews its `Token`. The token holds the log index from which the members search for a
-/// write's result after its response was lost. Renewal keeps that index recent, because the members discard the results of old
-/// log entries.
+/// The interval at which a connection renews its `Token`, with which it can look up the result of a write whose response was
+/// lost. The token holds the log index at which that lookup starts. The index must stay recent, because the members discard the
+/// results of old log entries.
 const RENEW: Duration = Duration::from_secs(5);
 /// The polling interval while the outcome of a write whose response was lost is still undecided.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -38,7 +38,7 @@ impl Token {
         Self { writer, renewed }
     }
 
-    /// Returns the term of the leader that issued the token.
+    /// Returns the Raft term of the leader that issued this `Token`.
     pub(super) fn term(&self) -> u64 {
         self.writer.term
     }
@@ -65,19 +65,22 @@ impl Applied {
         numbers(statement, self.last_rowid, self.changes)
     }
 
-    /// Returns the write's encoded result rows, in the format of a ROWS message without its end marker.
+    /// Returns the result rows of the committed write, encoded as a ROWS message without its end marker. Fails if the rows are
+    /// not available.
     pub(in crate::db) fn rows(self) -> Attempt<Vec<u8>> {
         self.payload.ok_or_else(|| Failed::Ended(rows_are_lost()))
     }
 }
 
 impl Session {
-    /// Returns true if the connected leader stores write results for later lookup. Such a leader also supports page requests.
+    /// Returns true if the connected leader speaks this library's current protocol, unlike go-dqlite. Such a leader can report
+    /// the result of a write whose response was lost, and can send and receive raw database pages.
     pub(in crate::db) fn has_current_leader(&self) -> bool {
         self.token.is_some()
     }
 
-    /// Renews the connection's `Token` if it is older than `RENEW`. Call it before a write.
+    /// Renews the id under which the leader stores this connection's write results, if it is older than `RENEW`. That id is
+    /// needed to look up a write's outcome after a lost response, so call this before a write.
     pub(super) fn renew_token(&mut self, deadline: Instant) -> Attempt<()> {
         match &self.token {
             Some(token) if token.renewed.elapsed() > RENEW => self.send_writer(0, deadline),
@@ -188,8 +191,8 @@ impl Session {
         }
     }
 
-    /// Asks the leader for the outcome, then the other members if the leader does not know it. Skips the members whose ids are in
-    /// `silent`, and adds those that do not respond or will never know the outcome.
+    /// Asks the leader whether a write whose response was lost has been applied, and asks the other members if the leader does
+    /// not know. Skips the members whose ids are in `silent`. Adds to `silent` those that do not respond or will never know.
     fn ask_once(&mut self, question: &mut Question, silent: &mut Vec<u64>, deadline: Instant) -> Answer {
         let is_current = self.has_current_leader();
         let Some(conn) = &mut self.conn else {

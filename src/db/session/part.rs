@@ -14,17 +14,17 @@ pub(crate) struct Part {
     body: Body,
     names: Vec<CString>,
     columns: usize,
-    /// The offset of the next row in the body.
+    /// The byte offset of the next row in `body`.
     next: usize,
     /// The values of the row that was read last; empty if there is none.
     row: Vec<Cell>,
     /// Whether this is the last message of the query result.
     last: bool,
-    /// Whether all rows of this part have been read.
+    /// Whether all rows in this message of the query result have been read.
     finished: bool,
 }
 
-/// A decoded value. Numbers are stored inline, and texts and blobs as ranges of the body.
+/// A decoded value of a result row. Numbers are stored inline, and texts and blobs as byte ranges of the response's body.
 enum Cell {
     Null,
     Integer(i64),
@@ -84,7 +84,7 @@ impl Part {
         self.last
     }
 
-    /// Returns true if all rows of this part were read.
+    /// Returns true if all rows in this response message have been read. The query may still have rows in later messages.
     pub(crate) fn is_finished(&self) -> bool {
         self.finished
     }
@@ -98,12 +98,12 @@ impl Part {
         self.row.get(column).map(|cell| cell.value(self.body.as_slice()))
     }
 
-    /// Returns the size of the body in bytes.
+    /// Returns the size in bytes of the message body that holds this chunk of the query result.
     pub(crate) fn size(&self) -> usize {
         self.body.as_slice().len()
     }
 
-    /// Moves to the next row of this part. Returns false after the last one.
+    /// Moves to the next row in the buffered message of the query result. Returns false if that message has no more rows.
     pub(crate) fn next_row(&mut self) -> Result<bool, Malformed> {
         self.row.clear();
         if self.finished {

@@ -208,8 +208,8 @@ impl Session {
         Ok(heeded)
     }
 
-    /// Sends a harmless statement that always fails, with the request condition `when`. Returns the error code, from which the
-    /// caller can tell whether the leader supports that condition. Returns None if the response is not a failure.
+    /// Sends a harmless statement that always fails, and asks the leader to run it only in the transaction state `when`. Returns
+    /// the error code, which shows whether the leader supports such a condition, or None if the response is not a failure.
     pub(super) fn probe(&mut self, when: When, deadline: Instant) -> Attempt<Option<u64>> {
         let answer = self
             .conn()?

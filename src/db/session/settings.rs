@@ -13,8 +13,8 @@ use crate::wire::{Params, Request, Response};
 /// The session's busy timeout: how long a statement waits while another session's transaction locks the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Busy {
-    /// The session retries the statement for this duration. In addition, the leader may delay each attempt by its own busy
-    /// timeout.
+    /// The session retries the statement for this duration. In addition, the leader may delay each attempt by up to the busy
+    /// timeout that is configured on the leader.
     Retries(Duration),
     /// The session waits for this duration in total, which is the busy timeout configured for the node in this process. The value
     /// is not sent to the leader, because the leader is assumed to have the same configuration.

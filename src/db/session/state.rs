@@ -38,7 +38,7 @@ enum Rowid {
     #[default]
     Zero,
     Known(i64),
-    /// The value is known only on the server, because the insert ran as a query and query responses carry no rowid.
+    /// Only the server knows the last inserted rowid, because the INSERT ran as a query and query responses carry no rowid.
     Unreported,
     Lost,
 }
@@ -83,7 +83,7 @@ impl ConnectionState {
         self.note(statement, true);
     }
 
-    /// Records a reconnect, and marks the SQLite counters that it has reset, such as changes(), as lost.
+    /// Records a reconnect. Marks the values of SQLite functions such as changes() as lost if the reconnect has reset them.
     pub(super) fn move_on(&mut self) {
         self.is_new = true;
         if self.rowid == Rowid::Unreported {

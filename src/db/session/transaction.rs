@@ -61,7 +61,8 @@ impl Transaction {
         after == Self::None
     }
 
-    /// Marks an open transaction as lost. Pass `unknown` as true if its commit was in progress.
+    /// Marks the open transaction, if any, as lost with its connection, so that statements fail until ROLLBACK. Set `unknown` if
+    /// the commit was in progress and so may have succeeded.
     pub(crate) fn lose(&mut self, reason: &str, unknown: bool) {
         if self.is_open() {
             *self = Self::Lost {

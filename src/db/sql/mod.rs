@@ -36,7 +36,8 @@ impl Statement<'_> {
         self.taints
     }
 
-    /// Returns the parsed setting if the statement is a PRAGMA that the session emulates.
+    /// Returns the parsed PRAGMA if this statement is one that the client emulates because the server refuses it, such as
+    /// `busy_timeout`.
     pub(super) fn setting(&self) -> Option<Setting> {
         (self.kind == Kind::Pragma).then(|| pragma::setting(Tokens::new(self.text).skip(1)))?
     }
@@ -205,7 +206,8 @@ pub(crate) enum Kind<'a> {
 pub(crate) struct Name<'a>(&'a str);
 
 impl Name<'_> {
-    /// Returns an owned, normalised form: equal names have equal keys.
+    /// Returns the identifier without quotes and in ASCII lower case, so that identifiers that SQLite treats as equal give the
+    /// same string.
     pub(crate) fn key(&self) -> String {
         String::from_utf8_lossy(&self.folded().collect::<Vec<_>>()).into_owned()
     }
@@ -465,8 +467,8 @@ struct Seen {
     temp_before: bool,
 }
 
-/// SQL names whose meaning depends on the connection, so that a statement using one must run on the main connection. A false
-/// match, such as a column of the same name, is harmless.
+/// SQL names whose meaning depends on the connection. A statement that uses one must run on the handle's main connection, not on
+/// an extra connection opened for concurrent reads. A false match, such as a column of the same name, is harmless.
 const OWN_TO_CONNECTION: [&str; 7] = [
     "last_insert_rowid",
     "changes",

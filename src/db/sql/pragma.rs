@@ -48,9 +48,9 @@ const REPEATABLE: &str = "analysis_limit automatic_index cache_size cache_spill 
 /// How long the effect of a statement on its connection lasts.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) enum Lifetime {
-    /// The effect ends with the open transaction.
+    /// The statement's effect, such as a PRAGMA setting, lasts until the open transaction ends.
     Transaction,
-    /// The effect ends with the connection.
+    /// The statement's effect, such as a PRAGMA setting, lasts until the connection closes. A reconnect does not restore it.
     Connection,
     /// The effect lasts for the session, which replays the named PRAGMA after each reconnect.
     Session(String),

@@ -24,8 +24,8 @@ pub(super) const MORE: u64 = 0xeeee_eeee_eeee_eeee;
 pub(super) const NUMBERS: &str = "SELECT last_insert_rowid(), changes()";
 pub(super) const QUESTION: &str = "RELEASE dqlitepy_nowhere";
 
-/// A callback that returns a fake leader's response, given the connection's number, the request and its `When` condition. None
-/// closes the connection.
+/// A callback that returns a fake leader's response, or None to close the connection. Its arguments are the connection's number,
+/// the request, and the code of the transaction state that the request requires (`When`).
 type Script = dyn Fn(usize, &Request<'_>, u8) -> Option<Vec<u8>> + Send + Sync;
 
 /// Starts a fake leader and returns its address. Like upstream dqlite, it runs every request, even one that is conditional on the
@@ -393,7 +393,8 @@ fn what_nobody_asked_for_is_no_answer_to_a_batch() {
     assert_eq!(attempts.load(Ordering::Relaxed), 3, "the second batch ran again");
 }
 
-/// A leader without bulk support gets one request per statement, because it would run only the first statement of a bulk request.
+/// A leader that does not support bulk requests (several statements in one request) gets one request per statement, because it
+/// would run only the first statement of a bulk request.
 #[test]
 fn a_leader_without_bulk_requests_gets_each_statement() {
     let inserts = Arc::new(AtomicU32::new(0));

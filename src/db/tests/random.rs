@@ -163,7 +163,7 @@ impl World {
         }
     }
 
-    /// Prints the traffic of the connections that wrote one of these rows.
+    /// Prints the logged traffic of every connection that wrote a row whose id is in `ids`.
     fn tell_of(&self, ids: &[u64]) {
         let wrote = self
             .log

@@ -27,8 +27,8 @@ const LINE: usize = 128;
 /// The two files in which Raft alternately stores its term and vote. Odd values of `Vote::version` go to `metadata1`.
 pub(crate) const VOTE_FILES: [&str; 2] = ["metadata1", "metadata2"];
 
-/// Returns the random token that seeds the manifest's checksums. Returns None if its file is missing or invalid, as after
-/// go-dqlite or version 0.2 has used the directory.
+/// Returns the random number that seeds the checksums in the file `manifest`. Returns None if the number's own file, `.probe`, is
+/// missing or invalid, as after go-dqlite or version 0.2 of this library has used the directory.
 pub(crate) fn token(dir: &Path) -> Option<u32> {
     let text = fs::read_to_string(dir.join(TOKEN)).ok()?;
     u32::from_str_radix(text.strip_suffix('\n')?, 16).ok()
@@ -55,7 +55,7 @@ impl Vote {
         (bytes.len() == Self::SIZE && word(bytes, 0)? == 1 && vote.version > 0).then_some(vote)
     }
 
-    /// Returns the name of the metadata file that stores this vote, which depends on its version number.
+    /// Returns the name of the Raft metadata file that stores this vote: `metadata1` if `version` is odd, or else `metadata2`.
     pub(crate) fn file(self) -> &'static str {
         VOTE_FILES[usize::from(self.version.is_multiple_of(2))]
     }
@@ -66,7 +66,7 @@ impl Vote {
 struct Run {
     first: u64,
     last: u64,
-    /// A hash over the checksums of all write batches in the prefix.
+    /// A hash over the checksums of the write batches that hold the log entries `first..=last`.
     digest: u64,
     /// The N in the segment's original file name `open-N`, or 0 if unknown.
     open: u64,
@@ -82,8 +82,8 @@ impl Run {
         }
     }
 
-    /// Appends the batches of log entries in `batches` to this fingerprint, and yields the fingerprint after each batch. Does not
-    /// verify the batches' checksums, so the caller must know that they are valid.
+    /// Extends this index range and hash by each batch of log entries in `batches`, and yields the result after each batch. Does
+    /// not verify the batches' checksums, so the caller must know that they are valid.
     fn extended(self, batches: &[u8]) -> impl Iterator<Item = Self> {
         segment_entries::outlines(batches).scan(self, |run, batch| {
             run.last = run.last.saturating_add(batch.count as u64);
@@ -98,7 +98,7 @@ enum Fact {
     /// A log index that the log or a snapshot on disk is known to reach.
     End(u64),
     Vote(Vote),
-    /// The fingerprint of the first entries of a log segment on disk.
+    /// The index range and hash of the first entries of a log segment on disk.
     Log(Run),
 }
 
@@ -139,10 +139,12 @@ impl Fact {
     }
 }
 
-/// The parsed manifest of a directory. It is empty if the file is missing or another engine has since used the directory.
+/// The parsed file `manifest`, which records what Raft's files in a data directory should contain. The value is empty if the file
+/// is missing, or if another dqlite implementation has used the directory since the file was written.
 #[derive(Debug, Default)]
 pub(crate) struct Manifest {
-    /// One fact per line of the file. None marks a line that is damaged or was lost in a power failure.
+    /// The parsed lines of the manifest file, each a statement about Raft's files. None marks a line that is damaged or was lost
+    /// in a power failure.
     lines: Vec<Option<Fact>>,
 }
 
@@ -159,8 +161,8 @@ impl Manifest {
         self.lines.iter().flatten().copied()
     }
 
-    /// Returns true if the manifest has a valid line. In that case this library wrote the directory's open log segments, because
-    /// any other dqlite implementation invalidates all lines when it starts.
+    /// Returns true if the file `manifest` has a line with a valid checksum. This proves that this library wrote the directory's
+    /// open log segments, because any other dqlite implementation deletes the seed of those checksums when it starts.
     pub(crate) fn is_current(&self) -> bool {
         self.facts().next().is_some()
     }

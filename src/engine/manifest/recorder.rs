@@ -1,7 +1,7 @@
-//! Keeps the manifest of a running node up to date.
+//! Keeps a running node's manifest up to date. The manifest describes Raft's files, so that a restart can detect missing ones.
 //!
-//! Appending to the raft log updates the manifest only in memory. The thread `dqlite-manifest` writes the changes to the file, so
-//! a slow disk delays no caller. The thread syncs the file only after a new segment, a snapshot or a vote.
+//! Appending to the Raft log updates the manifest only in memory. The thread `dqlite-manifest` writes the changes to disk, so a
+//! slow disk delays no caller. The thread syncs the manifest only after a new log segment, a snapshot or a vote.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -24,7 +24,8 @@ const STACK: usize = 256 << 10;
 
 pub(super) struct Recorder {
     shared: Arc<Shared>,
-    /// The state for checking raft's files against the manifest during startup. None once the files are loaded.
+    /// The state for checking Raft's files at startup against the manifest, a file that records what they should contain. None
+    /// once Raft's files are loaded.
     loading: Mutex<Option<Loading>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -37,19 +38,20 @@ struct Loading {
 
 struct Shared {
     dir: PathBuf,
-    /// The content that the manifest should have. This lock is never held during I/O, because every log write takes it.
+    /// The desired content of the manifest, the file that describes Raft's other files. This lock is never held during I/O,
+    /// because every write to the Raft log takes it.
     facts: Mutex<Facts>,
     wake: Condvar,
     /// The current content of the manifest file. To avoid deadlock, take this lock before `facts`.
     stored: Mutex<Stored>,
 }
 
-/// The desired content of the manifest file.
+/// The facts about Raft's files that are to be written to the file `manifest`, so that the next start can detect missing files.
 #[derive(Default)]
 struct Facts {
     end: u64,
     votes: Vec<Vote>,
-    /// The recorded entry range of each segment, oldest first. The last one belongs to the segment that is being written.
+    /// The recorded range of log entries of each log segment, oldest first. The last range is that of the segment being written.
     runs: Vec<Run>,
     has_changed: bool,
     needs_sync: bool,
@@ -60,7 +62,7 @@ struct Facts {
 
 /// The current content of the manifest file.
 struct Stored {
-    /// The random token that seeds the lines' checksums, or None if the directory has none yet.
+    /// The random seed for the checksum of each line of the manifest file, or None if the data directory has no seed yet.
     token: Option<u32>,
     /// The lines of the file. None marks a line whose content is unknown.
     lines: Vec<Option<Fact>>,
@@ -94,7 +96,8 @@ impl Recorder {
         self.loading.lock().as_ref().is_some_and(|it| it.manifest.is_current())
     }
 
-    /// Records a segment loaded at startup. Returns false if its entries contradict the manifest.
+    /// Records a log segment that was loaded at startup and begins at index `first`. Returns false if its entries differ from
+    /// what the file `manifest` records about them.
     pub(super) fn load_segment(&self, first: u64, segment: &[u8]) -> bool {
         let mut loading = self.loading.lock();
         let Some(loading) = loading.as_mut() else { return true };
@@ -111,15 +114,17 @@ impl Recorder {
         }
     }
 
-    /// Returns the first and last index of the entries that the manifest records but that were not found at startup.
+    /// Returns the first and last index of the log entries that should be on disk according to the file `manifest`, but were not
+    /// found at startup. Returns None if no entries are missing.
     pub(super) fn missing(&self) -> Option<(u64, u64)> {
         let loading = self.loading.lock();
         let (reach, end) = loading.as_ref().map(|it| (it.reach, it.manifest.end()))?;
         (reach < end).then(|| (reach + 1, end))
     }
 
-    /// Initializes the manifest from the files loaded at startup, and starts the writer thread. `last` is Raft's last log index.
-    /// `has_entries` is false if Raft has discarded the loaded segments because a snapshot replaces them.
+    /// Initializes the manifest (the record of what Raft's files contain) from the files loaded at startup, and starts its writer
+    /// thread. `last` is Raft's last log index. `has_entries` is false if Raft has discarded the loaded segments because a
+    /// snapshot replaces them.
     pub(super) fn begin(&self, last: u64, has_entries: bool) {
         let loaded = self.loading.lock().take().map(|it| it.runs).unwrap_or_default();
         let read = |name: &&str| Vote::parse(&fs::read(self.shared.dir.join(name)).ok()?);
@@ -162,7 +167,8 @@ impl Recorder {
         self.shared.changed(facts, begins_segment);
     }
 
-    /// Records that a snapshot at `index` is on disk, and drops the records of segments that have been deleted.
+    /// Records in the manifest (the list of what Raft's files should contain) that a snapshot at log index `index` is on disk.
+    /// Also drops the records of log segments that have been deleted.
     pub(super) fn snapshot_written(&self, index: u64) {
         let oldest = oldest_segment(&self.shared.dir).unwrap_or(0).min(index);
         let mut facts = self.shared.facts.lock();
@@ -171,9 +177,9 @@ impl Recorder {
         self.shared.changed(facts, true);
     }
 
-    /// Records that Raft has stored a new term or vote, and writes the manifest at once. A starting node that has found no valid
-    /// manifest postpones the write, because a valid line would claim that this library wrote the open log segments (see
-    /// `Manifest::is_current`).
+    /// Records that Raft has stored a new term or vote, and at once writes the manifest (the file that describes Raft's files).
+    /// A node that is starting without a valid manifest postpones the write, because a valid manifest implies that this library
+    /// wrote the open log segments, and another dqlite implementation may have written them (see `Manifest::is_current`).
     pub(super) fn vote_written(&self, vote: Vote) {
         let mut facts = self.shared.facts.lock();
         facts.votes.retain(|other| other.version + 1 == vote.version);
@@ -247,7 +253,7 @@ impl Shared {
         }
     }
 
-    /// Writes the changed lines to the file, without syncing.
+    /// Writes the changed lines to the file `manifest`, and returns that file without syncing it.
     fn write(&self) -> io::Result<File> {
         let mut stored = self.stored.lock();
         let wanted: Vec<Fact> = {

@@ -14,17 +14,19 @@ const SEGMENT: u64 = 8 * MB;
 /// The free space in bytes below which a log segment counts as full.
 const LAST_ROOM: u64 = MB / 4;
 
-/// The maximum slack in bytes (see the module's documentation). Small databases get less slack, so that they start quickly.
+/// The maximum slack in bytes. A new snapshot is due when `last snapshot + log > 1.2 * database size + slack`. Small databases
+/// get less slack, so that they start quickly.
 const MOST_BASE: u64 = 32 * MB;
-/// The minimum slack in bytes (see the module's documentation).
+/// The minimum slack in bytes; see `MOST_BASE`.
 const LEAST_BASE: u64 = 4 * MB;
 
-/// A log with fewer entries than this gets the maximum slack (`MOST_BASE`), because it replays quickly at startup.
+/// A log with fewer entries than this replays quickly at startup, so it gets the maximum slack (`MOST_BASE`) before a snapshot is
+/// due.
 const FEW_ENTRIES: u64 = 1024;
 
 /// A snapshot is always due once the log has this many bytes and is at least as large as the last snapshot, because a log loads
-/// more slowly than a snapshot. Insert-only workloads need this rule: their databases grow as fast as the log, so the 120% limit
-/// is not reached.
+/// more slowly than a snapshot. Insert-only workloads need this rule, because their databases grow as fast as the log. They never
+/// trigger the usual rule, which waits until snapshot and log together exceed 120% of the databases' size.
 const LEAST_GROWTH: u64 = 64 * MB;
 
 /// The sizes that decide whether a snapshot is due, in uncompressed bytes (`entries` is a count). `struct glue_sizes` in

@@ -14,7 +14,7 @@ use crate::store::{Fault, Image, Result};
 
 #[derive(Default)]
 pub(super) struct CatchUp {
-    /// The id of the newest offer. 0 if there is none.
+    /// The id of the leader's newest offer (a version of the databases whose pages this member may fetch), or 0 if there is none.
     offer: u64,
     leader: String,
     is_taken: bool,
@@ -22,20 +22,22 @@ pub(super) struct CatchUp {
 }
 
 impl Storage {
-    /// Takes the offer that waits to be fetched, if any. Returns its id and the leader's address.
+    /// Returns the id of the leader's newest offer (a state of the databases that this lagging node can fetch instead of a
+    /// snapshot) and the leader's address. Returns None if there is no offer, or an earlier call has already returned it.
     pub(crate) fn take_offer(&self) -> Option<(u64, String)> {
         let mut catch_up = self.catch_up.lock();
         let waits = catch_up.offer != 0 && !std::mem::replace(&mut catch_up.is_taken, true);
         waits.then(|| (catch_up.offer, catch_up.leader.clone()))
     }
 
-    /// Returns true if `offer` is still the newest offer and the engine is running.
+    /// Returns true if the engine is running and `offer` is still the id of the leader's newest offer (a state of the databases
+    /// that this lagging node can fetch instead of a snapshot).
     pub(crate) fn wants_offer(&self, offer: u64) -> bool {
         self.catch_up.lock().offer == offer && !self.is_closed()
     }
 
-    /// Records the result of fetching an offer. The error `Fault::Refused` stops this node as failed. After any other error, the
-    /// leader sends an offer again.
+    /// Records the result of fetching the pages of `offer`, a state of the databases that the leader holds for this node. The
+    /// error `Fault::Refused` makes this node fail and stop. After any other error, the leader sends an offer again.
     pub(crate) fn finish_offer(&self, offer: u64, result: Result<Image>) {
         let mut catch_up = self.catch_up.lock();
         if catch_up.offer == offer {

@@ -14,7 +14,7 @@ use crate::net::fork;
 use crate::pages::{PAGE_SIZE, Page};
 use crate::store::{CHECKPOINT_FORMAT, Disk};
 
-/// The name of the page file.
+/// The name of the file that holds the pages of all databases, if the node stores them on disk rather than in memory.
 pub(crate) const PAGES: &str = "pages";
 
 /// The LZ4 magic number, with which a compressed snapshot begins.

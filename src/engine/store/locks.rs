@@ -42,7 +42,8 @@ pub(super) struct WalIndex {
     /// The number of frames at the start of the WAL that SQLite regards as already checkpointed. SQLite never reads these frames
     /// again, so the connection stores only the frames after them.
     pub(super) backfilled: u32,
-    /// Whether SQLite is about to release and retake its read lock, because the header has changed.
+    /// Whether SQLite is about to release and retake its read lock, because `begin_read` has changed the WAL index header to make
+    /// SQLite drop its page cache.
     retries: bool,
 }
 

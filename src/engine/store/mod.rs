@@ -94,8 +94,8 @@ impl Storage {
         }))
     }
 
-    /// In file mode, opens the page file and protects the blocks that existing snapshots use from being overwritten. The caller
-    /// must hold the directory's lock.
+    /// If the databases are stored on disk, opens the file that holds their pages, and protects the blocks that existing
+    /// snapshots use from being overwritten. The caller must hold the data directory's lock.
     pub(super) fn open_files(&self) -> Result<()> {
         // A switch of the mode may have been interrupted after its first snapshot.
         let is_of_other_mode = |snapshot: &files::SnapshotFile| {

@@ -56,7 +56,8 @@ pub(super) fn sqlite_code(fault: &Fault) -> c_int {
     }
 }
 
-/// Runs `body` and converts its result to a code for C. Writes the message of a fault or a panic to `reason`.
+/// Runs `body` and converts its result to a code for C. After a panic or any error but `WouldBlock`, writes a message to
+/// `reason`.
 #[inline]
 pub(super) fn reported(reason: Reason, body: impl FnOnce() -> Result<()>) -> Outcome {
     let (outcome, message) = match caught(body) {

@@ -13,7 +13,7 @@ use crate::store::{Answer, LARGEST_VERSION, Pin, Wait};
 
 const _: () = assert!(sys::GLUE_MOST_FETCHED == MOST_FETCHED && sys::GLUE_LARGEST_VERSION as usize == LARGEST_VERSION);
 
-/// A NUL-terminated string from the glue.
+/// A NUL-terminated string received from the C code.
 #[derive(Clone, Copy)]
 #[repr(transparent)]
 pub(super) struct Text(pub(super) NonNull<c_char>);

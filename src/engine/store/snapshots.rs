@@ -33,8 +33,8 @@ struct Image {
     /// Owns the bytes that `pieces` point to.
     export: Export,
     pieces: Vec<Piece>,
-    /// The version of the databases whose pages another member may fetch, and the store that holds those pages. Dropping the
-    /// image withdraws this offer.
+    /// The version of the databases that is kept for another member to fetch page by page, and the store that holds those pages.
+    /// Dropping this `Image` releases that version.
     offer: Option<(Arc<Offer>, Arc<crate::store::Store>)>,
 }
 
@@ -122,9 +122,9 @@ impl Storage {
         Ok(())
     }
 
-    /// Prepares to restore a snapshot from the leader, and returns the content for the local snapshot file. `bytes` is the
-    /// received snapshot. It holds either all pages, or only the id of an `Offer` if this node has already fetched the pages
-    /// separately.
+    /// Prepares to restore the snapshot `bytes` from the leader, and returns the content for the local snapshot file. `bytes`
+    /// holds all pages, unless this node has already fetched them separately. In that case it holds only the id of the database
+    /// state (`Offer`) that they belong to.
     fn install(&self, bytes: &mut [u8], (index, term): (u64, u64), id: u64) -> Result<Export> {
         let image = match offer_in(bytes) {
             Some(offer) => self.take_fetched(offer).ok_or(DAMAGED)?,

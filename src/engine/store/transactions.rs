@@ -19,13 +19,16 @@ use crate::store::{self, Connection, Fault, Result, Transaction, Wait};
 /// The number of pages between two memory checks of a growing transaction. A smaller transaction is checked only at its end.
 const PAGES_PER_CHECK: usize = 64;
 
-/// For this many seconds after a statement has needed a page from disk, statements that cannot be restarted run on another
-/// thread, so that a further disk read does not block the event loop.
+/// The number of seconds after a page cache miss during which further misses are expected. In this period, statements that cannot
+/// be interrupted and restarted run on a worker thread, so that their disk reads do not block the event loop.
 const COLD_SECONDS: u64 = 10;
 
-/// The results of `glue_statement_must_wait` (`enum glue_patience` in store_glue.h). `RESTARTS`: interrupt the statement, which
-/// then restarts on a worker thread. `MAY_WAIT`: wait for the disk, and for the page's repair if it is damaged. Any other value:
-/// wait for the disk only.
+/// What a statement does when a page is not in memory (`enum glue_patience` in store_glue.h):
+///
+/// - `RESTARTS`: it is interrupted, and then restarts on a worker thread.
+/// - `MAY_WAIT`: it waits for the disk, and for the page's repair if the page is damaged.
+/// - `POLLS`: it retries the read without blocking.
+/// - Any other value: it waits for the disk only.
 const RESTARTS: c_int = 0;
 const MAY_WAIT: c_int = 1;
 const POLLS: c_int = 2;
@@ -40,7 +43,7 @@ pub(super) struct File {
     pub(super) connection: Connection,
     pub(super) index: WalIndex,
     storage: Arc<Storage>,
-    /// The glue's `struct glue_connection`, or NULL while SQLite opens or closes the database.
+    /// The C code's object for this connection (`struct glue_connection`), or NULL while SQLite opens or closes the database.
     owner: *mut c_void,
     /// The page number in the frame header that SQLite wrote last.
     pub(super) next_number: u32,

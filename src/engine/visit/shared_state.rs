@@ -12,7 +12,7 @@ use crate::engine::boundary::{or_default, or_fail_node};
 use crate::net::fork;
 use crate::pages::SharedState;
 
-/// The segment's permissions. Everybody may read it, because it reveals only the length of the log.
+/// The permissions of the shared memory segment. All users may read the segment, because it reveals only the Raft log's length.
 const MODE: c_int = 0o644;
 
 /// A shared memory segment that is attached to this process.
@@ -74,7 +74,7 @@ struct RobustList {
 /// The node's writable handle to the shared memory. It is created and dropped on the event loop's thread.
 struct Publisher {
     segment: Segment,
-    /// The segment's id, random token and creator's uid, which readers pass to `Segment::open`.
+    /// The shared memory segment's id, its random token and its creator's uid, which other processes pass to `Segment::open`.
     location: [u64; 3],
     list: RobustList,
     entry: *const RobustList,

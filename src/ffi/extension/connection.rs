@@ -16,8 +16,8 @@ thread_local! {
     static OWED_SLEEP: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
-/// Records a sleep requested by the busy handler. Returns false if no handler call is in progress; the caller must then really
-/// sleep.
+/// Records that SQLite's busy handler wants to sleep for `time`, without sleeping. Returns false if this thread is not inside a
+/// call that this library made to the busy handler. The caller must then do the sleep itself.
 pub(super) fn defer_sleep(time: Duration) -> bool {
     let owed = OWED_SLEEP.get().map(|owed| owed + time);
     OWED_SLEEP.set(owed);
@@ -81,9 +81,9 @@ impl Connection {
         });
     }
 
-    /// Returns true if the connection's default locking mode is EXCLUSIVE. That can happen only if this file could not intercept
-    /// the PRAGMA, because the file is attached or wrapped by another VFS. The check runs a query, which may re-enter the file's
-    /// xFileControl method.
+    /// Returns true if the connection's default locking mode is EXCLUSIVE. That can happen only if this VFS file could not
+    /// intercept PRAGMA locking_mode, because the file is an attached database or is wrapped by another VFS. The check runs a
+    /// query, which may re-enter the file's xFileControl method.
     pub(super) fn is_exclusive(&self) -> bool {
         let Some(handle) = self.handle().filter(|_| self.place() != Place::Main) else {
             return false;

@@ -122,7 +122,7 @@ impl Api {
         Self(table.cast())
     }
 
-    /// Returns the function pointer at index `position` of the table.
+    /// Returns the function pointer at index `position` of SQLite's `sqlite3_api_routines` table.
     ///
     /// # Safety
     /// `F` is the type of the function at that position.

@@ -1,9 +1,8 @@
 //! Recognizes the journal and WAL file names of open replicated databases, so that these files are never accessed on disk.
 //!
 //! SQLite passes the same pointer for a given name each time, so names are matched by pointer address. A VFS stacked above ours
-//! may pass a copy, which is matched by its text instead. Matching by text has one exception. A replicated database that is
-//! opened by URI can have the same path as an ordinary database on disk. A copied name then does not match, because it may refer
-//! to the ordinary database's journal.
+//! may pass a copy, which is matched by its text instead. A copy never matches if an ordinary database exists on disk at the same
+//! path, because the copy may name that database's journal. This can happen when the replicated database is opened by URI.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, OsStr, c_char};
@@ -53,8 +52,8 @@ impl Names {
     }
 
     /// Returns true if this database's journal cannot be told apart from the journal of an ordinary SQLite database at the same
-    /// path. Call it only after SQLite has taken its first read lock, because only then do we know whether the journal's name
-    /// reaches our VFS as the registered pointer or as a copy.
+    /// path. The two names have the same text, so only their pointers differ, and another VFS in between may copy them. Call it
+    /// after SQLite's first read lock, which shows whether the names are copied.
     pub(super) fn is_ambiguous(&self) -> bool {
         let is_passed_by_address = REGISTRY.get().lock().addresses.get(&self.journal) == Some(&true);
         !is_passed_by_address && is_plain_database(&self.path)
@@ -82,8 +81,8 @@ pub(super) fn path_of(name: &CStr) -> &Path {
     Path::new(OsStr::from_bytes(name.to_bytes()))
 }
 
-/// Returns true if `name` is the journal or WAL of an open replicated database. If `name` has the same address that SQLite
-/// used when it opened the database, this also records that SQLite passes the name on without copying it.
+/// Returns true if `name` is the journal or WAL of an open replicated database. If `name` is the very pointer that was registered
+/// when the database was opened, also records this fact for `Names::is_ambiguous`.
 ///
 /// # Safety
 /// `name` is NULL or NUL-terminated.

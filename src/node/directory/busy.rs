@@ -35,7 +35,7 @@ impl DirectoryGuard {
         Self(dir.to_owned())
     }
 
-    /// Wakes the waiting starts, so that they check whether they were cancelled.
+    /// Wakes all threads that wait to lock a data directory, so that each checks whether its node's startup was cancelled.
     pub(crate) fn wake_all() {
         drop(BUSY.get().lock());
         ENDED.get().notify_all();

@@ -31,7 +31,8 @@ pub(crate) struct ClusterIdentity {
 }
 
 impl ClusterIdentity {
-    /// Loads the identity. A damaged file counts as missing, because the identity can be copied from the other members.
+    /// Loads the cluster's identity from the file `cluster-id` in `dir`. A damaged file counts as missing, because the identity
+    /// can be copied from the other members.
     pub(crate) fn load(dir: &Path) -> Self {
         let text = files::read_checked(dir, CLUSTER_ID).ok().flatten().unwrap_or_default();
         let alone = text.ends_with(ALONE);
@@ -66,7 +67,7 @@ impl ClusterIdentity {
         stored.filter(|it| it.alone).map_or(Ok(()), |it| self.set(it.identity))
     }
 
-    /// Removes the identity from memory and disk. Call it before the node starts over with an empty log.
+    /// Removes the stored cluster id from memory and disk. Call it before the node starts over with an empty log.
     pub(crate) fn forget(&self) -> Result<()> {
         *self.stored.lock() = None;
         files::remove(&self.dir, CLUSTER_ID)

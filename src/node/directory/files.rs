@@ -381,7 +381,8 @@ pub(super) fn read_checked(dir: &Path, name: &str) -> Result<Option<String>> {
     replacement(dir, name).map_or_else(|| read(&dir.join(name)), |text| Ok(Some(text)))
 }
 
-/// Returns the content of the checksummed copy if the original is missing or differs from the copy.
+/// Returns the content with which to restore the file `name` from its checksummed copy, if the file is missing or differs from
+/// that copy. Returns None if the change looks deliberate.
 fn replacement(dir: &Path, name: &str) -> Option<String> {
     let copy = copies::read(dir, name)?;
     let found = match fs::read(dir.join(name)) {
@@ -403,7 +404,8 @@ fn replacement(dir: &Path, name: &str) -> Option<String> {
     (!is_other_member).then_some(copy)
 }
 
-/// Returns (file name, correct content) for each file in `COPIED` that is missing or differs from its checksummed copy.
+/// Compares each file named in `COPIED` with its checksummed backup copy. Returns (file name, content of the copy) for each file
+/// that is missing or differs.
 pub(crate) fn restorable(dir: &Path) -> Vec<(&'static str, String)> {
     COPIED
         .into_iter()
@@ -411,8 +413,8 @@ pub(crate) fn restorable(dir: &Path) -> Vec<(&'static str, String)> {
         .collect()
 }
 
-/// Rewrites the checksummed copies that are missing or invalid. Call it after the engine has started, because the engine creates
-/// the checksums' seed (`manifest::token`).
+/// Rewrites the checksummed copy (such as `info.yaml.copy`) of each file in `COPIED` if that copy is missing or invalid. Call it
+/// after the engine has started, because the engine creates the seed of the checksums (`manifest::token`).
 pub(crate) fn renew_copies(dir: &Path) {
     for name in COPIED {
         if read_checked(dir, name).is_ok_and(|text| text != copies::read(dir, name)) {

@@ -15,8 +15,8 @@ fn variable(name: &str) -> Option<String> {
     (!value.trim().is_empty()).then_some(value)
 }
 
-/// Returns `config` with the storage mode and scrub interval from the environment variables. A storage mode that is already set
-/// in `config` takes precedence.
+/// Returns `config` with two settings from environment variables: the storage mode (memory or file), and the interval between
+/// scans for damaged pages. A storage mode that is already set in `config` takes precedence.
 pub(crate) fn decide(mut config: Config) -> Result<Config> {
     let options = &mut config.options;
     if let (None, Some(mode)) = (options.storage, variable(MODE)) {

@@ -31,8 +31,8 @@ const POOLS: [(Rights, &str, &str); 2] = [
     (Rights::Reader, "DQLITEPY_TLS_READER_CA", "readers.crt"),
 ];
 
-/// The marker file that makes a node require TLS, unless a setting allows plain connections. Some builds of libdqlitepy 0.2 know
-/// this marker but not `TLS_OPTIONAL`.
+/// A file in the data directory whose presence makes the node require TLS, unless a setting allows plain connections. Some builds
+/// of libdqlitepy 0.2 recognize this file, but not the file `TLS_OPTIONAL`.
 const TLS_ONLY: Mark = Mark {
     name: "tls-only",
     text: "The node on this directory takes connections with TLS only.\n",
@@ -167,10 +167,10 @@ pub(super) fn of_directory(dir: &Path) -> Result<Option<Arc<Tls>>> {
     own.for_node(pools).map(Some)
 }
 
-/// Returns true, and logs a warning, if the directory has Raft files but neither TLS marker file. The node may have run without
-/// TLS before, so it must still accept plain connections.
+/// Returns true, and logs a warning, if the directory has Raft files but does not record whether TLS is required (with a file
+/// `TLS_ONLY` or `TLS_OPTIONAL`). The node may have run without TLS before, so it must still accept plain connections.
 ///
-/// If the directory is new (no Raft files and no marker), this writes the marker `TLS_ONLY` and returns false.
+/// If the directory has no Raft files and neither of those two files, this writes `TLS_ONLY` and returns false.
 fn is_undecided(dir: &Path) -> Result<bool> {
     if TLS_ONLY.is_in(dir) || TLS_OPTIONAL.is_in(dir) {
         return Ok(false);

@@ -254,7 +254,8 @@ fn pages(figures: &StoreFigures, labels: &Labels, into: &mut Families) {
     into.gauge("dqlitepy_unrepaired_pages", help, labels.clone(), figures.unrepaired);
 }
 
-/// Adds the node's activity metrics to `into`, and queries the engine for those of its databases, followers and sessions.
+/// Adds the node's activity metrics, such as the durations of statements and commits, to `into`. Also asks the engine about its
+/// databases, followers and sessions, and adds their metrics.
 fn work(instance: &Instance, labels: &Labels, into: &mut Families) {
     let (Some(monitor), Ok(mut conn)) = (instance.monitor(), instance.dial()) else {
         return;
@@ -335,7 +336,7 @@ fn disk(space: Option<sys::DiskSpace>, labels: &Labels, into: &mut Families) {
 /// (kind, total bytes, file count) for log segments, snapshots and other files.
 type Sizes = [(&'static str, u64, u64); 3];
 
-/// Sums the files in the data directory by kind. Returns None if it cannot be read.
+/// Returns the total size and the number of the log segments, snapshots and other files in `dir`, or None if `dir` is unreadable.
 fn sizes(dir: &Path) -> Option<Sizes> {
     let mut sizes = [("segments", 0, 0), ("snapshots", 0, 0), ("other", 0, 0)];
     for name in files::list(dir).ok()? {

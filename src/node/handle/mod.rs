@@ -39,7 +39,7 @@ pub(crate) struct Node {
     ran_as: Mutex<Option<(u64, String)>>,
     /// Runs the scan of the data directory for the disk metrics, with a timeout in case the disk hangs.
     look: DiskProbe,
-    /// The read mode of this handle's own queries.
+    /// The setting that decides whether the leader or the local replica answers this handle's own queries.
     reads: Arc<Reads>,
 }
 
@@ -153,7 +153,8 @@ impl Node {
         self.reads.set(mode, local_only);
     }
 
-    /// Interrupts the handle's running calls. A start continues in the background.
+    /// Interrupts the calls that are running on this handle. If one of them is starting the node, the startup continues in the
+    /// background.
     pub(crate) fn interrupt(&self) {
         self.starts.interrupt_children();
         if let Phase::Running(running) = &*self.phase() {
@@ -243,7 +244,8 @@ impl Node {
         })
     }
 
-    /// Locks and returns the phase, after applying the outcome of a start that has finished.
+    /// Locks and returns the handle's lifecycle state. If the state is `Starting` and the start has finished, first changes it to
+    /// `Running`, or back to the previous state if the start has failed.
     fn phase(&self) -> MutexGuard<'_, Phase> {
         let mut phase = self.phase.lock();
         if let Phase::Starting(launch, before) = &*phase
@@ -337,8 +339,8 @@ impl Node {
         }
     }
 
-    /// Detaches a start that is in progress from this handle and returns it, so that the caller can cancel it. Sets the handle's
-    /// phase to `then`. Does nothing and returns None if the node is not starting.
+    /// If the node is starting, sets the handle's state to `then` and returns the running start operation, so that the caller can
+    /// cancel it. Otherwise does nothing and returns None.
     fn unstarted(&self, then: Phase) -> Option<Arc<Launch>> {
         let mut phase = self.phase();
         let Phase::Starting(launch, _) = &*phase else {

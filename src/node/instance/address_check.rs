@@ -17,7 +17,7 @@ const LOOK: Duration = Duration::from_millis(500);
 
 /// Detects the arrival of the test connection that the node opens to its own advertised address.
 pub(crate) struct AddressCheck {
-    /// The random node id that the test connection announces.
+    /// A random node id. The node sends it when it connects to its own advertised address, to recognize that connection.
     word: u64,
     seen: AtomicBool,
 }
@@ -30,7 +30,8 @@ impl AddressCheck {
         }
     }
 
-    /// Returns true if an incoming connection's node `id` is that of the test connection, and records its arrival.
+    /// Returns true if `id`, the node id that an incoming connection announces, shows that this node has opened the connection to
+    /// test its own address. If so, records that the connection has arrived.
     pub(crate) fn sees(&self, id: u64) -> bool {
         let own = id == self.word;
         self.seen.fetch_or(own, Ordering::AcqRel);
@@ -71,8 +72,8 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
     )))
 }
 
-/// Opens the test connection: a Raft connection to `address` whose sender claims to have the node id `word` and the address
-/// `name`. Waits up to `LOOK` for the other side to close it.
+/// Opens a Raft connection to `address`, to test whether that address leads back to this node. The connection announces the node
+/// id `word` and the sender address `name`. Waits up to `LOOK` for the other side to close the connection.
 fn look(word: u64, name: &str, address: &Address, tls: Option<&Tls>) {
     let deadline = Instant::now() + LOOK;
     let mut bytes = VERSION.to_le_bytes().to_vec();

@@ -209,7 +209,8 @@ impl Background {
         self.state.lock().unjoined.clone()
     }
 
-    /// Returns true if the node has yet to reclaim its voter role, or is reclaiming or handing it over right now.
+    /// Returns true if the node gave its voter role away before its last stop and has yet to reclaim it. Also returns true while
+    /// the role is being given away or reclaimed.
     pub(crate) fn waits_for_vote(&self) -> bool {
         self.returns.try_lock().is_none_or(|returns| *returns)
     }
@@ -228,7 +229,7 @@ impl Background {
         self.changed.notify_all();
     }
 
-    /// Sleeps for `time`, or until the thread is woken. Returns false if the node stops.
+    /// Puts the background thread to sleep for `time`, or until it is woken. Returns false if the node is stopping.
     pub(crate) fn pause(&self, time: Duration) -> bool {
         let mut state = self.state.lock();
         let latest = Instant::now() + time;

@@ -143,8 +143,8 @@ impl EngineCallbacks {
         self.is_new.load(Ordering::Acquire)
     }
 
-    /// Records on disk that the node has begun to join a cluster. If the node crashes and then finds itself in the member list,
-    /// it knows from this record that it has not lost its data.
+    /// Records on disk that the node has begun to join a cluster. After a crash, the node may have no data and yet be listed as a
+    /// member. This record then shows that the join was interrupted, and that no data was lost.
     pub(crate) fn begin_joining(&self) -> Result<()> {
         files::store_join(&self.dir, Join::Pending)?;
         self.is_new.store(false, Ordering::Release);

@@ -367,7 +367,7 @@ impl Instance {
         Ok(Stream::with_shortcut(stream, Box::new(DirectPath(path))))
     }
 
-    /// Closes the listener and all connections from outside.
+    /// Stops listening, and closes all connections that the listener has accepted.
     pub(crate) fn close_listener(&self) {
         if let Ok(core) = self.core() {
             core.listener.close();

@@ -41,7 +41,8 @@ impl Newcomers {
         self.0.lock().confirmed.push((id, address));
     }
 
-    /// Clears the list of nodes that were confirmed as members. Call it once this node's log lists all members.
+    /// Forgets the nodes that the cluster confirmed as members while this node's log did not list them yet. Call it once the log
+    /// lists all members.
     pub(crate) fn forget(&self) {
         self.0.lock().confirmed.clear();
     }

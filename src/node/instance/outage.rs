@@ -34,7 +34,8 @@ pub(super) enum News {
 }
 
 impl Outage {
-    /// Updates the state and returns the log message that is due, if any. Called about once a second.
+    /// Notes whether the node knows a leader, according to `status`. Returns the log message about a missing or regained leader
+    /// that is due, if any. Called about once a second.
     pub(crate) fn see(&mut self, status: &Status, now: Instant) -> Option<News> {
         let since = *self.since.get_or_insert(now);
         let lasted = now.saturating_duration_since(since);

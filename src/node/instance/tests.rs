@@ -49,8 +49,8 @@ fn a_node_that_joins_another_cluster_is_not_stopped() {
     });
 }
 
-/// While a handover of the voter role hangs, `take_vote_back` must not block. It runs on the background thread, and stopping the
-/// node waits for that thread.
+/// While a handover of the voter role hangs, `take_vote_back` must not block. That function runs on the node's background
+/// thread, so blocking there would keep the node from stopping.
 #[test]
 fn nobody_waits_for_a_vote_that_is_being_given_away() {
     let dir = Dir::new("giving");

@@ -83,8 +83,8 @@ impl Launch {
         self.changed.notify_all();
     }
 
-    /// Retries the start while it fails with `Kind::NoLeader`. That error means that the node's name does not resolve yet or that
-    /// listed nodes do not answer. These failed attempts have no side effects.
+    /// Starts the node. A normal start (`Goal::Serve`) is retried while it fails with `Kind::NoLeader`, which means that the
+    /// node's host name does not resolve yet or that the configured peers do not answer. Such a failure has no side effects.
     fn start(&self, config: &Config) -> Result<Arc<Instance>> {
         loop {
             let obstacle = match steps::start_or_attach(config) {
@@ -103,7 +103,7 @@ impl Launch {
         }
     }
 
-    /// Returns the error of the last attempt that is being retried, if any.
+    /// Returns the error that last made the node retry its startup, if any.
     pub(crate) fn obstacle(&self) -> Option<Error> {
         self.state.lock().obstacle.clone()
     }
@@ -115,7 +115,7 @@ impl Launch {
         )
     }
 
-    /// Returns the result of the start, or None while it is in progress.
+    /// Returns the result of starting the node, or None while the node is still starting.
     pub(crate) fn outcome(&self) -> Option<Result<()>> {
         self.state.lock().outcome.clone()
     }
@@ -125,7 +125,8 @@ impl Launch {
         self.state.lock().instance.take()
     }
 
-    /// Waits until the start has finished. `call` can interrupt the wait.
+    /// Waits until the node's startup has ended, successfully or not; `outcome` then tells which. Another thread can interrupt
+    /// the wait through `call`.
     pub(crate) fn wait(self: &Arc<Self>, call: &WakeSlot, deadline: Instant) -> Result<()> {
         call.watch(Box::new(LaunchWaker(Arc::downgrade(self))))?;
         loop {
@@ -185,7 +186,7 @@ impl Launch {
     }
 }
 
-/// Wakes the threads that wait for a start.
+/// Wakes the threads that wait for a node to finish starting.
 struct LaunchWaker(Weak<Launch>);
 
 impl Wake for LaunchWaker {

@@ -107,9 +107,9 @@ fn leave_for(node: &Instance, leader: &Address) -> Result<()> {
     node.rejoin(&members.iter().map(entry).collect::<Vec<_>>())
 }
 
-/// Handles the last unknown peer that tried to open a Raft connection. Normally, the peer is admitted if the leader lists it as a
-/// member. A node without data and without other members instead joins the peer's cluster, if that cluster lists the node as a
-/// member.
+/// Decides whether to admit the most recent unknown peer that tried to open a Raft connection. The peer is admitted if the leader
+/// lists it as a member. If this node has no data and no other members, it instead joins the peer's cluster, provided that the
+/// peer lists this node as a member.
 pub(crate) fn confirm_newcomer(node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
     let newcomers = node.callbacks().newcomers();
     let Some((id, address)) = newcomers.take_waiting() else {

@@ -34,7 +34,8 @@ const ASK_EVERY: Duration = Duration::from_secs(5);
 /// The timeout for asking the leader for the member list.
 const ASK: Duration = Duration::from_secs(1);
 
-/// The main loop of the background thread. Returns when the node stops.
+/// The main loop of the background thread that joins the cluster, stores the member list and assigns roles. Returns when the node
+/// stops.
 pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
     let mut known = Maintenance::default();
     loop {
@@ -78,7 +79,7 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
     }
 }
 
-/// The state that the thread keeps between its checks.
+/// The state that a node's background thread keeps between its periodic checks of the cluster's members and their roles.
 #[derive(Default)]
 struct Maintenance {
     members: Vec<Member>,
@@ -98,11 +99,11 @@ struct Maintenance {
     /// When this node became the spare of a two-member cluster, or last asked to be promoted to stand-by. Used to delay the next
     /// request.
     spare_since: Option<Instant>,
-    /// Whether the engine is known to take the member list from its log. While the log may have lost entries, the engine is given
-    /// the list from cluster.yaml instead.
+    /// Whether the engine is known to report the member list from its Raft log to clients. While that log may have lost entries,
+    /// the engine is told to report the list from cluster.yaml instead.
     trusts_log: bool,
-    /// A voter's removal that has not been written to cluster.yaml yet, as (membership version, this node's last log index when
-    /// it first saw the removal). The file is updated once that index has been applied, because the removal is then committed.
+    /// Set when this node sees that a voter was removed, to delay updating cluster.yaml until the removal is committed. Holds the
+    /// member list's version and the node's last log index at that moment. The file is updated once that index has been applied.
     dropped_at: Option<(u64, u64)>,
     split_detector: SplitDetector,
     checks: MemberChecks,

@@ -28,14 +28,16 @@ const ANSWER_AT_START: Duration = Duration::from_millis(500);
 const USUAL: Duration = Duration::from_secs(5);
 /// The minimum interval for polling the other members' state while there is no leader or a member has just stopped answering.
 const URGENT: Duration = Duration::from_millis(900);
-/// The minimum interval for polling the other members' state while a node of another cluster answers at a member's address.
+/// The minimum interval between two polls of the other members' state. This interval applies while one of the member addresses
+/// leads to a node of another cluster.
 const REFUSING: Duration = Duration::from_millis(100);
 
 /// The number of consecutive status requests that a member must leave unanswered to count as lost.
 const LOST_AFTER: u32 = 2;
 
-/// Asks the other members at startup which cluster they belong to. Fails if a recovered cluster has replaced this node's cluster.
-/// Otherwise returns the member addresses that are answered by nodes of a different cluster. `known` is the content of info.yaml.
+/// Asks the other members at startup which cluster they belong to, and returns the addresses at which a node of a different
+/// cluster answers. Fails if a forced recovery has replaced this node's cluster with a new one. `known` is the content of
+/// info.yaml.
 pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec<String>> {
     let (Some(me), Some(id)) = (known, ClusterIdentity::load(&config.dir).id()) else {
         return Ok(Vec::new());
@@ -204,8 +206,8 @@ fn compare(node: &Instance, id: ClusterId, others: &[String], reports: &[Report]
     callbacks.set_foreign_members(foreign);
 }
 
-/// Returns true if the reporting node belongs to a cluster other than `id`. Empty nodes do not count: they open no raft
-/// connections, and may be about to join.
+/// Returns true if the node that sent `report` belongs to a cluster other than `id`. A node that has no data and knows no other
+/// member does not count, because it opens no raft connections and may be about to join.
 fn is_foreign(id: ClusterId, report: &Report) -> bool {
     !report.node.is_empty() && report.node.cluster_id().is_some_and(|other| other != id)
 }
@@ -223,8 +225,8 @@ fn own_leader(id: ClusterId, reports: &[Report]) -> Option<&Report> {
     reports.iter().find(|it| it.leads() && it.node.cluster_id() == Some(id))
 }
 
-/// Returns the reports that show that a recovered cluster has replaced the cluster `id`, each paired with the recovered cluster's
-/// id.
+/// Finds the nodes in `reports` whose cluster has replaced the cluster `id` through a recovery, which assigns a new cluster id.
+/// Yields each such node's report with the new id.
 fn successors(id: ClusterId, reports: &[Report]) -> impl Iterator<Item = (&Report, ClusterId)> {
     reports.iter().filter_map(move |report| {
         let identity = report.node.identity.as_ref()?;

@@ -29,8 +29,8 @@ const LOOK: Duration = Duration::from_millis(300);
 /// leader can coexist with its successor for one election timeout.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// How long a node keeps running after it has found that its cluster is a duplicate, so that the other members can find that out
-/// too.
+/// How long a node keeps running after it has found that an older cluster was founded from the same address list. The delay lets
+/// the other members detect that too, which they cannot do without a leader.
 const FOR_THE_OTHERS: Duration = Duration::from_secs(2);
 
 /// The engine's default election timeout. The option network_latency_ms replaces it.
@@ -40,10 +40,10 @@ const TIMEOUT_IN_LATENCIES: u64 = 15;
 /// A second cluster that was founded from the same address list, as seen by a node that is still the only member of its own
 /// cluster.
 pub(crate) struct OtherCluster {
-    /// The error that explains why this node must stop serving.
+    /// The error to report if this node stops serving because the other cluster exists.
     pub(crate) verdict: Error,
-    /// Whether this node's cluster is certainly the duplicate, so that the node must stop. False if the other cluster is a single
-    /// unrelated node, which may itself be the duplicate.
+    /// Whether this node has certainly founded its cluster by mistake, so that it must stop. False if the other cluster is a
+    /// single node that does not list this node as a member, because the mistake may then be the other node's.
     pub(crate) is_certain: bool,
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct SplitDetector {
 struct Seen {
     leader: String,
     its_members: Vec<Member>,
-    /// The address of a node that both clusters list as a member, and that actually belongs to ours.
+    /// The address of a node that belongs to this node's cluster, although the other cluster also lists it as a member.
     lost: String,
     /// The id of the leader of this node's cluster.
     ours: u64,
@@ -148,11 +148,11 @@ impl SplitDetector {
         }
     }
 
-    /// Searches for another cluster's leader by asking the configured addresses that are not members, one after another, for up
-    /// to `LOOK`.
+    /// Searches for the leader of a second cluster that was founded from the same address list. Asks the configured addresses
+    /// that are not members of this node's cluster, one after another, until the timeout `LOOK` has passed.
     ///
-    /// One call asks several addresses because time is short. This node can detect the split only while its own cluster has a
-    /// leader, and that leader stops soon after detecting the split itself.
+    /// One call asks several addresses because there may be no later chance: this node searches only while its own cluster has a
+    /// leader, and that leader stops soon after it has found the second cluster itself.
     fn ask_strangers(&mut self, comparison: &Comparison<'_>) -> Option<Seen> {
         let (until, mut asked) = (soon(), Vec::new());
         while Instant::now() < until {
@@ -184,8 +184,8 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// Asks the node at address `asked` for its leader. Returns an observation if that leader is outside our cluster but lists a
-    /// node that belongs to ours, which indicates two clusters from one address list.
+    /// Asks the node at address `asked` for its leader, to detect that the configured nodes have formed two separate clusters.
+    /// Returns details of that leader if it is outside our cluster but lists one of our cluster's nodes as its own member.
     fn through(&self, asked: &str) -> Result<Option<Seen>> {
         let (_, leader) = who_leads(&mut self.dial(asked)?, soon())?;
         if leader.is_empty() || lists(self.own, &leader) {
@@ -207,7 +207,8 @@ impl Comparison<'_> {
         }))
     }
 
-    /// Returns true if `member`, which both clusters list, actually belongs to our cluster and not to the one led by `leader`.
+    /// Returns true if `member` belongs to this node's cluster and not to the separate cluster led by `leader`. Both clusters
+    /// have `member` in their member lists.
     fn is_here(&self, member: &Member, leader: &str) -> bool {
         let me = self.node.me();
         if (member.id, &member.address) == (me.id, &me.address) {

@@ -8,7 +8,7 @@ use crate::engine::{Owner, Progress, Stage};
 use crate::store::{Fault, Image, Listing, Peer, Result};
 
 const REPORT_EVERY: Duration = Duration::from_secs(5);
-/// How long the pages of an interrupted transfer are kept for the next attempt.
+/// How long the pages already fetched from the leader are kept after a failed attempt to catch up, for reuse by the next attempt.
 const KEPT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -57,8 +57,8 @@ impl CatchUp {
     }
 }
 
-/// Fetches pages from `peer` until `image` equals the databases in `listing`. Fails if the memory limit is exceeded or
-/// `is_wanted` returns false.
+/// Fetches pages from `peer` until the local copy of the databases, `image`, equals the peer's databases that `listing`
+/// describes. Fails if the memory limit is exceeded or `is_wanted` returns false.
 pub(super) fn fetch(
     peers: &Peers<'_>,
     storage: &Storage,

@@ -1,4 +1,5 @@
-//! Compares the checksum of the databases with the other members', and learns their storage modes.
+//! Compares the checksum of this node's databases with the checksums that the other members report. Also records whether each
+//! member keeps its databases in memory or in a file.
 
 use std::time::{Duration, Instant};
 
@@ -9,22 +10,24 @@ use crate::engine::store::Storage;
 use crate::store::{Report, report_of};
 
 const EVERY: Duration = Duration::from_secs(5);
-/// The interval for asking the other members for their storage mode, while this node uses file mode but does not know that all of
-/// them do.
+/// The interval for asking the other members whether they store their databases in memory or in a file. It applies while this
+/// node uses a file and does not know that all other members do too.
 const WHILE_SWITCHING: Duration = Duration::from_secs(1);
-/// The delay before asking a member again if it has not yet applied this node's last change.
+/// The delay before asking a member for its checksum a second time, if that member has not yet applied the last database change
+/// that this node has applied.
 const LAG: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(super) struct Comparison {
     last: Option<Instant>,
-    /// The latest (log index, checksum) that all members have confirmed.
+    /// The latest (log index, checksum of all databases at that index) that the other members have confirmed.
     confirmed: (u64, u64),
     allows_large_transactions: bool,
 }
 
 impl Comparison {
-    /// Compares checksums with the other members if that is due. Returns the time of the next run, or None without other members.
+    /// Compares the checksum of this node's databases with those of the other members, if a comparison is due. Returns the time
+    /// at which the next one is due, or None if there are no other members.
     pub(super) fn run(&mut self, peers: &Peers<'_>, storage: &Storage) -> Option<Instant> {
         let store = &storage.store;
         if !store.has_peers() {

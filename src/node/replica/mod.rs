@@ -18,13 +18,13 @@ use crate::node::instance::background::Background;
 use crate::store::Store;
 use peers::Peers;
 
-/// The maximum time that the thread sleeps. It must wake regularly to release expired offers, which are versions of the databases
-/// that this node keeps for other members to fetch.
+/// The maximum time that the background thread sleeps. It must wake regularly to free the database versions that this node has
+/// kept for other members to fetch, once those versions have expired.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// The polling interval while the node has no engine because it is joining another cluster.
 const WITHOUT_ENGINE: Duration = Duration::from_millis(100);
 
-/// The main loop of the thread. Returns when the node stops.
+/// The main loop of the background thread that checks, repairs and catches up this node's databases. Returns when the node stops.
 pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
     while !background.is_ending() {
         let Some(node) = instance.upgrade() else { return };

@@ -13,7 +13,7 @@ use crate::wire::{Request, Response};
 
 /// The timeout for connecting, and for an answer that a member can give from memory.
 pub(super) const QUICK: Duration = Duration::from_secs(2);
-/// The timeout for an answer that may need a megabyte of pages from a busy disk.
+/// The timeout for a request for pages, for which the other member may have to read a megabyte from a busy disk.
 pub(super) const PATIENT: Duration = Duration::from_secs(30);
 
 /// The FAILURE code with which go-dqlite and dqlitepy 0.2 reject a REPLICA request.
@@ -70,7 +70,7 @@ impl<'a> Peers<'a> {
 pub(super) struct Link {
     conn: Conn,
     patience: Duration,
-    /// Whether the member has rejected REPLICA as an unknown request, as older versions do.
+    /// Whether the member has rejected a request for pages or checksums (REPLICA) as unknown, as older library versions do.
     pub(super) is_old: bool,
 }
 

@@ -15,12 +15,13 @@ const ATTEMPTS: (u32, Duration) = (50, Duration::from_millis(100));
 
 #[derive(Default)]
 pub(super) struct Repair {
-    /// The time of the last retry for pages that no member could supply.
+    /// When this node last retried the repair of damaged pages for which no other member had supplied a copy.
     last: Option<Instant>,
 }
 
 impl Repair {
-    /// Tries to repair all known damage. Returns the time of the next retry, or None if there is no damage or no member to ask.
+    /// Tries to repair all database pages that are known to be damaged, with copies from other members. Returns the time of the
+    /// next retry, or None if there is no damage or no member to ask.
     pub(super) fn run(&mut self, peers: &Peers<'_>, storage: &Storage) -> Option<Instant> {
         let store = &storage.store;
         let is_due = self.last.is_none_or(|last| last.elapsed() >= AGAIN);

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::store::{ScrubPosition, Store};
 
-/// The default time between two passes, in memory mode and in file mode.
+/// The default time between two scans of all pages for damage, for databases stored in memory and in files respectively.
 const IN_MEMORY: Duration = Duration::from_secs(60 * 60);
 const IN_FILES: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -14,13 +14,14 @@ const BETWEEN_STEPS: Duration = Duration::from_millis(100);
 
 pub(super) struct Scrub {
     interval: Duration,
-    /// The time of the next step. None if scrubbing is off.
+    /// When the next batch of pages is checked for damage. None if these periodic checks are off.
     next: Option<Instant>,
     position: Option<ScrubPosition>,
 }
 
 impl Scrub {
-    /// Schedules the first pass. An `interval` of None selects the default, and zero turns scrubbing off.
+    /// Schedules the first scan of all pages for damage. `interval` is the time between scans: None selects the default, and zero
+    /// turns the scans off.
     pub(super) fn new(interval: Option<Duration>, store: &Store) -> Self {
         let interval = interval.unwrap_or(if store.is_in_files() { IN_FILES } else { IN_MEMORY });
         Self {

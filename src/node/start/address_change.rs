@@ -32,8 +32,8 @@ pub(crate) fn former(config: &Config, me: &Entry, known: Option<&Entry>) -> Opti
     }
 }
 
-/// Decides how a node starts at a new address. Returns None if a normal start suffices, because the node has no log and no
-/// membership to update. With `Goal::ChangeAddress`, this may also remove the old address from the cluster.
+/// Decides how to start a node whose address has changed. Returns None if a normal start suffices, because the node has no log
+/// and no membership to update. With `Goal::ChangeAddress`, this function may also ask the leader to remove the old address.
 pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option<Plan>> {
     let dir = &config.dir;
     files::check_unlocked(dir)?;

@@ -128,8 +128,8 @@ fn refusal(damage: &Damage, auto_recovery: bool) -> Option<&'static str> {
     }
 }
 
-/// Applies the planned repair. The manifest, which records how long the log was, is changed last, so that a crash during the
-/// repair does not lose that record.
+/// Repairs a damaged data directory as `damage` describes, mainly by moving files aside. The file `manifest`, which records how
+/// long the log was, is changed last, so that a crash during the repair does not lose that record.
 fn repair(damage: &Damage, aside: &mut Aside<'_>) -> io::Result<()> {
     let (dir, salvage) = (aside.dir, &damage.salvage);
     for prefix in &salvage.prefixes {

@@ -10,7 +10,7 @@ use crate::node::directory::files::{self, Join};
 
 /// Another node's reply about its leader, its member list and whether it may vote.
 struct Answer {
-    /// The leader's address; empty if it knows none.
+    /// The address of the leader that the replying node knows, or empty if it knows none.
     leader: String,
     members: Vec<Member>,
     may_vote: bool,

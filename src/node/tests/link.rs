@@ -11,7 +11,7 @@ use crate::node::tests::{instance, wait_until};
 use crate::wire::Request;
 use crate::wire::link::tests::{self as link, *};
 
-/// The flag that makes a member process a vote request even though it has a leader.
+/// The flag in a vote request that tells the receiver to consider the request even if the receiver already has a leader.
 const DISRUPT: u64 = 1;
 
 /// Returns (description, bytes) of forged raft messages from node `peer`, each to be sent on a new connection. `term`, `last`

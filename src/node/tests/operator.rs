@@ -64,7 +64,8 @@ fn a_leader_that_loses_its_vote_is_replaced_at_once() {
     wait_until("a new leader", || session.exec("INSERT INTO t VALUES (1)").is_ok());
 }
 
-/// Concurrent handovers finish, even if leadership passes to a node that is itself handing over.
+/// Two nodes hand their leadership and voter role over to other members at the same time. Both calls finish, even if the first
+/// node passes its leadership to the second.
 #[test]
 fn timed_handovers_at_once_end() {
     let cluster = Cluster::new("all-hand-over");
@@ -87,7 +88,7 @@ fn timed_handovers_at_once_end() {
     }
 }
 
-/// A node can be recovered if the leader died before confirming its join.
+/// A joining node can be recovered as the cluster's only member, even if the leader died before confirming that the node joined.
 #[test]
 fn a_member_that_has_not_heard_of_it_can_be_recovered() {
     let (dirs, [first, second]) = pair("unheard");

@@ -237,7 +237,8 @@ fn members_of_a_cluster() {
     );
 }
 
-/// Generates bytes that mix plain text with many special characters, in runs that cross the 16-byte block boundaries.
+/// Generates bytes that mix plain text with quotes, backslashes, Unicode and invalid UTF-8. The runs vary in length, so that they
+/// cross the boundaries of the 16-byte blocks in which the JSON encoder scans text.
 fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
         proptest::collection::vec(b' '..0x7f, 0..40),

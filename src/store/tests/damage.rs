@@ -105,7 +105,7 @@ impl Member {
         self.check_repair(source, is_in_memory, log);
     }
 
-    /// Checks that the repair lasts, also on the disk.
+    /// Checks that this member's repaired databases stay intact through further snapshots and a restart from disk.
     fn check_repair(&mut self, source: &Self, was_in_memory: bool, log: &Log) {
         // The snapshot that was running still has the damaged state, and may report it again.
         if self.finish_snapshot().is_err() {

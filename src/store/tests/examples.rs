@@ -1,4 +1,5 @@
-//! Covers what the random runs do not reach: a fourth level, the lock page, snapshots with a WAL, and malformed input.
+//! Tests cases that the randomized store tests do not reach: a page tree with four levels, SQLite's lock-byte page, snapshots
+//! with a WAL, and malformed input.
 
 use std::sync::Arc;
 

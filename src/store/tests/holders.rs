@@ -15,7 +15,8 @@ pub(super) type Check = Box<dyn FnMut(&Store) -> Result<()>>;
 pub(super) struct Holders {
     pub(super) views: Vec<Check>,
     backups: [Backup; NAMES.len()],
-    /// The (history id, log index) at which the simulated SQLite extension last read each database.
+    /// For each database, the version that the simulated SQLite extension last read: the id of the database's change history, and
+    /// the log index.
     versions: [(u64, u64); NAMES.len()],
 }
 
@@ -154,7 +155,7 @@ impl Member {
             .for_each(|backup| backup.finish(&self.store).unwrap());
     }
 
-    /// Finishes a database's backup, and begins the next one.
+    /// Completes the running backup of `database`, if any, and starts a new backup of the same database.
     pub(super) fn back_up(&mut self, database: usize, log: &Log) {
         let expected = Rc::clone(&log.at(self.index()).after[database]);
         let backup = &mut self.holders.backups[database];
@@ -162,7 +163,8 @@ impl Member {
         backup.running = Some((self.store.pin(NAMES[database], backup.version).unwrap(), expected));
     }
 
-    /// Simulates the SQLite extension: rereads the version it last saw, and asks which pages have changed since.
+    /// Simulates the SQLite extension: rereads pages of the database version that the extension last saw, and asks which pages
+    /// have changed since. Checks both answers against `log`.
     pub(super) fn follow(&mut self, database: usize, log: &Log) {
         let (store, name) = (&self.store, NAMES[database]);
         let (lineage, oldest) = store.open_history(name).unwrap();

@@ -25,7 +25,8 @@ impl Limit for NoLimit {
     }
 }
 
-/// Runs an operation without waiting, like the event loop. If it would block, runs it again with waiting, like the thread pool.
+/// Runs `operation` in non-blocking mode, as the engine's event loop does. If `operation` would block, runs it again in blocking
+/// mode, as the engine's thread pool does.
 pub(super) fn patiently<T>(mut operation: impl FnMut(Wait) -> Result<T>) -> Result<T> {
     match operation(Wait::No) {
         Err(Fault::WouldBlock) => operation(Wait::Repair),
@@ -44,7 +45,8 @@ pub(super) fn joined(export: &Export) -> Vec<u8> {
     export.pieces().collect::<Vec<_>>().concat()
 }
 
-/// Reads all pages of a tree, bypassing the caches and repaired copies.
+/// Reads all pages of `tree`, and returns the `Stamp` that identifies each page's test content. Bypasses the caches and the
+/// repaired copies of damaged pages.
 pub(super) fn stamps_in(store: &Store, tree: &Tree) -> Vec<Stamp> {
     let (blocks, access) = (&store.blocks, Access::once(Wait::Disk));
     let (mut stamps, mut page) = (Vec::new(), [0; PAGE_SIZE]);
@@ -76,7 +78,8 @@ pub(super) struct Member {
     pub(super) store: Arc<Store>,
     pub(super) directory: Arc<Directory>,
     pub(super) applied: u64,
-    /// The log index of the copy that last replaced this member's databases.
+    /// The log index of the copy with which `Store::replace` last replaced this member's databases. 0 if that has not happened
+    /// since the member started or installed a snapshot.
     pub(super) replaced: u64,
     pub(super) saving: Saving,
     pub(super) holders: Holders,
@@ -84,7 +87,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Starts from the newest snapshot, without applying the log.
+    /// Starts a simulated member from the newest snapshot in `files`, without applying the log entries after that snapshot.
     pub(super) fn start(files: Files, is_in_files: bool, log: &Log) -> Self {
         let snapshots = files.snapshots.clone();
         let directory = Arc::new(Directory(files.into()));
@@ -214,7 +217,7 @@ impl Member {
         self.finish_snapshot()
     }
 
-    /// Takes the snapshots that the store asks for while it is idle.
+    /// Simulates an idle node: takes snapshots until the store asks for no more. Panics if the store keeps asking.
     pub(super) fn take_owed_snapshots(&mut self) {
         self.finish_snapshot().unwrap();
         for _ in 0..5 {
@@ -226,7 +229,7 @@ impl Member {
         panic!("the store wants snapshots without end");
     }
 
-    /// Stores the leader's databases as a snapshot, and continues from it.
+    /// Replaces this member's databases with `image`, the leader's databases at log index `index`, and saves them as a snapshot.
     pub(super) fn install(&mut self, image: Image, index: u64, log: &Log) {
         self.finish_snapshot().unwrap();
         self.last_id += 1;
@@ -251,7 +254,7 @@ impl Member {
         }
     }
 
-    /// Compares all databases with the model.
+    /// Asserts that all of this member's databases have the content that `log` predicts for the member's applied index.
     pub(super) fn check(&self, log: &Log) {
         let (image, expected) = (self.store.image(), &log.at(self.index()).after);
         for (name, expected) in NAMES.iter().zip(expected) {

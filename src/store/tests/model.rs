@@ -1,4 +1,5 @@
-//! Defines the reference model: a log with a full copy of all databases after each entry. One number stands for each page.
+//! Defines the reference model for the store's tests: a log with a full copy of all databases after each entry. The model
+//! represents the content of a page by a single number.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -44,7 +45,7 @@ pub(super) fn take_events() -> Vec<&'static str> {
 /// A number that stands for a page's content. 0 means all zeros. For page 1, the low 32 bits are the database's page count.
 pub(super) type Stamp = u64;
 
-/// The content of one database, with one `Stamp` per page. It is empty if the database does not exist.
+/// The content of one database, with one number (`Stamp`) standing for each page's bytes. Empty if the database does not exist.
 pub(super) type Stamps = Rc<Vec<Stamp>>;
 
 pub(super) fn page_of(number: u32, stamp: Stamp) -> Page {
@@ -57,7 +58,7 @@ pub(super) fn page_of(number: u32, stamp: Stamp) -> Page {
     page
 }
 
-/// Returns the stamp of a page, after checking all its other bytes.
+/// Returns the number (`Stamp`) from which `page_of` generated this test page. Panics if the page's other bytes do not match.
 #[track_caller]
 pub(super) fn stamp_of(number: u32, page: &Page) -> Stamp {
     let stamp = u64::from_le_bytes(*page.last_chunk().unwrap());

@@ -52,7 +52,7 @@ fn differing(log: &Log, from: u64, to: u64) -> usize {
 }
 
 impl Member {
-    /// Catches up with a source that is ahead, instead of applying the log.
+    /// Catches this member up by copying the databases of `source`, a member that is ahead, instead of applying the log.
     pub(super) fn catch_up(&mut self, source: &mut Self, log: &Log) {
         if chance(25) {
             note("whole snapshot");
@@ -87,7 +87,8 @@ impl Member {
         self.install(image, source.applied, log);
     }
 
-    /// Replaces the databases by those of a source that may be ahead or behind. Returns false if the store declines.
+    /// Replaces this member's databases with a copy of those of `source`, which may have applied more or fewer log entries.
+    /// Returns false, and replaces nothing, if the copy is older than the last change to this member's databases.
     pub(super) fn replace_from(&mut self, source: &Self) -> bool {
         let mut image = self.store.readable_image();
         let last_change = self.store.hold(true);

@@ -12,9 +12,9 @@ use crate::store::{Wait, snapshots};
 pub(super) enum Faults {
     /// Full disks, failed syncs, and power losses. After a power loss a member restarts in either storage mode.
     Ordinary,
-    /// The ordinary faults, plus a simulated power loss at each disk request.
+    /// The faults of `Ordinary`, plus a simulated power loss at each disk request.
     Crashes,
-    /// The ordinary faults, plus flipped bits.
+    /// The faults of `Ordinary`, plus flipped bits.
     Damage,
 }
 
@@ -61,7 +61,7 @@ impl World {
         }
     }
 
-    /// Appends a transaction of another leader.
+    /// Appends a random transaction on `database` to the log, as if a leader other than the simulated members had committed it.
     pub(super) fn commit(&mut self, database: usize) {
         self.large.take_if(|large| large.database == database);
         let writes = match chance(4) {

@@ -1,4 +1,4 @@
-//! Writes through connections of the first member, as a leader's SQLite does.
+//! Simulates write transactions on the first test member's store, making the same calls as SQLite makes on a leader.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Tests the checks with valid and malformed Raft messages. `node::tests::link` sends the same messages to the engine.
+//! Tests the validation of incoming Raft messages, with valid and malformed ones. `node::tests::link` sends the same messages to
+//! the engine.
 
 use super::*;
 

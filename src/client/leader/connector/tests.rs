@@ -334,7 +334,8 @@ fn at(fake: &Fake, id: u64, closed: bool) -> Connector {
     knowing(fake, id, &fake.addresses, None, closed)
 }
 
-/// Like `at`, but the local node knows only `members`, and believes that the node with id `foreign` belongs to another cluster.
+/// Creates a connector whose local node is the fake node `id`. That node's member list is `members`, and it believes that the
+/// node with id `foreign` belongs to another cluster. If `closed` is true, connecting to the local node fails.
 fn knowing(fake: &Fake, id: u64, members: &[String], foreign: Option<u64>, closed: bool) -> Connector {
     let here = Here {
         address: fake.address(id).to_owned(),

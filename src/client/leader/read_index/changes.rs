@@ -19,9 +19,9 @@ use crate::error::{Error, Kind, Result};
 use crate::net::sys;
 use crate::wire::{Params, Request, Response, Role, Value};
 
-/// The pause between two polls of one database.
+/// The pause between two requests that ask the leader whether a database has changed.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
-/// The time limit of one poll, including the search for the leader.
+/// The time limit for asking the leader whether a database has changed, including the search for the leader.
 const QUESTION: Duration = Duration::from_secs(3);
 /// The placeholder member id in a process without a node. It is never a real node's id.
 const NO_NODE: u64 = 0;
@@ -35,7 +35,7 @@ pub(super) enum Feed {
     /// The node receives the Raft log, but cannot check whether it lags behind, because the leader is unable to report its commit
     /// index (INDEX request).
     UnconfirmedLog,
-    /// The process polls the leader.
+    /// This process detects database changes by polling the leader with `PRAGMA data_version`.
     Polling,
 }
 
@@ -76,8 +76,8 @@ impl ReadIndex {
         *self.polls.feed.lock()
     }
 
-    /// Chooses how to detect database changes: from the Raft log if the leader's member list shows that this node receives it, or
-    /// else by polling. Used only if the leader does not support INDEX requests.
+    /// Chooses how to detect database changes: from the Raft log if the leader's member list shows that this node receives the
+    /// log, or else by polling the leader. Used only if the leader does not support the INDEX request for its commit index.
     pub(super) fn find_feed(&self, leader: &mut Conn, deadline: Instant) {
         if let Ok(members) = members(leader, deadline) {
             let receives = members.iter().any(|it| it.id == self.member && it.role != Role::Spare);
@@ -118,7 +118,8 @@ impl ReadIndex {
         }
     }
 
-    /// Closes the polling connections. If the background thread is using them, it closes them when it exits.
+    /// Closes the connections that poll the leader for database changes. Does nothing if the background thread is using them,
+    /// because that thread closes them when it exits.
     pub(super) fn end_polls(&self) {
         if let Some(mut databases) = self.polls.databases.try_lock() {
             databases.clear();
@@ -187,7 +188,8 @@ impl Poll {
         }
     }
 
-    /// Returns the database's new version, or None if the database is unchanged since the last call.
+    /// Asks the leader whether the database has changed since the last call, and returns None if not. Otherwise, and on the first
+    /// call, returns the leader's last applied log index, which serves as the database's new version number.
     fn new_version(&mut self, deadline: Instant) -> Result<Option<u64>> {
         let current = self.data_version(deadline)?;
         if self.seen.replace(current) == Some(current) {

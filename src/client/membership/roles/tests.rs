@@ -1,4 +1,4 @@
-//! Tests the choice of roles by examples.
+//! Uses example clusters to test which members are chosen as voters, stand-bys and spares.
 
 use super::*;
 use Role::{Spare, StandBy, Voter};

@@ -51,7 +51,7 @@ pub(crate) struct Directory {
     pub(crate) problems: Vec<Problem>,
     /// The shell commands that repair `problems`. The advice text of each problem refers to them.
     pub(crate) commands: Vec<String>,
-    /// The total size of all files.
+    /// The total size in bytes of all files in the data directory.
     pub(crate) bytes: u64,
     damage: Option<Damage>,
 }
@@ -154,7 +154,8 @@ pub(crate) fn is_suspicious(dir: &Path) -> Result<bool> {
     Ok(votes.problems.iter().any(|problem| problem.severe) || (manifest.end() > 1 && !has_log))
 }
 
-/// Returns true if both files with the term and vote are missing, although the manifest records that the node has written them.
+/// Returns true if both of Raft's term-and-vote files are missing, although the file `manifest` records that the node has stored
+/// a term or vote.
 pub(crate) fn lacks_votes(dir: &Path) -> bool {
     VOTE_FILES.iter().all(|name| !dir.join(name).exists()) && Manifest::read(dir).votes().next().is_some()
 }

@@ -15,7 +15,8 @@ use crate::net::Address;
 use crate::node::directory::files::{self, Entry};
 use crate::node::directory::{doubt, tls_settings};
 
-/// The inspection results that are not stored in `Directory`.
+/// Intermediate results of inspecting a data directory. They are needed to list its problems, but are not part of the final
+/// report (`Directory`).
 pub(super) struct Findings<'a> {
     pub(super) names: &'a [String],
     /// The error from reading info.yaml, if any.

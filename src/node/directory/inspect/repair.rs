@@ -1,4 +1,5 @@
-//! Plans the repair of a damaged directory: advice, and shell commands after which the node starts. No command deletes a file.
+//! Plans the repair of a node's damaged data directory. The plan consists of advice for the operator, and shell commands that let
+//! the node start again. No command deletes a file.
 
 use std::path::Path;
 
@@ -128,7 +129,8 @@ impl<'a> Repair<'a> {
         }
     }
 
-    /// Adds commands that let the node start with its remaining data. Used when no other member can supply the lost entries.
+    /// Adds shell commands that let the node start with its remaining data, and returns advice for the operator. Used when no
+    /// other member can supply the lost log entries.
     fn accept_loss(&mut self, me: &Entry, salvage: &Salvage) -> String {
         if salvage.has_two_histories {
             return "The files may hold different writes under the same numbers, as after putting back an old file when the \

@@ -26,7 +26,7 @@ pub(crate) enum State {
     /// No damage was found. If a newer snapshot is intact, only this snapshot's .meta file was verified, because the engine loads
     /// the databases from the newer snapshot.
     Whole,
-    /// The file with the databases is missing or empty.
+    /// The snapshot's main file, which holds the databases, is missing or empty.
     NoContent,
     NoMeta,
     EmptyMeta,
