@@ -189,18 +189,21 @@ def test_all_members_in_doubt_start_by_themselves(three):
     assert all("no longer in doubt" in node.log() for node in three.nodes)
 
 
-def test_a_damaged_follower_catches_up_under_the_same_leader(three):
-    leader = three.settle()
-    follower = next(node for node in three.nodes if node is not leader)
-    term = three.status(leader)["term"]
-    kill(follower)
+def test_a_damaged_follower_catches_up_under_the_same_leader(steady):
+    """With ordinary timers, a member that stands still would also cause an election."""
+    sql(steady.nodes, "CREATE TABLE t(a)")
+    insert(steady.nodes, range(10))
+    leader = steady.settle()
+    follower = steady.followers()[0]
+    term = steady.status(leader)["term"]
+    follower.kill()
     flip_bit(follower, 5)
-    follower.serve()
-    follower.wait_for_log("no longer in doubt")
-    assert three.settle() is leader
-    assert three.status(follower)["term"] == term
-    kill(leader)
-    assert sql(three.nodes, "SELECT count(*) FROM t") == "10"
+    follower.start()
+    wait_until(lambda: "no longer in doubt" in follower.log(), WAIT, follower.log)
+    assert steady.settle() is leader
+    assert steady.status(follower)["term"] == term
+    leader.kill()
+    assert sql(steady.nodes, "SELECT count(*) FROM t") == "10"
 
 
 def test_recover_ends_the_wait(three):
