@@ -4,15 +4,17 @@ import json
 import os
 import shutil
 import signal
+import socket
 import struct
 from pathlib import Path
 
 import pytest
-from support import wait_until
+from support import wait_until, wire
 from support.program import addresses, run, servers
 
 ROWS = 60
 WAIT = 60
+APPEND_ENTRIES, REQUEST_VOTE_RESULT = 1, 4
 
 
 @pytest.fixture
@@ -204,6 +206,32 @@ def test_a_damaged_follower_catches_up_under_the_same_leader(steady):
     assert steady.status(follower)["term"] == term
     leader.kill()
     assert sql(steady.nodes, "SELECT count(*) FROM t") == "10"
+
+
+def refuse_vote_as_leader(leader_id, leader, member, term, answered):
+    """Sends a heartbeat of `term` and a refused vote for the term `answered`. Returns once the member has read both."""
+    heartbeat = struct.pack("<8Q", APPEND_ENTRIES, 48, term, 0, 0, 0, 0, 0)
+    refusal = struct.pack("<5Q", REQUEST_VOTE_RESULT, 24, answered, False, answered != term)
+    with wire.Wire(member.address) as link:
+        link.send(wire.message(wire.CONNECT, wire.word(leader_id) + wire.text(leader.address)) + heartbeat + refusal)
+        link.socket.shutdown(socket.SHUT_WR)
+        assert link.socket.recv(1) == b""
+
+
+def test_only_a_refused_question_starts_a_new_term(three):
+    """A leader also sends a refused vote to open a connection. That does not show a leader of 0.2, which cannot report."""
+    a, b, _ = three.nodes
+    leader_id = three.status(a)["id"]
+    kill(*three.nodes)
+    flip_bit(b, 5)
+    b.serve()
+    wait_until(lambda: state(three, b).get("doubt"), WAIT, b.log)
+    term = three.status(b)["term"]
+    refuse_vote_as_leader(leader_id, a, b, term, answered=term)
+    assert three.status(b)["term"] == term
+    question = 2**21 + 0x2D7  # see is_question in src/consensus/doubt.rs
+    refuse_vote_as_leader(leader_id, a, b, term, answered=question)
+    assert three.status(b)["term"] == term + 1
 
 
 def test_recover_ends_the_wait(three):
