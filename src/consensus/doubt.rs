@@ -254,9 +254,9 @@ impl Doubt {
 
     /// Returns true if this member has recovered all log entries that it may have lost. `stored` is the end of its log on disk.
     ///
-    /// That is the case once `stored` reaches the log end that the peers or a leader have reported. It is also the case once the
-    /// log has an entry with a term above `last_term` (the last term in which entries may have been lost), because all earlier
-    /// committed entries precede such an entry.
+    /// The member has recovered once `stored` reaches the log end that the peers or a leader have reported. It has also recovered
+    /// once its log has an entry with a term above `last_term` (the last term in which entries may have been lost), because all
+    /// earlier committed entries precede such an entry.
     pub(crate) fn is_over(&self, stored: LogEnd) -> bool {
         stored.term > self.last_term || self.may_vote_for(stored) || self.end_by_leader.is_some_and(|end| stored >= end)
     }

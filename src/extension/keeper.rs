@@ -197,8 +197,8 @@ impl Keeper {
 
     /// Waits until this process gets the file lock on the data directory, and then keeps the node running. Never returns.
     ///
-    /// That lock decides which process runs the node. The engine's own lock file cannot decide this, because the engine binds the
-    /// node's port before locking that file.
+    /// The directory's lock decides which process runs the node. The engine's own lock file cannot decide this, because the
+    /// engine binds the node's port before locking that file.
     fn keep(self: &Arc<Self>, node: &Node, directory: &File, client: &Arc<Connector>) {
         // Where directories cannot be locked, the processes compete for the engine's lock.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {

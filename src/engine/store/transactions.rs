@@ -23,7 +23,7 @@ const PAGES_PER_CHECK: usize = 64;
 /// be interrupted and restarted run on a worker thread, so that their disk reads do not block the event loop.
 const COLD_SECONDS: u64 = 10;
 
-/// What a statement does when a page is not in memory (`enum glue_patience` in store_glue.h):
+/// These values choose what a statement does when a page is not in memory (`enum glue_patience` in store_glue.h):
 ///
 /// - `RESTARTS`: it is interrupted, and then restarts on a worker thread.
 /// - `MAY_WAIT`: it waits for the disk, and for the page's repair if the page is damaged.
