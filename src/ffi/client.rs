@@ -19,8 +19,8 @@ fn client<T>(handle: dqlitepy_handle, call: impl FnOnce(&Client) -> Result<T>) -
 /// Creates a client for managing the cluster that the given nodes belong to. It does not connect yet.
 ///
 /// If the listed nodes belong to different clusters, the client uses the cluster with the most listed nodes. A tie is an error.
-/// An entry "cluster_id=ID" in the list pins the cluster: nodes of other clusters are refused. These rules apply to the address
-/// list of every client and session. dqlitepy_client_status and dqlitepy_node_state return the id.
+/// If the list has an entry "cluster_id=ID", the client accepts only nodes of the cluster with that id. These rules apply to the
+/// address list of every client and session. dqlitepy_client_status and dqlitepy_node_state return a cluster's id.
 ///
 /// @param addresses_csv NUL-terminated UTF-8 list such as "10.0.0.1:9001,10.0.0.2:9001"
 /// @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
@@ -90,15 +90,16 @@ pub extern "C" fn dqlitepy_client_close(handle: dqlitepy_handle) -> c_int {
 /// Adds a node to the cluster. A reachable node is added as a voter. If the cluster then has more voters than configured
 /// (dqlitepy_node_set_voters, default: 3), the leader demotes one of them.
 ///
-/// An unreachable node is added as a spare (a member without a vote or data), so the majority is unchanged, and the call
-/// succeeds; dqlitepy_client_cluster shows the role. Adding a member again succeeds. A running node without data leaves its own
-/// cluster and joins this one. A node that holds data, has an open database, or has other members in its cluster is refused.
+/// An unreachable node is added as a spare (a member without a vote or data), so the majority is unchanged. The call still
+/// succeeds, and dqlitepy_client_cluster shows which role the node got. The call also succeeds if the node is already a member. A
+/// running node without data leaves its own cluster and joins this one. A node that holds data, has an open database, or has
+/// other members in its cluster is refused.
 ///
 /// @param handle the client
 /// @param id the node's id
 /// @param address NUL-terminated UTF-8 "host:port"
 /// @note Blocks until the cluster has agreed, for the client's timeout at most.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND (handle), DQLITEPY_MISUSE (the node is refused),
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND (unknown handle), DQLITEPY_MISUSE (the node is refused),
 ///   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN (dqlitepy_client_cluster tells the outcome), DQLITEPY_RETRY or
 ///   DQLITEPY_INTERNAL
 /// @since 0.1.0
@@ -123,9 +124,9 @@ pub unsafe extern "C" fn dqlitepy_client_add(
 /// @param handle the client
 /// @param id the node's id
 /// @note Blocks until the cluster has agreed, for the client's timeout at most.
-/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle, or no such member), DQLITEPY_INVALID, DQLITEPY_MISUSE (the last
-///   member, or a voter without which the reachable voters are no majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
-///   DQLITEPY_UNKNOWN, DQLITEPY_RETRY or DQLITEPY_INTERNAL
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID, DQLITEPY_MISUSE (the node is the last
+///   member, or removing this voter would leave no reachable majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN,
+///   DQLITEPY_RETRY or DQLITEPY_INTERNAL
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_remove(handle: dqlitepy_handle, id: dqlitepy_node_id) -> c_int {
@@ -183,11 +184,11 @@ pub unsafe extern "C" fn dqlitepy_client_cluster(handle: dqlitepy_handle, json_o
 /// @param handle the client
 /// @param id the member's id
 /// @param role DQLITEPY_VOTER, DQLITEPY_STANDBY or DQLITEPY_SPARE
-/// @note Blocks until the cluster has agreed, which for a new voter includes catching up with the log, for the client's
-///   timeout at most. DQLITEPY_UNKNOWN then means that the change continues.
-/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle, or no such member), DQLITEPY_INVALID (handle or role), DQLITEPY_MISUSE (the
-///   only voter, or a voter without which the reachable voters are no majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
-///   DQLITEPY_UNKNOWN, DQLITEPY_RETRY (the node to be made a voter does not answer) or DQLITEPY_INTERNAL
+/// @note Blocks until the cluster has agreed, for the client's timeout at most. A new voter must also catch up with the log in
+///   that time. If the call times out with DQLITEPY_UNKNOWN, the role change continues in the background.
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID (invalid handle or role), DQLITEPY_MISUSE
+///   (the member is the only voter, or demoting it would leave no reachable majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
+///   DQLITEPY_UNKNOWN, DQLITEPY_RETRY (the new voter does not answer) or DQLITEPY_INTERNAL
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_assign(handle: dqlitepy_handle, id: dqlitepy_node_id, role: c_int) -> c_int {
@@ -207,9 +208,9 @@ fn role_of(number: c_int) -> Result<Role> {
 /// @param id the voter's id; 0: any other voter
 /// @note Blocks until the leader changes, for the client's timeout at most. Statements that run on the old leader may
 ///   fail.
-/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle, or no such member), DQLITEPY_INVALID, DQLITEPY_MISUSE (not a voter),
-///   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (no other voter answers) or DQLITEPY_INTERNAL
-///   (the node could not take over, and the old leader continues)
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID, DQLITEPY_MISUSE (not a voter),
+///   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (no other voter answers) or DQLITEPY_INTERNAL (the
+///   node could not take over, and the old leader continues)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_transfer(handle: dqlitepy_handle, id: dqlitepy_node_id) -> c_int {

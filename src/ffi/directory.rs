@@ -10,20 +10,29 @@ use crate::render::Tree;
 
 /// Inspects a node's data directory without changing it. The node may be running. go-dqlite's directories are supported.
 ///
-/// The result is a JSON object with these members: `running` (a process holds the directory); `node` (id and address, or
-/// null); `members` (id, address and role, from the newest list in the log); `term` and `voted_for`; `last_index` and
-/// `last_term` of the newest log entry; `snapshots` (name, index, term, bytes); `segments` (name, open, first_index,
-/// entries, bytes); `bytes` of all files; `problems` (`severe`: the node does not start, or only by setting damaged
-/// files aside; `file`, `problem`, `advice`); `commands` (lines for a POSIX shell that the advice refers to).
-/// Since 0.3, `storage` is "file" if the directory has a page file, and otherwise "memory".
-/// Of several directories of one cluster, the one with the highest `last_term`, and among those the
-/// highest `last_index`, has everything that was acknowledged. The checksums of the log and of the newest snapshot are
-/// verified, and the certificates are read.
+/// The function verifies the checksums of the Raft log and of the newest snapshot, and reads the certificates. The result is a
+/// JSON object with these keys:
+///
+/// - `running`: true if a process is using the directory.
+/// - `node`: the node's id and address, or null.
+/// - `members`: the id, address and role of each member, from the newest member list in the log.
+/// - `term` and `voted_for`: the node's Raft term and vote.
+/// - `last_index` and `last_term`: the index and term of the newest log entry.
+/// - `snapshots`: the name, index, term and bytes of each snapshot.
+/// - `segments`: the files of the log, each with the keys name, open, first_index, entries and bytes.
+/// - `bytes`: the total size of all files.
+/// - `problems`: a list of objects with the keys `severe`, `file`, `problem` and `advice`. A problem is severe if the node cannot
+///   start, or can start only by moving damaged files aside.
+/// - `commands`: POSIX shell commands. The `advice` texts refer to them.
+/// - `storage`: "file" if the directory uses DQLITEPY_STORAGE_FILE, and otherwise "memory". Since 0.3.
+///
+/// To compare the directories of one cluster, look for the highest `last_term`, and break ties by the highest `last_index`. That
+/// directory has every acknowledged write.
 ///
 /// @param path NUL-terminated UTF-8 path
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks as long as reading the log and the newest snapshot takes.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory) or DQLITEPY_INTERNAL (it cannot be read)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory) or DQLITEPY_INTERNAL (`path` cannot be read)
 /// @since 0.2.0
 ///
 /// # Safety
@@ -39,13 +48,15 @@ pub unsafe extern "C" fn dqlitepy_directory_inspect(path: *const c_char, json_ou
     }))
 }
 
-/// Reads the addresses of a cluster's members from a data directory or from a file in the format of its cluster.yaml.
+/// Reads the addresses of a cluster's members from `path`. The path names either a data directory, or a file in the same format
+/// as a data directory's cluster.yaml.
 ///
 /// @param path NUL-terminated UTF-8 path
-/// @param csv_out receives a string such as "10.0.0.1:9001,10.0.0.2:9001", for dqlitepy_client_create and
-///   dqlitepy_session_open_addresses, which the caller frees with dqlitepy_free; NULL on failure
+/// @param csv_out receives a string such as "10.0.0.1:9001,10.0.0.2:9001"; NULL on failure. You can pass it to
+///   dqlitepy_client_create or dqlitepy_session_open_addresses. The caller frees it with dqlitepy_free
 /// @note Does not block, unless the disk does not answer.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found) or DQLITEPY_INTERNAL (it cannot be read)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found, or the given file cannot be read or parsed) or DQLITEPY_INTERNAL
+///   (the data directory's info.yaml is unreadable or damaged)
 /// @since 0.2.0
 ///
 /// # Safety

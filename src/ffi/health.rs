@@ -8,20 +8,21 @@ use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::node::{Node, Probe};
 use crate::render::Tree;
 
-/// Liveness probe: passes if the node is starting or its engine responds, even without a quorum. Since 0.2.0.
+/// Liveness probe: passes if the node is starting, or if its embedded dqlite responds. It needs no quorum. Since 0.2.0.
 pub const DQLITEPY_PROBE_LIVE: c_int = 0;
 /// Membership probe: passes if the node reaches a leader that lists it as a member. Since 0.2.0.
 pub const DQLITEPY_PROBE_MEMBER: c_int = 1;
-/// Readiness probe: passes if DQLITEPY_PROBE_MEMBER passes, the node has been assigned its role, and it has applied all that the
-/// leader has committed. Fails while the node's databases are being replaced with another member's copy. Since 0.2.0.
+/// Readiness probe: passes if the node passes DQLITEPY_PROBE_MEMBER and has caught up. The node must have been assigned its role,
+/// and must have applied every log entry that the leader has committed. The probe fails while the node's databases are being
+/// replaced with another member's copy. Since 0.2.0.
 pub const DQLITEPY_PROBE_READY: c_int = 2;
 
 /// Returns a node's lifecycle state and cluster id as JSON.
 ///
-/// The result is a JSON object such as `{"state": "running", "error": null, "founded": false, "cluster_id": "5f0c..."}`.
-/// `state` is stopped, starting, joining, running, removed (from its cluster) or failed. A failed node does not serve
-/// again until it is stopped and started; `error` says why. `founded` is true if the present start has created the cluster.
-/// `cluster_id` is null until the node knows it.
+/// The result is a JSON object such as `{"state": "running", "error": null, "founded": false, "cluster_id": "5f0c..."}`. `state`
+/// is stopped, starting, joining, running, removed (from its cluster) or failed. A failed node does not serve again until it is
+/// stopped and started; `error` says why. `founded` is true if the node created the cluster when it last started. `cluster_id` is
+/// null until the node knows it.
 ///
 /// @param handle the node
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
@@ -50,17 +51,17 @@ pub unsafe extern "C" fn dqlitepy_node_state(handle: dqlitepy_handle, json_out: 
 
 /// Runs a liveness, membership or readiness probe on a node. If the probe fails, dqlitepy_last_error says why.
 ///
-/// A spare (a member without data) is ready if the cluster has its configured number of voters and stand-bys (non-voting
-/// replicas).
+/// A spare is a member that neither votes nor holds data. It passes the readiness probe once the cluster has its
+/// configured number of voters and of stand-bys (non-voting replicas).
 ///
 /// @param handle the node
 /// @param probe DQLITEPY_PROBE_LIVE, DQLITEPY_PROBE_MEMBER or DQLITEPY_PROBE_READY
-/// @param leader_out receives the leader's address, or "" for DQLITEPY_PROBE_LIVE, which the caller frees with
-///   dqlitepy_free; NULL on failure
+/// @param leader_out receives the leader's address; "" for DQLITEPY_PROBE_LIVE; NULL on failure. The caller frees the string with
+///   dqlitepy_free
 /// @note Blocks for about 3 s at most.
-/// @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader or membership), DQLITEPY_STALE (the node is still
-///   catching up), DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed), DQLITEPY_TIMEOUT,
-///   DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
+/// @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader was found, or the node is not a member), DQLITEPY_STALE
+///   (the node is still catching up), DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed),
+///   DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
 /// @since 0.2.0
 ///
 /// # Safety

@@ -8,9 +8,9 @@ use crate::node::Node;
 
 /// Blocks other processes from opening databases on this node, so that this process can restore a new cluster's databases first.
 ///
-/// The node answers requests to open a database as if it were not the leader, so those clients retry until their timeout. This
-/// does not affect sessions opened with dqlitepy_session_open, databases that are already open, or membership requests. Call this
-/// function on every member that may become the leader.
+/// When a client asks to open a database, the node answers as if it were not the leader. The client then retries until it times
+/// out. This does not affect sessions opened with dqlitepy_session_open, databases that are already open, or membership requests.
+/// Call this function on every member that may become the leader.
 ///
 /// @param handle a node that is not running
 /// @param exception NUL-terminated UTF-8: one database that clients may still open, or "" for none

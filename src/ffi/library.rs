@@ -68,7 +68,7 @@ pub const DQLITEPY_FOR_STOP: c_int = 4;
 /// @param what DQLITEPY_FOR_CALLS, DQLITEPY_FOR_CLIENTS, DQLITEPY_FOR_START or DQLITEPY_FOR_STOP
 /// @param msecs milliseconds; 0 restores the default
 /// @note Does not block.
-/// @return DQLITEPY_OK or DQLITEPY_INVALID (what)
+/// @return DQLITEPY_OK or DQLITEPY_INVALID (`what` is none of these constants)
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_set_default_timeout(what: c_int, msecs: c_uint) -> c_int {

@@ -34,15 +34,17 @@ unsafe impl Sync for Data {}
 /// Sets the process-wide callback that receives the library's log messages. Without a callback nothing is logged. The library
 /// never writes to stdout or stderr.
 ///
-/// The calls come from one thread of the library, one at a time, and may use any function of this library. A slow callback does
-/// not delay the library: messages are dropped instead, and their number is logged. The previous callback gets up to one second
-/// to receive the pending messages, and is never called after this function returns. If the previous callback itself calls this
-/// function, the function returns at once, and that callback is not called again. A forked child begins without a callback.
+/// One library thread calls the callback, with one message at a time. The callback may use any function of this library. A slow
+/// callback does not delay the library. Instead, the library drops messages and logs how many it dropped.
+///
+/// When you replace a callback, the previous callback gets up to one second to receive the pending messages, and is never called
+/// after this function returns. If the previous callback itself calls this function, the function returns at once, and that
+/// callback is not called again. A forked child begins without a callback.
 ///
 /// @param callback the function; NULL removes the current one
 /// @param data passed to each call; must stay valid until the callback is replaced or removed
 /// @note Blocks until a running call of the former callback has returned.
-/// @return DQLITEPY_OK or DQLITEPY_INTERNAL (no thread)
+/// @return DQLITEPY_OK or DQLITEPY_INTERNAL (the logging thread could not be started)
 /// @since 0.2.0
 ///
 /// # Safety

@@ -13,11 +13,12 @@ use crate::node::Node;
 /// Creates a node that forms a single-node cluster. This neither starts the node nor changes the data directory.
 ///
 /// If the data directory already belongs to a node, starting with a different id fails. Starting with a different address fails
-/// too, unless the node is the only member of its cluster (dqlitepy_node_change_address).
+/// too, unless the node is the only member of its cluster. To move any other node to a new address, use
+/// dqlitepy_node_change_address.
 ///
 /// @param id the node's raft id: not 0, and the same at every start
-/// @param address NUL-terminated UTF-8 "host:port" at which other nodes and clients reach the node. With port 0 the
-///   kernel chooses one, which the data directory remembers
+/// @param address NUL-terminated UTF-8 "host:port" at which other nodes and clients reach the node. With port 0 the kernel
+///   chooses a port, and the node saves that port in the data directory
 /// @param data_dir NUL-terminated UTF-8 path; created with mode 0700 at start if it is missing
 /// @param handle_out receives the node, which the caller releases with dqlitepy_node_destroy; 0 on failure
 /// @note Does not block, unless the disk does not answer.
@@ -90,16 +91,19 @@ unsafe fn create(
 
 /// Starts the node. If the same node already runs in this process under another handle, both handles share it.
 ///
-/// A start that fails leaves the data directory as it was. After DQLITEPY_TIMEOUT (loading the log takes longer, or the
-/// disk does not answer), DQLITEPY_NOLEADER (the node has not joined yet) and DQLITEPY_INTERRUPTED the node continues in
-/// the background: call this function again to wait, or stop the node.
+/// A start that fails leaves the data directory as it was. After the following results, the node continues to start in the
+/// background. Call this function again to keep waiting, or stop the node.
+///
+/// - DQLITEPY_TIMEOUT: the node is still loading its Raft log, or the disk does not answer.
+/// - DQLITEPY_NOLEADER: the node has not joined its cluster yet.
+/// - DQLITEPY_INTERRUPTED: the call was interrupted.
 ///
 /// @param handle the node
 /// @note Blocks until the node serves requests, 30 s at most (dqlitepy_node_set_start_timeout).
-/// @return DQLITEPY_OK, DQLITEPY_INVALID (address, directory, identity), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (it runs
-///   already), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL (port or
-///   directory in use, damaged files). If auto-recovery has set damaged files aside, the result is DQLITEPY_OK and
-///   dqlitepy_last_error names them
+/// @return DQLITEPY_OK, DQLITEPY_INVALID (wrong address, directory or identity), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the node is
+///   already running), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL (the
+///   port or directory is in use, or files are damaged). If auto-recovery has set damaged files aside, the result is DQLITEPY_OK
+///   and dqlitepy_last_error names them
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_start(handle: dqlitepy_handle) -> c_int {
@@ -122,11 +126,11 @@ fn tell_warning(node: &Node) {
 /// voters is lost for good.
 ///
 /// Of the remaining members, choose the one with the newest log: the highest `last_term` in dqlitepy_node_metrics, and among
-/// those the highest `last_index`. Writes that only the lost members had are gone. Start the other members with empty directories
-/// and the cluster list. Never start any other member, remaining or lost, with its old data, because it would still belong to the
-/// former cluster. The recovered node may use a different address than before.
+/// those the highest `last_index`. Writes that only the lost members had are gone. Start the other members with empty data
+/// directories and with the list of the cluster's addresses. Never start any other member, remaining or lost, with its old data,
+/// because it would still belong to the former cluster. The recovered node may use a different address than before.
 ///
-/// @param handle the node, which must not run; later starts use dqlitepy_node_start
+/// @param handle a node that is not running. For later starts, use dqlitepy_node_start
 /// @note Blocks as dqlitepy_node_start.
 /// @return as dqlitepy_node_start; DQLITEPY_MISUSE also if the directory holds no data or the cluster has a leader
 /// @since 0.2.0
@@ -181,7 +185,7 @@ pub extern "C" fn dqlitepy_node_handover(handle: dqlitepy_handle) -> c_int {
 /// Running calls return DQLITEPY_SHUTDOWN, or DQLITEPY_UNKNOWN if they may have changed something.
 ///
 /// @param handle the node
-/// @note Blocks until the engine has stopped, 30 s at most (dqlitepy_node_set_stop_timeout).
+/// @note Blocks until the node has stopped, 30 s at most (dqlitepy_node_set_stop_timeout).
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (never started), DQLITEPY_STOPPED,
 ///   DQLITEPY_TIMEOUT (it continues to stop in the background) or DQLITEPY_INTERNAL
 /// @since 0.1.0
@@ -190,13 +194,13 @@ pub extern "C" fn dqlitepy_node_stop(handle: dqlitepy_handle) -> c_int {
     guard_always(|| object::<Node>(handle)?.stop())
 }
 
-/// Releases a node's handle. The node stops with its last handle.
+/// Releases a node's handle. If this was the node's last handle, the node stops.
 ///
 /// Running calls on the handle end as with dqlitepy_node_stop.
 ///
 /// @param handle the node; an unknown handle is ignored
-/// @note Blocks until the engine has stopped, 30 s at most (dqlitepy_node_set_stop_timeout); then it continues to stop in
-///   the background.
+/// @note Blocks until the node has stopped, 30 s at most (dqlitepy_node_set_stop_timeout). After that timeout, the node continues
+///   to stop in the background.
 /// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_destroy(handle: dqlitepy_handle) {
@@ -230,11 +234,12 @@ pub extern "C" fn dqlitepy_node_interrupt(handle: dqlitepy_handle) -> c_int {
 /// Opens a database, creates it if it does not exist, and makes it the one that dqlitepy_node_exec and
 /// dqlitepy_node_query use.
 ///
-/// Each database of a handle has its own session: a transaction in one stays open when another one is opened.
+/// The handle keeps a separate session for each database that it opens. A transaction therefore stays open when you open another
+/// database.
 ///
 /// @param handle a running node
-/// @param db_name NUL-terminated UTF-8 name of 1 to 200 bytes, without '/', ':' and '?', that does not end with -wal or
-///   -journal
+/// @param db_name NUL-terminated UTF-8 name of 1 to 200 bytes. It must not contain '/', ':', '?' or a control character, and must
+///   not end with -wal or -journal
 /// @note Blocks until the leader has answered, for the node's timeout at most.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the node does not run), DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
@@ -271,16 +276,17 @@ pub extern "C" fn dqlitepy_node_set_read_mode(handle: dqlitepy_handle, mode: c_i
 
 /// Executes any number of SQL statements. Result rows are discarded.
 ///
-/// Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. Calls of several
-/// threads on one handle wait for each other, and writes that wait are committed together, each with its own result. If the
-/// leader changes during a statement outside a transaction, the call waits for the next leader and applies the statement exactly
-/// once.
+/// Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. If several threads
+/// use one handle, their calls wait for each other. The waiting writes are committed together, but each gets its own result. If
+/// the leader changes during a statement outside a transaction, the call waits for the next leader and applies the statement
+/// exactly once.
 ///
 /// @param handle a running node with an open database
 /// @param sql NUL-terminated UTF-8
-/// @param last_insert_id_out receives the rowid of the last INSERT or REPLACE, 0 without one or on failure; may be NULL
-/// @param rows_affected_out receives the number of rows that the last INSERT, REPLACE, UPDATE or DELETE changed, 0
-///   without one or on failure; may be NULL
+/// @param last_insert_id_out receives the rowid of the last INSERT or REPLACE; 0 if there was no such statement or the call
+///   failed; may be NULL
+/// @param rows_affected_out receives the number of rows that the last INSERT, REPLACE, UPDATE or DELETE changed; 0 if there was
+///   no such statement or the call failed; may be NULL
 /// @note Blocks until a majority has the change, for the node's timeout at most (dqlitepy_node_set_timeout).
 /// @return DQLITEPY_OK, DQLITEPY_SQL + SQLite's primary code, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE,
 ///   DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY,
@@ -309,12 +315,12 @@ pub unsafe extern "C" fn dqlitepy_node_exec(
 
 /// Executes one SQL statement and returns its rows as a JSON array of objects, with keys in the order of the columns.
 ///
-/// Integers are exact. Reals are the shortest text that reads back the same, infinities are 9e999. BOOLEAN columns give
-/// true or false; DATE, DATETIME and TIMESTAMP columns give RFC 3339. Texts and blobs are strings, in which bytes that
-/// are not UTF-8 are escaped as \udc80 to \udcff.
+/// Integers are exact. A real is written as the shortest text that parses back to the same number. Infinity is written as 9e999.
+/// BOOLEAN columns give true or false; DATE, DATETIME and TIMESTAMP columns give RFC 3339. Texts and blobs are strings, in which
+/// bytes that are not UTF-8 are escaped as \udc80 to \udcff.
 ///
 /// @param handle a running node with an open database
-/// @param sql NUL-terminated UTF-8. Several statements are an error; none gives `[]`
+/// @param sql NUL-terminated UTF-8. More than one statement is an error. If the text contains no statement, the result is `[]`
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks as dqlitepy_node_exec.
 /// @return as dqlitepy_node_exec

@@ -67,7 +67,7 @@ pub unsafe extern "C" fn dqlitepy_node_set_bind_address(handle: dqlitepy_handle,
 /// setting. A write that a crash left incomplete does not count as damage.
 ///
 /// @param handle a node that is not running
-/// @param enabled 0 or another value
+/// @param enabled 0 to disable, any other value to enable
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.1.0
@@ -97,7 +97,7 @@ pub extern "C" fn dqlitepy_node_set_busy_timeout(handle: dqlitepy_handle, msecs:
 /// Sets whether snapshots are compressed with LZ4 (default: 1).
 ///
 /// @param handle a node that is not running
-/// @param enabled 0 or another value
+/// @param enabled 0 to disable, any other value to enable
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.1.0
@@ -251,18 +251,20 @@ pub extern "C" fn dqlitepy_node_set_weight(handle: dqlitepy_handle, weight: c_ul
 
 /// Sets whether the node may create a cluster if its data directory is empty.
 ///
-/// A node with data always keeps its cluster. An empty node joins the cluster of any listed node that already has one. For a
-/// cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. If the first listed node loses its data, that mode
-/// makes it wait for the other nodes. In the default mode, the node would create a second cluster if no other node answers. With
-/// DQLITEPY_BOOTSTRAP_UNANIMOUS, starting the first listed node of a new cluster blocks until all other listed nodes are starting
-/// too.
+/// A node with data always keeps its cluster. An empty node asks the nodes in its member list
+/// (dqlitepy_node_create_with_cluster). If one of them already belongs to a cluster, the empty node joins that cluster.
+///
+/// For a cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. This matters if the first node in the list
+/// loses its data and no other node answers. In the default mode, that node would create a new cluster beside the existing one.
+/// With DQLITEPY_BOOTSTRAP_UNANIMOUS, it waits for the other nodes. When you set up a new cluster in this mode, starting the
+/// first node therefore blocks until all other listed nodes are starting too.
 ///
 /// @param handle a node that is not running
 /// @param mode DQLITEPY_BOOTSTRAP_AUTO (default), DQLITEPY_BOOTSTRAP_UNANIMOUS, DQLITEPY_BOOTSTRAP_NEVER, or, on one node
 ///   only, DQLITEPY_BOOTSTRAP_FORCE
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running). With
-///   DQLITEPY_BOOTSTRAP_NEVER, a node without data and without a list of others fails at start
+///   DQLITEPY_BOOTSTRAP_NEVER, a node fails to start if it has no data and no other nodes are listed
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_bootstrap(handle: dqlitepy_handle, mode: c_int) -> c_int {
@@ -282,10 +284,10 @@ pub extern "C" fn dqlitepy_node_set_bootstrap(handle: dqlitepy_handle, mode: c_i
     })
 }
 
-/// Pins the node to one cluster.
+/// Restricts the node to the cluster with the given id.
 ///
-/// An empty node then joins only that cluster and never creates one. A start with data of another cluster fails with
-/// DQLITEPY_INVALID. dqlitepy_node_recover gives a cluster a new id.
+/// An empty node then joins only that cluster and never creates one. If the data directory belongs to another cluster, starting
+/// the node fails with DQLITEPY_INVALID. dqlitepy_node_recover gives a cluster a new id.
 ///
 /// @param handle a node that is not running
 /// @param cluster_id NUL-terminated, 32 hexadecimal digits, as dqlitepy_node_state and dqlitepy_client_status return them
@@ -310,8 +312,8 @@ pub unsafe extern "C" fn dqlitepy_node_set_cluster_id(handle: dqlitepy_handle, c
 /// With DQLITEPY_STORAGE_FILE, a snapshot writes only the changed pages. A snapshot is also taken when the changed pages fill the
 /// memory set aside for them.
 ///
-/// With DQLITEPY_STORAGE_MEMORY, each snapshot writes all databases. If you call this function, all log entries since the last
-/// snapshot stay in memory. If you do not call it, the library writes a snapshot in two cases:
+/// With DQLITEPY_STORAGE_MEMORY, each snapshot writes all databases. If you set the parameters with this function, all log
+/// entries since the last snapshot stay in memory. If you leave them unset, the library writes a snapshot in two cases:
 ///
 /// - The last snapshot and the log together exceed 120% of the databases' size plus an allowance of 8 to 40 MB.
 /// - The log is larger than both the last snapshot and 64 MB.
@@ -322,9 +324,9 @@ pub unsafe extern "C" fn dqlitepy_node_set_cluster_id(handle: dqlitepy_handle, c
 ///
 /// @param handle a node that is not running
 /// @param threshold log entries between two snapshots, 1 or more
-/// @param trailing entries before a snapshot that are kept: at least 4, and at least `threshold`
-/// @param strategy DQLITEPY_TRAILING_STATIC, or DQLITEPY_TRAILING_DYNAMIC, with which `trailing` is the maximum and
-///   `threshold` the minimum
+/// @param trailing how many log entries to keep after a snapshot has covered them: at least 4, and at least `threshold`
+/// @param strategy DQLITEPY_TRAILING_STATIC or DQLITEPY_TRAILING_DYNAMIC. The dynamic strategy keeps at least `threshold` and at
+///   most `trailing` entries
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
@@ -391,11 +393,14 @@ pub extern "C" fn dqlitepy_node_set_caller_threads(handle: dqlitepy_handle, enab
 
 /// Sets how much memory the node may use.
 ///
-/// In file mode (dqlitepy_node_set_storage) the limit sizes the cache, and does not limit the databases. In memory mode the
-/// databases may grow to the limit minus 64 MiB and minus a sixteenth of the limit, but at least to half of the limit. The leader
-/// refuses a write that would grow them further with SQLITE_FULL (code 1013); reads and deletes go on. A member that cannot hold
-/// what its leader sends fails and reports why. The node logs a warning at 80 percent. Set a limit below the cgroup's if the
-/// application that embeds the node needs more than about 30 MiB for itself.
+/// In file mode (dqlitepy_node_set_storage), the limit determines the size of the cache. It does not restrict the databases.
+///
+/// In memory mode, the node reserves 80 MiB plus a sixteenth of the limit, but never more than half of the limit. The rest is the
+/// capacity for the databases. The node logs a warning when they reach 80 percent of the capacity. If a write would exceed the
+/// capacity, the leader refuses it with SQLITE_FULL (code 1013). Reads and deletes still work. If a member has no room for the data
+/// from its leader, that member fails and reports why.
+///
+/// Set a limit below the cgroup's if the application that embeds the node needs more than about 30 MiB for itself.
 ///
 /// @param handle a node that is not running
 /// @param bytes at least 16 MiB; 0 (default): the limit of the process's cgroup, if it has one; ULLONG_MAX: no limit
@@ -414,8 +419,8 @@ pub extern "C" fn dqlitepy_node_set_memory_limit(handle: dqlitepy_handle, bytes:
 ///
 /// Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes. Neither
 /// go-dqlite nor libdqlitepy 0.2 can open a data directory that uses DQLITEPY_STORAGE_FILE. If the node already runs in this
-/// process in the other mode, dqlitepy_node_start fails with DQLITEPY_INVALID. A handle with DQLITEPY_STORAGE_DEFAULT joins a
-/// running node of either mode.
+/// process in the other mode, dqlitepy_node_start fails with DQLITEPY_INVALID. With DQLITEPY_STORAGE_DEFAULT, the handle shares
+/// the running node, whichever mode that node uses.
 ///
 /// @param handle a node that is not running
 /// @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE

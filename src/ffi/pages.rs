@@ -19,7 +19,7 @@ pub struct dqlitepy_page_run {
     /// The id of the database's change history. Together with `index` it forms this snapshot's version. Pass both to the next
     /// dqlitepy_session_read_pages to get only the pages that have changed.
     pub lineage: u64,
-    /// The index of the last Raft log entry that this snapshot includes.
+    /// The index of the last Raft log entry that is included in the snapshot from which these pages come.
     pub index: u64,
     /// The number of pages in the whole database. The caller must truncate a longer copy to this size.
     pub database_pages: u32,
@@ -38,7 +38,7 @@ pub struct dqlitepy_page_run {
 /// use the session except for dqlitepy_session_interrupt.
 ///
 /// @param data the pointer that was given with the callback
-/// @param run valid until the callback returns
+/// @param run a sequence of consecutive pages; valid until the callback returns
 /// @return 0 to continue, another value to cancel the call
 /// @since 0.2.0
 pub type dqlitepy_pages_callback =
@@ -47,9 +47,9 @@ pub type dqlitepy_pages_callback =
 /// Reads the pages of the session's database that have changed since an earlier call, or all pages.
 ///
 /// All pages belong to one snapshot, which has everything that was committed before the call and nothing of an open transaction.
-/// They arrive in rising order, and `take` is called at least once. The leader begins to track changed pages only when this
-/// function is first called. It sends all pages again after a change of leader or a restart, and after the database was deleted
-/// or restored.
+/// The pages arrive in ascending order, and `take` is called at least once. The leader begins to track changed pages only when
+/// this function is first called. It sends all pages again after a change of leader or a restart, and after the database was
+/// deleted or restored.
 ///
 /// @param session the session, whose other calls wait until this one is done
 /// @param lineage the `lineage` member of a dqlitepy_page_run from the earlier call; 0 for all pages
@@ -60,8 +60,8 @@ pub type dqlitepy_pages_callback =
 ///   leader keeps their changes in memory until the call ends.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (`take` is NULL), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `take` or dqlitepy_session_interrupt),
-///   DQLITEPY_INTERNAL, or DQLITEPY_SQL + SQLite's code: 12 if the leader is go-dqlite or another node without this call.
-///   After an error the pages that have arrived are incomplete.
+///   DQLITEPY_INTERNAL, or DQLITEPY_SQL + SQLite's code. The result is DQLITEPY_SQL + 12 if the leader does not support reading
+///   pages, for example because it runs go-dqlite. After an error, the callback has received an incomplete set of pages.
 /// @since 0.2.0
 ///
 /// # Safety

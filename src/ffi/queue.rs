@@ -24,20 +24,21 @@ fn submit(queue: dqlitepy_handle, token: u64, work: impl FnOnce() -> Result<Work
 /// Opens a queue, which executes requests on threads of the library and collects their results. The caller needs no
 /// thread and never blocks.
 ///
-/// One queue serves any number of sessions. Each request has a `token`, any number, that returns with its result; each submitted
-/// request gives exactly one result. Requests on one session, its statements and its rows run in the order of submission. Up to
-/// 64 sessions run in parallel. Sessions inside a transaction may exceed that limit.
+/// One queue serves any number of sessions. The caller gives each request a `token`, which can be any number. The request's
+/// result carries the same token. Each submitted request gives exactly one result. Requests on one session, its statements and
+/// its rows run in the order of submission. Up to 64 sessions run in parallel. Sessions inside a transaction may exceed that
+/// limit.
 ///
 /// All functions dqlitepy_queue_session_..., dqlitepy_queue_statement_... and dqlitepy_queue_rows_... copy their arguments, do
 /// not block, and return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_FULL, DQLITEPY_SHUTDOWN (the queue was
-/// closed) or DQLITEPY_INTERNAL (no thread). The request was submitted only if they return DQLITEPY_OK. A request for closing
-/// something is executed even if no thread is available. The `code` in a request's result is what the equivalent blocking
-/// function would return.
+/// closed) or DQLITEPY_INTERNAL (no thread could be started). The request was submitted only if they return DQLITEPY_OK. A
+/// request for closing something is executed even if no thread is available. The `code` in a request's result is what the
+/// equivalent blocking function would return.
 ///
 /// @param capacity the maximum number of requests whose results have not been polled yet: 1 to 1048576; 0: 4096
 /// @param queue_out receives the queue, which the caller closes with dqlitepy_queue_close; 0 on failure
 /// @note Does not block.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_INTERNAL (no descriptor is left)
+/// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_INTERNAL (no file descriptor is left)
 /// @since 0.2.0
 ///
 /// # Safety
@@ -113,8 +114,8 @@ pub unsafe extern "C" fn dqlitepy_queue_poll(
 /// Cancels the requests with this token that have not ended. A waiting request never runs; a running one is interrupted
 /// as with dqlitepy_session_interrupt.
 ///
-/// Their results arrive as usual, with DQLITEPY_INTERRUPTED or the true outcome. Closing a session or rows cannot be
-/// cancelled.
+/// Each cancelled request still delivers a result. The result is DQLITEPY_INTERRUPTED, or the request's actual outcome if the
+/// cancellation came too late. A request to close a session or rows cannot be cancelled.
 ///
 /// @param queue the queue
 /// @param token the token of the requests
@@ -217,7 +218,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_addresses(
 /// @param certificate as for dqlitepy_set_tls, but not NULL
 /// @param key as for dqlitepy_set_tls
 /// @param pool as for dqlitepy_set_tls
-/// @note Reads the files, and does not block otherwise.
+/// @note Blocks only to read the certificate and key files.
 /// @return as described for dqlitepy_queue_open
 /// @since 0.2.0
 ///
@@ -281,8 +282,8 @@ pub extern "C" fn dqlitepy_queue_session_close(queue: dqlitepy_handle, token: u6
 /// @since 0.2.0
 ///
 /// # Safety
-/// `sql` is NULL or as described above; `values` points to `count` values, each with `size` readable bytes at `data` if its type has
-/// bytes.
+/// `sql` is NULL or as described above; `values` points to `count` values. In each text, blob or ISO8601 value, `data` points to
+/// `size` readable bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_queue_session_exec(
     queue: dqlitepy_handle,
@@ -309,9 +310,9 @@ pub unsafe extern "C" fn dqlitepy_queue_session_exec(
 /// member holds the database's new version.
 ///
 /// The request has no time limit and occupies no thread, and other requests on the session run meanwhile. It completes when the
-/// database changes or dqlitepy_queue_cancel cancels it. It fails with DQLITEPY_SHUTDOWN when the session's node stops or, if the
-/// session has no node in this process, when the session is closed. It fails with DQLITEPY_MISUSE if it needs to ask the leader
-/// for the version and the leader runs go-dqlite.
+/// database changes or dqlitepy_queue_cancel cancels it. It fails with DQLITEPY_SHUTDOWN when the session's node stops. If the
+/// session has no node in this process, the request fails with that code when the session is closed. The request fails with
+/// DQLITEPY_MISUSE if it needs to ask the leader for the version and the leader runs go-dqlite.
 ///
 /// @param queue the queue
 /// @param token is returned with the result
@@ -383,7 +384,7 @@ pub unsafe extern "C" fn dqlitepy_queue_session_query(
 /// @param session the session
 /// @param sql one statement
 /// @param sql_size as for dqlitepy_session_exec
-/// @param values `sets` times `columns` values, set after set
+/// @param values `sets` times `columns` values: all values of the first set, then those of the second, and so on
 /// @param columns values in a set, 1 or more
 /// @param sets the number of sets
 /// @note Does not block.
@@ -391,8 +392,8 @@ pub unsafe extern "C" fn dqlitepy_queue_session_query(
 /// @since 0.2.0
 ///
 /// # Safety
-/// `sql` is NULL or as described above; `values` points to `sets` times `columns` values, each with `size` readable bytes at `data` if its type has
-/// bytes.
+/// `sql` is NULL or as described above; `values` points to `sets` times `columns` values. In each text, blob or ISO8601 value,
+/// `data` points to `size` readable bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_queue_session_exec_batch(
     queue: dqlitepy_handle,

@@ -16,37 +16,44 @@ pub const DQLITEPY_NOTFOUND: c_int = 3;
 /// The call is not allowed in the current state. For example, the node is not running or is already running, no database is open,
 /// or the handle was created before a fork.
 pub const DQLITEPY_MISUSE: c_int = 4;
-/// No leader was found before the deadline. The message lists each node that was asked, with its reason.
+/// No leader was found before the deadline. The message lists each node that was asked, and why asking that node failed.
 pub const DQLITEPY_NOLEADER: c_int = 5;
 /// The session, queue or node was closed, stopped or destroyed before the call was done. Nothing was changed. A write or
 /// commit that was already sent returns DQLITEPY_UNKNOWN instead.
 pub const DQLITEPY_SHUTDOWN: c_int = 6;
 /// The node is stopped. Nothing was changed.
 pub const DQLITEPY_STOPPED: c_int = 7;
-/// The operating system, the engine or this library failed; the message says which. No statement was applied, unless the
-/// message speaks of a bug in this library.
+/// The operating system, the embedded dqlite or this library failed. The error message says which. No statement was applied,
+/// unless the message reports a bug in this library.
 pub const DQLITEPY_INTERNAL: c_int = 8;
 /// The deadline passed. Nothing was changed, and a retry is safe. Since 0.2.0.
 pub const DQLITEPY_TIMEOUT: c_int = 100;
 /// The outcome is unknown, so check the data before you repeat the statement. If the leader is lost during a write, the library
-/// asks the next leader for the outcome, and returns this code only if no answer comes in time (docs/reference/errors.md). The
-/// message says what ended the call. The code also reports partial success: one of several statements could not run after earlier
-/// ones were applied, or a change was applied but its rows cannot be returned. If a COMMIT returns this code, every later call on
-/// the session returns it too, until you run ROLLBACK. Since 0.2.0.
+/// asks the next leader for the outcome. It returns this code only if no answer comes in time (docs/reference/errors.md). The
+/// error message says what ended the call. Since 0.2.0.
+///
+/// The code also reports two kinds of partial success:
+///
+/// - One of several statements could not run, but the earlier ones were applied.
+/// - A change was applied, but its result rows cannot be returned.
+///
+/// If a COMMIT returns this code, every later call on the session returns it too, until you run ROLLBACK.
 pub const DQLITEPY_UNKNOWN: c_int = 101;
-/// The connection was lost while rows were being read, or on every automatic retry of the statement. Nothing was changed, and a
-/// retry is safe. Since 0.2.0.
+/// The connection was lost. Either rows were being read at the time, or the library retried the statement and lost the connection
+/// each time. Nothing was changed, and a retry is safe. Since 0.2.0.
 pub const DQLITEPY_RETRY: c_int = 102;
-/// The transaction was rolled back, and nothing of it was kept. Every call fails until ROLLBACK. Since 0.2.0.
+/// The transaction was rolled back, and nothing of it was kept. Every later call on the session fails until you run ROLLBACK.
+/// Since 0.2.0.
 pub const DQLITEPY_TRANSACTION_LOST: c_int = 103;
 /// The call was interrupted or cancelled. Nothing was changed. Since 0.2.0.
 pub const DQLITEPY_INTERRUPTED: c_int = 104;
 /// The queue holds as many requests as its capacity allows. Nothing was submitted: poll the queue, then submit again.
 /// Since 0.2.0.
 pub const DQLITEPY_FULL: c_int = 105;
-/// The connection was lost, and with it state that the session cannot restore: temporary tables, attached databases, PRAGMAs that
-/// are not plain settings, or a value of changes() that the statement needs (docs/reference/errors.md). Nothing was changed. Only
-/// one call returns this code, and later calls run without the lost state. Recreate that state before you continue. Since 0.2.0.
+/// The connection was lost, and the session cannot restore some of the connection's state. This applies to temporary tables,
+/// attached databases, and PRAGMAs that are not plain settings. It also applies to the value of changes() if the statement needs
+/// that value (docs/reference/errors.md). Nothing was changed. Only one call returns this code, and later calls run without the
+/// lost state. Recreate that state before you continue. Since 0.2.0.
 pub const DQLITEPY_SETTINGS_LOST: c_int = 106;
 /// The node's local replica is too stale for the requested read mode, and DQLITEPY_READ_LOCAL_ONLY forbids asking the leader.
 /// Nothing was changed, and a retry is safe. Since 0.2.0.
@@ -58,31 +65,32 @@ pub const DQLITEPY_DONE: c_int = 201;
 /// All rows received so far have been read, but the query has more. Call dqlitepy_queue_rows_more to get them. Returned only for
 /// rows from a queue. Since 0.2.0.
 pub const DQLITEPY_MORE: c_int = 202;
-/// SQLite refused the statement. The code is this constant plus SQLite's primary result code: 1001 is a syntax error or a
-/// missing table, 1005 "database is locked", 1019 a constraint. Since 0.2.0.
+/// SQLite refused the statement. The code is this constant plus SQLite's primary result code. For example, 1001 means a syntax
+/// error or a missing table, 1005 means "database is locked", and 1019 means a constraint violation. Since 0.2.0.
 ///
-/// The failed statement was not applied, except that OR FAIL and RAISE(FAIL) keep the rows before the error, as in
-/// SQLite. Earlier statements of the same text stay applied.
+/// The failed statement was not applied. As in SQLite, OR FAIL and RAISE(FAIL) are exceptions: they keep the changes made before
+/// the error. If the SQL text has several statements, the earlier ones stay applied.
 pub const DQLITEPY_SQL: c_int = 1000;
 
-/// Type of a value: an integer, in the member `integer`. Since 0.2.0.
+/// Type of a value: an integer. It is in the `integer` field of dqlitepy_value. Since 0.2.0.
 pub const DQLITEPY_INTEGER: c_int = 1;
-/// Type of a value: a double, in the member `real`. Since 0.2.0.
+/// Type of a value: a double. It is in the `real` field of dqlitepy_value. Since 0.2.0.
 pub const DQLITEPY_FLOAT: c_int = 2;
-/// Type of a value: a text, in the members `data` and `size`. It is UTF-8 unless somebody stored other bytes. Since
-/// 0.2.0.
+/// Type of a value: text. It is in the `data` and `size` fields of dqlitepy_value. The text is UTF-8 unless somebody stored other
+/// bytes. Since 0.2.0.
 pub const DQLITEPY_TEXT: c_int = 3;
-/// Type of a value: a blob, or a text that contains a NUL, in the members `data` and `size`. Since 0.2.0.
+/// Type of a value: a blob, or text that contains a NUL. It is in the `data` and `size` fields of dqlitepy_value. Since 0.2.0.
 pub const DQLITEPY_BLOB: c_int = 4;
 /// Type of a value: NULL. Since 0.2.0.
 pub const DQLITEPY_NULL: c_int = 5;
-/// Type of a value: an integer from a column declared DATETIME, DATE or TIMESTAMP. The member `integer` holds it as seconds
-/// since 1970. Since 0.2.0.
+/// Type of a value: an integer from a column declared DATETIME, DATE or TIMESTAMP. The `integer` field of dqlitepy_value holds it
+/// as seconds since 1970. Since 0.2.0.
 pub const DQLITEPY_UNIXTIME: c_int = 9;
-/// Type of a value: a text in a column declared DATETIME, DATE or TIMESTAMP, as it is stored, in the members `data` and
-/// `size`. Since 0.2.0.
+/// Type of a value: text from a column declared DATETIME, DATE or TIMESTAMP. The `data` and `size` fields of dqlitepy_value hold
+/// the stored text unchanged. Since 0.2.0.
 pub const DQLITEPY_ISO8601: c_int = 10;
-/// Type of a value: an integer in a column declared BOOLEAN, as it is stored, in the member `integer`. Since 0.2.0.
+/// Type of a value: an integer from a column declared BOOLEAN. The `integer` field of dqlitepy_value holds the stored number
+/// unchanged. Since 0.2.0.
 pub const DQLITEPY_BOOLEAN: c_int = 11;
 
 /// Transaction mode: takes locks only when they are needed. Since 0.2.0.
@@ -97,13 +105,13 @@ pub const DQLITEPY_READ_ONLY: c_int = 3;
 
 /// Read mode: the leader answers (default). Since 0.2.0.
 pub const DQLITEPY_READ_LEADER: c_int = 0;
-/// Read mode: the node's own copy of the database answers, with every write that was acknowledged before the read began. Since
+/// Read mode: the node reads from its local replica. A read sees every write that was acknowledged before the read began. Since
 /// 0.2.0.
 pub const DQLITEPY_READ_LINEARIZABLE: c_int = 1;
-/// Read mode: the node's own copy of the database answers, with data that is no older than a given age. Since 0.2.0.
+/// Read mode: the node reads from its local replica. The data is no older than a maximum age that the caller sets. Since 0.2.0.
 pub const DQLITEPY_READ_BOUNDED: c_int = 2;
-/// Flag for a read mode: a read that the node's own copy cannot answer returns DQLITEPY_STALE instead of going to the leader.
-/// Since 0.2.0.
+/// Flag for a read mode: never send a read to the leader. If the node's local replica cannot serve a read, the call returns
+/// DQLITEPY_STALE. Since 0.2.0.
 pub const DQLITEPY_READ_LOCAL_ONLY: c_int = 256;
 
 /// Metrics format: JSON. Since 0.2.0.

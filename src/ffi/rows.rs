@@ -23,13 +23,12 @@ fn value<T>(handle: dqlitepy_handle, column: c_int, look: impl FnOnce(Value<'_>)
 
 /// Moves to the next row.
 ///
-/// After a failure every further step returns the same code. If the query was submitted to a queue, this function never blocks,
-/// and instead returns DQLITEPY_MORE once all rows received so far have been read; dqlitepy_queue_rows_more requests the next
-/// ones.
+/// After a failure, every further call returns the same code. If the query was submitted to a queue, this function never blocks.
+/// It returns DQLITEPY_MORE once all rows received so far have been read. Call dqlitepy_queue_rows_more to request more rows.
 ///
 /// @param rows the rows
 /// @note Blocks until the row has arrived, for the session's timeout at most. Most rows are there already.
-/// @return DQLITEPY_ROW, DQLITEPY_DONE (after the last row; a write is now final), DQLITEPY_NOTFOUND,
+/// @return DQLITEPY_ROW, DQLITEPY_DONE (no more rows; if the statement writes, its write is now final), DQLITEPY_NOTFOUND,
 ///   DQLITEPY_INVALID, DQLITEPY_MISUSE (another thread reads these rows), or as dqlitepy_session_exec
 /// @since 0.2.0
 #[unsafe(no_mangle)]
@@ -37,7 +36,7 @@ pub extern "C" fn dqlitepy_rows_step(rows: dqlitepy_handle) -> c_int {
     guard_code(|| self::rows(rows, ResultRows::step).map(in_code))
 }
 
-/// Returns the number of columns; 0 for a statement without rows.
+/// Returns the number of columns. The number is 0 for a statement that has no result set.
 ///
 /// @param rows the rows
 /// @param count_out receives the number
@@ -109,7 +108,7 @@ pub unsafe extern "C" fn dqlitepy_rows_column_type(
     }))
 }
 
-/// Returns an integer, boolean or unix time of the current row.
+/// Returns a value of the current row as an integer. The value must be an integer, a boolean or a Unix time.
 ///
 /// @param rows the rows
 /// @param column counts from 0
@@ -138,7 +137,7 @@ pub unsafe extern "C" fn dqlitepy_rows_column_int64(
     }))
 }
 
-/// Returns a double of the current row, or an integer as the nearest double.
+/// Returns a value of the current row as a double. An integer is converted to the nearest double.
 ///
 /// @param rows the rows
 /// @param column counts from 0
@@ -167,12 +166,12 @@ pub unsafe extern "C" fn dqlitepy_rows_column_double(
     }))
 }
 
-/// Returns the bytes of a text, ISO8601 time or blob of the current row, without a copy.
+/// Returns the bytes of a value in the current row, without copying them. The value must be text, an ISO8601 time or a blob.
 ///
 /// @param rows the rows
 /// @param column counts from 0
-/// @param text_out receives a pointer to bytes without a final NUL, valid until the next step, fetch or close of these
-///   rows; NULL for NULL
+/// @param text_out receives a pointer to the bytes, or NULL for an SQL NULL. The bytes are not NUL-terminated. They are valid
+///   until the next dqlitepy_rows_step, dqlitepy_rows_fetch or dqlitepy_rows_close on these rows
 /// @param size_out receives the number of bytes
 /// @note Does not block.
 /// @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also for a value of another type
@@ -244,7 +243,8 @@ unsafe fn bytes(
 /// Returns all values of the current row in one call.
 ///
 /// @param rows the rows
-/// @param values room for `count` values. Pointers in them are valid until the next step, fetch or close of these rows
+/// @param values room for `count` values. Pointers in the values are valid until the next dqlitepy_rows_step, dqlitepy_rows_fetch
+///   or dqlitepy_rows_close on these rows
 /// @param count the number of columns
 /// @note Does not block.
 /// @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also if `count` is not the number of columns
@@ -272,8 +272,9 @@ pub unsafe extern "C" fn dqlitepy_rows_row(rows: dqlitepy_handle, values: *mut d
 /// Returns many rows in one call: as many as have arrived, up to `max_rows`.
 ///
 /// @param rows the rows
-/// @param values room for `max_rows` times the number of columns values, row after row; may be NULL without columns.
-///   Pointers in them are valid until the next step, fetch or close of these rows
+/// @param values room for one value per column for each of `max_rows` rows. The values are written row by row. May be NULL if
+///   there are no columns. Pointers in the values are valid until the next dqlitepy_rows_step, dqlitepy_rows_fetch or
+///   dqlitepy_rows_close on these rows
 /// @param max_rows how many rows to fetch at most
 /// @param rows_out receives how many rows were written
 /// @note Blocks as dqlitepy_rows_step, and only if no row has arrived.
@@ -281,7 +282,7 @@ pub unsafe extern "C" fn dqlitepy_rows_row(rows: dqlitepy_handle, values: *mut d
 /// @since 0.2.0
 ///
 /// # Safety
-/// `values` points to `max_rows` times the number of columns writable places, or is NULL; `rows_out` is NULL or writable.
+/// `values` is NULL or a writable array whose length is `max_rows` times the number of columns. `rows_out` is NULL or writable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_rows_fetch(
     rows: dqlitepy_handle,
@@ -315,8 +316,8 @@ pub unsafe extern "C" fn dqlitepy_rows_fetch(
 ///
 /// @param rows the rows, which are closed whatever is returned
 /// @note Blocks for the session's timeout at most.
-/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID; for a write or inside a transaction also as
-///   dqlitepy_session_exec
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID. If the statement writes or a transaction is open, the codes of
+///   dqlitepy_session_exec are possible too
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_rows_close(rows: dqlitepy_handle) -> c_int {

@@ -16,8 +16,8 @@ thread_local! {
     static OWED_SLEEP: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
-/// Records that SQLite's busy handler wants to sleep for `time`, without sleeping. Returns false if this thread is not inside a
-/// call that this library made to the busy handler. The caller must then do the sleep itself.
+/// Defers a sleep that SQLite's busy handler has requested: adds `time` to `OWED_SLEEP` and returns true at once. This works only
+/// while this library is calling the busy handler on this thread. Otherwise it returns false, and the caller must sleep itself.
 pub(super) fn defer_sleep(time: Duration) -> bool {
     let owed = OWED_SLEEP.get().map(|owed| owed + time);
     OWED_SLEEP.set(owed);

@@ -49,9 +49,9 @@ const READ_ONLY: Methods = Methods {
     ..IN_MEMORY
 };
 static READ_ONLY_METHODS: Methods = READ_ONLY;
-/// The I/O method table of a writable database file. The table declares version 2, because SQLite would otherwise ignore `PRAGMA
-/// journal_mode=WAL`, and an earlier journal_mode=OFF would stay in effect. With version 2, SQLite attempts the switch, finds no
-/// WAL, and falls back to a rollback journal.
+/// The I/O method table of a writable database file. It declares version 2 to handle `PRAGMA journal_mode=WAL`. With version 1,
+/// SQLite would ignore that PRAGMA, so an earlier journal_mode=OFF would stay in effect. With version 2, SQLite tries to switch
+/// to WAL mode, finds no WAL, and falls back to a rollback journal.
 static METHODS: Methods = Methods {
     version: 2,
     ..READ_ONLY
@@ -128,8 +128,8 @@ impl Inner {
         self.call(code::IOERR_WRITE, |file, host| file.sync(host).map(|()| code::OK))
     }
 
-    /// Fails if another VFS that wraps ours makes writing unsafe. That is the case if it does not forward xFileControl calls, or
-    /// if this database's journal could be mistaken for that of an ordinary database at the same path.
+    /// Fails if another VFS that wraps ours makes writing unsafe. Writing is unsafe if that VFS does not forward xFileControl
+    /// calls. It is also unsafe if this database's journal could be mistaken for that of an ordinary database at the same path.
     fn check_stack(&self) -> Result<()> {
         if !self.gets_controls {
             return Err(Error::invalid(

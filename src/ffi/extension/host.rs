@@ -117,7 +117,8 @@ impl Api {
     /// Wraps a pointer to `sqlite3_api_routines`.
     ///
     /// # Safety
-    /// `table` is what a SQLite has passed to an extension. Before 3.37 only `libversion_number` and `copy` may be called.
+    /// `table` is the pointer that SQLite passed to the extension's entry point. If that SQLite is older than 3.37, only
+    /// `libversion_number` and `copy` may be called.
     pub(super) unsafe fn new(table: *const c_void) -> Self {
         Self(table.cast())
     }

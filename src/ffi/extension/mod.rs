@@ -38,19 +38,24 @@ struct Vfs {
 /// Loads this library as an extension of the calling program's own SQLite, version 3.37 or later. SQLite calls it; see
 /// docs/using/extension.md.
 ///
-/// It registers the VFS "dqlitepy" as the default. Connections that are opened later use a replicated database if their file is a
-/// marker (a small file that names the cluster), or if their URI has the parameter vfs=dqlitepy, address or cluster. All other
-/// files work as before. Further calls do nothing, except that they make the VFS the default again after sqlite3_shutdown.
+/// It registers the VFS "dqlitepy" as the default. A connection that is opened afterwards uses a replicated database in two
+/// cases:
+///
+/// - Its database file is a marker, which is a small text file that names the cluster.
+/// - Its URI has one of the parameters `vfs=dqlitepy`, `address` or `cluster`.
+///
+/// All other files work as before. Further calls of this function do nothing, except that they make the VFS the default again
+/// after sqlite3_shutdown.
 ///
 /// @param connection the sqlite3 connection that loads the extension; it may be closed afterwards
 /// @param message_out NULL, or receives the reason for a failure, which the caller frees with sqlite3_free
-/// @param api the host's sqlite3_api_routines
+/// @param api the sqlite3_api_routines table of the program's SQLite
 /// @note Does not block.
 /// @return SQLITE_OK (0) or SQLITE_ERROR (1)
 /// @since 0.2.0
 ///
 /// # Safety
-/// `api` is NULL or the table of a SQLite that stays loaded; `message_out` is NULL or writable.
+/// `api` is NULL or the function table of a SQLite library. That library must stay loaded. `message_out` is NULL or writable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn sqlite3_dqlitepy_init(
     connection: *mut c_void,

@@ -1,8 +1,9 @@
 //! Recognizes the journal and WAL file names of open replicated databases, so that these files are never accessed on disk.
 //!
 //! SQLite passes the same pointer for a given name each time, so names are matched by pointer address. A VFS stacked above ours
-//! may pass a copy, which is matched by its text instead. A copy never matches if an ordinary database exists on disk at the same
-//! path, because the copy may name that database's journal. This can happen when the replicated database is opened by URI.
+//! may pass a copy of the name. Such a copy is matched by its text instead. There is one exception: a replicated database that is
+//! opened by URI may have the same path as an ordinary database on disk. A copied name then never matches, because it may refer
+//! to the ordinary database's journal.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, OsStr, c_char};
@@ -18,8 +19,8 @@ use crate::net::fork::PerProcess;
 
 #[derive(Default)]
 struct Registry {
-    /// A map from the pointer address of each registered journal or WAL name to whether SQLite has passed that pointer to the
-    /// VFS.
+    /// The pointer addresses of the registered journal and WAL names. The value is true once SQLite has passed that pointer to
+    /// the VFS.
     addresses: BTreeMap<usize, bool>,
     /// The number of open replicated databases at each path.
     paths: BTreeMap<PathBuf, usize>,
@@ -52,8 +53,9 @@ impl Names {
     }
 
     /// Returns true if this database's journal cannot be told apart from the journal of an ordinary SQLite database at the same
-    /// path. The two names have the same text, so only their pointers differ, and another VFS in between may copy them. Call it
-    /// after SQLite's first read lock, which shows whether the names are copied.
+    /// path. The two journal names have the same text and differ only in their pointers. That difference is lost if a VFS above
+    /// ours copies the names. Call this method after SQLite has taken its first read lock. Only then is it known whether names
+    /// are copied.
     pub(super) fn is_ambiguous(&self) -> bool {
         let is_passed_by_address = REGISTRY.get().lock().addresses.get(&self.journal) == Some(&true);
         !is_passed_by_address && is_plain_database(&self.path)
@@ -81,8 +83,8 @@ pub(super) fn path_of(name: &CStr) -> &Path {
     Path::new(OsStr::from_bytes(name.to_bytes()))
 }
 
-/// Returns true if `name` is the journal or WAL of an open replicated database. If `name` is the very pointer that was registered
-/// when the database was opened, also records this fact for `Names::is_ambiguous`.
+/// Returns true if `name` is the journal or WAL of an open replicated database. If `name` is the same pointer that was registered
+/// when the database was opened, the name was not copied. The function records that for `Names::is_ambiguous`.
 ///
 /// # Safety
 /// `name` is NULL or NUL-terminated.
