@@ -1,4 +1,5 @@
-//! Keeps what the store needs to know about the other members: whether there are any, and whether all use file mode.
+//! Keeps what the store needs to know about the other members: whether there are any, and whether all of them keep their
+//! databases on disk.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,7 +13,7 @@ pub(super) struct Members {
     others: Vec<u64>,
     /// The ids of the members that, according to their last answer, store their databases on disk rather than in memory.
     in_files: BTreeSet<u64>,
-    /// Whether the last comparison found a member with a different checksum.
+    /// Whether this node's databases had a different checksum than another member's databases when they were last compared.
     pub(super) differs: bool,
     pub(super) mismatches: u64,
 }
@@ -32,8 +33,8 @@ impl Store {
         self.blocks.damage.has_peers.load(Relaxed)
     }
 
-    /// Records whether a member has reported that it stores its databases in files or in memory. The record is kept while the
-    /// member is down.
+    /// Records where `member` stores its databases, according to its own report: in files if `is_in_files` is true, otherwise in
+    /// memory. The record is kept while the member is down.
     pub(crate) fn note_mode(&self, member: u64, is_in_files: bool) {
         let in_files = &mut self.members.lock().in_files;
         match is_in_files {
@@ -42,8 +43,8 @@ impl Store {
         };
     }
 
-    /// Records whether the databases' checksum differed from another member's in the latest comparison. Returns true if the
-    /// mismatch is new, that is, if the previous comparison found none.
+    /// Records the result of comparing the checksum of this node's databases with the other members' checksums. `differs` is true
+    /// if there was a mismatch. Returns true if the mismatch is new, that is, if the previous comparison found none.
     pub(crate) fn note_comparison(&self, differs: bool) -> bool {
         let mut members = self.members.lock();
         let is_new = !std::mem::replace(&mut members.differs, differs) && differs;

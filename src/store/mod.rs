@@ -1,8 +1,8 @@
 //! Stores the pages of a node's databases, in memory or in a file (docs/internals/adr/0021).
 //!
 //! Every state of a database is a copy-on-write tree of hashed pages (`tree`). A reader, a snapshot, a backup or a transfer to
-//! another member holds a tree, which keeps exactly the pages that it needs. Files and other members are reached only through the
-//! traits `Disk` and `Peer`.
+//! another member holds such a tree. The tree keeps alive exactly the pages that its holder needs. Files and other members are
+//! reached only through the traits `Disk` and `Peer`.
 //!
 //! | files | job |
 //! | --- | --- |
@@ -76,8 +76,8 @@ pub(crate) struct FileMode {
     pub(crate) disk: Arc<dyn Disk>,
     /// The size in bytes of the page cache, and also of the tree node cache.
     pub(crate) cache: usize,
-    /// When this many bytes of changed pages are only in memory, applying log entries pauses until a checkpoint has written them
-    /// to disk. A checkpoint starts at half this size.
+    /// The limit, in bytes, for changed pages that are only in memory. At this limit, the store stops applying log entries until
+    /// a checkpoint has written the pages to disk. A checkpoint starts at half the limit.
     pub(crate) most_unsaved: usize,
 }
 
@@ -90,13 +90,14 @@ pub(crate) struct Store {
     unapplied: Mutex<unapplied::Unapplied>,
     /// The pages of a database that was never written.
     blank: Tree,
-    /// The number of changed pages that may be only in memory before applying log entries pauses (see `FileMode::most_unsaved`).
+    /// The limit for the number of changed pages that are only in memory. At this limit, the store pauses before it applies more
+    /// log entries (see `FileMode::most_unsaved`).
     most_unsaved: usize,
     last_id: AtomicU64,
-    /// Whether the databases are known to differ from the other members'.
+    /// Whether this node's databases are known to differ from the other members' copies.
     is_unsound: AtomicBool,
-    /// The log index that must be applied before reads resume, because a repair has put the databases ahead of the log. 0 if
-    /// none.
+    /// The log index that this node must apply before reads resume, or 0 if there is none. It is set when a repair installs a
+    /// copy of the databases that is newer than the last applied log entry.
     serves_from: AtomicU64,
 }
 
@@ -138,8 +139,10 @@ impl Store {
         self.blocks.file.is_some()
     }
 
-    /// Returns false while the databases must not be read: either they are known to differ from the other members' copies, or a
-    /// repair has replaced them with a copy that is newer than the last log entry that this node has applied.
+    /// Returns false while the databases must not be read. There are two such cases:
+    ///
+    /// * The databases are known to differ from the other members' copies.
+    /// * A repair has replaced them with a copy that is newer than this node's last applied log entry.
     pub(crate) fn is_sound(&self) -> bool {
         !self.is_unsound.load(Relaxed) && self.serves_from.load(Relaxed) == 0
     }
@@ -169,8 +172,8 @@ impl Store {
         database
     }
 
-    /// Estimates how many pages of a database with `size` pages are in memory at most. The result is below `size` only in file
-    /// storage mode, where the other pages are on disk.
+    /// Estimates the maximum number of in-memory pages for a database with `size` pages. The result can be below `size` only if
+    /// the store keeps its databases on disk.
     fn most_resident(&self, size: u32) -> usize {
         self.most_unsaved.min(size as usize)
     }
@@ -208,7 +211,8 @@ impl Store {
         self.catalog.lock().newest_checksum()
     }
 
-    /// Estimates the bytes of old page versions that stay in memory only for readers, snapshots and transfers to other members.
+    /// Estimates how many bytes of memory are used by old page versions that only readers, snapshots and transfers to other
+    /// members still need.
     pub(crate) fn surplus(&self) -> u64 {
         let catalog = self.catalog.lock();
         let current = match self.is_in_files() {

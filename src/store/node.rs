@@ -31,8 +31,8 @@ pub(super) enum Place {
     #[default]
     Hole,
     /// A page or tree node that is stored in the page file at block position `slot`. For a tree node, `check` is the checksum of
-    /// the block's bytes. `Entry::sum` is not enough, because it covers only page contents and would not reveal a damaged pointer
-    /// to a child.
+    /// the block's bytes. The sum of page hashes (`Entry::sum`) cannot replace `check`: it covers only page contents, and would
+    /// not reveal a damaged pointer to a child.
     Stored {
         slot: u32,
         check: u32,
@@ -96,8 +96,8 @@ pub(super) fn sum_of(children: &[Entry]) -> u64 {
     children.iter().fold(0, |sum, child| sum.wrapping_add(child.sum))
 }
 
-/// Encodes a node of the page tree into `block` as the child count and three 64-bit words per child, and returns the block's
-/// checksum. Each child must already be on disk, or be a hole (all zeros).
+/// Encodes a node of the page tree into `block`, and returns the block's checksum. The encoding is the number of children,
+/// followed by three 64-bit words per child. Each child must already be on disk, or be a hole (all zeros).
 pub(super) fn encode(children: &[Entry], block: &mut Page) -> u32 {
     block.fill(0);
     let words = children.iter().flat_map(Entry::words);

@@ -30,7 +30,7 @@ pub(super) mod question {
     pub(in crate::store) const PAGE: u64 = 6;
 }
 
-/// The flag in the response to a `CHECKSUM` request that says that this node keeps its databases on disk rather than in memory.
+/// A flag in the response to a `CHECKSUM` request. It is set if this node keeps its databases on disk rather than in memory.
 pub(super) const IN_FILES: u64 = 1;
 pub(super) const HAS_CHECKSUM: u64 = 2;
 
@@ -43,7 +43,7 @@ pub(crate) struct Offer {
     pub(crate) id: u64,
     index: u64,
     trees: Vec<(Name, Tree)>,
-    /// The total size in bytes of the databases that the other member can fetch.
+    /// The total size in bytes of the databases that this offer makes available to another member.
     pub(crate) total: u64,
     pub(crate) sent: AtomicU64,
     pub(crate) is_done: AtomicBool,
@@ -83,15 +83,15 @@ impl Store {
         self.offers.lock().retain(|offer| offer.id != id);
     }
 
-    /// Drops each offer (a state of all databases, kept for another member to fetch) that has had no request for `EXPIRY`, unless
-    /// other code on this node still holds a reference to it.
+    /// Drops the expired offers. An offer is a state of all databases, kept for another member to fetch. It expires after
+    /// `EXPIRY` without a request, unless other code on this node still holds a reference to it.
     pub(crate) fn withdraw_expired(&self) {
         let is_wanted = |offer: &Arc<Offer>| Arc::strong_count(offer) > 1 || offer.idle_time() < EXPIRY;
         self.offers.lock().retain(is_wanted);
     }
 
-    /// Converts `offer`, a fixed state of all databases, to a full Raft snapshot, for a member that cannot fetch individual
-    /// pages. Blocks, and loads all pages into memory.
+    /// Converts `offer` to a full Raft snapshot, for a member that cannot fetch individual pages. `offer` is a fixed state of all
+    /// databases. This call may block, and it loads all pages into memory.
     pub(crate) fn export_offer(&self, offer: &Offer) -> Result<Export> {
         Export::of_image(&self.blocks, &offer.trees.iter().cloned().collect::<Image>())
     }
@@ -167,8 +167,8 @@ impl Store {
     }
 }
 
-/// Reads a database's position in `offer` from the request, and returns that database's tree of pages. `offer` is the fixed state
-/// of all databases that another member is fetching.
+/// Returns the page tree of the database that a request asks for. `offer` is the fixed state of all databases that another member
+/// is fetching. The next word in `from` is the database's position in `offer`.
 fn tree_of(offer: &Offer, from: &mut Reader<'_>) -> Option<Tree> {
     offer.trees.get(from.half()? as usize).map(|(_, tree)| tree.clone())
 }
@@ -177,8 +177,8 @@ fn remaining_words(from: &mut Reader<'_>, most: usize) -> Option<Vec<u64>> {
     (from.0.len() <= 8 * most).then(|| std::iter::from_fn(|| from.word()).collect())
 }
 
-/// Answers a `SUMS` request, which names nodes of a database's page tree, with the checksums of each node's children. Returns
-/// None if the request is malformed.
+/// Answers a `SUMS` request. The request lists nodes of a database's page tree, and the response holds the checksums of each
+/// node's children. Returns None if the request is malformed.
 fn sums(offer: Arc<Offer>, from: &mut Reader<'_>) -> Option<Answer> {
     let (tree, height) = (tree_of(&offer, from)?, from.half()?);
     let positions = remaining_words(from, FANOUT).filter(|_| (1..=tree.height()).contains(&height))?;
@@ -193,7 +193,7 @@ fn sums(offer: Arc<Offer>, from: &mut Reader<'_>) -> Option<Answer> {
     }))
 }
 
-/// Answers a `PAGES` request with the contents of the requested pages. Returns None if it is malformed.
+/// Answers a `PAGES` request with the contents of the requested pages. Returns None if the request is malformed.
 fn pages(offer: Arc<Offer>, from: &mut Reader<'_>) -> Option<Answer> {
     let (tree, numbers) = (tree_of(&offer, from)?, remaining_words(from, PAGES_OF_ANSWER)?);
     Some(Answer::new(numbers.len() * PAGE_SIZE, move |blocks, out, wait| {

@@ -1,4 +1,4 @@
-//! Scans for damaged pages, installs repaired pages, and replaces databases that differ from the other members'.
+//! Scans for damaged pages, installs repaired pages, and replaces databases that differ from the other members' copies.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,7 +17,7 @@ pub(crate) type ScrubPosition = (Name, u32);
 
 impl Store {
     /// Verifies up to `pages` pages from `position` on, and reports damaged ones for repair. Returns the position to resume at,
-    /// or None at the end. Blocks.
+    /// or None at the end. May block on disk I/O.
     pub(crate) fn scrub(&self, position: Option<ScrubPosition>, mut pages: usize) -> Option<ScrubPosition> {
         let (start, first) = position.unwrap_or_else(|| (Name::default(), 1));
         let (access, mut page) = (Access::once(Wait::Disk), [0; PAGE_SIZE]);
@@ -44,12 +44,12 @@ impl Store {
         None
     }
 
-    /// Returns the pages that wait for a repair, each with whether an attempt has already failed.
+    /// Returns the pages that are waiting for a repair. The bool is true if an attempt to repair the page has already failed.
     pub(crate) fn damaged_pages(&self) -> Vec<(PageId, bool)> {
         self.blocks.damage.unrepaired()
     }
 
-    /// Returns the names of the databases that currently contain a damaged copy of this page. Blocks.
+    /// Returns the names of the databases that currently contain a damaged copy of this page. May block on disk I/O.
     pub(crate) fn databases_with(&self, (number, hash): PageId) -> Vec<Name> {
         let (blocks, mut page) = (&self.blocks, [0; PAGE_SIZE]);
         let mut is_damaged = |tree: &Tree| {

@@ -1,4 +1,5 @@
-//! Decides which slots of the page file may be written.
+//! Decides which slots of the page file may be written. The page file stores database pages and tree nodes in blocks. A *slot* is
+//! the position of one block.
 //!
 //! A block is never changed in place. Everything that refers to blocks holds a `Claim` on their slots: a snapshot on the disk, a
 //! reader's tree, a transfer in progress. A slot is free when no claim covers it.
@@ -137,7 +138,7 @@ impl Slots {
         Ok(slot)
     }
 
-    /// Frees the blocks (slots) of the page file that were reserved only by `Claim`s that have been dropped.
+    /// Frees the blocks (slots) of the page file that are no longer reserved, because all their `Claim`s have been dropped.
     pub(super) fn reclaim(&self) {
         let inner = &mut *self.0.lock();
         let mut taken = Bitmap::default();
@@ -150,7 +151,8 @@ impl Slots {
         (inner.taken, inner.first_free) = (taken, 0);
     }
 
-    /// Calls `discard` with the ranges of free slots that still take space, if there are at least `least` such slots.
+    /// Calls `discard` for each range of free blocks (slots) of the page file that still takes disk space. Does nothing if there
+    /// are fewer than `least` such blocks.
     pub(super) fn discard_idle(&self, least: usize, discard: impl Fn(Range<u32>)) {
         let mut inner = self.0.lock();
         if inner.idle.count() < least {

@@ -20,8 +20,8 @@ use super::slots::Claim;
 use super::tree::Tree;
 use crate::limits::tunable;
 
-/// The threshold of unused pages (64 MiB) at which the store reclaims disk space. It does so by taking an extra checkpoint, or by
-/// returning free blocks to the file system.
+/// The amount of unused disk space, in pages (64 MiB), at which the store reclaims that space. To reclaim it, the store takes an
+/// extra snapshot or returns free blocks to the file system.
 const MUCH: usize = 16 << 10;
 
 pub(super) const RETRY_AFTER_MS: usize = 250;
@@ -32,8 +32,8 @@ const KEPT: u32 = 2;
 #[derive(Default)]
 pub(super) struct Snapshots {
     work: Mutex<Work>,
-    /// For each snapshot file that refers to pages in the page file and may still exist, oldest first: the snapshot file's id,
-    /// and the reservation that keeps those pages from being overwritten.
+    /// The snapshot files that refer to pages in the page file and may still exist, oldest first. Each item holds the snapshot
+    /// file's id and a reservation that keeps its pages from being overwritten.
     retained: Mutex<Vec<(u64, Arc<Claim>)>>,
     /// Whether a snapshot is being written, or the last attempt to write one has failed.
     is_behind: AtomicBool,
@@ -44,11 +44,11 @@ pub(super) struct Snapshots {
 
 #[derive(Default)]
 struct Work {
-    /// The state of all databases that the snapshot in progress is saving, and the number of pages written since the previous
-    /// snapshot. None if no snapshot is in progress.
+    /// The databases that the snapshot in progress is saving, or None if no snapshot is in progress. The number counts the pages
+    /// written since the previous snapshot.
     saving: Option<(Image, usize)>,
-    /// The inner nodes of the page trees that the snapshot in progress has written, keyed by their position in the page file.
-    /// None until the snapshot's pages are durable.
+    /// The inner page tree nodes written by the snapshot in progress. The key is the node's position in the page file. None until
+    /// the snapshot's pages are durable.
     nodes: Option<HashMap<u32, Node>>,
     /// Whether the databases were repaired after the snapshot in progress began. If so, that snapshot may still refer to the
     /// damaged blocks.
@@ -56,20 +56,22 @@ struct Work {
     /// The databases of a snapshot that was loaded from disk or received from the leader. `restore` makes them the current ones.
     prepared: Option<Image>,
     last: Option<Checkpoint>,
-    /// The total page count of the databases in the last checkpoint.
+    /// The total page count of the databases in the last checkpoint (the last snapshot that uses the page file).
     last_pages: u64,
     failure: Option<(Fault, Instant)>,
 }
 
 impl Store {
-    /// Returns true if applying log entries must pause until a checkpoint has finished. `unsaved` is the number of changed pages
-    /// that are only in memory.
+    /// Returns true if the store must not apply log entries until a checkpoint has written the changed pages to disk. `unsaved`
+    /// is the number of changed pages that are only in memory.
     pub(super) fn waits_for_checkpoint(&self, unsaved: usize) -> bool {
         self.is_in_files() && unsaved >= self.most_unsaved && self.snapshots.is_behind.load(Relaxed)
     }
 
-    /// Checks whether new writes can be accepted. Fails with the last checkpoint's error if that checkpoint failed and at least
-    /// `most_unsaved / 2` changed pages are only in memory.
+    /// Checks whether new writes can be accepted. They are refused if both of these hold:
+    ///
+    /// * The last attempt to write the changed pages to disk (a checkpoint) failed. Its error is returned.
+    /// * At least `most_unsaved / 2` changed pages are only in memory.
     pub(crate) fn check_room(&self) -> Result<()> {
         if !self.is_in_files() || !self.snapshots.is_behind.load(Relaxed) {
             return Ok(());
@@ -79,8 +81,8 @@ impl Store {
         failure.filter(|_| is_full).map_or(Ok(()), |(fault, _)| Err(fault))
     }
 
-    /// Returns true if the store needs a snapshot, regardless of the log's length. If `is_idle` is true, reasons that can wait
-    /// also count, such as freeing disk space.
+    /// Returns true if the store needs a snapshot, regardless of the log's length. If `is_idle` is true, this includes snapshots
+    /// that are not urgent, such as one that would free disk space.
     pub(crate) fn wants_snapshot(&self, is_idle: bool) -> bool {
         let is_owed = is_idle && self.snapshots.owed.load(Relaxed) > 0;
         if !self.is_in_files() {
@@ -117,8 +119,8 @@ impl Store {
         self.snapshots.work.lock().is_outdated = true;
     }
 
-    /// Returns the content for the snapshot file `id`, from the state that `begin_snapshot` captured. In file mode it first
-    /// writes the changed pages to the page file, and blocks until they are durable.
+    /// Returns the content for the snapshot file `id`, from the state that `begin_snapshot` captured. If the databases are stored
+    /// on disk, it first writes the changed pages to the page file, and blocks until they are durable.
     pub(crate) fn write_snapshot(&self, id: u64) -> Result<Export> {
         let saving = self.snapshots.work.lock().saving.clone();
         let (image, _) = saving.ok_or(Fault::Malformed("the order of calls"))?;
@@ -158,7 +160,8 @@ impl Store {
         work.last = Some(checkpoint);
     }
 
-    /// Ends the snapshot in progress, whether it succeeded or not. In file mode this frees the memory of the saved pages.
+    /// Ends the snapshot in progress, whether it succeeded or not. If the databases are stored on disk, this frees the memory of
+    /// the saved pages.
     pub(crate) fn end_snapshot(&self) {
         let mut catalog = self.catalog.lock();
         let mut work = self.snapshots.work.lock();
@@ -202,8 +205,8 @@ impl Store {
         Ok(export)
     }
 
-    /// Keeps the blocks of an existing snapshot from being overwritten. Call it for every snapshot before the first write. Does
-    /// nothing for a snapshot that does not use the page file.
+    /// Keeps the blocks of an existing snapshot from being overwritten. Call it for every snapshot before the first write to the
+    /// page file. Does nothing for a snapshot that does not use the page file.
     pub(crate) fn retain(&self, id: u64, from: &mut dyn Read) {
         if format_of(from) == Ok(checkpoint::FORMAT)
             && let Ok(checkpoint) = record(from).and_then(|record| Checkpoint::read(&self.blocks, &record))
@@ -291,8 +294,8 @@ fn format_of(from: &mut dyn Read) -> Result<u64> {
     read.map(|()| u64::from_le_bytes(word))
 }
 
-/// Returns the whole content of a file-mode snapshot file. The caller has already read the format number from `from`, so this
-/// function puts that number back at the start of the result.
+/// Returns the whole content of a snapshot file whose pages are stored separately, in the page file. The caller has already read
+/// the format number from `from`, so this function puts that number back at the start of the result.
 fn record(from: &mut dyn Read) -> Result<Vec<u8>> {
     let mut record = checkpoint::FORMAT.to_le_bytes().to_vec();
     let read = from
@@ -311,7 +314,8 @@ fn open_checkpoint(disk: Arc<dyn Disk>, from: &mut dyn Read) -> Result<(Blocks, 
     Ok((blocks, checkpoint))
 }
 
-/// Validates a checkpoint offline, with the same checks as at startup. `from` must be positioned after the format number.
+/// Validates a checkpoint offline, with the same checks as at startup. A checkpoint is a snapshot whose pages are stored in the
+/// page file on `disk`. `from` reads the snapshot file, and must be positioned after the format number.
 pub(crate) fn check_checkpoint(disk: Arc<dyn Disk>, from: &mut dyn Read) -> Result<()> {
     open_checkpoint(disk, from).map(drop)
 }

@@ -191,8 +191,8 @@ impl Tree {
     }
 
     /// Calls `visit` with the number and tree entry of each page from page `first` on, until `visit` returns false. Skips
-    /// subtrees for which `enters` returns false. An entry for pages of zeros (a hole) is passed to the callbacks with its
-    /// parent's `changed` field, the log index of the last change.
+    /// subtrees for which `enters` returns false. An entry's `changed` field is the log index of its last change. For a hole
+    /// (pages of zeros), the callbacks see the parent's value in that field.
     pub(super) fn walk(
         &self,
         (blocks, access): (&Blocks, Access),
@@ -224,8 +224,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Frees memory after a checkpoint. `saved` is the tree that the checkpoint has written to disk. Each subtree of `self` that
-    /// is equal in `saved` is replaced by a reference to the copy on disk.
+    /// Frees memory after a checkpoint has written the tree `saved` to disk. If a subtree of `self` equals the corresponding
+    /// subtree of `saved`, it is replaced by a reference to the copy on disk.
     ///
     /// `nodes` holds the tree nodes that this checkpoint wrote, keyed by their position in the page file. The comparison descends
     /// only into these nodes, because the rest of `saved` was already on disk before the checkpoint.
@@ -261,8 +261,8 @@ impl Tree {
     /// Makes the tree hold `claim`, a reservation that keeps on-disk blocks from being overwritten. Releases the tree's other
     /// reservations if `claim` covers every block that the tree uses.
     pub(super) fn renew_claims(&mut self, claim: &Arc<Claim>) {
-        /// Returns true if `slots`, a set of positions in the page file, includes every on-disk block of the subtree `entry`. The
-        /// children of an on-disk tree node are not checked, because a checkpoint always reserves a node with its whole subtree.
+        /// Returns true if every on-disk block of the subtree `entry` is in `slots`, a set of positions in the page file. The
+        /// children of an on-disk tree node are not checked, because a node is always reserved together with its whole subtree.
         fn is_within(entry: &Entry, slots: &Bitmap) -> bool {
             match &entry.place {
                 Place::Stored { slot, .. } => slots.has(*slot),

@@ -1,4 +1,5 @@
-//! Holds the pages that a transaction has written: in memory, and beyond `LARGE` pages in a temporary file.
+//! Holds the pages that a transaction has written. The first `LARGE` pages stay in memory. Further pages go to a temporary file
+//! if all members store their databases on disk.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -15,7 +16,7 @@ use crate::pages::{Field, Page};
 /// members store their databases on disk (file mode).
 const LARGE: usize = 2048;
 
-/// The number of pages that a transaction adds at a time to the shared count of uncommitted pages in memory.
+/// The step size, in pages, of the store's counter of uncommitted pages in memory. A transaction adds this many pages at a time.
 const COUNTED_AT_ONCE: usize = 64;
 
 pub(crate) fn is_large(pages: usize) -> bool {
@@ -26,7 +27,7 @@ pub(crate) fn is_large(pages: usize) -> bool {
 pub(super) struct Item {
     pub(super) number: u32,
     pub(super) hash: u64,
-    /// The page's content. None if the page is in the temporary file, at `slot`.
+    /// The page's content. None if the page was written to the transaction's temporary file instead, at position `slot`.
     pub(super) frame: Option<Frame>,
     slot: u32,
 }
@@ -50,8 +51,9 @@ pub(super) struct Written {
 }
 
 impl Written {
-    /// Stores `page`, whose page number is `number`, at position `at` of `items`, or appends it if `at` is the list's length. If
-    /// `spills` is true and the databases are kept on disk, the page's content goes to a temporary file instead of memory.
+    /// Stores `page` at position `at` of `items`, or appends it if `at` equals the length of `items`. `number` is its page
+    /// number. If `spills` is true and the databases are kept on disk, the page's content goes to a temporary file instead of
+    /// memory.
     pub(super) fn set(&mut self, blocks: &Blocks, at: usize, number: u32, page: &Page, spills: bool) -> Result<()> {
         self.items.try_reserve(1)?;
         let slot = at as u32;

@@ -65,7 +65,8 @@ pub(super) fn key_name(info: &[u8]) -> String {
     }
 }
 
-/// Returns true if this library can verify signatures of the public key `info`, the DER content of a SubjectPublicKeyInfo.
+/// Returns true if this library can verify signatures with the public key `info`. `info` is the DER content of a
+/// SubjectPublicKeyInfo.
 pub(super) fn is_supported_key(info: &[u8]) -> bool {
     match rsa_bits(info) {
         Some(bits) => (2048..=8192).contains(&bits),

@@ -75,7 +75,7 @@ struct Look {
 }
 
 impl Tls {
-    /// Loads the certificates and the key that the settings name. Fails if any of them is unusable.
+    /// Loads the certificates and the key specified in `settings`. Fails if any of them is unusable.
     pub(crate) fn new(settings: &Settings) -> Result<Arc<Self>> {
         let clients = settings.clients.iter().map(|pem| (Rights::Client, Pem::new(pem)));
         let sources = Sources {
@@ -190,8 +190,8 @@ impl Tls {
         }
     }
 
-    /// Switches to the newly `loaded` certificates and returns true. Logs the reason and returns false if loading failed, or if
-    /// the switch would give restricted clients the rights of cluster members.
+    /// Switches to the newly `loaded` certificates and returns true. If loading failed, logs the reason and returns false. Does
+    /// the same if the switch would give the rights of cluster members to peers that currently have fewer rights.
     fn replace(&self, loaded: Result<Arc<Loaded>>) -> bool {
         let checked = loaded.and_then(|loaded| match loaded.pools.promotes(&self.current().pools) {
             Some(rights) => Err(Error::invalid(format!(

@@ -70,8 +70,8 @@ fn unacceptable(refusal: &CertificateError, peer: &str) -> String {
     }
 }
 
-/// Returns a message for a certificate error that rustls has no variant for. `name` is the error's variant name in the `webpki`
-/// crate.
+/// Returns a message for a certificate error that has no variant of its own in rustls. `name` is the error's variant name in the
+/// `webpki` crate.
 fn flaw(name: &str) -> String {
     let known = match name {
         "CaUsedAsEndEntity" => {

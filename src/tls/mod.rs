@@ -1,6 +1,6 @@
-//! Implements mutual TLS without socket I/O (docs/operating/security.md). `net::Stream` does the I/O of outgoing connections. The
-//! I/O of an incoming connection is done first by the listener and then by the engine's event loop. A *pool* is a set of trusted
-//! certificates.
+//! Implements mutual TLS without socket I/O (docs/operating/security.md). `net::Stream` does the I/O of outgoing connections. For
+//! an incoming connection, the `listener` module does the I/O at first, and then dqlite's C event loop takes over. A *pool* is a
+//! set of trusted certificates.
 //!
 //! | file | holds |
 //! | --- | --- |
@@ -45,8 +45,9 @@ pub(crate) use fault::{Fault, Reason, Rights};
 pub(crate) use process::{of_process, set_for_process};
 pub(crate) use {configured::Tls, session::Session};
 
-/// The TLS session of an accepted connection. The engine's event loop uses it to read and write. The listener keeps a reference
-/// too, so that it can encrypt a final error response after the engine has closed its descriptor of the connection.
+/// The TLS session of an accepted connection. dqlite's C event loop uses it to read and write. The `listener` module, which
+/// accepted the connection, keeps a reference too. It can thus encrypt a final error response after the C code has closed its
+/// descriptor of the connection.
 pub(crate) type SharedSession = Arc<Mutex<Session>>;
 
 /// The first byte of every TLS connection. dqlite's plain protocol never begins with this byte, so it tells the two apart.
@@ -69,11 +70,11 @@ pub(crate) struct Settings {
     pub(crate) clients: Option<String>,
 }
 
-/// An additional set of certificates that a node trusts, and the limited rights that it grants.
+/// An additional set of certificates that a node trusts. Peers that are verified against this set get the limited `rights`.
 pub(crate) struct PoolSource {
     pub(crate) rights: Rights,
     /// The trusted certificates as PEM text, or the path of a PEM file.
     pub(crate) pem: String,
-    /// Whether the file that `pem` names may be missing at startup.
+    /// True if the file at the path `pem` may be missing at startup.
     pub(crate) is_optional: bool,
 }

@@ -121,7 +121,8 @@ pub(super) fn unix(moment: Moment) -> UnixTime {
     UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds))
 }
 
-/// Replaces two misleading errors from verifying the peer's certificate `own` with `UnknownIssuer`:
+/// Converts two misleading errors to `UnknownIssuer`. `error` is the result of verifying the peer's certificate `own`. The two
+/// errors are:
 ///
 /// * A bad signature. This usually means that `own` was signed by another cluster's CA that has the same name as our CA.
 /// * `CertificateError::Other` for a self-signed `own`. Adding `own` to the trusted set would make it pass, so the real problem

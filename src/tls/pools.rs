@@ -1,10 +1,10 @@
 //! Decides which rights a peer's certificate grants. There is one set of trusted certificates (a *pool*) for each level of
 //! rights.
 //!
-//! Several pools may accept the same certificate if their CAs share a root. The peer then gets the rights of the pool that needs
-//! the fewest of the peer's intermediate certificates to verify it. If several pools need equally few, the peer gets the lowest
-//! of their rights. Reordering the intermediates or adding extra ones can at most cause such a tie, so it cannot raise a peer's
-//! rights.
+//! Several pools may accept the same certificate if their CAs share a root. Each pool then needs some number of the peer's
+//! intermediate certificates to verify it. The pool with the smallest number determines the peer's rights. If several pools tie,
+//! the peer gets the lowest of their rights. Reordering the intermediates or adding extra ones can at most cause such a tie, so
+//! it cannot raise a peer's rights.
 
 use std::sync::Arc;
 
@@ -26,10 +26,12 @@ const MOST_INTERMEDIATES: usize = 6;
 #[derive(Debug)]
 pub(super) struct Pools {
     members: Pool,
-    /// The certificates in `members`, plus our own certificate chain. Used only for a peer that both `members` and one of
-    /// `others` accept: its rights then come from the set that lists the peer's certificate, or else from the one that needs the
-    /// fewest intermediate certificates to verify it. With our chain included, a peer signed by our own issuer needs no
-    /// intermediates, even if `members` holds only the root CA.
+    /// The certificates in `members`, plus our own certificate chain.
+    ///
+    /// This set is used only if both `members` and one of `others` accept a peer. The peer then gets the rights of the set that
+    /// contains its certificate. If no set contains it, the set that verifies it with the fewest intermediate certificates wins.
+    /// Our chain is included so that a peer signed by our own issuer needs no intermediates, even if `members` holds only the
+    /// root CA.
     near_members: Pool,
     /// The sets of trusted certificates for peers with fewer rights than members, in ascending order of rights. No set is empty.
     others: Vec<(Rights, Pool)>,
@@ -79,10 +81,11 @@ impl Pools {
         Ok(pools)
     }
 
-    /// Returns true if the single certificate in `authority` would match cluster members: it is this node's certificate, or it is
-    /// the CA that issued this node's member certificate. `own` is this node's certificate chain. The caller must not trust such
-    /// a certificate with restricted rights, because the members would then get only those rights from each other, and would
-    /// refuse each other's Raft connections.
+    /// Returns true if `authority` holds this node's certificate, or the CA that issued this node's member certificate.
+    /// `authority` holds a single certificate. `own` is this node's certificate chain.
+    ///
+    /// The caller must not trust such a certificate with restricted rights. The cluster members would then grant each other only
+    /// those rights, and would refuse each other's Raft connections.
     fn is_of_members(&self, own: &[CertificateDer<'_>], authority: &Pool) -> bool {
         let Some((own, rest)) = own.split_first() else {
             return false;
@@ -110,8 +113,9 @@ impl Pools {
         found.map(|(rights, _)| *rights)
     }
 
-    /// Checks whether replacing the trusted certificates `before` with `self` would raise restricted peers to the rights of
-    /// members. If so, returns those peers' previous rights.
+    /// Checks whether a change of the trusted certificates would give the rights of members to peers that had fewer rights.
+    /// `before` holds the old certificates and `self` the new ones. Returns the previous rights of such peers, or None if there
+    /// are none.
     pub(super) fn promotes(&self, before: &Self) -> Option<Rights> {
         let is_promoted =
             |authority| self.members.covers(authority) && !self.others.iter().any(|(_, pool)| pool.covers(authority));

@@ -28,8 +28,8 @@ pub(crate) enum Pem {
 }
 
 impl Pem {
-    /// Interprets `given` as inline content if it looks like a certificate or key and names no existing file, and otherwise as a
-    /// path.
+    /// Interprets `given` as inline content or as a path. It is inline content if it looks like a certificate or key and no file
+    /// exists at that path.
     pub(crate) fn new(given: &str) -> Self {
         if encoding::is_content(given) && !Path::new(given).exists() {
             Self::Text(given.to_owned().into())

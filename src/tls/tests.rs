@@ -9,7 +9,8 @@ use rcgen::ExtendedKeyUsagePurpose;
 use super::testing::{Authority, Pair, USUAL};
 use super::*;
 
-/// Exchanges bytes between two TLS sessions until neither has more to send. Returns the first error of (client, node).
+/// Exchanges bytes between two TLS sessions until neither has more to send. Returns the client's first error and the node's first
+/// error.
 fn talk(client: &mut Session, node: &mut Session) -> (Option<Fault>, Option<Fault>) {
     let (mut at_client, mut at_node) = (None, None);
     for _ in 0..10 {

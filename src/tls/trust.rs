@@ -27,7 +27,7 @@ pub(super) struct Accepted {
 pub(super) struct Expected {
     pub(super) pools: Arc<Pools>,
     /// The first DNS name in our own certificate. The peer's certificate must be valid either for the dialled host name or for
-    /// this name. This name is allowed because all members of a go-dqlite cluster present certificates with the same DNS name.
+    /// `own_name`. The latter is allowed because all members of a go-dqlite cluster present certificates with the same DNS name.
     pub(super) own_name: Option<ServerName<'static>>,
     pub(super) provider: Arc<CryptoProvider>,
 }

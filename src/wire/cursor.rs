@@ -151,7 +151,7 @@ pub(super) fn begin(kind: u8, schema: u8, out: &mut Vec<u8>) -> usize {
 }
 
 /// Fills in the length field of the message header at offset `start`. The message extends to the end of `out`. The caller must
-/// ensure that the message is not too long for the engine.
+/// ensure that the message is not too long for dqlite's C code.
 pub(super) fn finish(start: usize, out: &mut [u8]) {
     let words = (out.len() - start) / 8 - 1;
     let words = u32::try_from(words).unwrap_or(u32::MAX);

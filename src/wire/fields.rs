@@ -1,7 +1,7 @@
 //! Defines the field types used by the request definitions in `table.rs`.
 //!
-//! Each type has a wire layout and validates values from the network. Validation refuses every value that would make the engine
-//! abort, hang or misbehave. A request's field types therefore show all of its checks.
+//! Each type has a wire layout and validates values from the network. Validation refuses every value that would make dqlite's C
+//! code abort, hang or misbehave. To see all checks on a request, look at the types of its fields.
 
 use super::cursor::{Cursor, put_blob, put_text, put_u32, put_u64};
 use super::params::Params;
@@ -85,7 +85,7 @@ impl<'a> Field<'a> for Blob {
     }
 }
 
-/// Defines a `Field` type encoded like `$base` that also runs `$check` when decoding.
+/// Defines a `Field` type with the same encoding as `$base`. The new type also runs `$check` on each decoded value.
 macro_rules! stricter {
     ($(#[$doc:meta])* $kind:ident: $base:ident $(at schema $schema:literal)?, $value:ident => $check:block) => {
         $(#[$doc])*
@@ -138,12 +138,12 @@ stricter! {
 /// The maximum length of a database name in OPEN, in bytes.
 const LONGEST_NAME: usize = 200;
 
-/// Suffixes that a database name must not have, because the engine would mistake it for another database's WAL or journal.
+/// Suffixes that a database name must not have. dqlite's C code would mistake such a database for another one's WAL or journal.
 pub(super) const ENDINGS: [&str; 2] = ["-wal", "-journal"];
 
 stricter! {
     /// The name of a database to open. `/`, `:` and `?` are refused because the name becomes part of file names and SQLite URIs.
-    /// The length is limited because the engine closes the connection if a name is nearly 512 bytes long. [protocol 5.1]
+    /// The length is limited because dqlite's C code closes the connection if a name is nearly 512 bytes long. [protocol 5.1]
     Database: Text, name => {
         if name.is_empty() || name.len() > LONGEST_NAME {
             return Err(Refused::new(ERROR, format!(
@@ -162,7 +162,7 @@ stricter! {
 }
 
 stricter! {
-    /// The response format that a CLUSTER request asks for. An unknown format is refused with code 1005, as in the engine.
+    /// The response format that a CLUSTER request asks for. An unknown format is refused with code 1005, as in dqlite's C code.
     /// [protocol 5.1]
     ClusterFormat: Word, format => {
         if format > 1 {
@@ -172,7 +172,7 @@ stricter! {
 }
 
 stricter! {
-    /// The response format that a DESCRIBE request asks for. An unknown format is refused, because it would make the engine
+    /// The response format that a DESCRIBE request asks for. An unknown format is refused, because it would make dqlite's C code
     /// abort. [protocol 5.1]
     DescribeFormat: Word, format => {
         if format != 0 {
@@ -181,8 +181,8 @@ stricter! {
     }
 }
 
-/// The role in an ASSIGN request. Unknown numbers are refused: the engine would treat them as stand-by, which could demote the
-/// cluster's only voter. [protocol 5]
+/// The role in an ASSIGN request. Unknown numbers are refused, because dqlite's C code would treat them as the non-voting role
+/// `StandBy`. That could demote the cluster's only voter. [protocol 5]
 pub(crate) struct RoleNumber;
 
 impl<'a> Field<'a> for RoleNumber {

@@ -4,7 +4,7 @@ use super::Header;
 use super::cursor::Malformed;
 use super::response::FILES;
 
-/// The maximum length of a file name. It equals the size of the engine's name buffer.
+/// The maximum length of a file name. It equals the size of the name buffer in dqlite's C code.
 const NAME: usize = 1024;
 
 /// Parses the body of FILES incrementally.
@@ -37,7 +37,7 @@ pub(crate) enum Piece<'a> {
 }
 
 impl Files {
-    /// Creates a parser, or returns None unless `header` belongs to a FILES response with schema 0.
+    /// Creates a parser. Returns None unless `header` belongs to a FILES response with layout version (`schema`) 0.
     pub(crate) fn new(header: Header) -> Option<Self> {
         (header.kind == FILES && header.schema == 0).then(|| Self {
             files: None,

@@ -1,7 +1,7 @@
-//! Checks that the Raft messages that nodes exchange after a CONNECT request are well-formed. [C src/raft/uv_encoding.c]
+//! Checks that Raft messages are well-formed. Nodes exchange these messages after a CONNECT request. [C src/raft/uv_encoding.c]
 //!
 //! A message has a preamble (8 bytes each for the type and the header's length) and a header. APPEND_ENTRIES and INSTALL_SNAPSHOT
-//! also have a payload. The engine trusts the lengths in a message, so they are checked here first.
+//! also have a payload. dqlite's C code trusts the lengths in a message, so they are checked here first.
 //! vendor/glue/raft/message_checks.c checks whether a message is valid in the node's current state.
 
 use super::cursor::{Cursor, Malformed};
@@ -26,14 +26,14 @@ const CHANGE: u16 = 3;
 /// of Raft log files.
 const LAST_INDEX: u64 = 1_000_000_000_000_000;
 
-/// The maximum number of members in a Raft configuration. It bounds the time that the engine spends comparing all pairs of
+/// The maximum number of members in a Raft configuration. It bounds the time that dqlite's C code spends comparing all pairs of
 /// members.
 const MOST_MEMBERS: u64 = 1000;
 
-/// The only page size that the engine supports, in bytes. [protocol 5.1]
+/// The only page size that dqlite's C code supports, in bytes. [protocol 5.1]
 const PAGE: u64 = 4096;
 
-/// Checks the header of a Raft message of type `kind`. An unknown type passes, because the engine then closes the connection
+/// Checks the header of a Raft message of type `kind`. An unknown type passes, because dqlite's C code then closes the connection
 /// itself.
 pub(crate) fn check_message(kind: u16, header: &[u8]) -> Result {
     let from = &mut Cursor::new(header);
@@ -210,8 +210,8 @@ fn check_frames(from: &mut Cursor<'_>) -> Result {
 }
 
 fn database(from: &mut Cursor<'_>) -> Result {
-    /// The maximum length of a database name, in bytes. It leaves room for a suffix that the engine appends, within the engine's
-    /// limit of 511 bytes for name and suffix together. [C src/vfs.c]
+    /// The maximum length of a database name, in bytes. dqlite's C code appends a suffix to the name, and allows 511 bytes for
+    /// both together. This limit leaves room for the suffix. [C src/vfs.c]
     const LONGEST: usize = 500;
     let name = from.text("a database's name")?;
     if name.is_empty() || name.len() > LONGEST || ENDINGS.iter().any(|ending| name.ends_with(ending.as_bytes())) {

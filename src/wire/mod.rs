@@ -1,12 +1,12 @@
 //! Encodes and decodes the protocol between a client and a node, without I/O.
 //!
-//! A connection starts with one word (8 bytes), the [`VERSION`]. After it every message is a
-//! [`Header`] of one word and a body of whole words, integers little-endian. The client sends a
-//! [`Request`] and reads the answer, a [`Response`], before it sends the next one.
+//! A connection starts with one word (8 bytes), the [`VERSION`]. After it every message is a [`Header`] of one word and a body of
+//! whole words. Integers are little-endian. The client sends a [`Request`] and reads the answer, a [`Response`], before it sends
+//! the next one.
 //!
 //! | file | holds |
 //! | --- | --- |
-//! | `table` | the definition of each request: type, name, schemas, fields, who may send it |
+//! | `table` | the definition of each request: type, name, layout versions, fields, who may send it |
 //! | `fields` | the field types that `table` uses, and their validation |
 //! | `request`, `params` | encoding requests, and checking those from the network |
 //! | `response`, `rows`, `files` | decoding answers |
@@ -72,8 +72,8 @@ pub(crate) const VERSION_LEGACY: u64 = 0x8610_4dd7_6043_3fe5;
 /// The size of a message header in bytes. [protocol 2]
 pub(crate) const HEADER_LEN: usize = 8;
 
-/// The maximum size of a request body that may reach the engine, in bytes. A body of 2 GiB would make the engine's 32-bit buffer
-/// size overflow to zero, and the engine would then loop forever. [protocol 11]
+/// The maximum size of a request body that may reach dqlite's C code, in bytes. A body of 2 GiB would make a 32-bit buffer size
+/// in that code overflow to zero. The code would then loop forever. [protocol 11]
 pub(crate) const MAX_REQUEST_BODY: u64 = (1 << 31) - 8;
 
 /// The header that precedes every body. [protocol 2]

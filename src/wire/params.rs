@@ -1,7 +1,7 @@
 //! Encodes and decodes the parameters of a statement, which the protocol calls a tuple. [protocol 4.1]
 //!
-//! A tuple is a count, one type code per value, padding, then the values. The count takes one byte in schema 0 and four bytes in
-//! schema 1. A request without parameters omits the tuple.
+//! A tuple is a count, one type code per value, padding, then the values. The count takes one byte in version 0 of the request's
+//! layout (schema 0), and four bytes in version 1. A request without parameters omits the tuple.
 
 use super::cursor::{Cursor, Malformed, pad, put_u32};
 use super::refused::{ERROR, Refused};

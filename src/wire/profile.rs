@@ -10,8 +10,8 @@ use super::table::Request;
 /// The magic value with which a client asks for the node's `Profile`. It is sent in the otherwise unused field of a LEADER
 /// request, and must match vendor/glue/connections/node_profile.c.
 const MARK: u64 = u64::from_le_bytes(*b"profile?");
-/// The magic value in a LEADER request that asks for the shared memory segment in which the node publishes its applied log index.
-/// [protocol 5.10]
+/// The magic value with which a LEADER request asks for the location of a shared memory segment. The node publishes its applied
+/// log index in that segment. [protocol 5.10]
 const SHARING_MARK: u64 = u64::from_le_bytes(*b"sharing?");
 
 const NEW: u64 = 1;
@@ -40,7 +40,8 @@ impl Profile {
         encode_marked(MARK, out);
     }
 
-    /// Appends a LEADER request that also asks for the shared memory segment in which the node publishes its applied log index.
+    /// Appends a LEADER request that also asks for the location of a shared memory segment. The node publishes its applied log
+    /// index in that segment.
     pub(crate) fn encode_location_request(out: &mut Vec<u8>) {
         encode_marked(SHARING_MARK, out);
     }

@@ -1,4 +1,4 @@
-//! Tests that all messages survive encoding and decoding, and that no bytes cause a panic.
+//! Tests that all messages survive encoding and decoding, and that arbitrary input never causes a panic.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -42,13 +42,13 @@ fn value() -> impl Strategy<Value = Owned> {
     ]
 }
 
-/// Generates values as they occur in rows, including UNIXTIME, which the engine sends but cannot bind.
+/// Generates values as they occur in rows. This includes UNIXTIME, which a node sends but cannot bind as a parameter.
 fn column() -> impl Strategy<Value = Owned> {
     prop_oneof![7 => value(), 1 => any::<i64>().prop_map(|n| Owned::Plain(Value::UnixTime(n)))]
 }
 
-/// Returns sample responses as (type, schema, body, expected `Debug` text). The bodies are encoded here independently of the
-/// decoder. [protocol 6]
+/// Returns sample responses as (type, layout version, body, expected `Debug` text). The bodies are encoded here independently of
+/// the decoder. [protocol 6]
 fn answers(n: u64, text: &[u8], entries: usize) -> Vec<(u8, u8, Vec<u8>, String)> {
     let string = [text, &vec![0; 8 - text.len() % 8]].concat();
     let word = |n: u64| n.to_le_bytes().to_vec();

@@ -1,4 +1,4 @@
-//! Defines the error for a request that must not reach the engine.
+//! Defines the error for a request that must not reach dqlite's C code.
 
 use super::cursor::Malformed;
 
@@ -6,13 +6,13 @@ use super::cursor::Malformed;
 pub(super) const ERROR: u64 = 1;
 /// SQLITE_PROTOCOL, the error code for a request that asks for an unknown response format. [protocol 8]
 pub(super) const PROTOCOL: u64 = 15;
-/// The engine's code for a request that it cannot parse. [protocol 8]
+/// dqlite's error code for a request that it cannot parse. [protocol 8]
 pub(super) const PARSE: u64 = 1005;
 
-/// The code and message of the FAILURE for a request that must not reach the engine.
+/// The code and message of the FAILURE response to a request that must not reach dqlite's C code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refused {
-    /// The error code. If the engine has a code for the same error, that code is used.
+    /// The error code. It matches upstream dqlite's code for the same error, if there is one.
     pub(crate) code: u64,
     pub(crate) message: String,
 }
@@ -25,8 +25,8 @@ impl Refused {
         }
     }
 
-    /// Creates the error for an unknown request type. The text is the same as the engine's, because other clients may match on
-    /// it.
+    /// Creates the error for an unknown request type. The text is the same as in dqlite's C code, because other clients may match
+    /// on it.
     pub(super) fn unknown_type() -> Self {
         Self::new(PARSE, "unrecognized request type")
     }

@@ -107,7 +107,7 @@ impl<'a> Request<'a> {
         LEAST + text + params.room()
     }
 
-    /// Decodes an untrusted request, and refuses it if it could harm the engine.
+    /// Decodes an untrusted request, and refuses it if it could harm dqlite's C code.
     pub(crate) fn decode(header: Header, body: &'a [u8]) -> Result<Self, Refused> {
         header.check_request()?;
         let name = request_name(header.kind);
@@ -125,14 +125,15 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Appends an EMPTY response, for requests that the listener answers itself.
+/// Appends an EMPTY response. The `listener` module uses it to answer a request without involving dqlite's C code.
 pub(crate) fn encode_empty(out: &mut Vec<u8>) {
     let start = begin(EMPTY, 0, out);
     put_u64(0, out);
     finish(start, out);
 }
 
-/// Appends a FAILURE response, for requests that the listener refuses. `message` is truncated at its first NUL.
+/// Appends a FAILURE response. The `listener` module uses it to refuse a request before dqlite's C code handles it. `message` is
+/// truncated at its first NUL.
 pub(crate) fn encode_failure(code: u64, message: &str, out: &mut Vec<u8>) {
     let text = message.split('\0').next().unwrap_or_default();
     let start = begin(FAILURE, 0, out);

@@ -109,13 +109,13 @@ pub(crate) struct Status<'a> {
     pub(crate) doubt: Option<Doubt<'a>>,
 }
 
-/// The state of a node that has suspended voting because it may have lost acknowledged log entries: the cause, and the members
-/// that it waits for.
+/// The state of a node that has suspended voting because it may have lost acknowledged log entries. It holds the cause, and the
+/// addresses of the members from which the node needs to hear before it votes again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Doubt<'a> {
     pub(crate) reason: &'a [u8],
-    /// True if the node waits for log entries from any one member in `addresses` before it votes again. False if it waits for a
-    /// reply from all of those members.
+    /// What the node needs before it votes again. If true, it needs log entries from one of the members in `addresses`. If false,
+    /// it needs a reply from each of them.
     pub(crate) awaits_entries: bool,
     pub(crate) addresses: Vec<&'a [u8]>,
 }
@@ -126,8 +126,8 @@ pub(crate) struct Doubt<'a> {
 pub(crate) struct Writer {
     pub(crate) id: u64,
     pub(crate) term: u64,
-    /// The leader's last applied log index when it assigned `id`. The connection's later writes have higher indexes, so a lookup
-    /// of their results can start here.
+    /// The leader's last applied log index when it assigned `id`. The connection's later writes have higher indexes, so a search
+    /// of the Raft log for their results can start at this index.
     pub(crate) since: u64,
     pub(crate) voters: u64,
 }
@@ -160,8 +160,8 @@ pub(crate) enum Response<'a> {
         /// for it and the leader supports that.
         writer: Option<Writer>,
     },
-    /// The statement is prepared. `tail` is the byte offset of the SQL after the first statement, and is present only in schema
-    /// 1.
+    /// The statement is prepared. `tail` is the byte offset of the SQL after the first statement. It is present only in version 1
+    /// of the response's layout (schema 1).
     Stmt {
         db: u32,
         id: u32,
@@ -218,7 +218,7 @@ pub(crate) enum Response<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Update<'a> {
     pub(crate) position: Position,
-    /// A log index at or after the database's last change, as of `position`.
+    /// A log index. No later entry, up to and including `position`, has changed the database.
     pub(crate) last_change: u64,
     /// The numbers of the changed pages, little-endian. None if the node does not know which pages changed.
     pub(crate) changed: Option<&'a [[u8; 8]]>,

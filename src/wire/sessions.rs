@@ -1,5 +1,5 @@
-//! Encodes and decodes the responses to SESSIONS and PROGRESS, and the client's process id and name in an OPEN request.
-//! [protocol 5.11]
+//! Encodes and decodes the responses to SESSIONS and PROGRESS requests. Also handles the process id and name that a client sends
+//! in an OPEN request. [protocol 5.11]
 
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ pub(crate) struct SessionInfo {
     pub(crate) id: u64,
     pub(crate) state: State,
     pub(crate) is_extension: bool,
-    /// The id of the session that holds the write lock for which this session is waiting, if any.
+    /// If this session is waiting for a write lock, the id of the session that holds the lock.
     pub(crate) waits_for: Option<u64>,
     /// The time since the client connected.
     pub(crate) connected: Duration,

@@ -1,7 +1,7 @@
-//! Defines the type, name, schema, fields and allowed senders of every request. [protocol 5]
+//! Defines the type, name, layout version (schema), fields and allowed senders of every request. [protocol 5]
 //!
-//! The encoder, the decoder, the listener's checks and the documentation of [`Request`] are generated from this table. Types from
-//! 200 on are extensions that only this library's nodes support.
+//! The encoder, the decoder, the checks on incoming requests and the documentation of [`Request`] are generated from this table.
+//! Types from 200 on are extensions that only this library's nodes support.
 
 use super::cursor::Cursor;
 use super::fields::{
@@ -25,7 +25,7 @@ pub(crate) struct Spec {
     pub(crate) client: bool,
     /// Whether the request changes the members, their roles or the leader.
     pub(crate) administers: bool,
-    /// The error code with which the engine refuses a request of this type that has an unsupported schema.
+    /// The error code that dqlite's C code returns if a request of this type has an unsupported layout version (schema).
     pub(super) bad_schema: u64,
 }
 

@@ -21,7 +21,8 @@ pub(crate) enum Value<'a> {
     Real(f64),
     Text(&'a [u8]),
     Blob(&'a [u8]),
-    /// An INTEGER from a column declared DATETIME, DATE or TIMESTAMP. It occurs only in rows, because the engine cannot bind it.
+    /// An INTEGER from a column declared DATETIME, DATE or TIMESTAMP. It occurs only in rows, because a node cannot bind it as a
+    /// parameter.
     UnixTime(i64),
     /// A TEXT or NULL from a column declared DATETIME, DATE or TIMESTAMP. NULL arrives as empty text. As a parameter, it is bound
     /// as TEXT.

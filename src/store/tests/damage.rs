@@ -18,8 +18,8 @@ impl Member {
         }
     }
 
-    /// Flips a bit in a random page or tree node of a database. Returns whether that block is in memory, or None if there is no
-    /// block.
+    /// Flips a bit in a random page or tree node of a database. Returns `Some(true)` if the bit was in memory and `Some(false)`
+    /// if it was on disk. Returns None if the chosen page or node cannot be damaged, for example because it was never written.
     fn flip(&self, name: &[u8]) -> Option<bool> {
         let (tree, bit) = (&self.store.image()[name], below(8 * PAGE_SIZE));
         let height = if chance(70) {

@@ -32,8 +32,8 @@ pub(super) struct Files {
     pub(super) fails_next_sync: bool,
     pub(super) has_failed_sync: bool,
     pub(super) syncs: usize,
-    /// For each disk request so far, the state in which a power loss at that moment would have left the directory. None if these
-    /// states are not being recorded.
+    /// One state of the directory for each disk request so far. Each state is the result of a simulated power loss at that
+    /// request. None if these states are not being recorded.
     pub(super) crashes: Option<Vec<Self>>,
 }
 
@@ -86,7 +86,7 @@ impl Files {
         self.unsynced.push((slot, block));
     }
 
-    /// Writes a snapshot file, and then keeps the last two, as raft does.
+    /// Writes a snapshot file, and then deletes all but the two newest snapshot files, as raft does.
     pub(super) fn add_snapshot(&mut self, snapshot: SnapshotFile) {
         self.snapshots.push(snapshot);
         self.end_request();

@@ -35,7 +35,8 @@ fn a_database_grows_beyond_the_lock_page_and_shrinks_again() {
     }
 }
 
-/// Returns a snapshot of a two-page database with a WAL. Each frame is (page number, content, database size or 0 if no commit).
+/// Returns a snapshot of a two-page database with a WAL. Each WAL frame is given as (page number, content, database size). The
+/// size is 0 unless the frame is a commit.
 fn snapshot_with_wal(frames: &[(u32, u64, u32)]) -> Vec<u8> {
     let mut wal = vec![0; 32];
     for (number, stamp, size) in frames {

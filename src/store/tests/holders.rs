@@ -24,7 +24,7 @@ pub(super) struct Holders {
 struct Backup {
     version: Version,
     stamps: Vec<Stamp>,
-    /// The database state that the backup in progress has yet to read, and its expected content.
+    /// The backup in progress, if any: the database state that it will copy, and the expected content of that state.
     running: Option<(Pin, Stamps)>,
 }
 
@@ -35,7 +35,8 @@ fn pages_in(from: &mut Reader<'_>) -> Vec<(u32, Stamp)> {
     pages.map(|(number, page)| (number, stamp_of(number, page))).collect()
 }
 
-/// Asserts that the pages a connection sees match `expected`. Checks only a sample of a large database.
+/// Reads pages through `connection`, and asserts that they match `expected`. Checks all non-zero pages, but only a random 5% of
+/// the pages that should be all zeros.
 pub(super) fn check_connection(connection: &mut Connection, expected: &[Stamp]) -> Result<()> {
     assert_eq!(connection.size() as usize, expected.len().max(1));
     let mut page = [0; PAGE_SIZE];
@@ -78,7 +79,8 @@ impl Backup {
 impl Member {
     pub(super) const KINDS_OF_VIEWS: usize = 5;
 
-    /// Opens a read snapshot of an existing database, and returns the closure that checks it. `kind` selects the type of reader.
+    /// Opens a read snapshot of an existing database, and returns a closure that checks the snapshot's pages against `log`.
+    /// `kind` selects the type of reader.
     pub(super) fn view(&self, kind: usize, database: usize, log: &Log) -> Check {
         let (name, all) = (NAMES[database], log.at(self.index()).after.clone());
         let expected = Rc::clone(&all[database]);
@@ -163,8 +165,8 @@ impl Member {
         backup.running = Some((self.store.pin(NAMES[database], backup.version).unwrap(), expected));
     }
 
-    /// Simulates the SQLite extension: rereads pages of the database version that the extension last saw, and asks which pages
-    /// have changed since. Checks both answers against `log`.
+    /// Simulates a client that uses this library as a SQLite extension. The client rereads pages of the database version that it
+    /// last saw, and asks which pages have changed since. Both answers are checked against `log`.
     pub(super) fn follow(&mut self, database: usize, log: &Log) {
         let (store, name) = (&self.store, NAMES[database]);
         let (lineage, oldest) = store.open_history(name).unwrap();

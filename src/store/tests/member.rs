@@ -1,4 +1,4 @@
-//! Simulates the engine for one store: starts it from a directory, applies the log, and takes snapshots.
+//! Simulates how dqlite's C code drives one store: starts the store from a directory, applies the log, and takes snapshots.
 
 use std::sync::Arc;
 
@@ -25,8 +25,8 @@ impl Limit for NoLimit {
     }
 }
 
-/// Runs `operation` in non-blocking mode, as the engine's event loop does. If `operation` would block, runs it again in blocking
-/// mode, as the engine's thread pool does.
+/// Runs `operation` in non-blocking mode, as dqlite's event loop does. If `operation` would block, runs it again in blocking
+/// mode, as dqlite's thread pool does.
 pub(super) fn patiently<T>(mut operation: impl FnMut(Wait) -> Result<T>) -> Result<T> {
     match operation(Wait::No) {
         Err(Fault::WouldBlock) => operation(Wait::Repair),
@@ -78,8 +78,8 @@ pub(super) struct Member {
     pub(super) store: Arc<Store>,
     pub(super) directory: Arc<Directory>,
     pub(super) applied: u64,
-    /// The log index of the copy with which `Store::replace` last replaced this member's databases. 0 if that has not happened
-    /// since the member started or installed a snapshot.
+    /// The log index of the last copy of the databases that `Store::replace` installed on this member. Starting the member or
+    /// installing a snapshot resets it to 0.
     pub(super) replaced: u64,
     pub(super) saving: Saving,
     pub(super) holders: Holders,
@@ -131,7 +131,8 @@ impl Member {
         self.applied.max(self.replaced)
     }
 
-    /// Applies the next log entry, `bytes`. `own` is the number of this member's pending transactions that the entry commits.
+    /// Applies the next log entry, `bytes`. `own` is the number of transactions in the entry that this member proposed itself and
+    /// still holds as uncommitted.
     pub(super) fn apply(&mut self, bytes: &[u8], term: u64, own: usize) {
         let (index, checksum, mut wait) = (self.applied + 1, self.store.checksum(), Wait::No);
         while !bytes.is_empty() {

@@ -1,4 +1,5 @@
-//! Copies one member's databases to another: as a whole snapshot, as differing pages, or as a repair.
+//! Copies one member's databases to another member. It sends a whole snapshot, sends only the pages that differ, or replaces the
+//! databases as a repair does.
 
 use super::member::{Member, bytes_of, joined};
 use super::model::{Log, below, chance, note};

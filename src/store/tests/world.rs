@@ -10,7 +10,8 @@ use crate::store::{Wait, snapshots};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Faults {
-    /// Full disks, failed syncs, and power losses. After a power loss a member restarts in either storage mode.
+    /// Full disks, failed syncs, and power losses. After a power loss a member restarts, and may keep its databases either in
+    /// memory or on disk.
     Ordinary,
     /// The faults of `Ordinary`, plus a simulated power loss at each disk request.
     Crashes,
@@ -25,7 +26,7 @@ pub(super) struct World {
     /// The page counts that databases are resized to. They are near the sizes at which a tree gains a level.
     pub(super) sizes: &'static [u32],
     faults: Faults,
-    /// The percentage of starts in file mode.
+    /// The probability, in percent, that a member keeps its databases on disk rather than in memory. It applies at each start.
     file_mode: usize,
 }
 

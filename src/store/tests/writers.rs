@@ -39,7 +39,8 @@ fn write(connection: &mut Connection, before: &[Stamp], writes: &Writes) -> Arc<
 }
 
 impl World {
-    /// Applies the newest log entry on the first member. `own` is the number of that member's pending transactions in the entry.
+    /// Applies the newest log entry on the first member. `own` is the number of transactions in the entry that this member
+    /// proposed itself and still holds as uncommitted.
     fn apply_own(&mut self, own: usize) {
         let entry = self.log.at(self.log.last());
         self.members[0].apply(&entry.bytes, entry.term, own);
@@ -50,7 +51,8 @@ impl World {
         Connection::open(&self.members[0].store, NAMES[database])
     }
 
-    /// Runs several transactions on top of each other. Each is then committed, alone or batched with others, or aborted.
+    /// Runs several transactions, each of which builds on the uncommitted result of the previous one. Each is then either aborted
+    /// or committed. A commit may batch several of them into one log entry.
     pub(super) fn write_own(&mut self, database: usize) {
         self.large.take_if(|large| large.database == database);
         let (mut pending, mut seen) = (VecDeque::new(), self.log.newest(database));

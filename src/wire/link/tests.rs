@@ -1,5 +1,5 @@
 //! Tests the validation of incoming Raft messages, with valid and malformed ones. `node::tests::link` sends the same messages to
-//! the engine.
+//! dqlite's C code.
 
 use super::*;
 
