@@ -94,7 +94,7 @@ impl Error {
         }
     }
 
-    /// Creates an error for a failure of the operating system, the engine or this library.
+    /// Creates an error for a failure of the operating system, dqlite's C code or this library.
     pub(crate) fn internal(message: impl Into<String>) -> Self {
         Self::new(Kind::Internal, message)
     }

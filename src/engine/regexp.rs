@@ -128,7 +128,7 @@ unsafe extern "C" fn regexp(context: *mut ffi::sqlite3_context, _: c_int, values
 /// Returns an SQL value as text, or None if it is NULL.
 ///
 /// # Safety
-/// `value` is an argument of the running function, and the result is not used after its end.
+/// `value` is an argument of the running function, and the result is not used after that function returns.
 unsafe fn text_of<'a>(value: *mut ffi::sqlite3_value) -> Option<&'a [u8]> {
     // SAFETY: the caller's promise. The size is read after the conversion, so it is that of the text.
     unsafe {

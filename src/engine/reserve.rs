@@ -39,8 +39,8 @@ pub(super) fn failures() -> u32 {
     unsafe { AtomicU32::from_ptr(&raw mut sys::glue_failed_allocations) }.load(Ordering::Relaxed)
 }
 
-/// Converts the engine's error message `reason` for a failed startup to an `Error`. Returns an out-of-memory error if an
-/// allocation failed during startup, because the engine often misreports that as a damaged file. `before` is the value of
+/// Builds the `Error` for a failed startup from `reason`, the message of dqlite's C code. If an allocation failed during startup,
+/// returns an out-of-memory error instead, because dqlite often misreports that failure as a damaged file. `before` is the value of
 /// `failures()` before startup.
 pub(super) fn explain_failed_start(reason: String, before: u32) -> Error {
     if failures() == before {

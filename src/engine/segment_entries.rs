@@ -138,7 +138,7 @@ pub(crate) fn differ(one: &[u8], other: &[u8]) -> bool {
 /// not delete it as a duplicate. vendor/glue/storage/storage_glue.h declares this function with hidden visibility.
 ///
 /// # Safety
-/// All three are NUL-terminated.
+/// All three arguments are NUL-terminated strings.
 // SAFETY: the C code does not define this name.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_segments_differ(dir: *const c_char, one: *const c_char, other: *const c_char) -> bool {
@@ -173,7 +173,7 @@ fn last_term(segment: &File) -> Option<u64> {
 /// Returns the term of the last entry in a finished log segment, or 0 if it cannot be read. storage_glue.h declares this function.
 ///
 /// # Safety
-/// Both are NUL-terminated.
+/// Both arguments are NUL-terminated strings.
 // SAFETY: the C code does not define this name.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_last_term_in(dir: *const c_char, segment: *const c_char) -> u64 {

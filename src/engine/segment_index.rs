@@ -13,7 +13,7 @@ use super::checksum::checksum;
 use super::segment_entries::word;
 use super::write_text;
 
-/// The position, within a segment file, of the checksum of the first batch's header.
+/// The bytes of a segment file that hold the header checksum of the first batch of entries.
 const CHECKSUM: Range<usize> = 8..12;
 /// The position, within a segment file, of the first batch's entry count.
 const COUNT: Range<usize> = 16..24;

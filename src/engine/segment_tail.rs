@@ -32,9 +32,9 @@ const FIRST_BATCH: usize = 8;
 const COUNT: Range<usize> = 25..28;
 /// The size of the header of a batch with one entry.
 const SHORTEST_HEADER: usize = 32;
-/// The maximum size in bytes of a batch of log entries for which the single-bit test is conclusive. That test classifies an
-/// unreadable batch as corrupt, rather than partly written, if flipping one bit makes its checksum match. A larger batch could
-/// match by chance, so it counts as corrupt only if it also has as many non-zero sectors as its header states.
+/// The largest batch of log entries, in bytes, for which a single flipped bit is enough evidence of corruption. An unreadable batch
+/// counts as corrupt, rather than partly written, if flipping one bit makes its checksum match. A larger batch could match by
+/// chance, so it must also have as many non-zero sectors as its header states.
 const SMALL: usize = 32 << 10;
 
 /// The cause of unreadable bytes at the end of the log. The values match C's `enum glue_tail`.
@@ -78,8 +78,8 @@ fn store_count(bytes: &mut [u8], at: usize) -> Option<()> {
 }
 
 /// Decides whether the unreadable bytes at the end of the log come from an interrupted write or from corruption. They start at
-/// offset `at` of `segment`, the last non-empty open segment. `has_counts` is true if this library wrote the segment, and so has
-/// recorded in the batch headers how many non-zero disk sectors each batch of entries has.
+/// offset `at` of `segment`, the last non-empty open segment. `has_counts` is true if this library wrote the segment. In that case
+/// each batch of entries after the first records its number of non-zero disk sectors in its header.
 pub(crate) fn judge(segment: &[u8], at: usize, has_counts: bool) -> Tail {
     let rest = segment.get(at..).unwrap_or_default();
     // A crash interrupts only the last write, which is one batch. It leaves the file's size, and the format valid or zero.
@@ -142,7 +142,8 @@ fn wrong_byte_of_header(batch: &[u8]) -> Option<usize> {
     bit.map(|bit| bit / 8)
 }
 
-/// Searches for a single flipped bit that explains the data's checksum mismatch, and returns the offset of the affected byte.
+/// Checks whether a single flipped bit explains why the data of `batch` fails its checksum. If so, returns the offset of the byte
+/// that holds that bit.
 fn wrong_byte_of_data(bytes: &[u8], batch: &Outline) -> Option<usize> {
     const CHECKSUM: usize = 4;
     let data = bytes.get(batch.data..batch.size)?;

@@ -1,4 +1,4 @@
-//! Logs failed snapshots, which the engine does not log itself. The submodule `schedule` decides when snapshots are taken.
+//! Logs failed snapshots, because dqlite's C code does not log them. The submodule `schedule` decides when snapshots are taken.
 
 mod schedule;
 

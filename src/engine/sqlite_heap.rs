@@ -1,7 +1,7 @@
 //! Tracks the memory that the embedded SQLite allocates, and fails a statement's allocation if it would exceed the memory limit.
 //!
 //! SQLite's own heap limit is unsuitable: it takes a global mutex for each allocation, and it would also refuse the allocations
-//! that the engine needs to apply committed transactions.
+//! that dqlite needs to apply committed transactions.
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
@@ -62,7 +62,8 @@ pub(super) fn begin_statement(statement: StatementMemory) {
     }
 }
 
-/// Removes this thread's allocation limit and returns the statement's accounting, or None if no limit was set.
+/// Removes this thread's allocation limit. Returns the memory counters of the statement that ran under the limit, or None if no
+/// limit was set.
 pub(super) fn end_statement() -> Option<StatementMemory> {
     let statement = STATEMENT.take()?;
     LIMITED_THREADS.fetch_sub(1, Relaxed);
@@ -128,8 +129,8 @@ unsafe fn header_of(block: *mut c_void) -> (*mut u64, u64) {
     }
 }
 
-/// Implements SQLite's `xMalloc`. In all the allocator's callbacks, SQLite passes only positive sizes and blocks from this
-/// allocator.
+/// Implements SQLite's `xMalloc`. Every size that SQLite passes to this allocator's callbacks is positive, and every block comes
+/// from this allocator.
 unsafe extern "C" fn allocate(size: c_int) -> *mut c_void {
     or_default(|| {
         let size = size.unsigned_abs();

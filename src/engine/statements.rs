@@ -4,8 +4,8 @@
 //! call, and uses a connection's state only while it holds the event loop's lock. This makes the references in the signatures
 //! sound.
 //!
-//! When an assertion fails in the engine's VFS, a longjmp exits the running SQLite call (vendor/glue/node/assertions.c). So no
-//! value with a destructor may be alive here or in `statements` while SQLite runs.
+//! When an assertion fails in dqlite's VFS, a longjmp exits the running SQLite call (vendor/glue/node/assertions.c). So no value
+//! with a destructor may be alive here or in `statements` while SQLite runs.
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int};
@@ -27,7 +27,8 @@ const USE_OF_STATISTICS: c_int = 0x800;
 
 type Statement = *mut ffi::sqlite3_stmt;
 
-/// The statement cache and analysis results of one connection. C sees it as the opaque `struct glue_statements`.
+/// Caches one connection's prepared statements, and records which statements are certain to finish quickly. C sees it as the opaque
+/// `struct glue_statements`.
 struct Statements {
     conn: Sqlite,
     bounds: Bounds,

@@ -1,4 +1,4 @@
-//! Defines what the engine reports about a node's Raft state, memory and pages.
+//! Defines what dqlite's C code reports about a node's Raft state, memory and pages.
 
 use crate::memory;
 use crate::pages::StoreFigures;

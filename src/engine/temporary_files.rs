@@ -57,7 +57,7 @@ impl Drop for Fallback {
     }
 }
 
-/// Wraps `xOpen` of SQLite's "unix" VFS, through which the engine opens its temporary files.
+/// Wraps `xOpen` of SQLite's "unix" VFS. The embedded SQLite opens its temporary files through that function.
 ///
 /// # Safety
 /// It is called once, before any thread uses SQLite.
@@ -124,8 +124,8 @@ fn open_in_fallback(open_as: impl Fn(*const c_char) -> c_int) -> bool {
     })
 }
 
-/// Returns a random temporary file name in `dir`. It begins with `tmp-`, because the engine deletes files with that prefix at
-/// startup, including any that a killed process left behind.
+/// Returns a random temporary file name in `dir`. It begins with `tmp-`, because dqlite deletes files with that prefix at startup,
+/// including any that a killed process left behind.
 fn file_name(dir: &Path) -> CString {
     let number = fork::random();
     let path = dir.join(format!("tmp-sqlite-{number:016x}"));

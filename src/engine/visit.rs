@@ -1,4 +1,4 @@
-//! Hands client connections to the engine, and lets the engine call Rust to validate their requests.
+//! Hands client connections to dqlite's C code, and lets that code call Rust to validate the clients' requests.
 
 pub(crate) mod shared_state;
 
@@ -39,12 +39,12 @@ pub(crate) enum Event<'a> {
     Body(&'a [u8]),
     /// The client has paused for longer than `Limits::pause` in the middle of a request.
     Paused,
-    /// The incomplete requests of all connections exceed `Limits::arriving`.
+    /// The total size of the partly received requests on all connections exceeds `Limits::arriving`.
     Flooded,
 }
 
-/// The request validator and access rights for the connection of a client in another process. The engine drops this value when it
-/// has finished with the connection.
+/// The request validator and access rights for the connection of a client in another process. dqlite's C code drops this value when
+/// it has finished with the connection.
 pub(crate) struct Check {
     /// The callback that validates each event, and returns false to close the connection. It runs on the event loop, so it must
     /// be quick.
@@ -87,8 +87,8 @@ unsafe extern "C" fn allows<F: PragmaFilter>(pragma: *const c_char, argument: *c
 }
 
 impl Engine {
-    /// Hands the connection of a client in another process to the engine. `first` holds the bytes already read from the socket.
-    /// They may contain at most one request, which the caller must have validated.
+    /// Hands a connection to dqlite's C code. The connection's client is in another process. `first` holds the bytes already read
+    /// from the socket. They may contain at most one request, which the caller must have validated.
     pub(crate) fn take(
         &self,
         socket: OwnedFd,
@@ -156,8 +156,8 @@ impl Engine {
     }
 }
 
-/// A fast path for an in-process connection. It passes requests to the engine on the caller's thread instead of through the
-/// socket. It is usable only while that connection exists.
+/// A fast path for an in-process connection. It passes requests to dqlite's C code on the caller's thread, bypassing the socket. It
+/// is usable only while that connection exists.
 pub(crate) struct Path {
     engine: Arc<Engine>,
     raw: NonNull<sys::glue_path>,
@@ -178,9 +178,9 @@ impl Path {
         })
     }
 
-    /// Passes one complete request to the engine. The connection must be idle. Returns the number of response bytes written to
-    /// `answer`; any remainder arrives on the socket. Returns None if the engine declined, in which case the caller must send the
-    /// request through the socket.
+    /// Passes one complete request to dqlite's C code. The connection must be idle. Returns the number of response bytes written to
+    /// `answer`; any remainder arrives on the socket. Returns None if the C code declines the request. The caller must then send it
+    /// through the socket.
     ///
     /// `socket` is the caller's end of the connection, and `sent` is the total number of bytes written to it so far.
     pub(crate) fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize> {
@@ -204,9 +204,9 @@ impl Path {
         asked.then_some(room)
     }
 
-    /// Returns the node's last applied log index without locking the engine. Returns None if the index may be outdated, in which
-    /// case the caller must send a request instead. If `needs_lease` is true, also returns None unless the node is the leader and
-    /// has a valid read lease.
+    /// Returns the node's last applied log index without taking the event loop's lock. Returns None if the index may be outdated,
+    /// in which case the caller must send a request instead. If `needs_lease` is true, also returns None unless the node is the
+    /// leader and holds a lease, during which no other leader can be elected.
     pub(crate) fn settled(&self, needs_lease: bool) -> Option<u64> {
         let node = self.engine.node.read();
         let Raw(raw) = (*node)?;
@@ -227,8 +227,8 @@ pub(super) fn millis(duration: Duration) -> c_uint {
     c_uint::try_from(duration.as_millis()).unwrap_or(c_uint::MAX)
 }
 
-/// Validates an event on a client's connection, such as the arrival of a request, by passing it from C to `Check::ask`. Returns
-/// false if the connection must be closed.
+/// The C code calls this for an event on a client's connection, such as the arrival of a request. `Check::ask` validates the event.
+/// Returns false if the connection must be closed.
 ///
 /// # Safety
 /// `data` came from `take` and has not been passed to `left`. The C code calls this function on one thread at a time. `bytes` are
@@ -259,7 +259,7 @@ pub(super) unsafe extern "C" fn check(
     catch_unwind(AssertUnwindSafe(|| (check.ask)(moment))).unwrap_or(false)
 }
 
-/// Frees a connection's `Check` when the engine has finished with the connection.
+/// Frees a connection's `Check` when dqlite's C code has finished with the connection.
 ///
 /// # Safety
 /// `data` came from `take`, and is not used again.

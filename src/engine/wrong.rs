@@ -14,7 +14,7 @@ unsafe extern "C" {
 const HEAP: c_int = 0;
 /// The `kind` argument that makes `dqlitepy_wrong` cause a deliberate data race, which a sanitizer must detect.
 const RACE: c_int = 1;
-/// The offset added to the `kind` argument to trigger the same bug in C instead of Rust (vendor/glue/node/sanitizer_check.c).
+/// Add this to `HEAP` or `RACE` to make `dqlitepy_wrong` cause that bug in C instead of Rust (vendor/glue/node/sanitizer_check.c).
 const C: c_int = 10;
 
 #[unsafe(no_mangle)]

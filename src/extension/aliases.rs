@@ -1,7 +1,7 @@
-//! Detects whether two marker files (text files that name a replicated database) on this host name the same database.
+//! Detects whether two markers on this host refer to the same database. A marker is a text file that names a replicated database.
 //!
-//! Different processes open markers at different times, so the path of the first marker opened for each database is saved in a
-//! small record file. Detection is best effort, because that file may be missing. A record is ignored if the marker at the saved
+//! Different processes open markers at different times. So a small record file for each database saves the path of the marker that
+//! was opened first. Detection is best effort, because that file may be missing. A record is ignored if the marker at the saved
 //! path no longer names the database.
 //!
 //! The `dqlitepy` CLI also compiles this file (shell/src/connect), so it uses only the standard library.
@@ -20,16 +20,15 @@ use super::marker::{self, Content};
 /// database). The cluster is not asked to confirm these values.
 pub(super) struct Target {
     database: String,
-    /// The addresses from the marker file (the text file that names the replicated database): that of this host's node if the
-    /// file configures one, or else those of the cluster's members, sorted.
+    /// The address of this host's node, if the marker file configures one. Otherwise the addresses of the cluster's members,
+    /// sorted. A marker is a text file that names a replicated database.
     addresses: Vec<String>,
     pub(super) dir: Option<PathBuf>,
 }
 
 impl Target {
-    /// Returns the identity of the database that the marker (a text file that stands in for a SQLite file) at `path` names.
-    /// Returns None if the marker has no address, or if it sets `alias = yes`, which allows it to name the same database as
-    /// another marker.
+    /// Identifies a database from the `content` of the marker at `path`. A marker is a text file that stands in for a SQLite file.
+    /// Returns None if the marker has no address or sets `alias = yes`. That setting lets several markers refer to one database.
     pub(super) fn of(path: &Path, content: &Content) -> Option<Self> {
         let addresses = content.get("address").or(content.get("cluster"))?.split(',');
         let mut addresses: Vec<String> = addresses.map(|address| address.trim().to_owned()).collect();
@@ -43,7 +42,7 @@ impl Target {
         })
     }
 
-    /// Returns true if `path` is a marker file (a text file that stands in for a replicated database) for this database.
+    /// Returns true if the file at `path` is a marker for this database. A marker is a text file that stands in for a SQLite file.
     pub(super) fn is_named_by(&self, path: &Path) -> bool {
         let other = marker::read(path).and_then(|content| Self::of(path, &content.ok()?));
         other.is_some_and(|other| {
@@ -57,8 +56,8 @@ impl Target {
         })
     }
 
-    /// Records on disk that the marker file (a text file that stands in for a SQLite file) at `path` names this database. Returns
-    /// a warning instead if another marker is already recorded for the database. `user` is this process's user id.
+    /// Records `path` on disk as this database's marker. A marker is a text file that stands in for a SQLite file. Returns a
+    /// warning instead if another marker is already recorded for the database. `user` is this process's user id.
     pub(super) fn record(&self, path: &Path, user: u32) -> Option<String> {
         let mut hasher = DefaultHasher::new();
         (&self.database, self.addresses.first()).hash(&mut hasher);
@@ -103,8 +102,8 @@ fn read(record: &Path) -> Option<PathBuf> {
     Some(OsString::from_vec(fs::read(record).ok()?).into())
 }
 
-/// Creates and returns the user's private directory in /tmp, or returns None if that path is not a directory owned by `user`. For
-/// each replicated database, the directory records the path of its marker (the text file that applications open in its place).
+/// Creates and returns the user's private directory in /tmp. Returns None if that path is not a directory owned by `user`. The
+/// directory records the path of each replicated database's marker. A marker is a text file that stands in for a SQLite file.
 fn private_folder(user: u32) -> Option<PathBuf> {
     // Not TMPDIR, which differs between the processes that have to find each other.
     let folder = PathBuf::from(format!("/tmp/dqlitepy-markers-{user}"));

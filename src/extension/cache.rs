@@ -12,9 +12,9 @@ const MOST_PAGES: usize = (64 << 20) / PAGE_SIZE;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct State {
     pub(super) position: Position,
-    /// The Raft log index of the last entry that may have changed the database, as of `position`.
+    /// A Raft log index. The database has not changed between this index and `position`.
     last_change: u64,
-    /// A counter that is incremented whenever the cache is reset because the cluster or its change history has a new id. Log
+    /// Counts the resets of the cache. The cache is reset when the cluster's id or a node's `Position::lineage` changes. Log
     /// indexes from different epochs are not comparable, because they may refer to different Raft logs.
     epoch: u64,
 }
@@ -25,8 +25,8 @@ impl State {
         self.epoch == other.epoch
     }
 
-    /// Returns a state with the log position and the last change of `update`, and with the `epoch` of `self`. Callers need it
-    /// because `Cache::learn` returns the newest known state, which may be newer than `update`.
+    /// Returns the database state that `update` describes, with the `epoch` of `self`. Call it on the result of `Cache::learn`,
+    /// which may be a newer state than the one in `update`.
     pub(super) fn back_at(self, update: &Update<'_>) -> Self {
         Self {
             position: update.position,
@@ -52,8 +52,9 @@ struct Entry {
 #[derive(Default)]
 pub(super) struct Cache {
     state: State,
-    /// The last `Position::lineage` received from the leader and from the local replica, indexed by `Source`. It is the random id
-    /// of that node's record of page changes. The cache is reset when the id changes, because the Raft log may be another one.
+    /// The last `Position::lineage` received from the leader and from the local replica, indexed by `Source`. Each node keeps a
+    /// record of page changes, and the lineage is that record's random id. A new id resets the cache, because the node may now have
+    /// a different Raft log.
     lineages: [u64; 2],
     /// The cached pages, indexed by page number. When the database shrinks, the pages beyond its new end are dropped. They could
     /// otherwise become stale unnoticed, because nodes would not report them as changed if the database grew again.
@@ -68,8 +69,9 @@ impl Cache {
         self.state
     }
 
-    /// Updates the page cache with `update`, which lists the pages changed since the database state `asked`. Returns the newest
-    /// database state that the cache knows. That state is newer than `update` if another thread has updated the cache meanwhile.
+    /// Applies `update` to the page cache. `update` lists the pages that have changed since the database state `asked`. Returns the
+    /// newest database state that the cache knows. If another thread has updated the cache meanwhile, that state can be newer than
+    /// the one in `update`.
     pub(super) fn learn(&mut self, asked: &State, source: Source, update: &Update<'_>) -> State {
         let (now, known) = (update.position, self.state);
         let lineage = std::mem::replace(&mut self.lineages[source as usize], now.lineage);

@@ -1,4 +1,4 @@
-//! Holds what a process's connections to one database share: the page cache and idle sessions.
+//! Holds the page cache and the idle sessions of a database. All of this process's connections to the database share them.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -130,7 +130,8 @@ impl Database {
         }
     }
 
-    /// Returns true on the first call only, so that the warning about members running older software is logged once per database.
+    /// Returns true on the first call only. The caller then warns if a member runs older software, so each database gets at most
+    /// one such warning.
     pub(super) fn should_look_for_older_members(&self) -> bool {
         !self.has_looked_for_older.swap(true, Ordering::Relaxed)
     }

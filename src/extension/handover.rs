@@ -92,7 +92,8 @@ impl Handover {
 
 impl Turn {
     /// Checks whether this writer may keep the write lock that it was just granted, and returns its guard if so. Returns None if
-    /// another write transaction on this host began before the node's last restart, and so must get the lock back first.
+    /// another write transaction on this host has been open since before the node's last restart. That transaction lost the lock in
+    /// the restart, and has priority.
     pub(super) fn confirm(mut self) -> Option<Self> {
         let Some(start) = self.handover.node_start() else {
             return Some(self);

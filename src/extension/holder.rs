@@ -1,4 +1,4 @@
-//! Names the process that runs this host's node, for error messages.
+//! Finds out which process runs this host's node, so that error messages can name it.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

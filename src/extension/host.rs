@@ -1,5 +1,5 @@
-//! Defines `Host`, through which the SQLite extension inspects the application's SQLite connection that has opened a replicated
-//! database. Also classifies the statement that this connection is running.
+//! Defines `Host`, the application's SQLite connection to a replicated database. The extension uses this trait to inspect the
+//! connection. This module also classifies the connection's running statement.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ impl Running<'_> {
     }
 }
 
-/// The expected access of the running statement to the database file, such as a read or a write.
+/// What the running statement is expected to do with the database file, such as read it or write it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Intent {
     Read,

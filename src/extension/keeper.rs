@@ -39,14 +39,14 @@ pub(super) struct Keeper {
     /// to start. None while that node starts for the first time.
     route: Mutex<Option<Result<Arc<Connector>>>>,
     decided: Condvar,
-    /// The number of times that `route`, this process's way of reaching the cluster, has been set. Sessions are recreated after
-    /// each change.
+    /// Counts how often the field `route` has been set. Each time, this process may reach the cluster in a new way, so sessions are
+    /// recreated.
     changes: AtomicU64,
-    /// The value of `changes` right after this process's node last stopped. Sessions created at a lower value still use the
-    /// stopped node.
+    /// The value of the counter `changes` right after this process's node last stopped. A session that was created while the
+    /// counter was lower still uses the stopped node.
     ended: AtomicU64,
-    /// The file locks with which the writers on this host keep their order when the node restarts in another process. Unset if
-    /// this process cannot open the data directory.
+    /// File locks that keep this host's write transactions in order when the node restarts in another process. Unset if this
+    /// process cannot open the data directory.
     handover: OnceLock<Arc<Handover>>,
     /// The error that prevents this process from running the configured node, if any.
     obstacle: OnceLock<Error>,
@@ -88,8 +88,8 @@ impl Keeper {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Returns true if this process's node has stopped since a given SQL session was created. Pass as `route` the value that
-    /// `Keeper::changes` returned when that session was created.
+    /// Returns true if this process's node has stopped since a given SQL session was created. `route` is the value of
+    /// `Keeper::changes` at the session's creation.
     pub(super) fn has_ended(&self, route: u64) -> bool {
         route < self.ended.load(Ordering::Acquire)
     }
@@ -111,8 +111,8 @@ impl Keeper {
         self.handover.get()
     }
 
-    /// Adds a hint to `error` if this host's node did not answer. The hint names the other process that runs the node. If there
-    /// is none, the hint says why this process cannot run the node.
+    /// Adds a hint to `error` if this host's node did not answer. If another process runs the node, the hint names that process.
+    /// Otherwise the hint says why this process cannot run the node.
     pub(super) fn explain(&self, error: Error) -> Error {
         let is_unanswered = matches!(
             error.kind(),
@@ -197,8 +197,8 @@ impl Keeper {
 
     /// Waits until this process gets the file lock on the data directory, and then keeps the node running. Never returns.
     ///
-    /// The directory's lock decides which process runs the node. The engine's own lock file cannot decide this, because the
-    /// engine binds the node's port before locking that file.
+    /// The directory's lock decides which process runs the node. dqlite's own lock file cannot decide this, because dqlite binds
+    /// the node's port before locking that file.
     fn keep(self: &Arc<Self>, node: &Node, directory: &File, client: &Arc<Connector>) {
         // Where directories cannot be locked, the processes compete for the engine's lock.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {
@@ -243,8 +243,8 @@ impl Keeper {
     }
 }
 
-/// A callback that makes the `Keeper` connect over the network as soon as the in-process node stops. A periodic check of whether
-/// the node runs could miss the stop, because other code in the process may start a new node between two checks.
+/// A callback that makes the `Keeper` connect over the network as soon as the in-process node stops. Polling the node's state could
+/// miss the stop, because other code in the process may start a new node between two checks.
 struct Fallback(Arc<Keeper>, Arc<Connector>);
 
 impl Wake for Fallback {

@@ -18,7 +18,7 @@ const BUSY: i32 = 5;
 /// The minimum time that one request to the leader should wait for the write lock. `next_waits` adds up the short sleeps that
 /// SQLite's busy handler requests until their sum reaches this value.
 const SHORTEST_WAIT: Duration = Duration::from_millis(30);
-/// The threshold above which the time taken to get the write lock suggests that other writers were queued for it.
+/// If getting the write lock takes longer than this, other writers were probably queued for it.
 const QUEUED: Duration = Duration::from_micros(200);
 
 /// The locking state of one connection.
@@ -28,8 +28,8 @@ pub(super) struct Locking {
     /// A checksum of the SQL text of the statement that began the current transaction, used to recognize a retry of that
     /// statement. None for a read-only statement in autocommit mode.
     opener: Option<u32>,
-    /// The checksum of the SQL statement that began the last transaction that failed with BUSY_SNAPSHOT. If the same statement
-    /// begins another transaction, that transaction counts as a retry and takes the write lock at its start.
+    /// When a transaction fails with BUSY_SNAPSHOT, this stores the checksum of the SQL statement that began it. If the same
+    /// statement begins another transaction, that transaction counts as a retry and takes the write lock at its start.
     outrun: Option<u32>,
     turn: Option<Turn>,
     patience: Patience,
@@ -100,7 +100,8 @@ impl Locking {
         locked.inspect_err(|error| self.outrun = self.opener.filter(|_| error.sqlite_code() == BUSY_SNAPSHOT))
     }
 
-    /// Withdraws the announcement of this connection's write transaction (see `Turn`). Call it after releasing the write lock.
+    /// Tells the other processes on this host that this connection's write transaction has ended (see `Turn`). Call it after
+    /// releasing the write lock.
     pub(super) fn end_turn(&mut self) {
         self.turn = None;
     }
@@ -145,8 +146,8 @@ struct Patience {
 }
 
 impl Patience {
-    /// Retries `attempt` while the write lock is busy. The sleeps that SQLite's busy handler requests are spent waiting in the
-    /// leader's lock queue instead. The application's busy timeout thus applies, and writers get the lock in arrival order.
+    /// Retries `attempt` while the write lock is busy. When SQLite's busy handler asks to sleep, the connection instead waits that
+    /// long in the leader's lock queue. The application's busy timeout thus applies, and writers get the lock in arrival order.
     fn run<T>(&mut self, host: &dyn Host, mut attempt: impl FnMut(Wait) -> Result<T>) -> Result<T> {
         let mut wait = Wait::default();
         if self.expects_queue {

@@ -22,8 +22,8 @@ use crate::node;
 static OPENED: Inherited<Arc<BTreeMap<Arc<Path>, Arc<Opened>>>> = Inherited::new();
 static CHANGING: PerProcess<Mutex<()>> = PerProcess::new();
 
-/// The settings that a marker file (a text file that names a replicated database) had when it was last opened, and the warnings
-/// that were logged then.
+/// The settings and the logged warnings from the last time that a marker was opened. A marker is a text file that names a
+/// replicated database.
 struct Opened {
     settings: Vec<(String, String)>,
     warning: String,
@@ -38,8 +38,8 @@ pub(crate) trait Opener {
     fn warn(&self, message: &str);
 }
 
-/// Returns the settings in the marker file (a text file that stands in for a replicated database) at `path`. Returns None if
-/// SQLite may open the path as an ordinary file.
+/// Returns the settings in the marker at `path`. A marker is a text file that names a replicated database. Returns None if SQLite
+/// may open the path as an ordinary file.
 pub(crate) fn look_up(path: &Path, opener: &dyn Opener) -> Option<Result<Settings>> {
     let size = match fs::metadata(path) {
         Ok(found) if found.is_file() => found.len(),
@@ -72,8 +72,8 @@ pub(crate) fn was_marker(path: &Path) -> bool {
     opened(path).is_some()
 }
 
-/// Returns the warnings that were logged when the marker file (a text file that names a replicated database) at `path` was
-/// opened, or an empty string.
+/// Returns the warnings that were logged when the marker at `path` was opened, or an empty string if there were none. A marker is a
+/// text file that names a replicated database.
 pub(crate) fn warning_about(path: &Path) -> String {
     opened(path).map(|it| it.warning.clone()).unwrap_or_default()
 }
@@ -166,9 +166,9 @@ fn check_dir(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Op
     Ok(None)
 }
 
-/// Checks whether another marker file on this host names the same database as the one at `path`. Fails if `path` is a copy of the
-/// marker at `origin`, and that marker still exists and names this database. Returns a warning instead if the two markers may
-/// share their database on purpose.
+/// Checks whether the marker at `path` shares its database with another marker on this host. A marker is a text file that names a
+/// replicated database. `origin` is the path at which this marker was first written. Fails if a marker for the same database still
+/// exists there, because `path` is then a copy. Returns a warning instead if the sharing may be intended.
 fn check_aliases(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Option<String>> {
     let Some(target) = Target::of(path, content) else {
         return Ok(None);

@@ -26,8 +26,8 @@ pub(super) struct Content {
     pub(super) doubts: Vec<(String, String)>,
     /// The path at which the marker file was originally written, if the file records it.
     pub(super) origin: Option<PathBuf>,
-    /// Whether this marker (a text file that names a replicated database) replaced an existing SQLite file, whose content became
-    /// the replicated database's initial content.
+    /// Whether this marker replaced an existing SQLite file. If so, the replicated database started with that file's content. A
+    /// marker is a text file that names a replicated database.
     pub(super) is_converted: bool,
 }
 
@@ -150,8 +150,8 @@ fn parse_lines(lines: &[(usize, &str)]) -> Parsed {
 
 /// Parses the text after `=` in a setting. Returns the unquoted value, and a description of any part that looks like a mistake.
 ///
-/// The suspicious part stays in the value, because libdqlitepy 0.2 kept it too, and may have created a database or directory with
-/// that part in its name.
+/// A part that looks like a mistake is not removed from the value. libdqlitepy 0.2 did not remove it either, so the name of an
+/// existing database or directory may contain it.
 pub(super) fn value_of(written: &str) -> Result<(&str, Option<&'static str>), &'static str> {
     const MIXED: &str =
         "has quotes or a comment, which would become a part of its value: give comments a line of their own";

@@ -19,8 +19,8 @@ pub(crate) enum Answer<'a> {
 
 /// The state of one connection's PRAGMAs.
 pub(crate) struct Pragmas {
-    /// The mode that `PRAGMA journal_mode` pretends is in effect: "wal" (the default) or "off". SQLite really keeps a rollback
-    /// journal in both cases. If None, the PRAGMA reports the real mode.
+    /// The pretended journal mode, which `PRAGMA journal_mode` reports: "wal" (the default) or "off". SQLite really keeps a
+    /// rollback journal in both cases. If None, the PRAGMA reports the real mode.
     shown_mode: Option<&'static str>,
 }
 

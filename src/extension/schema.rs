@@ -20,7 +20,7 @@ pub(super) struct Cookie {
     offset: u32,
     /// The last database version that the connection has seen.
     state: Option<State>,
-    /// The checksum of the schema table as of `state`, or None if the table could not be read.
+    /// The checksum of the schema table in the database version `state`, or None if the table could not be read.
     checksum: Option<u32>,
 }
 
@@ -34,9 +34,9 @@ impl Cookie {
         shown.wrapping_sub(self.offset)
     }
 
-    /// Records that this connection reads the database version `state`, which another connection has written. That version has
-    /// the schema cookie `stored` and `size` pages. If the database may have been replaced, and its schema or cookie differs,
-    /// raises the cookie that SQLite sees, so that SQLite reloads the schema.
+    /// Records that this connection now reads the database version `state`, written by another connection. In that version, the
+    /// schema cookie is `stored` and the page count is `size`. If the database may have been replaced, compares its schema and
+    /// cookie with the previous ones. If either differs, raises the cookie that SQLite sees, so that SQLite reloads the schema.
     pub(super) fn follow(&mut self, state: State, stored: u32, size: u32, read: ReadPage<'_>) -> Result<()> {
         let may_repeat = self.state.is_some_and(|seen| !seen.has_history_of(&state));
         if may_repeat || stored != self.stored || self.checksum.is_none() {

@@ -51,7 +51,7 @@ pub(super) struct NodeSettings {
     pub(super) sessions: Limits,
 }
 
-/// The settings with which a process reaches a cluster: its local node, the members' addresses and TLS.
+/// The settings for reaching a cluster: this host's node, the members' addresses and the TLS settings.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Cluster {
     pub(super) node: Option<NodeSettings>,

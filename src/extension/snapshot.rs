@@ -26,8 +26,8 @@ pub(super) struct Snapshot {
     pub(super) state: State,
     /// The database's size in pages, or 0 until page 1 has been read.
     size: u32,
-    /// The read-ahead state: the number of the page that follows the pages last fetched from the node, and how many pages were
-    /// fetched. If the next fetch starts at or just after that page, it asks for twice as many pages, up to `MOST_FETCHED`.
+    /// The read-ahead state: (the page number just past the last fetch from the node, the number of pages in that fetch). If the
+    /// next fetch starts at or just after that page number, it asks for twice as many pages, up to `MOST_FETCHED`.
     read_ahead: (u32, u32),
     /// The pages last fetched from the node, with the number of the first one. They are kept here only if the process's shared
     /// page cache has rejected them because the database has changed since this snapshot.

@@ -19,8 +19,8 @@ static MALLOC: Malloc = Malloc;
 /// The alignment that malloc guarantees. Larger alignments use an aligned allocation.
 const NATURAL: usize = 16;
 
-/// The size in bytes at which a growing buffer is given a capacity of at least `ROOM` bytes. Unused capacity takes no physical
-/// memory unless the application has called mlockall. `render::text` relies on this threshold to grow its buffer without copying.
+/// When a buffer grows to this many bytes, it gets a capacity of at least `ROOM` bytes. Unused capacity takes no physical memory
+/// unless the application has called mlockall. `render::text` relies on this threshold to grow its buffer without copying.
 const LARGE: usize = 1 << 20;
 
 /// The minimum capacity of a large buffer, in bytes. The value exceeds glibc's DEFAULT_MMAP_THRESHOLD_MAX, so glibc allocates the
@@ -28,7 +28,7 @@ const LARGE: usize = 1 << 20;
 const ROOM: usize = (32 << 20) + HUGE;
 
 /// The size of a huge page, in bytes. Large buffers use huge pages to save page faults, which take 5 ms per 10 MB with normal
-/// pages. One huge page replaces 512 normal pages, but its fault takes only as long as 25 of theirs.
+/// pages. One huge page replaces 512 normal pages, but a fault on it takes only as long as 25 normal page faults.
 const HUGE: usize = 2 << 20;
 
 // SAFETY: malloc, calloc, realloc and free keep the promises of GlobalAlloc for alignments up to NATURAL; beyond that
@@ -190,7 +190,7 @@ fn from_reserve(bytes: &[u8]) -> *mut c_char {
 }
 
 /// Returns the maximum capacity that a string of `size` bytes may keep when it is handed to the C caller. For a large string the
-/// result is `size` rounded up to whole huge pages, because freeing part of a huge page is too slow to be worth the memory.
+/// result is `size` rounded up to whole huge pages. Freeing part of a huge page would take too long for the memory that it saves.
 fn worth(size: usize) -> usize {
     const SHORT: usize = 128;
     if size < HUGE / 4 {

@@ -50,8 +50,8 @@ unsafe fn watched(
 /// @param path NUL-terminated UTF-8 path
 /// @param progress reports progress in bytes; may be NULL
 /// @param data passed to `progress`
-/// @note Blocks without an overall timeout, but fails when nothing arrives for the session's timeout. If the leader runs
-///   go-dqlite or some builds of libdqlitepy 0.2, it needs extra memory equal to the database's size, and can send at most 2 GiB.
+/// @note Blocks without an overall timeout, but fails if no data arrives within the session's timeout. A leader that runs go-dqlite
+///   or some builds of libdqlitepy 0.2 can send at most 2 GiB. Such a leader also needs extra memory equal to the database's size.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
 ///   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
@@ -82,9 +82,10 @@ pub const DQLITEPY_RESTORE_EMPTY_FIRST: c_uint = 2;
 
 /// Replaces the session's database with the complete content of a SQLite file.
 ///
-/// The file is checked first and never written. It may have virtual tables, statistics, and collations or modules that this
-/// library lacks. Other page sizes than 4096 are converted, and a WAL is merged, in a temporary copy beside the file. Other
-/// sessions see the old database or the new one, also if the leader fails; the restore then continues with the next leader.
+/// The file is checked first and never written. It may have virtual tables, statistics, and collations or modules that this library
+/// lacks. If the file has a WAL or its page size is not 4096, a temporary copy is made beside it. The WAL is merged and the page
+/// size is converted in that copy. Other sessions see the old database or the new one, even if the leader fails. After such a
+/// failure the restore continues with the next leader.
 ///
 /// A file of any size can be restored into a database without tables. A database with tables is replaced in one commit, which may
 /// exceed neither the leader's memory limit nor 480 MiB. These two limits do not apply if every member stores its databases on
@@ -103,11 +104,14 @@ pub const DQLITEPY_RESTORE_EMPTY_FIRST: c_uint = 2;
 /// @param data passed to `progress`
 /// @note Blocks without an overall timeout; each step has the session's timeout. Writers wait as for any transaction. The leader
 ///   needs about four times the size of a commit in free memory.
-/// @return as dqlitepy_session_dump; DQLITEPY_MISUSE also if a transaction is open, the database has tables and
-///   DQLITEPY_RESTORE_REPLACE is missing, or this process has locked the file through another SQLite; DQLITEPY_INVALID also
-///   if the file is empty, damaged or no database, `safety_copy` exists, or an older member could not start with the file's
-///   schema; DQLITEPY_SQL + 18 if the file is too large; DQLITEPY_UNKNOWN if the file may have been restored, or the
-///   database was emptied
+/// @return the codes of dqlitepy_session_dump, and also:
+///   DQLITEPY_MISUSE if a transaction is open, or this process has locked the file through another SQLite;
+///   DQLITEPY_MISUSE if the database has tables and DQLITEPY_RESTORE_REPLACE is missing;
+///   DQLITEPY_INVALID if the file is empty, damaged or not a database;
+///   DQLITEPY_INVALID if `safety_copy` exists;
+///   DQLITEPY_INVALID if a member that runs an older version would be unable to start with the file's schema;
+///   DQLITEPY_SQL + 18 if the file is too large;
+///   DQLITEPY_UNKNOWN if the file may have been restored, or the database was emptied but the file was not restored
 /// @since 0.2.0
 ///
 /// # Safety
@@ -159,10 +163,12 @@ pub unsafe extern "C" fn dqlitepy_session_restore(
 /// @param progress reports progress in rows; may be NULL
 /// @param data passed to `progress`
 /// @note Blocks without an overall timeout; each transaction has the session's timeout.
-/// @return as dqlitepy_session_dump; DQLITEPY_MISUSE also if a transaction is open, the database already has an object of the
-///   same name, or this process has locked the file through another SQLite; DQLITEPY_INVALID also if the file is damaged, is no
-///   database, or has virtual tables; DQLITEPY_UNKNOWN if the last transaction may have been applied, or in place of a code that
-///   means "nothing was changed" if earlier transactions stay committed
+/// @return the codes of dqlitepy_session_dump, and also:
+///   DQLITEPY_MISUSE if a transaction is open, or this process has locked the file through another SQLite;
+///   DQLITEPY_MISUSE if an object in the file has the same name as one in the database;
+///   DQLITEPY_INVALID if the file is damaged, is not a database, or has virtual tables;
+///   DQLITEPY_UNKNOWN if the last transaction may have been applied. If earlier transactions stay committed, this code also
+///   replaces any code that means "nothing was changed"
 /// @since 0.2.0
 ///
 /// # Safety
@@ -229,8 +235,8 @@ pub unsafe extern "C" fn dqlitepy_session_load_script(
 /// Executes a long SQL script as if each statement were passed to dqlitepy_session_exec, and reports how much has run.
 ///
 /// Unlike dqlitepy_session_load_script, it uses the session's own settings and transaction, and begins and ends no transaction.
-/// Inside a transaction, consecutive INSERT, REPLACE, UPDATE and DELETE statements share requests, which makes them several times
-/// faster. Result rows are discarded. The script ends at its first error.
+/// Inside a transaction, consecutive INSERT, REPLACE, UPDATE and DELETE statements are sent to the leader together, which makes
+/// them several times faster. Result rows are discarded. The script ends at its first error.
 ///
 /// @param session the session, whose other calls wait until the script is done
 /// @param sql UTF-8 without a NUL inside

@@ -2,7 +2,8 @@
 //!
 //! At startup a node loads the last snapshot and all later log entries into memory. To bound that memory, a new snapshot is due
 //! when their total size exceeds 120% of the database size plus some *slack*. Larger databases thus get rarer snapshots, so the
-//! average snapshot cost per write does not grow with the database. vendor/glue/storage/snapshot_rules.h declares the functions.
+//! average snapshot cost per write does not grow with the database. vendor/glue/storage/snapshot_rules.h declares the functions
+//! that C calls.
 
 use crate::engine::boundary::or_fail_node;
 
@@ -14,19 +15,19 @@ const SEGMENT: u64 = 8 * MB;
 /// The free space in bytes below which a log segment counts as full.
 const LAST_ROOM: u64 = MB / 4;
 
-/// The maximum slack in bytes. A new snapshot is due when `last snapshot + log > 1.2 * database size + slack`. Small databases
-/// get less slack, so that they start quickly.
+/// A new snapshot is due when `last snapshot + log > 1.2 * database size + slack`. This is the maximum of `slack`, in bytes. Small
+/// databases get less slack, so that they start quickly.
 const MOST_BASE: u64 = 32 * MB;
-/// The minimum slack in bytes; see `MOST_BASE`.
+/// The minimum slack in bytes. Slack is extra log growth that is allowed before a snapshot is due (see `MOST_BASE`).
 const LEAST_BASE: u64 = 4 * MB;
 
-/// A log with fewer entries than this replays quickly at startup, so it gets the maximum slack (`MOST_BASE`) before a snapshot is
-/// due.
+/// A log with fewer entries than this replays quickly at startup. Such a log may therefore grow by the largest margin (`MOST_BASE`)
+/// before a snapshot is due.
 const FEW_ENTRIES: u64 = 1024;
 
 /// A snapshot is always due once the log has this many bytes and is at least as large as the last snapshot, because a log loads
-/// more slowly than a snapshot. Insert-only workloads need this rule, because their databases grow as fast as the log. They never
-/// trigger the usual rule, which waits until snapshot and log together exceed 120% of the databases' size.
+/// more slowly than a snapshot. Insert-only workloads need this rule, because their databases grow as fast as the log. For them,
+/// snapshot and log together never exceed 120% of the databases' size, which is the usual trigger for a snapshot.
 const LEAST_GROWTH: u64 = 64 * MB;
 
 /// The sizes that decide whether a snapshot is due, in uncompressed bytes (`entries` is a count). `struct glue_sizes` in
@@ -61,8 +62,9 @@ impl Sizes {
         self.excess() >= self.allowed_excess().saturating_add(patience) || self.log >= self.snapshot.max(LEAST_GROWTH)
     }
 
-    /// Returns true if a snapshot is worth taking to free disk space. That is the case if the last snapshot plus the log, or the
-    /// older of the two snapshots that the directory keeps, is much larger than the databases are now.
+    /// Returns true if a snapshot is worth taking to free disk space. That is the case if the last snapshot plus the log is much
+    /// larger than the current databases. The directory keeps two snapshots, so it is also the case if the older one is much larger
+    /// than the databases.
     fn frees_disk(&self) -> bool {
         let has_halved = self.snapshot + self.log >= 2 * self.data + 2 * SEGMENT;
         let usual_older = self.data + self.data / 4 + self.data.min(MOST_BASE) + 2 * SEGMENT;

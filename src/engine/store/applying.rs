@@ -1,4 +1,4 @@
-//! Lets the engine open the store, apply log entries to it, and list its databases.
+//! Lets dqlite's C code open the page store, apply log entries to it, and list its databases.
 
 use std::ffi::{CString, c_char, c_void};
 use std::path::Path;
@@ -52,8 +52,8 @@ struct Effect {
     pages: u32,
 }
 
-/// Returns the node's storage as a raw `Arc` pointer, which `glue_store_close` releases, or NULL on failure. If `node` is NULL,
-/// as in benches/engine.rs, creates an in-memory store without a memory limit.
+/// Returns the node's storage as a raw `Arc` pointer, or NULL on failure. `glue_store_close` releases the pointer. If `node` is
+/// NULL, as in benches/engine.rs, creates an in-memory store without a memory limit.
 // SAFETY: the C code defines no function whose name begins with glue_store_.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_open(node: Option<&Callbacks>) -> *const Storage {

@@ -1,5 +1,6 @@
-//! Passes a leader's offer from the event loop to the thread that fetches pages, and passes the result back. An *offer* replaces
-//! a full snapshot: it names a state of the databases whose pages a lagging member can fetch from the leader.
+//! Helps a lagging member catch up. Instead of a full snapshot, the leader can send an *offer*, which names a version of the
+//! databases. The member then fetches that version's pages from the leader. This module passes the offer from the event loop to the
+//! thread that fetches the pages, and passes the result back.
 
 use std::ptr::NonNull;
 use std::slice;
@@ -22,22 +23,23 @@ pub(super) struct CatchUp {
 }
 
 impl Storage {
-    /// Returns the id of the leader's newest offer (a state of the databases that this lagging node can fetch instead of a
-    /// snapshot) and the leader's address. Returns None if there is no offer, or an earlier call has already returned it.
+    /// The leader can offer this lagging node a version of the databases to fetch instead of a snapshot. Returns the id of the
+    /// newest such offer, and the leader's address. Returns None if there is no offer, or an earlier call has already returned it.
     pub(crate) fn take_offer(&self) -> Option<(u64, String)> {
         let mut catch_up = self.catch_up.lock();
         let waits = catch_up.offer != 0 && !std::mem::replace(&mut catch_up.is_taken, true);
         waits.then(|| (catch_up.offer, catch_up.leader.clone()))
     }
 
-    /// Returns true if the engine is running and `offer` is still the id of the leader's newest offer (a state of the databases
-    /// that this lagging node can fetch instead of a snapshot).
+    /// Returns true if dqlite is running and `offer` is still the id of the leader's newest offer. An offer names a version of the
+    /// databases that this lagging node can fetch instead of a snapshot.
     pub(crate) fn wants_offer(&self, offer: u64) -> bool {
         self.catch_up.lock().offer == offer && !self.is_closed()
     }
 
-    /// Records the result of fetching the pages of `offer`, a state of the databases that the leader holds for this node. The
-    /// error `Fault::Refused` makes this node fail and stop. After any other error, the leader sends an offer again.
+    /// Records the result of fetching a version of the databases from the leader. `offer` is the id under which the leader offered
+    /// that version. The error `Fault::Refused` makes this node fail and stop. After any other error, the leader sends an offer
+    /// again.
     pub(crate) fn finish_offer(&self, offer: u64, result: Result<Image>) {
         let mut catch_up = self.catch_up.lock();
         if catch_up.offer == offer {

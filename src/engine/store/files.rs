@@ -1,4 +1,5 @@
-//! Reads and writes the page file `pages` and its temporary files, and finds the snapshots beside it.
+//! Reads and writes the file `pages`, which holds the databases' pages, and the temporary files of large transactions. Also finds
+//! the snapshots in the data directory.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
@@ -33,7 +34,8 @@ fn offset(slot: u32) -> u64 {
     (u64::from(slot) + 1) * PAGE_SIZE as u64
 }
 
-/// Returns true if the directory is in file mode: it has the page file, or a snapshot that needs it.
+/// Returns true if the data directory is in file mode, in which the databases' pages are kept on disk. That is the case if it has
+/// the file `pages`, or a snapshot that needs that file.
 pub(crate) fn is_in_file_mode(dir: &Path) -> bool {
     let is_checkpoint = |snapshot: &SnapshotFile| snapshot.format().is_ok_and(|format| format == CHECKPOINT_FORMAT);
     dir.join(PAGES).exists() || snapshots_in(dir).is_ok_and(|snapshots| snapshots.iter().any(is_checkpoint))
@@ -179,7 +181,7 @@ pub(crate) struct SnapshotFile {
     pub(super) path: PathBuf,
     pub(super) term: u64,
     pub(super) index: u64,
-    /// The ID in the file name, which orders snapshots with the same log index. The engine takes it from a clock.
+    /// The ID in the file name, which orders snapshots with the same log index. dqlite takes it from a clock.
     pub(super) id: u64,
 }
 

@@ -1,8 +1,8 @@
-//! Connects the page store (`crate::store`) to the engine, to SQLite and to the data directory.
+//! Connects the page store (`crate::store`) to dqlite's C code, to SQLite and to the data directory.
 //!
-//! vendor/glue/store/store_glue.h declares and documents the C functions of these files. It declares them as hidden, so the library
-//! does not export them. The glue passes only pointers that are valid for the call, which makes the references in their signatures
-//! sound.
+//! vendor/glue/store/store_glue.h declares and documents the `extern "C"` functions of this module and its submodules. It declares
+//! them as hidden, so the library does not export them. The C code passes only pointers that are valid for the call, so these
+//! functions can soundly take references.
 
 mod applying;
 mod catch_up;
@@ -50,14 +50,15 @@ pub(crate) struct Storage {
     pub(crate) store: Arc<Store>,
     pub(crate) budget: Budget,
     dir: PathBuf,
-    /// The page file. None in memory mode.
+    /// The file that holds the databases' pages. None if the node keeps them in memory.
     file: Option<Arc<PageFile>>,
     /// The log index and term of the snapshot that was loaded or received and is about to be restored.
     prepared: Mutex<(u64, u64)>,
     catch_up: Mutex<catch_up::CatchUp>,
     /// When a statement last had to wait for the disk, in seconds since the machine's boot. 0: never.
     last_miss: AtomicU64,
-    /// Whether the engine has stopped. The data directory must not be accessed afterwards, because another node may be using it.
+    /// Whether this node's dqlite instance has stopped. The data directory must not be accessed afterwards, because another node
+    /// may be using it.
     is_closed: AtomicBool,
 }
 

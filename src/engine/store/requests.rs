@@ -1,4 +1,4 @@
-//! Exports to the C glue the functions that answer requests for pages and check the pages that a client commits.
+//! Defines functions for the C glue code. They answer requests for pages, and check the pages that a client commits.
 
 use std::ffi::{CStr, c_char};
 use std::ptr::{self, NonNull};
@@ -97,7 +97,8 @@ extern "C" fn glue_store_report(storage: &Storage) -> Option<Box<Answer>> {
     or_default(|| Some(Box::new(storage.store.report(storage.budget.room()))))
 }
 
-/// Returns the answer to another member's REPLICA request, whose body has `size` bytes.
+/// Answers a REPLICA request, with which another member asks for this node's checksums or pages. `question` is the request's body,
+/// and has `size` bytes.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_answer(

@@ -1,4 +1,5 @@
-//! Moves snapshots between the store and the engine, which writes their files and sends them to members.
+//! Moves snapshots between the page store and dqlite's C code. The C code writes the snapshot files and sends snapshots to other
+//! members.
 
 use std::io::{self, Read};
 use std::ptr::{self, NonNull};
@@ -15,7 +16,7 @@ use crate::engine::snapshot_trailer::{self, Summed, Trailer};
 use crate::pages::{OFFER_FORMAT, offer_in};
 use crate::store::{CHECKPOINT_FORMAT, Export, Fault, Offer, Result};
 
-/// The size in bytes up to which pages that are adjacent in memory are merged into one `Piece`.
+/// Pages that are adjacent in memory are merged into one `Piece` until it reaches this size in bytes.
 const LARGEST_PIECE: usize = 1 << 20;
 
 const DAMAGED: Fault = Fault::Malformed("the snapshot");
@@ -33,8 +34,8 @@ struct Image {
     /// Owns the bytes that `pieces` point to.
     export: Export,
     pieces: Vec<Piece>,
-    /// The version of the databases that is kept for another member to fetch page by page, and the store that holds those pages.
-    /// Dropping this `Image` releases that version.
+    /// A version of the databases, and the store that holds its pages. The store keeps this version so that another member can
+    /// fetch it page by page. Dropping this `Image` releases the version.
     offer: Option<(Arc<Offer>, Arc<crate::store::Store>)>,
 }
 
@@ -122,9 +123,9 @@ impl Storage {
         Ok(())
     }
 
-    /// Prepares to restore the snapshot `bytes` from the leader, and returns the content for the local snapshot file. `bytes`
-    /// holds all pages, unless this node has already fetched them separately. In that case it holds only the id of the database
-    /// state (`Offer`) that they belong to.
+    /// Prepares to restore the snapshot `bytes` from the leader, and returns the content for the local snapshot file. `bytes` holds
+    /// either all pages, or only the id of a version of the databases (an `Offer`). In the second case, this node has already
+    /// fetched that version's pages.
     fn install(&self, bytes: &mut [u8], (index, term): (u64, u64), id: u64) -> Result<Export> {
         let image = match offer_in(bytes) {
             Some(offer) => self.take_fetched(offer).ok_or(DAMAGED)?,
@@ -134,7 +135,8 @@ impl Storage {
         self.store.install(image, id)
     }
 
-    /// Returns unused memory and disk space to the system. In memory mode it deletes the page file once no snapshot needs it.
+    /// Returns unused memory and disk space to the system. If the node keeps its databases in memory, also deletes a leftover
+    /// `pages` file once no snapshot needs it.
     pub(crate) fn release_space(&self) {
         self.store.release_space();
         // Large entries come and go on several threads, and each thread's heap would keep their memory.
@@ -159,7 +161,7 @@ impl Storage {
         self.is_closed.load(Relaxed)
     }
 
-    /// Stops all access to the data directory, and wakes the repair thread.
+    /// Stops all access to the data directory, and wakes the background thread that repairs damaged pages.
     pub(in crate::engine) fn close(&self) {
         self.is_closed.store(true, Relaxed);
         self.file.iter().for_each(|file| file.close());

@@ -1,4 +1,5 @@
-//! Holds the state of a database file that SQLite has open, and lets the engine fetch, check and abort its transactions.
+//! Holds the state of a database file that SQLite has open. Also lets dqlite's C code fetch, check and abort the transactions on
+//! that file.
 
 use std::ffi::{c_int, c_void};
 use std::ptr::NonNull;
@@ -19,22 +20,23 @@ use crate::store::{self, Connection, Fault, Result, Transaction, Wait};
 /// The number of pages between two memory checks of a growing transaction. A smaller transaction is checked only at its end.
 const PAGES_PER_CHECK: usize = 64;
 
-/// The number of seconds after a page cache miss during which further misses are expected. In this period, statements that cannot
-/// be interrupted and restarted run on a worker thread, so that their disk reads do not block the event loop.
+/// After a page cache miss, further misses are expected for this many seconds. During that time, a statement runs on a worker
+/// thread unless it can be interrupted and restarted. Its disk reads then do not block the event loop.
 const COLD_SECONDS: u64 = 10;
 
 /// These values choose what a statement does when a page is not in memory (`enum glue_patience` in store_glue.h):
 ///
-/// - `RESTARTS`: it is interrupted, and then restarts on a worker thread.
-/// - `MAY_WAIT`: it waits for the disk, and for the page's repair if the page is damaged.
-/// - `POLLS`: it retries the read without blocking.
-/// - Any other value: it waits for the disk only.
+/// - `RESTARTS`: the statement is interrupted, and then restarts on a worker thread.
+/// - `MAY_WAIT`: the statement waits for the disk, and for the page's repair if the page is damaged.
+/// - `POLLS`: the statement retries the read without blocking.
+/// - Any other value: the statement waits for the disk only.
 const RESTARTS: c_int = 0;
 const MAY_WAIT: c_int = 1;
 const POLLS: c_int = 2;
 
 unsafe extern "C" {
-    /// Returns how the connection's statement handles a page that is not in memory. Defined in vendor/glue/leader/disk_reads.c.
+    /// Returns a value such as `RESTARTS` that says what the connection's statement does when a page is not in memory. Defined in
+    /// vendor/glue/leader/disk_reads.c.
     fn glue_statement_must_wait(connection: *mut c_void) -> c_int;
 }
 
@@ -180,7 +182,7 @@ extern "C" fn glue_file_has_committed(file: &File) -> bool {
     or_fail_node(|| file.connection.has_committed())
 }
 
-/// The page numbers and pages of a committed transaction. Mirrors the engine's `struct vfsTransaction`.
+/// The page numbers and pages of a committed transaction. Mirrors dqlite's `struct vfsTransaction`.
 #[repr(C)]
 struct Polled {
     count: u32,
@@ -189,7 +191,7 @@ struct Polled {
 }
 
 /// Fills `polled` with the transaction's page numbers and page pointers. Returns false if memory is short. The arrays come from
-/// SQLite's allocator, because the engine frees them.
+/// SQLite's allocator, because dqlite's C code frees them.
 fn list(transaction: &Transaction, polled: &mut Polled) -> bool {
     let count = transaction.resident_pages().count().max(1);
     // SAFETY: both lists get room for `count` items, and are filled within it.

@@ -1,4 +1,4 @@
-//! Implements the VFS through which the engine's SQLite reads the page store.
+//! Implements the VFS through which this library's embedded SQLite reads the page store.
 //!
 //! A database is always in WAL mode, and each connection has a WAL of its own (see the `locks` module). SQLite never writes the
 //! database file, because pages reach the store only through the Raft log. SQLite's temporary files are ordinary files on disk.

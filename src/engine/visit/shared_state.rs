@@ -24,9 +24,9 @@ unsafe impl Send for Segment {}
 unsafe impl Sync for Segment {}
 
 impl Segment {
-    /// Attaches a node's shared memory for reading. The node has reported the arguments: the segment's `id`, a random `token`
-    /// stored in it, and its creator's uid `user`. Returns None if no segment matches all three, as happens if the node is on
-    /// another host or in another IPC namespace.
+    /// Attaches a node's shared memory for reading. All three arguments come from the node. `id` identifies the segment, `token` is
+    /// a random number stored in it, and `user` is its creator's uid. Returns None if no segment matches all three, as happens if
+    /// the node is on another host or in another IPC namespace.
     pub(crate) fn open(id: u64, token: u64, user: u64) -> Option<Self> {
         let id = c_int::try_from(id).ok()?;
         let mut status = MaybeUninit::<libc::shmid_ds>::zeroed();
