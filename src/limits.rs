@@ -12,7 +12,7 @@ pub(crate) const fn tunable(limit: usize) -> usize {
 
 #[cfg(test)]
 thread_local! {
-    /// The limit overrides of the unit test on this thread, as (default value, lowered value) pairs. `tunable` applies them.
+    /// The limits that the unit test on this thread has lowered, as (default value, lowered value) pairs. `tunable` applies them.
     pub(crate) static LOWERED: std::cell::RefCell<Vec<(usize, usize)>> = const { std::cell::RefCell::new(Vec::new()) };
 }
 
@@ -103,20 +103,20 @@ pub(crate) static START: Settable = Settable::new(30_000);
 /// The timeout for asking one node who the leader is. Without it, an unreachable host could use up the caller's whole timeout.
 pub(crate) const PROBE: Duration = Duration::from_secs(2);
 
-/// A short timeout for a node that should answer at once. For example, a leader search waits this long for the likeliest node
-/// before it asks all others.
+/// A short timeout for a node that should answer at once. For example, a client that searches for the leader first asks the most
+/// likely candidate. It waits this long before it asks all other nodes.
 pub(crate) const QUICK: Duration = Duration::from_millis(300);
 
-/// The interval at which a session checks for a leader change while it waits for a response. The interval is well below the 0.9 s
-/// that replacing an unreachable leader takes. Each check costs a few round trips.
+/// The interval at which a session checks for a leader change while it waits for a response. Replacing an unreachable leader
+/// takes 0.9 s, and the interval is well below that. Each check costs a few round trips.
 pub(crate) const LEADER_LOOK: Duration = Duration::from_millis(100);
 
-/// The maximum time that a local read waits for this node's replica to catch up. After that, the read is sent to the leader. The
-/// time allows several round trips but is shorter than an election.
+/// The maximum time that a read waits for this node's copy of the database to catch up. After that, the read is sent to the
+/// leader. This is long enough for several round trips but shorter than an election.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
 
-/// The idle timeout for polling the leader's commit index, which local reads need. A node stops polling this long after its last
-/// local read.
+/// How long a node keeps polling the leader's commit index after the last local read. A local read uses the node's own copy of
+/// the database, and needs that index.
 pub(crate) const READS_IDLE: Duration = Duration::from_secs(10);
 
 /// The maximum number of nodes that a leader search queries concurrently.
@@ -130,8 +130,9 @@ pub(crate) const CHANGE: Duration = Duration::from_secs(5);
 /// the leader stops anyway and lets the others hold an election.
 pub(crate) const GIVE_LEAD: Duration = Duration::from_millis(500);
 
-/// The maximum replication lag, in bytes, of a voter to which a stopping leader transfers leadership. With more lag the leader
-/// skips the transfer, because waiting for the voter to catch up would block writes for longer than an election (about 0.1 s).
+/// The maximum replication lag of a leader's successor, in bytes. A leader that stops transfers leadership to another voter, but
+/// skips the transfer if that voter lags by more than this. Waiting for the voter to catch up would block writes for longer than
+/// an election (about 0.1 s).
 pub(crate) const HEIR_LACKS: u64 = 1 << 20;
 
 /// The timeout for stopping a node.
@@ -149,19 +150,19 @@ pub(crate) const BLOCK_SIZE: std::ops::RangeInclusive<u32> = 512..=262_144;
 /// The minimum number of Raft log entries that must be retained after a snapshot has covered them.
 pub(crate) const TRAILING: u32 = 4;
 
-/// The longest database name, in bytes. The engine copies the name into a fixed buffer, and closes the connection
-/// without an error for a longer one.
+/// The maximum length of a database name, in bytes. The dqlite engine copies the name into a fixed buffer. If the name is too
+/// long, the engine closes the connection without an error.
 pub(crate) const DATABASE_NAME: usize = 200;
 
-/// Suffixes that a database name must not have. The engine would treat `a.db-wal` as the WAL of the database `a.db`.
+/// Suffixes that a database name must not have. The dqlite engine would treat `a.db-wal` as the WAL of the database `a.db`.
 pub(crate) const NO_DATABASE: [&str; 2] = ["-wal", "-journal"];
 
 /// The maximum size of a response, in bytes. A response of this size can hold two values of SQLite's maximum size. The limit is
 /// needed because a message header can announce up to 32 GiB.
 pub(crate) const RESPONSE: u64 = 2 << 30;
 
-/// The maximum number of idle sessions kept for reuse, per database. Concurrent reads and the SQLite extension use these
-/// sessions.
+/// The maximum number of idle sessions kept for reuse, per database. They serve the SQLite extension, and reads that arrive while
+/// the database's main session is busy.
 pub(crate) const SPARES: usize = 16;
 
 /// The maximum number of messages queued for the log callback. Further messages are dropped, and their count is logged.
@@ -176,28 +177,29 @@ pub(crate) const DIRECTORY_LOOK: Duration = Duration::from_secs(1);
 /// The timeout for delivering the queued log messages when the log callback is removed.
 pub(crate) const LOG_DRAIN: Duration = Duration::from_secs(1);
 
-/// The largest SQL value, in bytes. This is SQLite's default limit, which the engine keeps.
+/// The largest SQL value, in bytes. This is SQLite's default limit, which the dqlite engine keeps.
 pub(crate) const VALUE: u64 = 1_000_000_000;
 
-/// The maximum bytes of SQL and parameters in one request. The limit is just below 2 GiB, because the engine grows its read
-/// buffer by doubling a 32-bit size, which would overflow for a larger request.
+/// The maximum bytes of SQL and parameters in one request. The limit is just below 2 GiB, because the dqlite engine grows its
+/// read buffer by doubling a 32-bit size, which would overflow for a larger request.
 pub(crate) const REQUEST: u64 = (1 << 31) - (1 << 20);
 
 /// The number of unused prepared statements that a session caches. This is enough for a program's inner loop. Each statement
 /// costs the leader a few kilobytes.
 pub(crate) const CACHED_STATEMENTS: usize = 16;
 
-/// The maximum number of statements in one group commit; `GROUP_BYTES` limits their total SQL text. Larger groups would delay
-/// their callers and exceed the pipelining limits (see `PIPELINE`).
+/// The maximum number of statements in a group commit, which runs several callers' writes in one transaction. `GROUP_BYTES`
+/// limits their total SQL text. Larger groups would delay their callers and exceed the pipelining limits (see `PIPELINE`).
 pub(crate) const GROUP: usize = 64;
 pub(crate) const GROUP_BYTES: usize = PIPELINE_BYTES;
 
-/// The minimum time that a call must have left before its deadline to commit other callers' statements together with its own (a
-/// group commit). With less time left, the call runs only its own statement, because its deadline would apply to the others too.
+/// The minimum time that a call needs before its deadline to run a group commit. In a group commit, the call commits other
+/// callers' statements together with its own. With less time left, the call runs only its own statement, because its deadline
+/// would apply to the others too.
 pub(crate) const GROUP_TIME: Duration = Duration::from_secs(2);
 
-/// The extra time that a call waits for its result after its deadline, if another thread is already committing the call's
-/// statement in a group commit.
+/// The extra time that a call waits for its result after its deadline. It applies if another thread is already committing the
+/// call's statement together with its own (a group commit).
 pub(crate) const GROUP_GRACE: Duration = Duration::from_millis(100);
 
 /// The default timeout for retrying a statement while another session holds the write lock. It exceeds `BUSY_TIMEOUT_MS`.
@@ -214,14 +216,14 @@ pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(20);
 pub(crate) const PIPELINE: usize = 128;
 pub(crate) const PIPELINE_BYTES: usize = 64 << 10;
 
-/// The maximum bytes of values or SQL in one bulk request, which carries many statements or parameter sets. That is a few
-/// milliseconds of work for the leader.
+/// The maximum bytes of values or SQL in one bulk request, which carries many statements or parameter sets. A request of this
+/// size takes the leader a few milliseconds.
 pub(crate) const BULK_BYTES: usize = 64 << 10;
 /// The minimum number of parameter sets at which a batch is sent as a single bulk request. Smaller batches are faster with one
 /// request per set, because a bulk request always pays for a switch to the leader's thread pool.
 pub(crate) const BULK_SETS: usize = 16;
 
-/// The highest parameter number that the engine's SQLite allows.
+/// The highest parameter number that the dqlite engine's SQLite allows.
 pub(crate) const PARAMETERS: usize = 250_000;
 
 /// The size of each transaction when importing a file or script, in bytes. It is large enough to amortise the commit, and small
@@ -236,7 +238,7 @@ pub(crate) const LOAD_ROWS: usize = 4096;
 /// what breaks the connection.
 pub(crate) const REPEATS: u32 = 5;
 
-/// The shortest interval between two progress reports.
+/// The shortest interval between two calls of the progress callback of a long operation, such as a backup.
 pub(crate) const REPORT: Duration = Duration::from_millis(20);
 
 /// The default capacity of a request queue. A request occupies a slot until its result is polled. The capacity is enough to keep
@@ -247,8 +249,9 @@ pub(crate) const QUEUE_MOST: usize = 1 << 20;
 /// The maximum number of worker threads, shared by all request queues. Each busy session needs one.
 pub(crate) const QUEUE_THREADS: usize = 64;
 
-/// The maximum number of worker threads, including those for sessions inside a transaction. The limit exceeds `QUEUE_THREADS`, so
-/// that a session that holds the write lock still gets a thread to commit when all ordinary threads are waiting for that lock.
+/// The maximum number of worker threads when urgent requests are waiting. A request is urgent if its session is inside a
+/// transaction or is streaming rows. This limit exceeds `QUEUE_THREADS`, because that many threads may all be waiting for the
+/// write lock. The session that holds the lock then still needs a thread to commit.
 pub(crate) const QUEUE_THREADS_URGENT: usize = 256;
 
 /// The idle time after which a queue's thread exits.

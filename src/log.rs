@@ -31,8 +31,8 @@ pub(crate) enum Level {
 /// The log callback, which receives each message with its severity.
 pub(crate) type Sink = Box<dyn Fn(Level, &str) + Send + Sync>;
 
-/// A flag that is true if a log callback may be installed, for a fast check before logging. A forked child inherits the flag but
-/// not the callback.
+/// A fast check before logging: if this flag is false, no log callback is installed. It can be true without a callback, because a
+/// forked child inherits the flag but not the callback.
 static WANTED: AtomicBool = AtomicBool::new(false);
 
 static STATE: PerProcess<Mutex<State>> = PerProcess::new();
@@ -54,7 +54,8 @@ struct State {
     dropped: u64,
     /// Whether the log callback is running right now.
     calling: bool,
-    /// The number of `set` calls that are waiting for the old log callback to finish. New messages are discarded meanwhile.
+    /// The number of threads that are waiting in the function `set` for the old log callback to finish. New messages are
+    /// discarded meanwhile.
     ending: usize,
     /// Whether the thread that delivers messages is running. It exits when the log callback is removed.
     has_thread: bool,

@@ -20,18 +20,18 @@ fn session<T>(handle: dqlitepy_handle, call: impl FnOnce(&Arc<SharedSession>) ->
     call(&session).inspect_err(|error| session.note(error))
 }
 
-/// Opens a session on a running node: a connection to the leader with one database open, which is created if it does not
-/// exist.
+/// Opens a session on a running node. A session is a connection to the leader with one database open. The database is created if
+/// it does not exist.
 ///
-/// Each session has its own transaction, temporary tables and settings. A process may have any number of them. Calls of
-/// several threads on one session wait for each other. When the node is stopped or its handle is destroyed, its sessions
-/// end: running calls end as with dqlitepy_node_stop, later ones return DQLITEPY_SHUTDOWN.
+/// Each session has its own transaction, temporary tables and settings. A process may have any number of sessions. If several
+/// threads use one session, their calls run one at a time. When the node is stopped or its handle is destroyed, its sessions end.
+/// Running calls then end as described for dqlitepy_node_stop, and later calls return DQLITEPY_SHUTDOWN.
 ///
 /// @param node a running node
 /// @param db_name NUL-terminated UTF-8 name of 1 to 200 bytes, without '/', ':' and '?', that does not end with -wal or
 ///   -journal
 /// @param session_out receives the session, which the caller closes with dqlitepy_session_close; 0 on failure
-/// @note Blocks until the leader has answered, for the node's timeout at most, which is also the session's.
+/// @note Blocks until the leader has answered, for the node's timeout at most. The session uses the same timeout.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the node does not run), DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or DQLITEPY_INTERNAL
 /// @since 0.2.0
@@ -111,17 +111,19 @@ pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
 
 /// Executes any number of SQL statements. Result rows are discarded.
 ///
-/// Outside a transaction each statement is committed on its own: after an error the earlier ones stay applied. A
-/// statement outside a transaction that finds the database locked by another session is retried
-/// (dqlitepy_session_set_busy_timeout). If the leader changes during a statement outside a transaction, the call waits for
-/// the next leader and applies the statement exactly once.
+/// Outside a transaction, these rules apply:
+///
+/// - Each statement is committed on its own. After an error, the earlier statements stay applied.
+/// - If another session has locked the database, the statement is retried (see dqlitepy_session_set_busy_timeout).
+/// - If the leader changes during a statement, the call waits for the next leader and applies the statement exactly once.
 ///
 /// @param session the session
 /// @param sql UTF-8 without a NUL inside
 /// @param sql_size the length of `sql` in bytes; negative: `sql` ends with a NUL
-/// @param last_insert_id_out receives the rowid of the last INSERT or REPLACE, 0 without one or on failure; may be NULL
-/// @param rows_affected_out receives the number of rows that the last INSERT, REPLACE, UPDATE or DELETE changed, 0
-///   without one or on failure; may be NULL
+/// @param last_insert_id_out receives the rowid of the last INSERT or REPLACE; 0 if there was no such statement or on failure;
+///   may be NULL
+/// @param rows_affected_out receives the number of rows changed by the last INSERT, REPLACE, UPDATE or DELETE; 0 if there was no
+///   such statement or on failure; may be NULL
 /// @note Blocks until a majority has the change, for the session's timeout at most (dqlitepy_session_set_timeout).
 /// @return DQLITEPY_OK, DQLITEPY_SQL + SQLite's primary code, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (rows
 ///   of this session are still being read), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN,
@@ -225,14 +227,14 @@ pub unsafe extern "C" fn dqlitepy_session_prepare(
 
 /// Begins a transaction.
 ///
-/// The modes other than DQLITEPY_DEFERRED wait for the transaction of another session
-/// (dqlitepy_session_set_busy_timeout). A deferred transaction that writes after another session has written since its
-/// first read fails with DQLITEPY_SQL + 5 (extended code 517): begin it again.
+/// With DQLITEPY_IMMEDIATE or DQLITEPY_EXCLUSIVE, the call waits for another session's transaction to end (see
+/// dqlitepy_session_set_busy_timeout). In a deferred transaction, a write fails if another session has written since the
+/// transaction's first read. The code is DQLITEPY_SQL + 5 (extended code 517). Begin the transaction again in that case.
 ///
-/// In a local read mode (dqlitepy_session_set_read_mode) a transaction with DQLITEPY_READ_ONLY reads one snapshot of this node's
-/// own copy, without the leader. The node may end the transaction after 10 s with DQLITEPY_TRANSACTION_LOST, because newer
-/// changes accumulate in memory while the transaction is open. Writes in the transaction fail with DQLITEPY_SQL + 8. The
-/// equivalent SQL is BEGIN READ ONLY.
+/// dqlitepy_session_set_read_mode can let the node of this process answer reads. A DQLITEPY_READ_ONLY transaction then reads one
+/// snapshot of that node's own copy, without the leader. The node may end the transaction after 10 s with
+/// DQLITEPY_TRANSACTION_LOST, because newer changes accumulate in memory while the transaction is open. Writes in the transaction
+/// fail with DQLITEPY_SQL + 8. The SQL equivalent of DQLITEPY_READ_ONLY is BEGIN READ ONLY.
 ///
 /// @param session the session
 /// @param mode DQLITEPY_DEFERRED, DQLITEPY_IMMEDIATE, DQLITEPY_EXCLUSIVE or DQLITEPY_READ_ONLY
@@ -261,9 +263,10 @@ pub extern "C" fn dqlitepy_session_begin(session: dqlitepy_handle, mode: c_int) 
 ///
 /// @param session the session
 /// @note Blocks as dqlitepy_session_exec.
-/// @return DQLITEPY_OK: a majority has applied it. DQLITEPY_UNKNOWN: the outcome is unknown; call
-///   dqlitepy_session_rollback, then check before you repeat it. Any other code: it was not applied. After
-///   DQLITEPY_TRANSACTION_LOST call dqlitepy_session_rollback; after DQLITEPY_SQL + 5 (SQLITE_BUSY) commit again or roll back
+/// @return DQLITEPY_OK: a majority has applied the transaction. DQLITEPY_UNKNOWN: the outcome is unknown. Call
+///   dqlitepy_session_rollback, and check whether the transaction was applied before you repeat it. Any other code: the
+///   transaction was not applied. After DQLITEPY_TRANSACTION_LOST, call dqlitepy_session_rollback. After DQLITEPY_SQL + 5
+///   (SQLITE_BUSY), commit again or roll back
 /// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_commit(session: dqlitepy_handle) -> c_int {
@@ -300,8 +303,8 @@ pub unsafe extern "C" fn dqlitepy_session_savepoint(session: dqlitepy_handle, na
     })
 }
 
-/// Releases a savepoint and those set after it, and keeps their changes. Releasing the savepoint that began the
-/// transaction commits it.
+/// Releases a savepoint and all later savepoints, and keeps their changes. If the savepoint began the transaction, releasing it
+/// commits the transaction.
 ///
 /// @param session the session
 /// @param name as for dqlitepy_session_savepoint
@@ -339,7 +342,8 @@ pub unsafe extern "C" fn dqlitepy_session_rollback_to(session: dqlitepy_handle, 
     })
 }
 
-/// Tells whether the session is inside a transaction, including one that was lost and waits for its rollback.
+/// Tells whether the session is inside a transaction. A transaction that was lost (DQLITEPY_TRANSACTION_LOST) still counts until
+/// the caller rolls it back.
 ///
 /// @param session the session
 /// @param inside_out receives 1 or 0
@@ -358,11 +362,11 @@ pub unsafe extern "C" fn dqlitepy_session_in_transaction(session: dqlitepy_handl
     }))
 }
 
-/// Interrupts the call that another thread makes on the session, and rows that are being read.
+/// Interrupts another thread's running call on the session. It also interrupts the reading of rows.
 ///
-/// The call returns DQLITEPY_INTERRUPTED if nothing was changed, DQLITEPY_UNKNOWN if something may have been, and inside
-/// a transaction DQLITEPY_TRANSACTION_LOST, because the connection is closed; the next call opens a new one. A statement
-/// that runs on a node of this process stops at once.
+/// The interrupted call returns DQLITEPY_INTERRUPTED if nothing was changed, and DQLITEPY_UNKNOWN if something may have been
+/// changed. Inside a transaction it returns DQLITEPY_TRANSACTION_LOST, because the interruption closes the connection. The next
+/// call opens a new connection. A statement that runs on a node of this process stops at once.
 ///
 /// @param session the session
 /// @note Does not block.
@@ -385,8 +389,8 @@ pub extern "C" fn dqlitepy_session_set_timeout(session: dqlitepy_handle, msecs: 
     guard_always(|| self::session(session, |session| session.set_timeout(msecs)))
 }
 
-/// Sets how long a statement outside a transaction, or a BEGIN, is retried while other sessions lock the
-/// database.
+/// Sets how long the session keeps retrying while another session holds the database lock. The session retries BEGIN, and
+/// statements outside a transaction.
 ///
 /// In each attempt, the leader also waits for the lock before it reports that the database is locked
 /// (dqlitepy_node_set_busy_timeout). `PRAGMA busy_timeout` limits the total of the retries and the leader's waits. This function
@@ -407,12 +411,15 @@ pub extern "C" fn dqlitepy_session_set_busy_timeout(session: dqlitepy_handle, ms
 
 /// Sets the session's read mode, which decides whether the leader or the local node answers later reads.
 ///
-/// With DQLITEPY_READ_LINEARIZABLE and DQLITEPY_READ_BOUNDED the node of this process answers from its own copy of the database,
-/// even if it is not the leader. In every mode a session sees its own writes. Writes, transactions, and reads that depend on the
-/// connection (temporary tables, last_insert_rowid(), PRAGMA) still go to the leader. So does a read for which the local copy is
-/// not fresh enough, because the node has just started, is cut off, lags behind or is a spare (holds no data). With
-/// DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE. Sessions without a node in this process always read from the
-/// leader. docs/using/reads.md helps to choose a mode.
+/// With DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, the node of this process answers from its own copy of the database,
+/// even if it is not the leader. In every mode a session sees its own writes. Writes still go to the leader, and so do reads that
+/// depend on the connection (temporary tables, last_insert_rowid(), PRAGMA). Transactions also run on the leader, except for
+/// DQLITEPY_READ_ONLY ones (see dqlitepy_session_begin).
+///
+/// A read also goes to the leader if the local copy is not fresh enough. That happens when the node has just started, is cut off,
+/// lags behind or is a spare (holds no data). With DQLITEPY_READ_LOCAL_ONLY such a read returns DQLITEPY_STALE instead.
+///
+/// Sessions without a node in this process always read from the leader. docs/using/reads.md helps to choose a mode.
 ///
 /// @param session the session
 /// @param mode DQLITEPY_READ_LEADER (default), DQLITEPY_READ_LINEARIZABLE or DQLITEPY_READ_BOUNDED, optionally combined with the
@@ -433,21 +440,22 @@ pub extern "C" fn dqlitepy_session_set_read_mode(session: dqlitepy_handle, mode:
 /// Waits until the session's database has changed.
 ///
 /// Every transaction that changes a database gives it a higher version, which is the same on all members of the cluster. To
-/// follow a database, begin with the version 0, and pass each returned version to the next call after you have read what you
-/// need: no change is missed, also across a change of the leader or a restart of the node. A call may return without a
-/// change after the node has received a snapshot.
+/// follow a database, pass 0 as `since` in the first call. After each call, read the data that you need, then pass the returned
+/// version to the next call. This way you miss no change, even if the leader changes or the node restarts. After the node has
+/// received a snapshot, a call may return although the database has not changed.
 ///
 /// The node of this process reports a change once it has applied it. From then on, reads in every read mode see the change. Other
 /// threads can use the session while this call waits.
 ///
-/// A session polls the leader every 50 ms instead if it has no node in this process, or if its node is a spare (holds no data) or
-/// was removed from the cluster. Such a session may return higher versions than sessions on the members do. Its first call, and
-/// its first call after a change of leader, may return although the database has not changed.
+/// Some sessions poll the leader for the version every 50 ms instead. A session does so if it has no node in this process, or if
+/// its node is a spare (holds no data) or was removed from the cluster. Such a session may return higher versions than sessions
+/// on the members do. Its first call may return although the database has not changed. So may its first call after a change of
+/// leader.
 ///
 /// @param session the session
 /// @param since the version that the caller knows; 0 returns at once unless the database was never written to
 /// @param version_out receives the new version, larger than `since`; 0 on failure
-/// @note Blocks until the database changes. When the session's timeout expires, it asks the leader for the version, as
+/// @note Blocks until the database changes. When the session's timeout expires, the call asks the leader for the version, as
 ///   dqlitepy_session_database_version does. dqlitepy_queue_session_await_change does not block.
 /// @return DQLITEPY_OK, DQLITEPY_TIMEOUT (no change), DQLITEPY_INTERRUPTED, or as dqlitepy_session_database_version
 /// @since 0.2.0
@@ -473,9 +481,9 @@ pub unsafe extern "C" fn dqlitepy_session_await_change(
 /// @param session the session
 /// @param version_out receives the version; 0 on failure
 /// @note Blocks until the leader has answered, 3 s at most. Other calls on the session run meanwhile.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOLEADER (no leader confirms the version, or the node
-///   has not caught up), DQLITEPY_MISUSE (the session is closed, or would have to ask a leader of go-dqlite),
-///   DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED. DQLITEPY_NOLEADER if no
+///   leader confirms the version, or if the node has not caught up. DQLITEPY_MISUSE if the session is closed, or if the call
+///   would have to ask a leader that runs go-dqlite
 /// @since 0.2.0
 ///
 /// # Safety
@@ -491,10 +499,16 @@ pub unsafe extern "C" fn dqlitepy_session_database_version(session: dqlitepy_han
 
 /// Limits the size of the rows that one statement may return.
 ///
-/// A query with a larger result fails with DQLITEPY_SQL + 18 (SQLITE_TOOBIG), at once or at the step that exceeds the limit, and
-/// the session stays usable. Its transaction stays open if the remaining rows can be read within the session's timeout and no
-/// single message of rows, about 64 KiB or one row, exceeds the limit; otherwise the code is DQLITEPY_TRANSACTION_LOST. A change
-/// whose RETURNING rows are too large returns DQLITEPY_UNKNOWN, and the message says whether it was applied.
+/// A query with a larger result fails with DQLITEPY_SQL + 18 (SQLITE_TOOBIG). It fails either at once or at the step that exceeds
+/// the limit. The session stays usable. Its transaction stays open only if both of these conditions hold:
+///
+/// - The remaining rows can be read within the session's timeout.
+/// - No single message exceeds the limit. The server sends rows in messages of about 64 KiB, or of one larger row.
+///
+/// Otherwise the query fails with DQLITEPY_TRANSACTION_LOST.
+///
+/// If the RETURNING rows of a write are too large, the call returns DQLITEPY_UNKNOWN. The error message says whether the write
+/// was applied.
 ///
 /// @param session the session
 /// @param bytes the limit, for the rows as the protocol encodes them; 0 (default): none
@@ -525,7 +539,8 @@ pub unsafe extern "C" fn dqlitepy_session_leader(session: dqlitepy_handle, addre
     }))
 }
 
-/// Returns the message of the last failed call on the session, its statements and its rows, from any thread.
+/// Returns the error message of the session's last failed call. Calls on the session's statements and rows count too. It does not
+/// matter which thread made the call.
 ///
 /// @param session the session
 /// @note Does not block.

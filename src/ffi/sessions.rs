@@ -87,8 +87,8 @@ fn session_tree(member: &str, session: &SessionInfo) -> Tree {
 /// @param handle the client
 /// @param session_id an id from dqlitepy_client_sessions
 /// @note Blocks until the member has answered, for the client's timeout at most. A running statement may end a moment later.
-/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle or session), DQLITEPY_UNKNOWN (the answer was lost), DQLITEPY_MISUSE (two members
-///   have this id), or a code of dqlitepy_client_sessions
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle or session), DQLITEPY_UNKNOWN (the answer was lost), DQLITEPY_MISUSE (several
+///   members have a session with this id), or a code of dqlitepy_client_sessions
 /// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_end_session(handle: dqlitepy_handle, session_id: c_ulonglong) -> c_int {

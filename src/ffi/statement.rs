@@ -1,4 +1,4 @@
-//! Exports the functions of prepared statements.
+//! Exports the functions that operate on prepared statements.
 
 use std::ffi::{c_char, c_double, c_int, c_uint, c_void};
 
@@ -142,7 +142,7 @@ pub extern "C" fn dqlitepy_statement_bind_double(statement: dqlitepy_handle, ind
 ///
 /// @param statement the statement
 /// @param index counts from 1
-/// @param value 0 or another value
+/// @param value 0 for false, any other value for true
 /// @note Does not block.
 /// @return as dqlitepy_statement_bind_null
 /// @since 0.2.0
@@ -212,8 +212,8 @@ pub unsafe extern "C" fn dqlitepy_statement_bind_blob(
 ///
 /// @param statement the statement
 /// @param index counts from 1
-/// @param seconds seconds since 1970, negative before, in the years 0 to 9999
-/// @param nanoseconds nanoseconds after that
+/// @param seconds seconds since 1970, negative for earlier times. The year must be between 0 and 9999
+/// @param nanoseconds nanoseconds to add to `seconds`
 /// @note Does not block.
 /// @return as dqlitepy_statement_bind_null; DQLITEPY_INVALID also for a year outside that range
 /// @since 0.2.0
@@ -234,8 +234,8 @@ pub extern "C" fn dqlitepy_statement_bind_time(
 /// Binds all parameters in one call. If any value is invalid, no parameter is changed.
 ///
 /// @param statement the statement
-/// @param values `count` values, whose bytes are copied. DQLITEPY_UNIXTIME binds as dqlitepy_statement_bind_time,
-///   DQLITEPY_ISO8601 as a text
+/// @param values `count` values, whose bytes are copied. A DQLITEPY_UNIXTIME value is bound as with dqlitepy_statement_bind_time.
+///   A DQLITEPY_ISO8601 value is bound as text
 /// @param count the number of parameters of the statement
 /// @note Does not block.
 /// @return as the functions that bind one value; DQLITEPY_INVALID also if `count` is not the number of parameters
@@ -300,7 +300,8 @@ pub extern "C" fn dqlitepy_statement_finalize(statement: dqlitepy_handle) -> c_i
 /// @param last_insert_id_out receives the rowid of an INSERT or REPLACE, else 0; may be NULL
 /// @param rows_affected_out receives the number of changed rows, 0 on failure; may be NULL
 /// @note Blocks as dqlitepy_session_exec.
-/// @return as dqlitepy_session_exec; DQLITEPY_MISUSE also if another thread uses the statement or its session is closed
+/// @return as dqlitepy_session_exec. Also DQLITEPY_MISUSE if the statement's session is closed, or if another thread is using the
+///   statement
 /// @since 0.2.0
 ///
 /// # Safety
@@ -348,10 +349,11 @@ pub extern "C" fn dqlitepy_statement_add_batch(statement: dqlitepy_handle) -> c_
     guard(|| self::statement(statement, PreparedStatement::add_batch))
 }
 
-/// Executes the statement once for each parameter set added with dqlitepy_statement_add_batch. The batch is atomic. The sets are
-/// consumed even if it fails.
+/// Executes the statement once for each set of parameters that dqlitepy_statement_add_batch has added. The batch is atomic. The
+/// sets are consumed even if the batch fails.
 ///
-/// The batch runs in a transaction of its own, or inside a savepoint of the open one. Without sets nothing happens.
+/// If a transaction is open, the batch runs inside a savepoint. Otherwise it runs in a transaction of its own. An empty batch
+/// does nothing.
 ///
 /// @param statement a statement that writes
 /// @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL

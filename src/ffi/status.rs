@@ -9,8 +9,8 @@ use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::net::Address;
 use crate::render::Tree;
 
-/// Asks a node for its position in the Raft log, its databases and its version. The node reports its own state, whether or not it
-/// is the leader.
+/// Asks a node for its status: its position in the Raft log, its databases and its software version. The node reports its own
+/// state, whether or not it is the leader.
 ///
 /// The result is a JSON object such as `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index": 30,
 /// "applied_index": 30, "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of the leader
@@ -20,14 +20,15 @@ use crate::render::Tree;
 /// The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
 /// "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
 ///
-/// Since 0.3, each database also has a `version`: a Raft log index after which the node has applied no change to that database.
-/// It is null if the node runs libdqlitepy 0.2.
+/// Since 0.3, each database also has a `version`, which is a Raft log index. The node has applied no change to the database after
+/// that index. The field is null if the node runs libdqlitepy 0.2.
 ///
 /// Since 0.3, `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
 ///
-/// Since 0.3, `doubt` is null unless the node may have lost acknowledged writes, and does not vote for that reason. It is then an
-/// object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If `waits_for` is "answers", the
-/// node waits for a reply from all of `members`. If it is "entries", the node waits for log entries from any one of them.
+/// Since 0.3, `doubt` shows whether the node refuses to vote because it may have lost acknowledged writes. Normally the field is
+/// null. Otherwise it is an object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If
+/// `waits_for` is "answers", the node waits for a reply from all of `members`. If it is "entries", the node waits for log entries
+/// from any one of them.
 ///
 /// Since 0.3, each database has a `checksum`, a string of 16 hexadecimal digits, and `storage` describes the node's pages. Both
 /// are null if the node runs go-dqlite or libdqlitepy 0.2. `storage` has these members:

@@ -38,10 +38,10 @@ pub(super) unsafe fn settings(
 /// Sets the default TLS certificate of this process. Clients, sessions and nodes that are created later use it, unless they are
 /// given their own.
 ///
-/// Each string is the path of a PEM file or PEM text. Files are read again when they change.
+/// Each string is either PEM text or the path of a PEM file. Files are read again when they change.
 ///
-/// @param certificate the certificate, followed by those that lead to its authority; NULL: the environment variables
-/// DQLITEPY_TLS_CERT, DQLITEPY_TLS_KEY and DQLITEPY_TLS_CA decide, and without them no TLS is used
+/// @param certificate the certificate, followed by its chain of intermediate certificates. If NULL, the environment variables
+///   DQLITEPY_TLS_CERT, DQLITEPY_TLS_KEY and DQLITEPY_TLS_CA apply. If they are not set either, TLS is not used
 /// @param key its private key without a passphrase; a file must not be accessible to other users
 /// @param pool the trusted certificates; NULL: those in `certificate`
 /// @note Blocks while the files are read.
@@ -66,7 +66,7 @@ pub unsafe extern "C" fn dqlitepy_set_tls(
     })
 }
 
-/// Sets the certificate of a node. The node uses TLS for clients and for other members, and refuses connections without it.
+/// Sets the certificate of a node. The node uses TLS for clients and for other members, and refuses unencrypted connections.
 ///
 /// Without this call, a node uses `cluster.crt` and `cluster.key` of its data directory. If those files do not exist, it uses the
 /// default from dqlitepy_set_tls or the environment. Each other member's certificate must be valid either for the host in that
@@ -76,8 +76,8 @@ pub unsafe extern "C" fn dqlitepy_set_tls(
 /// @param certificate as for dqlitepy_set_tls, but not NULL
 /// @param key as for dqlitepy_set_tls
 /// @param pool as for dqlitepy_set_tls
-/// @param clients trusted certificates of clients that may read and write databases, but neither change the membership nor
-/// replicate; NULL: none
+/// @param clients the certificates to trust for restricted clients; NULL: none. Such clients may read and write databases, but
+///   may not change the membership or replicate
 /// @note Blocks while the files are read.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0
@@ -100,11 +100,11 @@ pub unsafe extern "C" fn dqlitepy_node_set_tls(
     })
 }
 
-/// Sets whether a node with TLS also allows unencrypted connections (default: 0). If so, the node accepts them, and uses them to
-/// reach members without TLS. Enable this while a cluster migrates to TLS; docs/operating/security.md lists the steps.
+/// Sets whether a node with TLS also allows unencrypted connections. If so, the node accepts them, and opens them to members that
+/// do not use TLS. Enable this while a cluster migrates to TLS; docs/operating/security.md lists the steps.
 ///
 /// @param handle a node that is not running
-/// @param accepted 0 or another value
+/// @param accepted 0 (default) refuses unencrypted connections; any other value allows them
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
 /// @since 0.2.0

@@ -28,7 +28,7 @@ pub(super) struct Connection {
     id: u64,
     client: End,
     phase: Phase,
-    /// Whether the connection counts towards the connection limit, which it does once it has been handed to the engine.
+    /// Whether the connection counts towards the connection limit, which it does once it has been handed to the dqlite engine.
     is_counted: bool,
     manner: Encryption,
     deadline: Option<Instant>,
@@ -49,7 +49,7 @@ enum Encryption {
 enum Phase {
     /// The first request has not arrived completely.
     Greeting(Greeting),
-    /// The connection has been handed to the engine, which serves it through a duplicate of the socket.
+    /// The connection has been handed to the dqlite engine, which serves it through a duplicate of the socket.
     Served {
         /// The client has closed its sending side, and may be gone.
         ended: bool,
@@ -95,7 +95,7 @@ impl Connection {
         self.is_counted
     }
 
-    /// Returns true if the engine is serving this connection and the client has shut down its sending side.
+    /// Returns true if the dqlite engine is serving this connection and the client has shut down its sending side.
     pub(super) fn has_ended(&self) -> bool {
         matches!(self.phase, Phase::Served { ended: true })
     }
@@ -122,7 +122,8 @@ impl Connection {
         }
     }
 
-    /// Reads and checks the first request, then hands the connection to the engine, answers it or refuses it.
+    /// Reads and checks the connection's first request. Then answers the request, refuses it, or hands the connection to the
+    /// dqlite engine.
     fn greet(&mut self, cx: &mut Context) -> Next {
         while let Phase::Greeting(greeting) = &mut self.phase {
             if let (Encryption::Unknown { takes_plain }, Some(first)) = (self.manner, greeting.buffer().first()) {
@@ -214,8 +215,8 @@ impl Connection {
         self.part(Vec::new(), cx)
     }
 
-    /// Hands the socket to the engine, which reads and writes from now on. The listener only watches for the client's
-    /// close.
+    /// Hands the socket to the dqlite engine, which does all reading and writing from now on. The listener only watches for the
+    /// client to close the connection.
     fn hand_over(&mut self, cx: &mut Context) -> Next {
         let rights = match self.client.rights() {
             Ok(rights) => rights,

@@ -1,4 +1,4 @@
-//! Holds what the connections of one listener share.
+//! Holds the settings and state that are shared by all connections of a listener.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,9 +36,9 @@ pub(super) struct Context {
     pub(super) engine: Engine,
     pub(super) tls: Option<Arc<Tls>>,
     pub(super) told: Told,
-    /// The number of open connections that were handed to the engine.
+    /// The number of open connections that were handed to the dqlite engine.
     pub(super) served: usize,
-    /// The maximum number of open connections that the listener may hand to the engine (counted in `served`). A connection
+    /// The maximum number of open connections that the listener may hand to the dqlite engine (counted in `served`). A connection
     /// counts only after its first request has been accepted.
     pub(super) most: usize,
     /// The time at which the current iteration of the event loop began.

@@ -7,7 +7,7 @@ use crate::wire::{HEADER_LEN, Header, Request};
 const FIRST: u64 = 1 << 10;
 const LIMIT: u64 = 1 << 16;
 
-/// Fuzzes request validation. The first byte of `data` is the chunk size in which the remaining bytes arrive.
+/// Fuzzes request validation. The first byte of `data` gives a chunk size. The remaining bytes arrive in chunks of that size.
 pub(crate) fn door(data: &[u8]) {
     let Some((size, bytes)) = data.split_first() else {
         return;
@@ -35,7 +35,7 @@ fn greet(bytes: &[u8], size: usize) -> (usize, Step) {
     }
 }
 
-/// Checks the requests after the first one, as the engine does.
+/// Runs the checks that the dqlite engine calls for a connection's second and later requests.
 fn follow(mut rest: &[u8]) {
     let mut later = LaterRequests::default();
     while let Some((head, after)) = rest.split_first_chunk() {

@@ -9,8 +9,8 @@ use crate::wire::{Header, Refused, Request};
 /// reaching one.
 const OPEN: u8 = 3;
 const DUMP: u8 = 15;
-/// The engine's error code for "not the leader". A client that receives it searches for the leader again and retries the request
-/// until the client's timeout expires.
+/// The dqlite engine's error code for "not the leader". A client that receives it searches for the leader again and retries the
+/// request until the client's timeout expires.
 const NOT_LEADER: u64 = 10250;
 
 #[derive(Default)]

@@ -12,10 +12,10 @@ const WORD: usize = 8;
 
 /// The error code SQLITE_TOOBIG.
 const TOO_BIG: u64 = 18;
-/// The engine's error code for a malformed request.
+/// The dqlite engine's error code for a malformed request.
 pub(super) const PARSE: u64 = 1005;
 
-/// The result of checking the bytes of a connection's first request that have arrived so far.
+/// The result of checking a connection's first request, which may have arrived only in part.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// The request is incomplete. Holds the number of further bytes needed to continue the check.
@@ -24,16 +24,16 @@ pub(super) enum Step {
     Request,
     /// The request comes from another node, which is opening a Raft or heartbeat connection.
     Link { id: u64, address: String },
-    /// A JOIN request: this node is asked to join, as node `id`, the cluster whose leader has the address `leader`.
+    /// A JOIN request, which asks this node to join a cluster as node `id`. `leader` is the address of that cluster's leader.
     Join { id: u64, leader: String },
-    /// A request that must not reach the engine.
+    /// A request that must not reach the dqlite engine.
     Refused(Refused),
     /// The first 8 bytes are not a version number of dqlite's protocol.
     Stranger,
 }
 
 /// A buffer for the start of a connection: the protocol version and the first request. It never asks for bytes beyond that
-/// request, so later requests stay in the socket for the engine to read.
+/// request, so later requests stay in the socket for the dqlite engine to read.
 #[derive(Default)]
 pub(super) struct Greeting {
     bytes: Vec<u8>,
@@ -45,14 +45,14 @@ impl Greeting {
         &mut self.bytes
     }
 
-    /// Fails if `rights` do not permit the first request. Call it once the request is complete.
+    /// Fails if `rights` do not permit the connection's first request. Call it once that request is complete.
     pub(super) fn check_rights(&self, rights: Rights) -> Result<(), Refused> {
         let head = self.bytes.get(WORD..).and_then(<[u8]>::first_chunk);
         head.map_or(Ok(()), |head| permissions::check_request(rights, Header::parse(head)))
     }
 
-    /// Fails if the first request opens a database that is blocked during a restore (see `Hold`). The request must be complete
-    /// and valid.
+    /// Fails if the connection's first request opens a database that is blocked during a restore (see `Hold`). The request must
+    /// be complete and valid.
     pub(super) fn check_hold(&self, hold: &Hold) -> Result<(), Refused> {
         let request = self.bytes.get(WORD..).and_then(<[u8]>::split_first_chunk);
         request.map_or(Ok(()), |(head, body)| hold.check(Header::parse(head), body))
@@ -98,7 +98,7 @@ impl Greeting {
     }
 }
 
-/// Validates a connection's requests after the first one, each in two steps: header, then body.
+/// Validates the second and later requests of a connection. Each takes two steps: first the header, then the body.
 #[derive(Default)]
 pub(super) struct LaterRequests {
     header: Option<Header>,

@@ -1,10 +1,12 @@
-//! Accepts a node's connections and checks their requests before the engine sees them.
+//! Accepts a node's connections and checks their requests before the engine (dqlite's C code) sees them.
 //!
-//! A malformed request can crash the dqlite engine, so the listener owns the node's address and checks every request. It accepts
-//! a connection and reads up to the end of the first request. If that request is valid, the engine gets the socket and serves it
-//! directly. The engine calls the checks in `served` for each request, on its own thread (docs/internals/adr/0008). A connection
-//! whose first request is CONNECT is a Raft connection. It is accepted only if the node expects that peer, and the checks in
-//! `served` do not apply to it.
+//! A malformed request can crash the engine, so the listener owns the node's address and checks every request. It accepts a
+//! connection and reads up to the end of the first request. If that request is valid, the engine gets the socket and serves it
+//! directly. The engine calls the checks in the `served` module for each request, on the engine's thread
+//! (docs/internals/adr/0008).
+//!
+//! If the first request is CONNECT, the connection is a Raft connection. It is accepted only if the node expects that peer, and
+//! the checks in `served` do not apply to it.
 //!
 //! | file | holds |
 //! | --- | --- |
@@ -55,12 +57,12 @@ pub(crate) use hold::Hold;
 /// Decides whether the node with this id and address may open a raft connection.
 pub(crate) type Admit = Box<dyn Fn(u64, &str) -> bool + Send + Sync>;
 
-/// Handles a JOIN request. The arguments are the id that this node is to have, and the address of the leader of the cluster to
-/// join.
+/// Handles a JOIN request, which asks this node to join a cluster. The arguments are this node's new id and the address of that
+/// cluster's leader.
 pub(crate) type Join = Box<dyn Fn(u64, &str) -> Result<()> + Send + Sync>;
 
-/// Hands a connection to the engine. The arguments are the socket, the bytes already read from it, the callback that validates
-/// each request, and the TLS session, if any.
+/// Hands a connection to the dqlite engine. The arguments are the socket, the bytes already read from it, the callback that
+/// validates each request, and the TLS session, if any.
 pub(crate) type Engine = Box<dyn Fn(OwnedFd, &[u8], Check, Option<SharedSession>) -> Result<()> + Send + Sync>;
 
 /// A listener's settings and callbacks. The callbacks run on the listener's only thread, so they must be quick.
@@ -83,7 +85,7 @@ pub(crate) struct Limits {
     /// The number of extra connections reserved for Raft peers, so that clients cannot cut the node off from its cluster.
     pub(crate) links: usize,
     /// The maximum size of a request body. SQLite accepts values and SQL texts of up to 10^9 bytes, so 1 GiB is enough. At 2 GiB
-    /// the engine's 32-bit buffer size overflows and its loop spins forever.
+    /// the dqlite engine's 32-bit buffer size overflows and its loop spins forever.
     pub(crate) request: u64,
     /// The maximum body size of a connection's first request, in bytes. It can be small, because no database is open yet and so
     /// no request needs more than a name or an address.
@@ -140,19 +142,20 @@ pub(crate) struct Listener {
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// The state that the listener's thread, its owner and the engine's thread share.
+/// The state shared by the listener's thread, the listener's owner and the dqlite engine's thread.
 struct ListenerState {
     hold: Arc<Hold>,
     wake: EventFd,
     stop: AtomicBool,
-    /// Connections that the engine has closed. The listener still has to send their final message and close its own descriptor.
+    /// Connections that the dqlite engine has closed. The listener still has to send their final message and close its own
+    /// descriptor.
     left: Mutex<Vec<Closed>>,
     accepted: AtomicU64,
     refused: AtomicU64,
     open: AtomicU64,
 }
 
-/// A connection that the engine has closed, with the final message that the listener still has to send.
+/// A connection that the dqlite engine has closed, with the final message that the listener still has to send.
 struct Closed {
     id: u64,
     last_words: Vec<u8>,

@@ -23,14 +23,14 @@ use super::{Closed, ListenerState, Options};
 /// The maximum number of events per call of epoll.
 const EVENTS: usize = 256;
 
-/// The maximum epoll timeout. If the host program closes the epoll descriptor, a wait in progress does not end, so the thread
-/// notices only when it calls epoll again.
+/// The maximum epoll timeout. If the host program closes the epoll descriptor, a wait in progress does not end. The thread
+/// notices the closed descriptor only when it calls epoll again.
 const LOOK: Duration = Duration::from_secs(5);
 
 /// The maximum number of connections accepted in a row before existing ones are served.
 const ACCEPTS: usize = 64;
 
-/// The number of descriptors per connection: the listener's and the engine's.
+/// The number of descriptors per connection: one for the listener and one for the dqlite engine.
 const DESCRIPTORS: u64 = 2;
 
 /// The epoll token of the wake-up eventfd. The tokens of the listening sockets follow, and then the connection ids.
@@ -43,7 +43,8 @@ pub(super) struct Reactor {
     connections: HashMap<u64, Connection>,
     /// The next connection id. Ids are never reused, so a late event for a closed connection is ignored.
     next_id: u64,
-    /// The certificate reload count (`Tls::generation`) at which the open connections were last revalidated.
+    /// The value of `Tls::generation` when the certificates of the open connections were last checked. That counter grows each
+    /// time the node reloads its certificates.
     generation: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Checks the requests of a connection that the engine serves, on the engine's thread.
+//! Checks a connection's requests after it has been handed to the dqlite engine. The checks run on the engine's thread.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,8 +23,8 @@ struct Served {
     shared: Arc<ListenerState>,
 }
 
-/// Creates the checks that the engine calls for each request of connection `id`. `limit` is the maximum body size in bytes, and
-/// `rights` are the client's permissions.
+/// Creates the checks that the dqlite engine calls for each request of connection `id`. `limit` is the maximum body size in
+/// bytes, and `rights` are the client's permissions.
 pub(super) fn check(id: u64, limit: u64, rights: Rights, shared: Arc<ListenerState>) -> Check {
     let mut visit = Served {
         id,
@@ -66,8 +66,8 @@ impl Served {
 }
 
 impl Drop for Served {
-    /// Tells the listener that the engine has closed its descriptor of the client's socket. Also hands the listener the error
-    /// response, if any, to send to the client before disconnecting.
+    /// Tells the listener that the dqlite engine has closed its descriptor of the client's socket. Also hands the listener the
+    /// error response, if any, to send to the client before disconnecting.
     fn drop(&mut self) {
         self.shared.left.lock().push(Closed {
             id: self.id,

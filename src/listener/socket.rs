@@ -12,7 +12,8 @@ use socket2::Socket;
 use crate::net::sys::{self, Epoll, Interest};
 use crate::tls::{Fault, Rights, Session, SharedSession, Tls};
 
-/// The buffer size for reading TLS data before the connection is handed to the engine. It is small because handshakes are short.
+/// The buffer size for reading TLS data before the connection is handed to the dqlite engine. It is small because handshakes are
+/// short.
 const INCOMING: usize = 4 << 10;
 
 /// A client's non-blocking socket, with its epoll token.
@@ -30,7 +31,7 @@ pub(super) enum Read {
     Nothing,
     /// The stream has ended, normally or with an error.
     End,
-    /// The handshake failed.
+    /// The TLS handshake failed.
     Failed(Fault),
 }
 
@@ -48,7 +49,7 @@ impl End {
         epoll.modify(&self.socket, self.token, interest)
     }
 
-    /// Duplicates the descriptor, for the engine.
+    /// Duplicates the descriptor, for the dqlite engine.
     pub(super) fn copy(&self) -> io::Result<OwnedFd> {
         self.socket.try_clone().map(OwnedFd::from)
     }

@@ -13,10 +13,10 @@ use crate::net::fork::PerProcess;
 /// The interval at which the cgroup's limit is reread, because it can change while the process runs.
 const READ_AGAIN: Duration = Duration::from_secs(1);
 
-/// The node logs a warning when its databases reach this percentage of the size that the memory limit allows them.
+/// The node logs a warning when its databases reach this percentage of their maximum size. The memory limit determines that size.
 const NEAR: u64 = 80;
-/// The warning that the databases are near their size limit is logged again only after they have shrunk below this percentage of
-/// the limit.
+/// The percentage that re-enables the size warning (see `NEAR`). The node warns again only after its databases have shrunk below
+/// this percentage of their maximum size.
 const FAR: u64 = 70;
 
 /// The total size in bytes of the databases of all nodes in this process.
@@ -29,7 +29,8 @@ pub(crate) struct Budget {
     /// The cgroup's limit, and when it was read.
     cgroup: Mutex<(Option<u64>, Instant)>,
     data: AtomicU64,
-    /// In file mode, the upper bound on the memory that the databases occupy, in bytes. None in memory mode.
+    /// The most memory that the databases may occupy if they are kept on disk (file mode), in bytes. None if they are kept
+    /// entirely in memory.
     resident: Option<u64>,
     all_data: &'static AtomicU64,
     /// The index of the last log entry found on disk at startup. `admit_entry` treats entries up to this index as loaded from
@@ -67,7 +68,8 @@ impl Budget {
         }
     }
 
-    /// Records that the databases are kept on disk. They may then have any size, and take at most `resident` bytes of memory.
+    /// Records that the databases are kept on disk. Their size is then unlimited, and they use at most `resident` bytes of
+    /// memory.
     pub(crate) fn keep_data_in_files(&mut self, resident: u64) {
         self.resident = Some(resident);
         self.all_data.fetch_add(resident, Relaxed);
@@ -180,8 +182,8 @@ impl Budget {
         self.usage().undo_allowance()
     }
 
-    /// Returns true if open reads may keep `kept` bytes of old page versions in memory. Otherwise logs a warning that the oldest
-    /// reads are being ended.
+    /// Returns true if running reads may keep `kept` bytes of old page versions in memory. Otherwise logs a warning that the node
+    /// is ending its oldest reads.
     pub(crate) fn admits_readers(&self, kept: u64) -> bool {
         let Err(refusal) = self.usage().admit_readers(kept) else {
             return true;
@@ -193,8 +195,8 @@ impl Budget {
         false
     }
 
-    /// Checks whether applying log entry `index`, which grows a database by `growth` bytes, fits into memory. This is for entries
-    /// that this node did not check as leader: those received from a leader or loaded at startup.
+    /// Checks whether there is enough memory to apply log entry `index`. The entry grows a database by `growth` bytes. This check
+    /// is for entries received from a leader or loaded at startup, because this node did not check those as leader.
     pub(crate) fn admit_entry(&self, index: u64, growth: u64) -> Result<(), Refusal> {
         if self.resident.is_some() {
             return Ok(());
@@ -216,8 +218,8 @@ impl Budget {
         usage.admit_received(after, usage.data.saturating_add(size))
     }
 
-    /// Checks whether databases that are being fetched from a peer fit into memory. `size` is their final size in bytes.
-    /// `replaced` is the additional bytes that the node's outdated pages occupy during the transfer.
+    /// Checks whether there is enough memory to fetch databases from a peer. `size` is their final size in bytes. During the
+    /// transfer, the node's outdated pages occupy another `replaced` bytes.
     pub(crate) fn admit_fetched(&self, size: u64, replaced: u64) -> Result<(), Refusal> {
         match self.resident {
             Some(_) => Ok(()),
@@ -225,8 +227,8 @@ impl Budget {
         }
     }
 
-    /// Returns the bytes of memory allowed for temporary data, or None if there is no limit. Two kinds of data may each use this
-    /// amount: old page versions that unfinished snapshots need, and log entries that lagging members need.
+    /// Returns the memory allowance for temporary data in bytes, or None if there is no limit. The old page versions kept for
+    /// unfinished snapshots may use this amount. The log entries kept for lagging members may use the same amount again.
     pub(crate) fn spare(&self) -> Option<u64> {
         self.usage().spare()
     }

@@ -1,4 +1,4 @@
-//! Reads the memory limit of the process's control group, in version 1 and 2.
+//! Reads the memory limit of the process's control group (cgroup). Supports cgroup v1 and v2.
 
 use std::fs;
 use std::io::{self, ErrorKind};

@@ -15,14 +15,14 @@ const FRAME: usize = 4096;
 const BLOCK: usize = 2 << 20;
 const FRAMES: usize = BLOCK / FRAME;
 
-/// The number of 2 MiB memory blocks that are allocated without huge pages before later blocks use them. A huge page takes its
-/// full 2 MiB at the first write, which would waste memory on a node with little data.
+/// The number of 2 MiB memory blocks that use normal pages. Further blocks use huge pages. A huge page takes its full 2 MiB at
+/// the first write, which would waste memory on a node with little data.
 const SMALL_BLOCKS: usize = 8;
 
 /// The bookkeeping of a 2 MiB memory block that is divided into 4 KiB frames for database pages. It is stored in the first frame.
 struct Header {
     pool: Arc<Pool>,
-    /// One bit for each frame that is in use. Changed only with the pool's lock.
+    /// One bit per frame (4 KiB page buffer), set while the frame is in use. The bits change only while the pool's lock is held.
     used: [AtomicUsize; FRAMES / usize::BITS as usize],
     references: [AtomicU32; FRAMES],
 }
@@ -41,7 +41,7 @@ struct Blocks {
     /// The addresses of the blocks that have a free frame. The lowest is filled first, so that higher blocks can become empty.
     with_room: BTreeSet<usize>,
     count: usize,
-    /// The address from which the next call of `trim` looks for blocks with free frames.
+    /// The address at which the next call of `trim` resumes its search for blocks with unused page buffers.
     trimmed: usize,
 }
 

@@ -8,7 +8,7 @@ use std::fmt;
 
 const MIB: u64 = 1 << 20;
 
-/// The lowest limit that may be set.
+/// The lowest memory limit that a user may set, in bytes.
 pub(super) const LOWEST: u64 = 16 * MIB;
 
 /// The limit value that means "unlimited" and turns all checks off.
@@ -59,7 +59,7 @@ enum Excess {
     Stored,
     /// A statement needs too much memory. The value is the number of bytes allowed for all statements together.
     Statement(u64),
-    /// Open reads keep too many old page versions in memory. The value is their size in bytes.
+    /// Too many old page versions are kept in memory for running reads. The value is their size in bytes.
     Readers(u64),
 }
 
@@ -96,14 +96,15 @@ impl Usage {
         self.within_cgroup(peak, Excess::Received(peak))
     }
 
-    /// Checks whether `after` bytes of databases, loaded from the node's own files, fit into the cgroup's memory limit. A lower
-    /// user-set limit is ignored, because the node must be able to start before the user can delete data.
+    /// Checks whether the databases loaded from the node's own files fit into the cgroup's memory limit. `after` is their size in
+    /// bytes. If the user has set a lower limit, it is ignored, because the node must start before the user can delete data.
     pub(super) fn admit_stored(&self, after: u64) -> Result<(), Refusal> {
         self.within_cgroup(after, Excess::Stored)
     }
 
-    /// Returns the bytes of memory allowed for temporary data, or None (unlimited) without a cgroup limit. Two kinds of data may
-    /// each use this amount: old page versions that unfinished snapshots need, and log entries that lagging members need.
+    /// Returns the memory allowance for temporary data in bytes, or None (unlimited) without a cgroup limit. The old page
+    /// versions kept for unfinished snapshots may use this amount. The log entries kept for lagging members may use the same
+    /// amount again.
     pub(super) fn spare(&self) -> Option<u64> {
         let limit = self.cgroup.and(self.limit())?;
         Some((self.capacity()? + limit / 16).saturating_sub(self.data) / 2)
@@ -120,7 +121,7 @@ impl Usage {
         self.beyond_limit(Excess::Statement(self.statement_allowance().unwrap_or(0)))
     }
 
-    /// Checks whether open reads may keep `kept` bytes of old page versions in memory. They may use a third of the free memory
+    /// Checks whether running reads may keep `kept` bytes of old page versions in memory. They may use a third of the free memory
     /// (`room`).
     pub(super) fn admit_readers(&self, kept: u64) -> Result<(), Refusal> {
         match self.room() {
@@ -135,8 +136,8 @@ impl Usage {
         self.room().map(|room| (room / 3).max(4 * MIB))
     }
 
-    /// Returns the free memory in bytes: the memory limit minus a reserve (see `ceiling`) and the size of the databases. None
-    /// means unlimited.
+    /// Returns the free memory in bytes, or None if it is unlimited. The result is what remains of the memory limit after
+    /// subtracting a reserve (see `ceiling`) and the size of the databases.
     fn room(&self) -> Option<u64> {
         let others = if self.set.is_some() { 0 } else { self.others };
         self.limit()
@@ -157,8 +158,9 @@ impl Usage {
         }
     }
 
-    /// Fails if `needed` bytes, plus the databases of the process's other nodes, exceed the memory limit less a safety margin
-    /// (see `ceiling`). The limit is the cgroup's or the user's, whichever is higher. Always succeeds without a cgroup limit.
+    /// Fails if `needed` bytes do not fit into the memory limit. The databases of the process's other nodes and a safety margin
+    /// (see `ceiling`) also count against the limit. The limit is the cgroup's or the user's, whichever is higher. Always
+    /// succeeds without a cgroup limit.
     fn within_cgroup(&self, needed: u64, what: Excess) -> Result<(), Refusal> {
         let Some(cgroup) = self.cgroup else { return Ok(()) };
         let limit = cgroup.max(self.set.unwrap_or(0));

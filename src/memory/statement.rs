@@ -8,8 +8,8 @@ const MIB: u64 = 1 << 20;
 /// The bytes that a statement may allocate even when the memory limit that all statements share is reached. That is enough for a
 /// few page caches and a sort.
 const ALWAYS: u64 = 8 * MIB;
-/// The bytes that a statement may still allocate when all statements together exceed their shared memory limit by more than
-/// `EXCESS` bytes. In that case it applies instead of `ALWAYS`. It is enough for one SQLite page cache.
+/// The bytes that a statement may still allocate when memory is very short, which is enough for one SQLite page cache. This value
+/// replaces `ALWAYS` once all statements together exceed their shared memory limit by more than `EXCESS` bytes.
 const AT_LEAST: u64 = 3 * MIB;
 const EXCESS: u64 = 16 * MIB;
 
@@ -23,10 +23,10 @@ pub(crate) struct StatementMemory {
     allowance: u64,
     /// The bytes that the statement has allocated and not freed.
     taken: u64,
-    /// The size of the connection's page cache when the statement began, which is charged to this statement. It is 0 unless the
-    /// statement can grow that cache and the memory limit that all statements share was already reached when the statement began.
+    /// The size of the connection's page cache when the statement began. It is charged to this statement. It is nonzero only if
+    /// the statement can grow that cache, and the memory limit for all statements was already reached when the statement began.
     held: u64,
-    /// The threshold for `taken`, the statement's allocated bytes, above which the memory limit is checked again.
+    /// The memory limit is checked again when the statement has allocated more than this many bytes (see `taken`).
     next_check: u64,
     was_refused: bool,
 }
@@ -52,8 +52,8 @@ impl StatementMemory {
         self.was_refused
     }
 
-    /// Counts an allocation of `bytes`, or returns false to refuse it. `total` returns the memory of all statements and
-    /// connections of the process.
+    /// Counts an allocation of `bytes`, or returns false to refuse it. The callback `total` returns how many bytes are in use by
+    /// all statements and connections of the process.
     pub(crate) fn take(&mut self, bytes: u64, total: impl FnOnce() -> u64) -> bool {
         let taken = self.taken + bytes;
         if taken > self.next_check {

@@ -17,7 +17,7 @@ pub(crate) use family::{Families, Family, Label, Number, Sample, Type};
 pub(crate) use histogram::Histogram;
 use histogram::{BOUNDS, BUCKETS, cumulative};
 
-/// The category of an API call, by which the metrics count calls.
+/// The category of an API call. The metrics count the calls of each category separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Call {
     /// Statements that only read.

@@ -1,4 +1,4 @@
-//! Keeps per-node totals of the counters of all handles to a node. Destroyed handles are included, so a total never decreases.
+//! Sums the counters of each node's API handles. Destroyed handles are included, so a total never decreases.
 
 use std::sync::Arc;
 
@@ -26,8 +26,9 @@ impl Counted {
         self.id == id && self.address == address
     }
 
-    /// Adds the counters of destroyed node handles to the total `self.past`, and forgets those handles. A handle is known to be
-    /// destroyed when its `Metrics` has just two references left: from `self.handles` and from the process-wide list `SCOPES`.
+    /// Adds the counters of destroyed node handles to the total `self.past`, and forgets those handles. A handle counts as
+    /// destroyed when only two references to its `Metrics` remain. One is in `self.handles`, and the other is in the process-wide
+    /// list `SCOPES`.
     fn settle(&mut self) {
         let past = &mut self.past;
         self.handles.retain(|handle| {

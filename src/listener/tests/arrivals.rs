@@ -20,7 +20,8 @@ fn exec(sql: &str) -> Request<'_> {
     }
 }
 
-/// Returns alternating INSERT and SELECT statements. Some are shorter than the engine's read-ahead buffer and some are longer.
+/// Returns alternating INSERT and SELECT statements. Some are shorter than the dqlite engine's read-ahead buffer and some are
+/// longer.
 fn texts() -> Vec<String> {
     let lengths = [0, 1, 400, 470, 480, 490, 500, 2000, 9000, 3];
     lengths

@@ -23,7 +23,7 @@ fn a_client_that_leaves_between_requests_ends_the_engines_connection() {
     wait_until("the listener forgets it", || setup.listener.stats().open == 0);
 }
 
-/// A fake engine that reads the first request, sends 1 MB and closes the connection.
+/// A fake dqlite engine that reads the first request, sends 1 MB and closes the connection.
 fn answer_and_close(stream: &mut Taken, _: &Log) {
     stream.read_exact(&mut [0; 24]).unwrap();
     let all: Vec<u8> = (0..1_000_000).map(pattern).collect();
@@ -54,7 +54,7 @@ fn without_an_engine_clients_are_closed() {
     wait_until("the listener forgets it", || listener.stats().open == 0);
 }
 
-/// A fake engine that reads the first request and sets `log.blocked`. It continues reading when the test clears that flag.
+/// A fake dqlite engine that reads the first request and sets `log.blocked`. It continues reading when the test clears that flag.
 fn read_late(stream: &mut Taken, log: &Log) {
     stream.read_exact(&mut [0; 24]).unwrap();
     log.blocked.store(true, Ordering::SeqCst);

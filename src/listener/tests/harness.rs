@@ -1,4 +1,4 @@
-//! Sets up a listener in front of a fake engine, and clients.
+//! Sets up test clients, and a listener that hands their connections to a fake dqlite engine.
 
 use std::io::{self, Cursor, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -19,7 +19,7 @@ use crate::wire::{self, Header, Request};
 
 pub(super) const DEADLINE: Duration = Duration::from_secs(40);
 
-/// The observations that the fake engine records for the test.
+/// The observations that the fake dqlite engine records for the test.
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) connections: AtomicUsize,
@@ -38,7 +38,7 @@ impl Log {
     }
 }
 
-/// A connection that was handed to the fake engine, with the bytes that the listener had read.
+/// A connection that was handed to the fake dqlite engine, with the bytes that the listener had read.
 pub(super) struct Taken {
     first: Cursor<Vec<u8>>,
     socket: TcpStream,
@@ -66,7 +66,7 @@ impl Write for Taken {
 
 pub(super) type Behaviour = fn(&mut Taken, &Log);
 
-/// A fake engine that records everything it receives and sends it back.
+/// A fake dqlite engine that records everything it receives and sends it back.
 pub(super) fn echo(stream: &mut Taken, log: &Log) {
     let mut buffer = vec![0; 1 << 16];
     while let Ok(count @ 1..) = stream.read(&mut buffer) {
@@ -77,7 +77,7 @@ pub(super) fn echo(stream: &mut Taken, log: &Log) {
     }
 }
 
-/// A fake engine that records everything it receives and never answers.
+/// A fake dqlite engine that records everything it receives and never answers.
 pub(super) fn listen_only(stream: &mut Taken, log: &Log) {
     let mut buffer = vec![0; 1 << 16];
     while let Ok(count @ 1..) = stream.read(&mut buffer) {
@@ -85,7 +85,7 @@ pub(super) fn listen_only(stream: &mut Taken, log: &Log) {
     }
 }
 
-/// Creates a fake engine that runs `behaviour` on a new thread for each connection.
+/// Creates a fake dqlite engine that runs `behaviour` on a new thread for each connection.
 fn stand_in(behaviour: Behaviour, log: &Arc<Log>) -> listener::Engine {
     let log = Arc::clone(log);
     Box::new(move |socket: OwnedFd, first: &[u8], check, _| {

@@ -171,7 +171,7 @@ fn who_will_say_no_more_makes_room() {
     wait_until("all is over", || setup.log.ended() == setup.log.connections());
 }
 
-/// A fake engine that neither reads nor answers. It returns when the test sets `log.blocked`.
+/// A fake dqlite engine that neither reads nor answers. It returns when the test sets `log.blocked`.
 fn deaf(_: &mut Taken, log: &Log) {
     wait_until("the test ends it", || log.blocked.load(Ordering::SeqCst));
 }

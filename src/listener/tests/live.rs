@@ -1,4 +1,4 @@
-//! Tests client connections that the listener has handed to a real engine.
+//! Tests client connections that the listener has handed to a real dqlite engine.
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
@@ -55,7 +55,7 @@ impl engine::Owner for Owner {
     fn changed(&self) {}
 }
 
-/// The engine of a one-node cluster, and its listener.
+/// The dqlite engine of a one-node cluster, and its listener.
 pub(super) struct Live {
     pub(super) listener: Listener,
     at: SocketAddr,

@@ -1,4 +1,4 @@
-//! Tests the limits of time and memory that a real engine sets for clients.
+//! Tests the time and memory limits for clients, with a real dqlite engine.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -98,7 +98,7 @@ fn memory_for_arriving_requests_has_a_limit_and_is_given_back() {
 }
 
 /// A request that exceeds the memory limit inside a transaction gets exactly one error, even if the client keeps sending while
-/// the engine rolls back and closes the connection.
+/// the dqlite engine rolls back and closes the connection.
 #[test]
 fn a_flood_inside_a_transaction_is_refused_once() {
     let limits = Limits {

@@ -1,4 +1,4 @@
-//! Tests the listener with real sockets, in front of a fake engine and a real one.
+//! Tests the listener with real sockets, in front of a fake dqlite engine and a real one.
 
 mod arrivals;
 mod flow;

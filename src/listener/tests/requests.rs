@@ -1,4 +1,4 @@
-//! Tests which first requests the listener passes on to the engine, and which it refuses.
+//! Tests how the listener treats a connection's first request: whether it refuses the request or passes it to the dqlite engine.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -13,8 +13,8 @@ fn setup() -> Setup {
     Setup::new(Limits::default(), echo)
 }
 
-/// Sends `bytes`, and asserts that the listener answers with a FAILURE and closes the connection without involving the engine.
-/// The FAILURE must have `code` and contain `says`.
+/// Sends `bytes`, and asserts that the listener answers with a FAILURE and closes the connection without involving the dqlite
+/// engine. The FAILURE must have the error code `code`, and its message must contain the text `says`.
 fn refused(bytes: &[u8], code: u64, says: &str) {
     let linger = DEADLINE / 2;
     let limits = Limits {
@@ -198,8 +198,8 @@ fn a_link_passes_only_if_the_node_expects_it() {
     assert_eq!(setup.listener.stats().refused, 2);
 }
 
-/// A fake engine that delays its answer to the first request until the test clears `log.blocked`. It then reads to the end of the
-/// stream.
+/// A fake dqlite engine that delays its answer to the first request until the test clears `log.blocked`. It then reads to the end
+/// of the stream.
 fn late(stream: &mut Taken, log: &Log) {
     let mut first = [0; 24];
     stream.read_exact(&mut first).unwrap();
