@@ -1,7 +1,7 @@
 //! Implements group commit: concurrent writes share one transaction and the cost of its commit.
 //!
-//! A thread that finds the session busy queues its statement as a `Ticket`. One waiting thread becomes the group leader. Once the
-//! session is free, that thread runs all queued statements in one transaction and hands each thread its result. No success is
+//! A thread that finds the session busy queues its statement as a `Ticket`. One waiting thread is chosen to run the commit. Once
+//! the session is free, that thread runs all queued statements in one transaction and hands each thread its result. No success is
 //! reported before the commit.
 
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct Ticket {
     told: Condvar,
 }
 
-/// The message that wakes a waiting thread.
+/// The message that wakes a thread whose statement is queued for group commit.
 pub(super) enum Assignment {
     /// The thread must run the next group commit: lock the session and execute the queued statements.
     Lead,
@@ -87,7 +87,8 @@ impl Group {
     }
 
     /// Dequeues the statements for one group commit, starting with the caller's statement `own`. Takes at most `limits::GROUP`
-    /// statements and `limits::GROUP_BYTES` of SQL, and only `own` if `deadline` is near. The other statements stay queued.
+    /// statements and `limits::GROUP_BYTES` of SQL. If `deadline` is near, takes no statement except `own`. The other statements
+    /// stay queued.
     pub(super) fn take(&self, own: &Arc<Ticket>, deadline: Instant) -> Vec<Arc<Ticket>> {
         let mut queue = self.0.lock();
         // In the order in which they came, behind the one that has to be among them.
@@ -109,8 +110,8 @@ impl Group {
         taken
     }
 
-    /// Removes `ticket` from the queue when its thread was chosen to run the group commit but cannot do so. The next waiting
-    /// thread is chosen instead.
+    /// Removes `ticket` from the queue, and chooses the next waiting thread to run the group commit. Call it if the ticket's thread
+    /// was chosen but cannot run the commit.
     pub(super) fn resign(&self, ticket: &Arc<Ticket>) {
         *ticket.turn.lock() = Some(Assignment::Lead);
         self.leave(ticket);

@@ -23,8 +23,8 @@ use crate::error::{Kind, Result};
 use crate::log;
 use crate::net::sys;
 
-/// The file in the data directory that lists, one per line, the databases whose indexes with LIKE or GLOB have been verified. The
-/// last line is a checksum of the list.
+/// The name of a file in the data directory. It lists a database once its LIKE and GLOB indexes have been verified. Each line holds
+/// one database name, except that the last line is a checksum of the list.
 const NOTE: &str = "like-indexes";
 
 /// The interval between background attempts to rebuild outdated LIKE indexes. A retry is needed if, for example, some members
@@ -33,7 +33,8 @@ const AGAIN: Duration = Duration::from_secs(5);
 /// The timeout of one background attempt to rebuild a database's outdated LIKE indexes.
 const LONG: Duration = Duration::from_secs(3600);
 
-/// Selects the indexes that may depend on LIKE or GLOB, also through a generated column. False matches do no harm.
+/// The query that finds the indexes that may depend on LIKE or GLOB, either directly or through a generated column. False matches
+/// do no harm.
 const INDEXES: &str = "
     SELECT i.tbl_name || char(10) || i.name FROM sqlite_schema AS i JOIN sqlite_schema AS t ON t.name = i.tbl_name
     WHERE i.type = 'index' AND t.type = 'table' AND (
@@ -62,8 +63,8 @@ impl LikeIndexes {
         })
     }
 
-    /// Checks a newly opened database's indexes that use LIKE or GLOB, and rebuilds those with wrong entries. If the rebuild
-    /// fails, misses the deadline or must wait until other members are upgraded, a background thread retries it.
+    /// Checks the LIKE and GLOB indexes of a newly opened database, and rebuilds those with wrong entries. A background thread
+    /// retries the rebuild if it fails, misses the deadline or must wait until other members are upgraded.
     pub(crate) fn check(self: &Arc<Self>, database: &str, deadline: Instant) {
         if !self.opened.lock().insert(database.to_owned()) {
             return;
@@ -113,8 +114,9 @@ impl LikeIndexes {
             .collect())
     }
 
-    /// Rebuilds the indexes that may depend on LIKE or GLOB, for each table that fails SQLite's integrity check. Returns false
-    /// and does nothing while a member runs one of the first builds of libdqlitepy 0.2.0, which evaluate LIKE differently.
+    /// Finds the indexes that may depend on LIKE or GLOB, and rebuilds those whose table fails SQLite's integrity check. Does
+    /// nothing and returns false if a member still runs one of the first builds of libdqlitepy 0.2.0. Those builds evaluate LIKE
+    /// differently.
     fn rebuild(&self, database: &str, deadline: Instant) -> Result<bool> {
         if has_release_0_2_0(&self.connector.for_call(&self.wake.child()?), deadline)? {
             return Ok(false);
@@ -151,8 +153,9 @@ impl LikeIndexes {
         self.noted().lines().any(|line| line == database)
     }
 
-    /// Returns the names of the databases whose indexes with LIKE or GLOB have been verified, one per line, from the `NOTE` file.
-    /// Returns an empty string if the file's checksum is wrong, because a corrupted name could match an unverified database.
+    /// Reads the `NOTE` file, and returns its database names, one per line. The LIKE and GLOB indexes of these databases have been
+    /// verified. Returns an empty string if the file's checksum is wrong, because a corrupted name could match an unverified
+    /// database.
     fn noted(&self) -> String {
         let text = fs::read_to_string(&self.note).unwrap_or_default();
         let names = &text[..text.trim_end().rfind('\n').map_or(0, |at| at + 1)];
@@ -166,8 +169,8 @@ impl LikeIndexes {
     }
 }
 
-/// Returns `names`, a list of database names with one per line, followed by the checksum line `crc/<hex>`. Older builds of this
-/// library read that line as another name, which is harmless because no database has a slash in its name.
+/// Returns `names` followed by the checksum line `crc/<hex>`. `names` holds one database name per line. Older builds of this
+/// library read the checksum line as another name. That is harmless, because no database has a slash in its name.
 fn with_checksum(names: &str) -> String {
     format!("{names}crc/{:08x}\n", checksum(names.as_bytes(), 0))
 }

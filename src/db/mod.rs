@@ -219,8 +219,8 @@ impl Database {
         }
     }
 
-    /// Locks the main session. Fails if the calling operation has been interrupted since it began. `interrupts` is the value that
-    /// `WakeSlot::interrupts` returned at that beginning.
+    /// Locks the main session. Fails if the caller's operation has been interrupted. To detect that, the caller reads
+    /// `WakeSlot::interrupts` when its operation begins, and passes the value as `interrupts`.
     fn lock(&self, interrupts: u64, deadline: Instant) -> Result<MutexGuard<'_, Session>> {
         let session = self.session.try_lock_until(deadline).ok_or_else(|| self.too_busy())?;
         self.wake.check()?;
@@ -251,8 +251,9 @@ fn endable<T>(session: &mut Session, call: impl FnOnce(&mut Session) -> Result<T
     done
 }
 
-/// Returns true if `error` means that an extra connection, opened for concurrent reads, has refused a statement because its
-/// result depends on the connection. The message is checked too, because SQLite has no distinct error code for a denied function.
+/// Returns true if `error` means that a statement must run on the main connection. The extra connections for concurrent reads
+/// refuse a statement if its result depends on the connection. This function also checks the error message, because SQLite has no
+/// distinct error code for a denied function.
 fn is_own_to_connection(error: &Error) -> bool {
     error.sqlite_code() == NOT_AUTHORIZED || error.message().starts_with("not authorized to use function")
 }

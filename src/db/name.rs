@@ -3,7 +3,7 @@
 use crate::error::{Error, Result};
 use crate::limits;
 
-/// Refuses database names that the engine or its file formats cannot store.
+/// Refuses a database name if dqlite or its file formats cannot store it.
 pub(crate) fn check_name(name: &str) -> Result<()> {
     let reason = if name.is_empty() {
         "is empty"

@@ -1,4 +1,5 @@
-//! Reads and commits pages for the SQLite extension (docs/reference/protocol.md, "Versions").
+//! Reads and commits database pages when a program's own SQLite has loaded this library as an extension. See
+//! docs/reference/protocol.md, "Versions".
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -37,14 +38,14 @@ pub(crate) struct Wait {
     pub(crate) more: Duration,
 }
 
-/// A callback that receives a node's report of the database's newest version and changed pages. The `Source` argument tells
-/// whether the report comes from the leader or the local replica.
+/// A callback that receives the database's newest version and its changed pages. The `Source` argument tells whether the leader or
+/// the local replica reported them.
 pub(crate) type Learn<'a> = &'a mut dyn FnMut(Source, &Update<'_>);
 
 pub(crate) struct PagedSession {
     session: Session,
-    /// A dummy SELECT that stands for a page read, because the session needs a statement to decide on retries and to track the
-    /// transaction. Likewise, `begin` stands for taking the write lock and `commit` for committing pages.
+    /// A dummy SELECT that represents a page read. The session needs a statement to decide on retries and to track the transaction.
+    /// Likewise, the field `begin` represents taking the write lock, and the field `commit` represents committing pages.
     read: Statement<'static>,
     begin: Statement<'static>,
     commit: Statement<'static>,
@@ -72,9 +73,11 @@ impl PagedSession {
         self.session.is_inside()
     }
 
-    /// Asks for the database's current Raft log position and the pages changed since the position `known`, and passes both to
-    /// `learn`. The answer may be as stale as the session's read mode allows. Skips the request and does not call `learn` if the
-    /// shared memory of a node on this host shows that `known` is still current.
+    /// Asks for the database's current Raft log position, and for the pages that have changed since the position `known`. Passes
+    /// both to `learn`. The answer may be as stale as the session's read mode allows.
+    ///
+    /// If the node runs on this host, its shared memory may show that `known` is still current. In that case, no request is sent
+    /// and `learn` is not called.
     pub(crate) fn version(&mut self, known: Position, learn: Learn<'_>, deadline: Instant) -> Result<()> {
         let read = &self.read;
         // An earlier user may have lost the write lock with the connection.
@@ -291,8 +294,8 @@ fn version_request(known: &Position, cluster: u64) -> Request<'static> {
     Request::Version { lineage, index, term }
 }
 
-/// Sends a request that the node answers with the database's log position and changed pages, and passes that response to
-/// `learn`. First sets the cluster id in the position to `cluster`, because the node does not send this id.
+/// Sends `request`, and passes the response to `learn`. The response holds the database's log position and its changed pages. The
+/// node sends the position without a cluster id, so this function fills in `cluster`.
 fn ask(
     session: &mut Session,
     request: &Request<'_>,

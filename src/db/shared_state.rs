@@ -1,5 +1,5 @@
-//! Lets a client on the leader's host check whether a database has changed by reading the leader's shared memory, instead of
-//! sending a request (docs/internals/adr/0018).
+//! Lets a client on the leader's host detect database changes without sending a request. The client reads the leader's shared
+//! memory instead (docs/internals/adr/0018).
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,13 +9,14 @@ use crate::engine::visit::shared_state::Segment;
 use crate::net::sys;
 use crate::pages::Seen;
 
-/// How long a client waits for the node to finish updating its shared memory, before the client sends a request instead. Clients
-/// do not send the request at once, because the node marks its shared memory as being updated while it handles a request. Each
-/// request would thus cause other clients to send requests too.
+/// How long a client waits for the node to finish updating its shared memory. After that, the client sends a request instead.
+///
+/// While the node handles a request, it marks its shared memory as being updated. If clients did not wait, each request would
+/// therefore cause other clients to send requests too.
 const LONGEST_WAIT: Duration = Duration::from_micros(50);
 
-/// Attaches `conn` to its node's shared memory, if this process can read it. `Conn::unchanged_version` can then detect changes
-/// without a request.
+/// Attaches `conn` to the shared memory of the connected node, if this process can read that memory. `Conn::unchanged_version` can
+/// then detect database changes without a request.
 pub(super) fn watch(conn: &mut Conn, deadline: Instant) -> Result<(), Broken> {
     if !conn.may_locate_shared_state() {
         return Ok(());

@@ -18,8 +18,8 @@ pub(crate) fn or_default<T: Default>(body: impl FnOnce() -> T) -> T {
     caught(body).unwrap_or_default()
 }
 
-/// Runs `body`, and stops the node as failed if it panics. Use it for C callbacks that cannot report errors. If the calling
-/// thread does not belong to a node, there is no node to stop, so a panic makes this return `T::default()`.
+/// Runs `body`. If it panics, marks the calling thread's node as failed, which stops the node. Use this for C callbacks that cannot
+/// report errors. If the thread does not belong to a node, a panic only makes this return `T::default()`.
 #[inline(always)]
 pub(crate) fn or_fail_node<T: Default>(body: impl FnOnce() -> T) -> T {
     caught(body).unwrap_or_else(|| {

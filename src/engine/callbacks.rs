@@ -30,8 +30,8 @@ pub(super) struct Callbacks {
     pub(super) monitor: Arc<Monitor>,
 }
 
-/// Closes the storage and drops the callbacks. If the node has failed, leaks the callbacks instead, because its background jobs
-/// may still call them.
+/// Closes the node's page store and drops `callbacks`. If the node has failed, leaks `callbacks` instead of dropping them, because
+/// the node's background jobs may still call them.
 pub(super) fn forget_if_lost(callbacks: Box<Callbacks>) {
     callbacks.storage.close();
     if callbacks.lost.load(Ordering::Acquire) {
@@ -42,8 +42,8 @@ pub(super) fn forget_if_lost(callbacks: Box<Callbacks>) {
 /// Casts the `data` argument of a C callback back to the node's `Callbacks`.
 ///
 /// # Safety
-/// `data` is the pointer that `Engine::start` passed; the glue calls back only between start and the end of stop, or, for
-/// a lost node, while the callbacks are leaked.
+/// `data` is the pointer that `Engine::start` passed to C. The C code calls back only between the node's start and the end of
+/// `Engine::stop`. A failed node may call back later, but its callbacks are leaked and so remain valid.
 pub(super) unsafe fn callbacks<'a>(data: *mut c_void) -> &'a Callbacks {
     // SAFETY: as above.
     unsafe { &*data.cast::<Callbacks>() }

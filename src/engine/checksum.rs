@@ -1,4 +1,4 @@
-//! Computes the checksum of the engine's log segments and snapshots.
+//! Computes the checksum that dqlite uses for Raft log segments and snapshots.
 
 use std::slice;
 

@@ -90,7 +90,7 @@ unsafe extern "C" fn has_data(data: *mut c_void) -> bool {
 /// Moves up to `room` decrypted bytes to `into`, and returns their number.
 ///
 /// # Safety
-/// As for `with`; `into` are `room` bytes that nobody else uses.
+/// As for `with`. `into` points to `room` bytes that nobody else uses.
 unsafe extern "C" fn read(data: *mut c_void, into: *mut u8, room: usize) -> usize {
     // SAFETY: the caller's promise. The engine's buffers hold bytes that were never written; they are overwritten only.
     let into = unsafe { slice::from_raw_parts_mut(into, room) };
@@ -101,7 +101,7 @@ unsafe extern "C" fn read(data: *mut c_void, into: *mut u8, room: usize) -> usiz
 /// Encrypts `bufs`, and moves up to `room` bytes of pending TLS output to `into`. Returns the number of bytes moved.
 ///
 /// # Safety
-/// As for `with`; `bufs` are `n` readable buffers, and `into` are `room` bytes that nobody else uses.
+/// As for `with`. `bufs` points to `n` readable buffers, and `into` points to `room` bytes that nobody else uses.
 unsafe extern "C" fn seal(data: *mut c_void, bufs: *const sys::iovec, n: c_uint, into: *mut u8, room: usize) -> usize {
     let bufs = if n == 0 {
         &[]
@@ -133,7 +133,7 @@ unsafe extern "C" fn has_more(data: *mut c_void) -> bool {
 /// Frees the `Cipher` that `data` points to.
 ///
 /// # Safety
-/// As for `with`; it is not used again.
+/// As for `with`. `data` is not used after this call.
 unsafe extern "C" fn release(data: *mut c_void) {
     // SAFETY: the caller's promise.
     let cipher = unsafe { Box::from_raw(data.cast::<Cipher>()) };

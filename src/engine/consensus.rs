@@ -1,7 +1,7 @@
 //! Exposes the `consensus` module to the C glue code. vendor/glue/raft/rules.h declares and documents these functions.
 //!
-//! That header declares them as hidden, so the library does not export them. The glue passes only
-//! pointers that are valid for the call, which makes the references in the signatures sound.
+//! That header declares them as hidden, so the library does not export them. The C code passes only pointers that are valid during
+//! the call. It is therefore sound to declare these parameters as references.
 
 use std::alloc::{Layout, alloc};
 use std::ffi::{c_char, c_int};
@@ -34,7 +34,8 @@ struct Member {
 const STAND_BY: c_int = 0;
 const VOTER: c_int = 1;
 
-/// Asserts that `STORED_SIZE`, the size of the file that records the members' startups, matches `GLUE_STARTS_SIZE` in rules.h.
+/// Asserts that `STORED_SIZE` matches `GLUE_STARTS_SIZE` in rules.h. Both give the size of the file that records the members'
+/// startups.
 const _: () = assert!(STORED_SIZE == 784);
 
 /// Raft's current state and member list, with the layout of C's `struct glue_view`.
@@ -115,8 +116,8 @@ extern "C" fn glue_rules_term_beyond(leapt_to: u64, heard: u64) -> u64 {
     or_fail_node(|| term_beyond(leapt_to, heard).unwrap_or(0))
 }
 
-/// Defines functions that C calls with the mutex around the consensus state (`Shared`) as their first argument. Each body runs
-/// with the mutex locked. A panic in a body marks the node as failed.
+/// Defines functions for C to call. The first argument of each function is the mutex that guards the consensus state (`Shared`).
+/// Each body runs with the mutex locked. A panic in a body marks the node as failed.
 macro_rules! with_rules {
     ($(fn $name:ident($rules:ident $(, $argument:ident: $type:ty)*) $(-> $result:ty)? $body:block)*) => {$(
         // SAFETY: as above.

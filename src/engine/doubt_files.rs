@@ -1,9 +1,11 @@
-//! Reads and writes the files `in-doubt` and `starts`, from which a member learns that it may have lost acknowledged log entries.
-//! Such a member is *in doubt*, and does not vote, because its vote could elect a leader that lacks those entries.
+//! Reads and writes the files `in-doubt` and `starts`. They tell a member whether it may have lost acknowledged log entries. A
+//! member that may have lost entries is *in doubt*. It does not vote, because its vote could elect a leader that lacks those
+//! entries.
 //!
-//! The first line of `in-doubt` (the *mark*) says what may be lost, and the second says why. An optional third line gives the
-//! last log index before the loss. `consensus::starts` defines the content of `starts`. go-dqlite and version 0.2 of this library
-//! ignore both files. vendor/glue/raft/doubt_files.h declares and documents the C functions.
+//! The file `in-doubt` is also called the *mark*. Its first line says what may be lost, and the second says why. An optional third
+//! line gives the last log index before the loss. The file `starts` records the members' startups, and `consensus::starts` defines
+//! its content. go-dqlite and version 0.2 of this library ignore both files. vendor/glue/raft/doubt_files.h declares and documents
+//! the C functions.
 
 use std::ffi::{CStr, OsStr, c_char};
 use std::fs::{self, File, OpenOptions};
@@ -18,7 +20,8 @@ use crate::error::{Error, Result};
 use crate::log;
 use crate::net::fork;
 
-/// The file name prefix under which a node saves the unreadable end of its log before truncating it at startup.
+/// A file name prefix. If the end of the log is unreadable at startup, the node saves that part in a file with this prefix, and
+/// then truncates the log.
 pub(crate) const UNREADABLE: &str = "unreadable-";
 
 pub(crate) const MARK: &str = "in-doubt";
@@ -60,13 +63,13 @@ pub(crate) fn read(dir: &Path) -> Option<Mark> {
 }
 
 /// Durably writes the `in-doubt` file, which records a possible loss of log entries. Call this before deleting the entries.
-/// `lost_term` means that Raft's term and vote may be lost too. If the file already exists, it keeps its original reason, and a
-/// `lost_term` that is true stays true.
+/// `lost_term` means that Raft's term and vote may be lost too. If the file already exists, its original reason is kept, and
+/// `lost_term` never changes from true to false.
 pub(crate) fn mark(dir: &Path, reason: &str, lost_term: bool) -> Result<()> {
     mark_with_end(dir, reason, lost_term, 0)
 }
 
-/// Writes the `in-doubt` file, which records a possible loss of log entries, as `mark` does. Also records `known_end`: the index
+/// Like `mark`, writes the `in-doubt` file to record a possible loss of log entries. Also records `known_end`, which is the index
 /// of the last log entry that the member is known to have stored.
 pub(crate) fn mark_with_end(dir: &Path, reason: &str, lost_term: bool, known_end: u64) -> Result<()> {
     let earlier = read(dir);
@@ -135,7 +138,7 @@ unsafe fn path_of<'a>(dir: *const c_char) -> &'a Path {
     Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(dir) }.to_bytes()))
 }
 
-/// Writes the `in-doubt` file (see `mark`). On failure, logs the error and returns false.
+/// Records a possible loss of log entries in the `in-doubt` file (see `mark`). On failure, logs the error and returns false.
 ///
 /// # Safety
 /// Both strings are NUL-terminated.
@@ -171,8 +174,8 @@ unsafe extern "C" fn glue_doubt_read(dir: *const c_char, reason: *mut u8, size: 
     true
 }
 
-/// Logs an error if log entries after `last_index` are permanently lost. The file `in-doubt`, which records a possible loss of
-/// entries, tells how far the log once reached.
+/// Logs an error if log entries after `last_index` are permanently lost. It detects this from the file `in-doubt`, which records
+/// the last log index before a possible loss.
 ///
 /// # Safety
 /// `dir` is NUL-terminated.
@@ -197,7 +200,7 @@ unsafe extern "C" fn glue_doubt_unmark(dir: *const c_char) {
     let _ = catch_unwind(|| fs::remove_file(dir.join(MARK)).and_then(|()| File::open(dir)?.sync_all()));
 }
 
-/// Logs that the node may have lost acknowledged writes because of `reason`. If `reason` is NULL, logs that it has recovered.
+/// Logs that the node may have lost acknowledged writes because of `reason`. If `reason` is NULL, logs that the node has recovered.
 ///
 /// # Safety
 /// `address` is NUL-terminated, and so is `reason` unless it is NULL.
@@ -224,7 +227,8 @@ unsafe extern "C" fn glue_doubt_log(id: u64, address: *const c_char, reason: *co
     });
 }
 
-/// Reads the file `starts` into `bytes`. Returns false if the file is missing, unreadable or not exactly `size` bytes long.
+/// Reads the record of the members' startups (the file `starts`) into `bytes`. Returns false if the file is missing, unreadable or
+/// not exactly `size` bytes long.
 ///
 /// # Safety
 /// `dir` is NUL-terminated, and `bytes` has room for `size` bytes.
@@ -243,7 +247,7 @@ unsafe extern "C" fn glue_starts_read(dir: *const c_char, bytes: *mut u8, size: 
     }
 }
 
-/// Replaces the file `starts` atomically and durably. Returns false on failure.
+/// Atomically and durably replaces the file `starts`, which records the members' startups. Returns false on failure.
 ///
 /// # Safety
 /// `dir` is NUL-terminated, and `bytes` points to `size` bytes.

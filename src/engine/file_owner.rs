@@ -1,5 +1,5 @@
-//! Changes the owner of files that root creates in a data directory to the directory's owner, as SQLite does with its journals.
-//! Otherwise, after a node has run once as root, the directory's owner could no longer open those files.
+//! When root creates a file in a data directory, this module makes the directory's owner the owner of that file. SQLite does the
+//! same with its journals. Otherwise, after a node has run once as root, the directory's owner could no longer open those files.
 
 use std::ffi::{CStr, CString, OsStr, c_char, c_int};
 use std::fs::File;
@@ -14,7 +14,8 @@ use super::boundary::or_default;
 /// The name of the lock file, whose presence identifies a data directory.
 const LOCK: &CStr = c"dqlite-lock";
 
-/// Transfers a file that root has just created to the data directory's owner. For an unnamed file, `path` is its directory.
+/// If this process runs as root, makes the data directory's owner the owner of a newly created file. For an unnamed file, `path` is
+/// its directory.
 ///
 /// # Safety
 /// `fd` is open, and `path` is a string.

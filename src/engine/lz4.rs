@@ -1,4 +1,4 @@
-//! Decompresses a snapshot as a stream, with the engine's LZ4.
+//! Decompresses a snapshot as a stream, using the same LZ4 library as dqlite's C code.
 
 use std::io::{self, BufRead, ErrorKind, Read};
 use std::ptr;

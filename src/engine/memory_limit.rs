@@ -14,7 +14,7 @@ use crate::memory::{Budget, Refusal, StatementMemory};
 
 type Node<'a> = Option<&'a Callbacks>;
 
-/// A C buffer that receives the error message when the memory limit refuses an operation.
+/// A C buffer that receives the error message when an operation is refused because of the memory limit.
 type Reason = [c_char; sys::GLUE_ERRMSG_SIZE as usize];
 
 /// Calls `body` with the node's memory budget. Returns None if `node` is NULL or `body` panics.

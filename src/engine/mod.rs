@@ -1,4 +1,4 @@
-//! Wraps the C engine: it starts and stops one node, and passes the engine's callbacks to Rust.
+//! Wraps dqlite's C code, called the *engine*. This module starts and stops one node, and passes the engine's callbacks to Rust.
 //!
 //! The C code in vendor/glue (the *glue*) enforces the engine's call order and catches its failed assertions. This module wraps
 //! the glue in safe, owning types.
@@ -169,8 +169,8 @@ impl Engine {
         self.callbacks.lock().as_ref().map(|it| Arc::clone(&it.storage))
     }
 
-    /// Returns the node's Raft state like `inspect`. If the node has no data (`Status::blank`), it also refuses all further
-    /// writes, so that the caller can safely discard its log.
+    /// Returns the node's Raft state, as `inspect` does. If the node holds no user data and has no open session (`Status::blank`),
+    /// the node also refuses all further writes. The caller can then safely discard the node's log.
     pub(crate) fn give_up(&self, timeout: Duration) -> Result<Status> {
         self.ask(sys::glue_node_give_up, timeout)
     }
@@ -278,7 +278,7 @@ const LIBRARY: &CStr = match CStr::from_bytes_with_nul(concat!(env!("CARGO_PKG_V
     Err(_) => c"",
 };
 
-/// The embedded engine's version: major, minor, release.
+/// The version of the embedded dqlite C library: major, minor, release.
 pub(crate) const VERSION: (u32, u32, u32) = (
     sys::DQLITE_VERSION_MAJOR,
     sys::DQLITE_VERSION_MINOR,

@@ -1,4 +1,4 @@
-//! Defines the settings with which the engine starts a node.
+//! Defines the settings for starting a node in dqlite's C code.
 
 use std::path::Path;
 
@@ -8,16 +8,16 @@ use crate::error::{Error, Result};
 use crate::limits;
 use crate::sessions::Limits;
 
-/// The settings with which the engine starts a node.
+/// The settings for starting a node in dqlite's C code.
 pub(crate) struct Options<'a> {
     pub(crate) id: u64,
     pub(crate) address: &'a str,
     pub(crate) dir: &'a Path,
     pub(crate) busy_timeout_ms: u32,
-    /// The network latency from which the engine derives its timeouts. None selects the default timeouts.
+    /// The network latency from which dqlite derives its timeouts. None selects the default timeouts.
     pub(crate) network_latency_ms: Option<u32>,
     pub(crate) snapshot_compression: bool,
-    /// When to take snapshots and how much log to keep. None selects the engine's defaults.
+    /// When to take snapshots and how much log to keep. None selects dqlite's defaults.
     pub(crate) snapshots: Option<Snapshots>,
     pub(crate) block_size: Option<u32>,
     /// Whether requests from this process may run on the caller's thread instead of the event loop's (docs/internals/adr/0009).
@@ -28,14 +28,15 @@ pub(crate) struct Options<'a> {
     pub(crate) memory_limit: Option<u64>,
     /// The storage mode. None keeps the data directory's current mode.
     pub(crate) storage: Option<StorageMode>,
-    /// Whether this node, when it lags, fetches only the pages that differ from the leader's instead of a whole snapshot. If
-    /// true, the caller must run a thread that gets these fetch jobs from `Storage::take_offer` and performs them.
+    /// Selects how this node catches up when it lags. If false, it receives a whole snapshot. If true, it fetches only the pages
+    /// that differ from the leader's. The caller must then run a thread that takes jobs from `Storage::take_offer` and fetches the
+    /// pages.
     pub(crate) fetches_pages: bool,
     pub(crate) strangers: visit::Limits,
     pub(crate) sessions: Limits,
 }
 
-/// Snapshot settings: the number of entries between snapshots, and the number of entries that the log retains after one.
+/// Snapshot settings: the number of log entries between snapshots, and the number of entries to keep after taking a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Snapshots {
     pub(super) threshold: u32,
@@ -47,7 +48,8 @@ pub(crate) struct Snapshots {
 pub(crate) enum Trailing {
     /// A fixed retention: the log always keeps `Snapshots::trailing` entries after a snapshot.
     Static,
-    /// A size-based retention: the log keeps fewer than `Snapshots::trailing` entries if they would be larger than the snapshot.
+    /// The log keeps `Snapshots::trailing` entries after a snapshot, but fewer if their total size would exceed the snapshot's
+    /// size.
     Dynamic,
 }
 

@@ -1,4 +1,4 @@
-//! Defines what the engine asks of the Rust node that owns it, and what it reports to that node.
+//! Defines the requests and reports that dqlite's C code (the *engine*) sends to the Rust node that owns it.
 
 use std::os::fd::OwnedFd;
 
@@ -6,7 +6,7 @@ use super::cipher;
 use crate::error::Result;
 use crate::tls::SharedSession;
 
-/// How the engine initialises raft's state.
+/// How a starting node initialises its Raft state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
     /// Uses the Raft state on disk. If there is none, the node waits to be added to a cluster.
@@ -17,7 +17,7 @@ pub(crate) enum Start {
     Alone,
 }
 
-/// The progress of a lagging member that is being brought up to date with a snapshot.
+/// The progress of bringing a lagging member up to date with a snapshot or log entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Progress {
     pub(crate) stage: Stage,
@@ -26,7 +26,7 @@ pub(crate) struct Progress {
     pub(crate) total: u64,
 }
 
-/// The stage of a snapshot transfer to a lagging member. The sender's variants carry the id of the receiving member.
+/// The stage of bringing a lagging member up to date. The sender's variants carry the id of the receiving member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// This node is sending a snapshot to the member with this id.
@@ -35,9 +35,9 @@ pub(crate) enum Stage {
     Failed(u64),
     /// This node stopped sending a snapshot to the member with this id, to stay within its own memory limit. It will retry.
     BrokenOff(u64),
-    /// The member has received the snapshot and is installing it.
+    /// The member with this id has received the snapshot and is installing it.
     Installing(u64),
-    /// This node is sending the log entries that follow the snapshot.
+    /// This node is sending log entries to the lagging member with this id. A snapshot may have been sent first.
     Following(u64),
     CaughtUp(u64),
     /// This node is receiving a snapshot.
@@ -46,7 +46,7 @@ pub(crate) enum Stage {
     Installed,
 }
 
-/// A part of a received raft message, to be validated. The `u16` is raft's message type or entry type.
+/// A part of a received Raft message. `Owner::is_whole` validates it. The `u16` is Raft's message type or entry type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Piece<'a> {
     /// A raft message's type and header. The bytes include neither the preamble (type and length) nor the payload.
@@ -80,14 +80,14 @@ pub(crate) enum Reach {
 ///
 /// Except for `prepare`, `connect` and `lost`, they run on the engine's event loop and must not block.
 pub(crate) trait Owner: Send + Sync {
-    /// Checks and prepares the files in the data directory, and decides how raft starts. Called after the directory is locked and
-    /// before the engine runs.
+    /// Checks and prepares the files in the data directory, and decides how Raft starts. Called after the directory is locked and
+    /// before the node runs.
     fn prepare(&self) -> Result<Start>;
-    /// Connects to a peer. Several threads of the engine may call this at once.
+    /// Connects to a peer. dqlite's C code may call this from several threads at once.
     fn connect(&self, address: &str) -> Reach;
     /// Reports a failed assertion. This runs on the failing thread, so the implementation must only record the failure.
     fn lost(&self, reason: &str);
-    /// Reports the progress of a member that catches up.
+    /// Reports the progress of bringing a lagging member up to date.
     fn progress(&self, progress: &Progress);
     /// Returns true if this part of a raft message from `peer` is well-formed. Returning false closes the connection.
     fn is_whole(&self, peer: u64, piece: Piece<'_>) -> bool;
@@ -98,7 +98,8 @@ pub(crate) trait Owner: Send + Sync {
     fn applied(&self, index: u64, database: Option<&str>);
     /// Reports that a snapshot at `index` has replaced all databases.
     fn restored(&self, index: u64);
-    /// Returns the database's version, if known: a log index after which no applied entry has changed the database.
+    /// Returns the database's version, if known. The version is a log index. No entry applied after that index has changed the
+    /// database.
     fn database_version(&self, _database: &str) -> Option<u64> {
         None
     }

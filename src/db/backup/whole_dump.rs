@@ -13,7 +13,7 @@ use crate::engine::sqlite::{Access, SqliteFile};
 use crate::error::{Error, Result};
 use crate::wire::{Files, Malformed, Piece, Request, Response};
 
-/// The error code that our engine returns if the database is too large to send.
+/// The error code that a leader running this library returns if the database is too large to send.
 const TOO_BIG: u64 = 18;
 
 /// The maximum number of bytes to read from an error response.

@@ -180,7 +180,7 @@ impl PreparedStatement {
         Ok(())
     }
 
-    /// Runs and clears the pending batch, atomically. Returns the total number of changed rows.
+    /// Runs the pending batch as one atomic write, and clears the batch. Returns the total number of changed rows.
     pub(crate) fn exec_batch(&self) -> Result<i64> {
         let mut bound = self.lock()?;
         let batch = std::mem::take(&mut bound.batch);

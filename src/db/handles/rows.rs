@@ -189,9 +189,13 @@ impl ResultRows {
         Ok((!more).then_some(Next::Done))
     }
 
-    /// Passes up to `most` rows to `take`, and returns their number. Also returns `Next::Row` if there were any. If there were
-    /// none, returns `Next::Done`, or `Next::Later` if a non-blocking cursor has yet to receive more rows. Blocks only if no row
-    /// is buffered. The values given to `take` stay valid until the next `fetch` or `step`.
+    /// Passes up to `most` rows to `take`. Blocks only if no row is buffered. The values given to `take` stay valid until the next
+    /// `fetch` or `step`.
+    ///
+    /// Returns the number of rows passed, and one of these states:
+    /// * `Next::Row` if at least one row was passed.
+    /// * `Next::Later` if the cursor is non-blocking and would have to wait for more rows.
+    /// * `Next::Done` if the result has no more rows, or if `most` is 0.
     pub(crate) fn fetch(&self, most: usize, take: TakeValue<'_>) -> Result<(usize, Next)> {
         let mut stream = self.lock()?;
         loop {
@@ -312,8 +316,8 @@ impl Stream {
         error
     }
 
-    /// Converts an error in `read`, the row decoder's result, to an `Error`. Such an error also ends the query and closes the
-    /// connection, because further data on that connection cannot be trusted.
+    /// Takes the result of decoding rows, and converts a decoding failure to an `Error`. Such a failure also ends the query and
+    /// closes the connection, because further data on that connection cannot be trusted.
     fn intact<T>(&mut self, session: &SharedSession, read: std::result::Result<T, Malformed>) -> Result<T> {
         read.map_err(|fault| {
             let mut error = Error::internal(format!("the rows make no sense: {fault}"));

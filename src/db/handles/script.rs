@@ -15,8 +15,8 @@ use crate::memory;
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 impl SharedSession {
-    /// Runs all statements of `sql`, each with the session's timeout. `progress` gets the number of bytes of `sql` that have run,
-    /// and the total. `progress` is called once more at the end, even after an error, to report how far the script got.
+    /// Runs all statements of `sql`, each with the session's timeout. `progress` receives the number of bytes of `sql` that have
+    /// run, and the length of `sql`. It is called once more at the end, even after an error, to report how far the script got.
     pub(crate) fn exec_script(&self, sql: &str, progress: &mut dyn FnMut(u64, u64) -> bool) -> Result<()> {
         let mut script = Script {
             sql,

@@ -20,7 +20,7 @@ const BUSY_IS_SET: u64 = u64::MAX;
 /// The initial interval between cancellation checks while a call waits for the session's lock. Each check costs the call its
 /// place in the lock's queue. The interval therefore doubles after each check, so that the call eventually reaches the front.
 const CANCEL_LOOK: Duration = Duration::from_millis(50);
-/// The maximum interval between cancellation checks.
+/// The maximum interval between cancellation checks while a call waits for the session's lock.
 const LONGEST_LOOK: Duration = Duration::from_secs(1);
 
 /// The maximum time that `interrupt_rows` waits for the session's lock before it interrupts the query without the lock.
@@ -66,8 +66,8 @@ pub(crate) struct SharedSession {
     in_transaction: AtomicBool,
     closed: AtomicBool,
     reads: Arc<Reads>,
-    /// Reports a database's version, and notifies of changes to it. This weak reference points to the in-process node's
-    /// `ReadIndex`, or to the one in `remote` if this process has no node.
+    /// The `ReadIndex` that reports the database's version and signals changes. If this process has a node, the index belongs to
+    /// that node. Otherwise the field `remote` owns it.
     local: Weak<ReadIndex>,
     /// Keeps the target of the weak reference `local` alive if the session has no in-process node.
     remote: Option<Arc<ReadIndex>>,
@@ -78,7 +78,7 @@ pub(crate) struct SharedSession {
 }
 
 impl SharedSession {
-    /// Opens (and creates, where it does not exist) the database on the leader.
+    /// Opens the database on the leader, and creates it if it does not exist.
     pub(crate) fn open(name: &str, connector: Arc<Connector>, wake: Arc<WakeSlot>, timeout: Timeout) -> Result<Self> {
         crate::db::name::check_name(name)?;
         let reads = Arc::new(Reads::of_environment()?);
@@ -169,8 +169,8 @@ impl SharedSession {
         Ok(())
     }
 
-    /// Waits until the database's version (a Raft log index at or after its last change) is above `since`, and returns the new
-    /// version. Other calls on the session can run meanwhile.
+    /// Waits until the database's version is above `since`, and returns the new version. A version is a Raft log index at or after
+    /// the database's last change. Other calls on the session can run meanwhile.
     pub(crate) fn await_change(&self, since: u64) -> Result<u64> {
         let index = self.changes()?;
         let deadline = self.deadline();
@@ -191,8 +191,8 @@ impl SharedSession {
         self.changes()?.confirmed_version(&self.database)
     }
 
-    /// Subscribes to the first database version above `since`. Returns `Ok(Ok(version))` if that version exists already.
-    /// Otherwise registers the callback that `changed` returns, and returns `Ok(Err(subscription))`.
+    /// Subscribes to the first database version above `since`. Returns `Ok(Ok(version))` if that version exists already. Otherwise
+    /// calls `changed` to create a callback, registers that callback, and returns `Ok(Err(subscription))`.
     pub(crate) fn on_change(
         &self,
         since: u64,

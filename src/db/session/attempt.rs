@@ -269,8 +269,8 @@ pub(crate) fn receive_part(
         .map_err(|broken| ended(statement, broken))
 }
 
-/// Parses the result rows of a write that were recovered from the Raft log. They are stored without an end marker, so this
-/// appends one to `body`.
+/// Parses a write's result rows after they were recovered from the Raft log. The log stores them without an end marker, so this
+/// function appends one to `body`.
 fn whole_rows(body: &mut Vec<u8>) -> Result<Rows<'_>> {
     memory::reserve(body, 8, "rows")?;
     body.extend_from_slice(&[0xff; 8]);
@@ -328,8 +328,8 @@ fn drain(rows: &mut Rows<'_>) -> Result<i64> {
     Ok(count)
 }
 
-/// Returns the rowid and row count to report for `statement`. The server reports those of the connection's last write, even if
-/// that was an earlier statement. So a value that does not apply to `statement` is replaced with 0.
+/// Returns the rowid and row count to report for `statement`. The server's values describe the connection's last write, which may
+/// be an earlier statement. So each value is replaced with 0 if it does not apply to `statement`.
 pub(crate) fn numbers(statement: &Statement<'_>, last_insert_id: i64, rows_affected: u64) -> Changes {
     let rows_affected = i64::try_from(rows_affected).unwrap_or(i64::MAX);
     match statement.kind {

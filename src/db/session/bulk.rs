@@ -1,7 +1,7 @@
 //! Sends many statements of an open transaction in one request. [protocol 5.4]
 //!
-//! The leader runs the first statement and as many others as fit into a few milliseconds. It stops at the first error
-//! and reports how many it ran, so none is sent twice.
+//! The leader runs the first statement, and continues with the others for up to a few milliseconds. It stops at the first error. It
+//! reports how many statements it ran, so none is sent twice.
 
 use std::time::{Duration, Instant};
 
@@ -81,8 +81,8 @@ impl Session {
         }
     }
 
-    /// Sends `first` and `others` in one request inside the open transaction. The leader may run only some of `others`. Returns
-    /// how many statements succeeded, and the error of the next one if it failed. All statements must satisfy `fits`.
+    /// Sends `first` and `others` in one request inside the open transaction. The leader may run only some of `others`. Returns the
+    /// number of statements that succeeded. If a statement failed, also returns its error. `fits` must be true for every statement.
     pub(crate) fn exec_some(
         &mut self,
         first: &Statement<'_>,

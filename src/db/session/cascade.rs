@@ -11,7 +11,7 @@ use crate::db::sql::Statement;
 use crate::log;
 use crate::wire::{Params, Request, Rows, Value};
 
-/// The maximum number of characters of a DROP TABLE statement that are quoted in the warning that it has changed other tables.
+/// If a DROP TABLE changes other tables, a warning quotes at most this many characters of the statement.
 const EXCERPT: usize = 60;
 
 /// The connection's total_changes() before a DROP TABLE.

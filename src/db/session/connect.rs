@@ -18,9 +18,9 @@ const OPEN_WRITER: u64 = 2;
 /// The maximum pause between OPEN requests while the node answers them with `NOT_LEADER`.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
-/// The PRAGMA that marks a connection as an extra one for reads (a *spare*). On such a connection the leader refuses to run
-/// last_insert_rowid() and changes(), even inside a view, because only the main connection has their correct values. Leaders that
-/// do not run this library ignore the PRAGMA. See src/statements/authorizer.rs.
+/// The PRAGMA that marks a connection as a *spare*: an extra connection for concurrent reads. On such a connection the leader
+/// refuses to run last_insert_rowid() and changes(), even inside a view, because only the main connection has their correct values.
+/// Leaders that do not run this library ignore the PRAGMA. See src/statements/authorizer.rs.
 const SPARE: &[u8] = b"PRAGMA dqlitepy_spare = 1";
 
 impl Session {

@@ -33,21 +33,21 @@ const NO_REASON: &[u8] = b"leader exec failed";
 const LIKELY_REASONS: &str =
     "leader exec failed (its disk may be full, read-only or failing, its memory or descriptors short)";
 
-/// The error message that every statement gets on an existing connection after a restore has changed the database's text
-/// encoding. Reconnecting fixes it.
+/// SQLite's error message after a restore has changed the database's text encoding. Every statement on an existing connection then
+/// fails with this message. Reconnecting fixes it.
 const OTHER_ENCODING: &[u8] = b"attached databases must use the same text encoding as main database";
 
 /// The error message with which old dqlite versions refuse a query that has no result columns, without running it. Most PRAGMAs
 /// that set a value are such queries.
 const NO_COLUMNS: &str = "not an error";
 
-/// The explanation appended to the error for a statement that the leader does not allow.
+/// An explanation that is appended to the error message when the leader does not allow a statement.
 const NOT_REPLICATED: &str =
     "this PRAGMA, ATTACH or VACUUM INTO does not go with a replicated database: leave it out (docs/using/sql.md)";
 
 /// The ways in which an attempt to run a statement can fail.
 pub(crate) enum Failed {
-    /// The statement did not run, and may be retried outside a transaction.
+    /// The statement did not run. It may be retried unless it was part of a transaction.
     NotRun(Error),
     /// SQLite has refused the statement. The connection remains usable.
     Refused(Error),
@@ -55,7 +55,8 @@ pub(crate) enum Failed {
     Misreported,
     /// The connection is no longer usable.
     Ended(Error),
-    /// The connection is no longer usable, and the statement may have been committed. `Session::resolve` can ask the cluster.
+    /// The connection is no longer usable, and the statement may have been committed. `Session::resolve` can ask the cluster for
+    /// the outcome.
     Undecided { error: Error, is_disk_failure: bool },
     /// Another thread has interrupted the call and closed its connection. `unknown` is true if the statement may have been
     /// applied.
@@ -115,8 +116,8 @@ pub(crate) fn ended(statement: &Statement<'_>, broken: Broken) -> Failed {
     Failed::Ended(Error::new(kind, format!("{}; {outcome}", broken.reason)))
 }
 
-/// Returns the error for a statement that is still running when the caller's deadline passes: an unknown outcome if the statement
-/// may write, or else a timeout.
+/// Returns the error for a statement that is still running when the caller's deadline passes. If the statement may write, the error
+/// reports an unknown outcome. Otherwise it reports a timeout.
 pub(crate) fn overdue(statement: &Statement<'_>, reason: &str) -> Failed {
     ended(
         statement,
@@ -141,17 +142,17 @@ pub(crate) fn refused(statement: &Statement<'_>, code: u64, message: &[u8]) -> F
     }
 }
 
-/// The prefix of the error message for a statement that the leader reports it could not finish (see `undecided`).
+/// The prefix of the error message when the leader replies that it could not finish a statement (see `undecided`).
 const ANSWER: &str = "the leader says: ";
 
-/// Returns true if `error` stems from the leader's reply that it could not finish a statement (see the function `undecided`).
-/// Returns false for other errors, such as a lost connection.
+/// Returns true if `error` means that the leader replied but could not finish the statement (see the function `undecided`). Returns
+/// false for other errors, such as a lost connection.
 pub(super) fn is_answer(error: &Error) -> bool {
     error.message().starts_with(ANSWER)
 }
 
-/// Builds the failure for a statement that the leader began but could not finish, as when it lost leadership. For a write the
-/// outcome is unknown, because the other members may still commit it. For a read the error says that a retry is safe.
+/// Builds the failure for a statement that the leader began but could not finish, for example because it lost leadership. For a
+/// write, the outcome is unknown, because the other members may still commit it. For a read, the error says that a retry is safe.
 pub(crate) fn undecided(statement: &Statement<'_>, text: &str) -> Failed {
     let reason = format!("{ANSWER}{text}");
     if may_change(statement) {
@@ -184,7 +185,7 @@ pub(crate) fn senseless(statement: &Statement<'_>, request: &str, response: &Res
     Failed::Ended(unread(statement, Error::internal(answer)))
 }
 
-/// Returns the error to report if the response to `statement` cannot be read. For a write, the kind becomes `Kind::Unknown`,
+/// Returns the error to report if the response to `statement` cannot be read. For a write, the error has the kind `Kind::Unknown`,
 /// because the write may or may not have been committed.
 pub(crate) fn unread(statement: &Statement<'_>, error: Error) -> Error {
     if !may_change(statement) {
@@ -206,8 +207,8 @@ pub(super) fn behind_rows(statement: &Statement<'_>, failed: Failed) -> Failed {
     }
 }
 
-/// Returns the error for a statement that succeeded but whose rows cannot be delivered. If `changes` is true, the statement may
-/// have written, and the kind becomes `Kind::Unknown` to prevent a retry.
+/// Returns the error to report if a statement succeeded but its rows cannot be delivered. `changes` is true if the statement may
+/// have written. The error then has the kind `Kind::Unknown`, to prevent a retry.
 pub(crate) fn without_rows(changes: bool, error: Error) -> Error {
     if changes {
         return Error::new(Kind::Unknown, error.message()).with("what the statement did stays done");
@@ -215,7 +216,7 @@ pub(crate) fn without_rows(changes: bool, error: Error) -> Error {
     error
 }
 
-/// Returns the error for a write that was applied, and whose rows were lost with the connection.
+/// Returns the error to report if a write was applied, but the connection broke and its result rows were lost.
 pub(super) fn rows_are_lost() -> Error {
     let text = "the statement was applied, but its connection was lost, and with it rows that cannot be sent again";
     Error::new(Kind::Unknown, text).with("do not repeat it")
@@ -234,9 +235,9 @@ pub(crate) fn behind_kept(error: Error) -> Error {
     }
 }
 
-/// Adjusts the error of a statement that failed after earlier ones were committed. Changes the kind to `Kind::Unknown` if the
-/// original kind could tell the caller that nothing was changed. Keeps a kind that describes only the failed statement or its
-/// transaction.
+/// Adjusts the error of a statement that failed after earlier statements were committed. Some error kinds could suggest that
+/// nothing was changed, so they are replaced with `Kind::Unknown`. An error is left unchanged if its kind describes only the failed
+/// statement or its transaction.
 pub(crate) fn promising_nothing(error: Error) -> Error {
     match error.kind() {
         // These speak of the statement alone, and promise nothing of the others.

@@ -30,14 +30,14 @@ pub(crate) enum ReadMode {
     Bounded(Duration),
 }
 
-/// The read mode and read-your-writes state that all connections of one handle share.
+/// The read mode, and the state needed for read-your-writes consistency. All connections of one handle share this value.
 #[derive(Default)]
 pub(crate) struct Reads {
     /// The packed read mode; 0 means `Leader`. The low 32 bits hold the mode and the `LOCAL_ONLY` flag. The high 32 bits hold the
     /// maximum staleness in milliseconds.
     setting: AtomicU64,
-    /// When the leader last answered a request of this handle. Before a local read, the replica must have caught up with the
-    /// leader's state at that time, so that the handle sees its own writes and never reads older data than before.
+    /// The time of the leader's last response to this handle. Before a local read, the replica must catch up with the leader's
+    /// state at that time. This way the handle sees its own writes, and never reads older data than before.
     leader_at: LatestBootTime,
 }
 
@@ -167,9 +167,13 @@ impl Session {
         }
     }
 
-    /// Runs the read `attempt` on this node's replica, and returns true on success. Returns false without running it if the read
-    /// mode requires the leader, this process has no node, or its node is the leader. The replica may be stale, so `attempt` must
+    /// Calls `attempt` to read from this node's replica, and returns true on success. The replica may be stale, so `attempt` must
     /// name the database version that it wants to read.
+    ///
+    /// Returns false without calling `attempt` in these cases:
+    /// * The read mode requires the leader.
+    /// * This process has no node.
+    /// * This node is the leader.
     pub(crate) fn try_own_copy(
         &mut self,
         statement: &Statement<'_>,

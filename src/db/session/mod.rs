@@ -82,8 +82,8 @@ pub(crate) struct Session {
     token: Option<Token>,
     pub(super) state: ConnectionState,
     transaction: Transaction,
-    /// Whether the leader ran further statements of the last batch after one had failed. That can happen because a pipelined
-    /// batch sends statements without waiting for earlier responses.
+    /// Whether a statement of the last batch failed and the leader still ran later ones. That can happen because a pipelined batch
+    /// sends statements without waiting for earlier responses.
     pub(super) outlived: bool,
     wake: Arc<WakeSlot>,
     /// How long a statement waits for another session's transaction.
@@ -161,7 +161,7 @@ impl Session {
         copy
     }
 
-    /// Sets the read mode, which the sessions of a handle share.
+    /// Sets the read mode. All sessions of one handle share the same `reads`.
     pub(super) fn set_reads(&mut self, reads: &Arc<Reads>) {
         self.reads = Arc::clone(reads);
     }
@@ -174,8 +174,8 @@ impl Session {
         &self.connector
     }
 
-    /// Removes the connection to this node's replica from the session and returns it, creating it if needed. The connection gets
-    /// this session's result size and cache limits. Returns None if this process has no node.
+    /// Moves the local replica's connection out of the session and returns it. Creates the connection if there is none. Applies
+    /// this session's limits on result size and cache size to it. Returns None if this process has no node.
     pub(super) fn take_copy(&mut self) -> Option<Box<LocalCopy>> {
         let mut copy = match self.copy.take() {
             Some(copy) => copy,
@@ -257,7 +257,8 @@ impl Session {
         self.transaction != Transaction::None || self.reads_snapshot()
     }
 
-    /// Returns true inside a read-only transaction on this node's replica, even if that transaction was lost.
+    /// Returns true inside a read-only transaction on this node's replica. This includes a transaction that was lost and still
+    /// awaits its ROLLBACK.
     pub(super) fn reads_snapshot(&self) -> bool {
         self.copy.as_ref().is_some_and(|copy| copy.in_transaction())
     }

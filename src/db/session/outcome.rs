@@ -15,11 +15,11 @@ use crate::metrics::Count;
 use crate::receipts::{Outcome, Question};
 use crate::wire::{Request, Response, Writer};
 
-/// The interval at which a connection renews its `Token`, with which it can look up the result of a write whose response was
-/// lost. The token holds the log index at which that lookup starts. The index must stay recent, because the members discard the
-/// results of old log entries.
+/// The interval at which a connection renews its `Token`. If the response to a write is lost, the session uses the token to look up
+/// the write's result. The token holds the log index at which that lookup starts. The index must stay recent, because the members
+/// discard the results of old log entries.
 const RENEW: Duration = Duration::from_secs(5);
-/// The polling interval while the outcome of a write whose response was lost is still undecided.
+/// The pause between requests for a write's outcome. If a write's response is lost, the session polls until the outcome is decided.
 const PAUSE: Duration = Duration::from_millis(5);
 /// While polling for a write's outcome, the session reconnects to the leader after this many polls. Without reconnecting, it
 /// could keep asking a deposed leader in a network partition, which answers "not decided yet" forever.
@@ -79,8 +79,8 @@ impl Session {
         self.token.is_some()
     }
 
-    /// Renews the id under which the leader stores this connection's write results, if it is older than `RENEW`. That id is
-    /// needed to look up a write's outcome after a lost response, so call this before a write.
+    /// Renews the connection's `Token` if it is older than `RENEW`. Call this before a write. If the write's response is lost, the
+    /// session needs the token to look up the outcome.
     pub(super) fn renew_token(&mut self, deadline: Instant) -> Attempt<()> {
         match &self.token {
             Some(token) if token.renewed.elapsed() > RENEW => self.send_writer(0, deadline),
@@ -88,8 +88,8 @@ impl Session {
         }
     }
 
-    /// Sends a WRITER request, which renews the id under which the leader stores this connection's write results. The request
-    /// also sets last_insert_rowid() to `last_rowid`, unless that is 0.
+    /// Sends a WRITER request, which renews the connection's `Token`. The token is the id under which the leader stores the results
+    /// of this connection's writes. The request also sets last_insert_rowid() to `last_rowid`, unless that is 0.
     pub(super) fn send_writer(&mut self, last_rowid: i64, deadline: Instant) -> Attempt<()> {
         let last_rowid = last_rowid.cast_unsigned();
         match self.conn()?.call(&Request::Writer { last_rowid }, deadline) {
@@ -110,8 +110,12 @@ impl Session {
     }
 
     /// Finds out whether the last request was committed, if `failed` says that its outcome is unknown. Closes the connection and
-    /// looks up the write's stored result in the cluster. Returns that result if the write was committed. Otherwise fails with an
-    /// error: the statement's own, or one that says that the write was not applied or that its outcome is still unknown.
+    /// looks up the write's stored result in the cluster. Returns that result if the write was committed.
+    ///
+    /// Otherwise fails with one of these errors:
+    /// * The statement's own error.
+    /// * An error saying that the write was not applied.
+    /// * An error saying that the outcome is still unknown.
     pub(in crate::db) fn resolve(
         &mut self,
         statement: &Statement<'_>,
@@ -191,8 +195,9 @@ impl Session {
         }
     }
 
-    /// Asks the leader whether a write whose response was lost has been applied, and asks the other members if the leader does
-    /// not know. Skips the members whose ids are in `silent`. Adds to `silent` those that do not respond or will never know.
+    /// Asks the leader whether a write was applied, after the write's response was lost. If the leader does not know, asks the
+    /// other members. Skips the members whose ids are in `silent`. Adds a member to `silent` if it does not respond or will never
+    /// know the outcome.
     fn ask_once(&mut self, question: &mut Question, silent: &mut Vec<u64>, deadline: Instant) -> Answer {
         let is_current = self.has_current_leader();
         let Some(conn) = &mut self.conn else {
@@ -231,9 +236,9 @@ impl Session {
         best
     }
 
-    /// Commits a no-op write, so that the members can decide the outcome of a write whose response was lost. The outcome is
-    /// certain only after the new leader has committed an entry in its own term, and an idle go-dqlite leader appends no such
-    /// entry by itself.
+    /// Commits a no-op write, so that the members can decide the outcome of an earlier write whose response was lost. That outcome
+    /// is certain only after the new leader has committed an entry in its own term. An idle go-dqlite leader appends no such entry
+    /// by itself.
     fn commit_nothing(&mut self, deadline: Instant) {
         let run =
             |session: &mut Self, sql: &str| statements(sql).try_for_each(|it| session.exec(&it, deadline).map(drop));

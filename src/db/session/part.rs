@@ -153,8 +153,8 @@ impl Part {
         Ok(most)
     }
 
-    /// Checks that the end marker after the last row agrees with `self.last` on whether the query result is complete. `describe`
-    /// has set `self.last` from the final 8 bytes of the message, without parsing the rows.
+    /// Checks that `end` matches `self.last`. Both tell whether the query result is complete. `end` is the marker that follows the
+    /// last row. `describe` has set `self.last` from the final 8 bytes of the message, without parsing the rows.
     fn check_end(&self, end: Option<End>) -> Result<(), Malformed> {
         if (end == Some(End::Complete)) == self.last {
             return Ok(());

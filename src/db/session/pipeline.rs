@@ -53,8 +53,9 @@ impl Session {
         })
     }
 
-    /// Begins a transaction and pipelines the statements `all` in it. They must return no rows. Returns None without running
-    /// anything if the leader does not support requests that run only inside a transaction (`When`).
+    /// Begins a transaction, and sends the given statements without waiting for each response. The statements must return no rows.
+    /// The leader must support requests that run only inside a transaction (`When`). If it does not, this runs nothing and returns
+    /// None.
     pub(crate) fn begin_with(&mut self, all: &[Statement<'_>], deadline: Instant) -> Result<Option<Begun>> {
         let Some(begin) = statements("BEGIN IMMEDIATE").next() else {
             return Ok(None);
@@ -208,8 +209,9 @@ impl Session {
         Ok(heeded)
     }
 
-    /// Sends a harmless statement that always fails, and asks the leader to run it only in the transaction state `when`. Returns
-    /// the error code, which shows whether the leader supports such a condition, or None if the response is not a failure.
+    /// Tests whether the leader supports requests that are conditional on the transaction state. Sends a harmless statement with
+    /// the condition `when`. That statement always fails, and the error code shows whether the leader checked the condition.
+    /// Returns the error code, or None if the response is not a failure.
     pub(super) fn probe(&mut self, when: When, deadline: Instant) -> Attempt<Option<u64>> {
         let answer = self
             .conn()?

@@ -1,4 +1,4 @@
-//! Emulates the PRAGMAs that the engine refuses: journal_mode, synchronous and busy_timeout.
+//! Emulates the PRAGMAs that the dqlite server refuses: journal_mode, synchronous and busy_timeout.
 //!
 //! Each one is replaced by a statement that returns the effective value, so the emulation works with leaders of any release.
 
@@ -13,11 +13,11 @@ use crate::wire::{Params, Request, Response};
 /// The session's busy timeout: how long a statement waits while another session's transaction locks the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Busy {
-    /// The session retries the statement for this duration. In addition, the leader may delay each attempt by up to the busy
-    /// timeout that is configured on the leader.
+    /// While the database is locked, the session retries a statement for this duration. In addition, the leader may delay each
+    /// attempt by up to its own busy timeout.
     Retries(Duration),
-    /// The session waits for this duration in total, which is the busy timeout configured for the node in this process. The value
-    /// is not sent to the leader, because the leader is assumed to have the same configuration.
+    /// The session waits for a locked database for this duration in total. The duration is the busy timeout of the node in this
+    /// process. It is not sent to the leader, because the leader is assumed to have the same configuration.
     OfNode(Duration),
     /// The session waits for this duration in total, as set by PRAGMA busy_timeout. The value is also sent to the leader.
     Limit(Duration),

@@ -19,8 +19,8 @@ pub(in crate::db) struct ConnectionState {
     /// safe to replay.
     pub(super) has_objects: bool,
     rowid: Rowid,
-    /// The last insert rowid from the leader's response to the current statement. Stored here until the statement is recorded as
-    /// successful (`note`).
+    /// The last insert rowid that the leader reported for the current statement. It is stored here until the method `note` records
+    /// the statement's success.
     reported_rowid: Option<i64>,
     /// Whether a statement has changed rows since the last reconnect.
     has_changed: bool,
@@ -83,7 +83,8 @@ impl ConnectionState {
         self.note(statement, true);
     }
 
-    /// Records a reconnect. Marks the values of SQLite functions such as changes() as lost if the reconnect has reset them.
+    /// Records a reconnect. A reconnect may reset the values of SQLite functions such as changes(). Any such value is marked as
+    /// lost.
     pub(super) fn move_on(&mut self) {
         self.is_new = true;
         if self.rowid == Rowid::Unreported {
@@ -146,8 +147,8 @@ impl Session {
         }
     }
 
-    /// Refuses a write with RETURNING outside a transaction if the leader runs an old dqlite version. That leader would
-    /// acknowledge the write without replicating it. Old versions are detected by their refusal of a query without columns.
+    /// Refuses a write with RETURNING outside a transaction if the leader runs an old dqlite version. That leader would acknowledge
+    /// the write without replicating it. To detect such a leader, this sends a query without columns, which old versions refuse.
     fn check_returning(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
         let commits_in_query =
             statement.rows && matches!(statement.kind, Sql::Insert | Sql::Change) && !self.is_inside();

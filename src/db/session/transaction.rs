@@ -61,8 +61,8 @@ impl Transaction {
         after == Self::None
     }
 
-    /// Marks the open transaction, if any, as lost with its connection, so that statements fail until ROLLBACK. Set `unknown` if
-    /// the commit was in progress and so may have succeeded.
+    /// Records that the connection has ended. If a transaction is open, marks it as lost, so that statements fail until ROLLBACK.
+    /// Set `unknown` if the commit was in progress and so may have succeeded.
     pub(crate) fn lose(&mut self, reason: &str, unknown: bool) {
         if self.is_open() {
             *self = Self::Lost {

@@ -36,13 +36,13 @@ impl Statement<'_> {
         self.taints
     }
 
-    /// Returns the parsed PRAGMA if this statement is one that the client emulates because the server refuses it, such as
-    /// `busy_timeout`.
+    /// Returns the parsed PRAGMA if this statement is an emulated one. The client emulates PRAGMAs such as `busy_timeout`, because
+    /// the server refuses them.
     pub(super) fn setting(&self) -> Option<Setting> {
         (self.kind == Kind::Pragma).then(|| pragma::setting(Tokens::new(self.text).skip(1)))?
     }
 
-    /// Returns how long this statement's effect on the connection, such as a PRAGMA setting, lasts.
+    /// Returns how long this statement affects the connection. For a PRAGMA, this is the lifetime of the setting.
     pub(super) fn lifetime(&self, in_transaction: bool) -> Lifetime {
         match self.kind {
             Kind::Pragma => pragma::lifetime(Tokens::new(self.text).skip(1), in_transaction),
@@ -181,11 +181,11 @@ pub(super) fn parameters(sql: &str) -> Vec<Option<String>> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Kind<'a> {
-    /// SELECT or VALUES, also after WITH, and any EXPLAIN.
+    /// SELECT or VALUES, with or without a WITH clause. Every EXPLAIN also has this kind.
     Read,
-    /// INSERT or REPLACE, also after WITH.
+    /// INSERT or REPLACE, with or without a WITH clause.
     Insert,
-    /// UPDATE or DELETE, also after WITH.
+    /// UPDATE or DELETE, with or without a WITH clause.
     Change,
     Begin,
     /// BEGIN READ ONLY, which standard SQL has but SQLite lacks.

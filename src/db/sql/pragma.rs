@@ -45,14 +45,15 @@ const REPEATABLE: &str = "analysis_limit automatic_index cache_size cache_spill 
     ignore_check_constraints journal_size_limit legacy_alter_table max_page_count mmap_size query_only recursive_triggers \
     reverse_unordered_selects secure_delete short_column_names temp_store threads trusted_schema writable_schema";
 
-/// How long the effect of a statement on its connection lasts.
+/// How long a statement affects its connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) enum Lifetime {
     /// The statement's effect, such as a PRAGMA setting, lasts until the open transaction ends.
     Transaction,
     /// The statement's effect, such as a PRAGMA setting, lasts until the connection closes. A reconnect does not restore it.
     Connection,
-    /// The effect lasts for the session, which replays the named PRAGMA after each reconnect.
+    /// The effect lasts until the session ends, because the PRAGMA is run again after each reconnect. The string is the PRAGMA's
+    /// name.
     Session(String),
 }
 

@@ -104,7 +104,7 @@ pub(crate) fn check_total(values: &[Owned], sql: &str) -> Result<()> {
     ))
 }
 
-/// Refuses SQL that is too long for SQLite. A statement of 2 GiB would hang the engine, whose buffer sizes have 32 bits.
+/// Refuses SQL that is too long for SQLite. A statement of 2 GiB would hang dqlite's C code, which stores buffer sizes in 32 bits.
 /// [protocol 11]
 pub(crate) fn check_text(sql: &str) -> Result<()> {
     let size = sql.len() as u64;

@@ -24,8 +24,8 @@ pub(super) const MORE: u64 = 0xeeee_eeee_eeee_eeee;
 pub(super) const NUMBERS: &str = "SELECT last_insert_rowid(), changes()";
 pub(super) const QUESTION: &str = "RELEASE dqlitepy_nowhere";
 
-/// A callback that returns a fake leader's response, or None to close the connection. Its arguments are the connection's number,
-/// the request, and the code of the transaction state that the request requires (`When`).
+/// A callback that returns a fake leader's response, or None to close the connection. It receives the connection's number, the
+/// request, and a `When` code. That code tells which transaction state the request requires.
 type Script = dyn Fn(usize, &Request<'_>, u8) -> Option<Vec<u8>> + Send + Sync;
 
 /// Starts a fake leader and returns its address. Like upstream dqlite, it runs every request, even one that is conditional on the

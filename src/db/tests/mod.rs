@@ -1,4 +1,4 @@
-//! Tests sessions against a fake engine.
+//! Tests sessions against a fake dqlite server.
 
 pub(super) mod fake;
 mod random;

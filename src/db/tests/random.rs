@@ -31,7 +31,7 @@ impl Dice {
 struct Side {
     /// Whether the fake leader supports requests that are conditional on the transaction state (`When`), as this library does.
     heeds: bool,
-    /// Whether leadership was lost, and with it the connection's state.
+    /// Whether the fake leader has lost its leadership. The connection's state is then lost too.
     dead: bool,
     inside: bool,
     open: Vec<u64>,

@@ -1,5 +1,7 @@
-//! Exposes the manifest's `Recorder` to the C glue code. vendor/glue/storage/manifest.h declares and documents the functions. The
-//! glue passes only pointers that are valid for the call, which makes the references in the signatures sound.
+//! Exposes `Recorder` to the C code. The recorder maintains the file `manifest`, which describes Raft's files.
+//!
+//! vendor/glue/storage/manifest.h declares and documents the functions. The C code passes only pointers that are valid during the
+//! call. It is therefore sound to declare these parameters as references.
 
 use std::ffi::{CStr, OsStr, c_char};
 use std::os::unix::ffi::OsStrExt;

@@ -1,13 +1,13 @@
 //! Defines the file `manifest`, which records the content of Raft's files so that a starting node detects missing or swapped
 //! files.
 //!
-//! Each line states one fact about those files. A line is written after its fact has become true on disk, and is removed before
-//! it becomes false. So any mixture of old and new lines is true, and the file needs neither atomic nor synchronous writes.
+//! Each line states one fact about those files. A line is written after its fact has become true on disk. The line is removed
+//! before the fact becomes false. So any mixture of old and new lines is true, and the file needs neither atomic nor synchronous
+//! writes.
 //!
-//! go-dqlite and version 0.2 of this library change the directory without updating the manifest, but they delete the file
-//! `.probe` at startup. The checksums of the manifest's lines are seeded with a random number (the *token*) stored in `.probe`.
-//! So once another version has used the directory, the outdated manifest is ignored. docs/reference/data-directory.md describes
-//! the format.
+//! Each line has a checksum, which is seeded with a random number (the *token*). The file `.probe` stores that number. go-dqlite
+//! and version 0.2 of this library change the directory without updating the manifest, but they delete `.probe` at startup. So once
+//! another version has used the directory, the outdated manifest is ignored. docs/reference/data-directory.md describes the format.
 
 mod glue;
 mod recorder;
@@ -27,8 +27,8 @@ const LINE: usize = 128;
 /// The two files in which Raft alternately stores its term and vote. Odd values of `Vote::version` go to `metadata1`.
 pub(crate) const VOTE_FILES: [&str; 2] = ["metadata1", "metadata2"];
 
-/// Returns the random number that seeds the checksums in the file `manifest`. Returns None if the number's own file, `.probe`, is
-/// missing or invalid, as after go-dqlite or version 0.2 of this library has used the directory.
+/// Reads a random number from the file `.probe`. That number seeds the checksums in the file `manifest`. Returns None if `.probe`
+/// is missing or invalid. This happens after go-dqlite or version 0.2 of this library has used the directory.
 pub(crate) fn token(dir: &Path) -> Option<u32> {
     let text = fs::read_to_string(dir.join(TOKEN)).ok()?;
     u32::from_str_radix(text.strip_suffix('\n')?, 16).ok()
@@ -45,7 +45,7 @@ pub(crate) struct Vote {
 impl Vote {
     pub(crate) const SIZE: usize = 32;
 
-    /// Parses a metadata file. Returns None if the engine would reject the file.
+    /// Parses a Raft metadata file. Returns None if dqlite's C code would reject the file.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let vote = Self {
             version: word(bytes, 8)?,
@@ -82,8 +82,8 @@ impl Run {
         }
     }
 
-    /// Extends this index range and hash by each batch of log entries in `batches`, and yields the result after each batch. Does
-    /// not verify the batches' checksums, so the caller must know that they are valid.
+    /// Adds the batches of log entries in `batches` to this `Run`, one at a time. Yields the updated index range and hash after
+    /// each batch. Does not verify the batches' checksums, so the caller must know that they are valid.
     fn extended(self, batches: &[u8]) -> impl Iterator<Item = Self> {
         segment_entries::outlines(batches).scan(self, |run, batch| {
             run.last = run.last.saturating_add(batch.count as u64);
@@ -95,7 +95,7 @@ impl Run {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fact {
-    /// A log index that the log or a snapshot on disk is known to reach.
+    /// The log or a snapshot on disk reaches at least this log index.
     End(u64),
     Vote(Vote),
     /// The index range and hash of the first entries of a log segment on disk.
@@ -143,8 +143,8 @@ impl Fact {
 /// is missing, or if another dqlite implementation has used the directory since the file was written.
 #[derive(Debug, Default)]
 pub(crate) struct Manifest {
-    /// The parsed lines of the manifest file, each a statement about Raft's files. None marks a line that is damaged or was lost
-    /// in a power failure.
+    /// The parsed lines of the manifest file. Each line states one fact about Raft's files. None marks a line that is damaged or
+    /// was lost in a power failure.
     lines: Vec<Option<Fact>>,
 }
 
@@ -161,8 +161,9 @@ impl Manifest {
         self.lines.iter().flatten().copied()
     }
 
-    /// Returns true if the file `manifest` has a line with a valid checksum. This proves that this library wrote the directory's
-    /// open log segments, because any other dqlite implementation deletes the seed of those checksums when it starts.
+    /// Returns true if the file `manifest` has a line with a valid checksum. The checksums depend on a seed in the file `.probe`,
+    /// and any other dqlite implementation deletes that file when it starts. A valid line therefore proves that this library wrote
+    /// the directory's open log segments.
     pub(crate) fn is_current(&self) -> bool {
         self.facts().next().is_some()
     }

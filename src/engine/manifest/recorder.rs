@@ -24,8 +24,8 @@ const STACK: usize = 256 << 10;
 
 pub(super) struct Recorder {
     shared: Arc<Shared>,
-    /// The state for checking Raft's files at startup against the manifest, a file that records what they should contain. None
-    /// once Raft's files are loaded.
+    /// The state of the startup check, which compares Raft's files with their description in the file `manifest`. None once Raft's
+    /// files are loaded.
     loading: Mutex<Option<Loading>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -38,8 +38,8 @@ struct Loading {
 
 struct Shared {
     dir: PathBuf,
-    /// The desired content of the manifest, the file that describes Raft's other files. This lock is never held during I/O,
-    /// because every write to the Raft log takes it.
+    /// The facts about Raft's files that belong in the file `manifest`. This lock is never held during I/O, because every write to
+    /// the Raft log takes it.
     facts: Mutex<Facts>,
     wake: Condvar,
     /// The current content of the manifest file. To avoid deadlock, take this lock before `facts`.
@@ -51,11 +51,11 @@ struct Shared {
 struct Facts {
     end: u64,
     votes: Vec<Vote>,
-    /// The recorded range of log entries of each log segment, oldest first. The last range is that of the segment being written.
+    /// The index range and hash of each log segment, oldest first. The last element describes the segment that is being written.
     runs: Vec<Run>,
     has_changed: bool,
     needs_sync: bool,
-    /// True while the writer thread sleeps without a timeout.
+    /// True while the thread that writes the manifest file is sleeping without a timeout.
     is_idle: bool,
     is_closed: bool,
 }
@@ -69,7 +69,7 @@ struct Stored {
 }
 
 impl Recorder {
-    /// Reads the manifest. The caller holds the directory's lock.
+    /// Reads the file `manifest` in the data directory `dir`. The caller holds the directory's lock.
     pub(super) fn open(dir: &Path) -> Self {
         let manifest = Manifest::read(dir);
         let facts = Facts {
@@ -96,8 +96,8 @@ impl Recorder {
         self.loading.lock().as_ref().is_some_and(|it| it.manifest.is_current())
     }
 
-    /// Records a log segment that was loaded at startup and begins at index `first`. Returns false if its entries differ from
-    /// what the file `manifest` records about them.
+    /// Records a log segment that was loaded at startup. `first` is its first log index. Returns false if its entries do not match
+    /// their description in the file `manifest`.
     pub(super) fn load_segment(&self, first: u64, segment: &[u8]) -> bool {
         let mut loading = self.loading.lock();
         let Some(loading) = loading.as_mut() else { return true };
@@ -114,17 +114,17 @@ impl Recorder {
         }
     }
 
-    /// Returns the first and last index of the log entries that should be on disk according to the file `manifest`, but were not
-    /// found at startup. Returns None if no entries are missing.
+    /// Compares the log that was found at startup with its description in the file `manifest`. Returns the first and last index of
+    /// the missing entries, or None if no entries are missing.
     pub(super) fn missing(&self) -> Option<(u64, u64)> {
         let loading = self.loading.lock();
         let (reach, end) = loading.as_ref().map(|it| (it.reach, it.manifest.end()))?;
         (reach < end).then(|| (reach + 1, end))
     }
 
-    /// Initializes the manifest (the record of what Raft's files contain) from the files loaded at startup, and starts its writer
-    /// thread. `last` is Raft's last log index. `has_entries` is false if Raft has discarded the loaded segments because a
-    /// snapshot replaces them.
+    /// Initializes the file `manifest` with a description of the Raft files that were loaded at startup. Then starts the thread
+    /// that writes later changes. `last` is Raft's last log index. `has_entries` is false if Raft has discarded the loaded segments
+    /// because a snapshot replaces them.
     pub(super) fn begin(&self, last: u64, has_entries: bool) {
         let loaded = self.loading.lock().take().map(|it| it.runs).unwrap_or_default();
         let read = |name: &&str| Vote::parse(&fs::read(self.shared.dir.join(name)).ok()?);
@@ -167,8 +167,8 @@ impl Recorder {
         self.shared.changed(facts, begins_segment);
     }
 
-    /// Records in the manifest (the list of what Raft's files should contain) that a snapshot at log index `index` is on disk.
-    /// Also drops the records of log segments that have been deleted.
+    /// Records in the file `manifest` that a snapshot at log index `index` is on disk. Also drops the records of log segments that
+    /// have been deleted.
     pub(super) fn snapshot_written(&self, index: u64) {
         let oldest = oldest_segment(&self.shared.dir).unwrap_or(0).min(index);
         let mut facts = self.shared.facts.lock();
@@ -177,9 +177,11 @@ impl Recorder {
         self.shared.changed(facts, true);
     }
 
-    /// Records that Raft has stored a new term or vote, and at once writes the manifest (the file that describes Raft's files).
-    /// A node that is starting without a valid manifest postpones the write, because a valid manifest implies that this library
-    /// wrote the open log segments, and another dqlite implementation may have written them (see `Manifest::is_current`).
+    /// Records that Raft has stored a new term or vote, and writes the file `manifest` immediately.
+    ///
+    /// The write is postponed if the node is starting without a valid manifest. In that case, another dqlite implementation may
+    /// have written the open log segments. A valid manifest would wrongly imply that this library wrote them (see
+    /// `Manifest::is_current`).
     pub(super) fn vote_written(&self, vote: Vote) {
         let mut facts = self.shared.facts.lock();
         facts.votes.retain(|other| other.version + 1 == vote.version);
@@ -191,7 +193,8 @@ impl Recorder {
         }
     }
 
-    /// Durably removes the manifest's records of the log entries from `index` on. Call it before those entries are deleted.
+    /// Durably removes the log entries at or after `index` from the file `manifest`. Call this before deleting those entries from
+    /// the log.
     pub(super) fn forget_from(&self, index: u64) -> io::Result<()> {
         let mut facts = self.shared.facts.lock();
         facts.runs.retain(|run| run.last < index);

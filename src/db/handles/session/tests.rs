@@ -370,8 +370,8 @@ fn a_large_set_behind_many_that_fail_is_no_deadlock() {
     assert_eq!(error.sqlite_code() & 0xff, 19, "{error}");
 }
 
-/// The client refuses a statement of 2 GiB, which would hang the engine's loop. The test never writes to most of its buffer, so
-/// the buffer takes almost no memory.
+/// The client refuses a statement of 2 GiB, which would hang the server's event loop. The test leaves most of its buffer untouched,
+/// so the buffer takes almost no memory.
 #[test]
 fn a_statement_that_is_too_long_is_refused_here() {
     let fixture = Fixture::new("long");

@@ -1,4 +1,4 @@
-//! Tests batches and scripts that go to a real node as bulk requests.
+//! Tests batches and scripts on a real node. They are sent as bulk requests, which carry several statements each.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use crate::db::handles::session::SharedSession;
 use crate::db::handles::session::tests::{Fixture, one, prepare};
 
 const ROWS: i64 = 20_000;
-/// A subquery that runs longer than the leader's time budget for one bulk request.
+/// A slow subquery. It exceeds the time that the leader allows for one request with several statements.
 const SLOW: &str =
     "(WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200000) SELECT count(*) FROM n)";
 
@@ -42,8 +42,8 @@ fn check_rows(session: &Arc<SharedSession>, count: i64) {
     );
 }
 
-/// Asserts that the inserts made by `fill` are sent many per request. The session must receive less than one byte per inserted
-/// row, whereas a separate response for each row would take 24 bytes.
+/// Asserts that each request carries many of the inserts that `fill` makes. The session must receive less than one byte per
+/// inserted row. A separate response for each row would take 24 bytes.
 fn check_few_answers(name: &str, fill: impl Fn(&Arc<SharedSession>)) {
     let fixture = Fixture::new(name);
     for session in [fixture.session(), fixture.remote()] {
