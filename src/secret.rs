@@ -13,7 +13,7 @@ const HIDDEN: &str = "(not shown: it looks like a secret key)";
 /// The prefixes of secret keys of the `age` encryption tool and its plugins.
 const AGE_PREFIXES: [&str; 2] = ["AGE-SECRET-KEY-", "AGE-PLUGIN-"];
 
-/// The prefixes of base64-encoded keys.
+/// The prefixes by which a base64-encoded secret key is recognized.
 const ENCODED_PREFIXES: [&str; 11] = [
     // DER of RSA, ECDSA and Ed25519 keys
     "MII",

@@ -45,8 +45,8 @@ impl Commit {
     /// Validates and counts the next pages of a commit. `bytes` holds consecutive pages, numbered from `first`. `may_be_large`
     /// returns whether the commit may have more than `LARGEST_COMMIT` pages.
     ///
-    /// Fails if a page by which the database grows was skipped, because a member that applies the commit expects every new page
-    /// up to the database size in page 1.
+    /// If the commit grows the database, it must include every new page, up to the database size that page 1 states. Members
+    /// expect all of those pages when they apply the commit. So this function fails if a new page was skipped.
     pub(crate) fn add(&mut self, first: u64, bytes: &[u8], may_be_large: impl FnOnce() -> bool) -> Checked {
         let (pages, rest) = bytes.as_chunks::<PAGE_SIZE>();
         if pages.is_empty() || !rest.is_empty() {
@@ -89,8 +89,8 @@ impl Commit {
         }
     }
 
-    /// Returns the number of the next page that would extend the database: the first after both its old end and the last page
-    /// received, skipping `LOCK_PAGE`.
+    /// Returns the number of the next page that would extend the database. That page follows the database's old last page or the
+    /// last page received, whichever is higher. `LOCK_PAGE` is skipped.
     fn next_new_page(&self) -> u64 {
         let next = u64::from(self.last.max(self.old_size)) + 1;
         next + u64::from(next == u64::from(LOCK_PAGE))

@@ -1,6 +1,7 @@
 //! Defines the constants and types that the page store and the protocol share (docs/reference/protocol.md, 5.8 and 5.12).
 
-/// The command type of a log entry that holds a whole transaction. The next two types are for the parts of a large transaction.
+/// The command type of a log entry that holds a whole transaction. A large transaction is split into several entries, which have
+/// the types `PART` and `LAST_PART`.
 pub(crate) const FRAMES: u8 = 2;
 pub(crate) const PART: u8 = 5;
 pub(crate) const LAST_PART: u8 = 6;

@@ -35,7 +35,7 @@ impl Field {
     }
 }
 
-/// Returns true if the engine can open a database with this page 1. An unusable header would stop a member from applying the log.
+/// Returns true if dqlite can open a database with this page 1. An unusable header would stop a member from applying the log.
 pub(super) fn is_usable(page: &Page) -> bool {
     let counter = Field::ChangeCounter.get(page);
     page.starts_with(BEGINNING)
@@ -48,8 +48,8 @@ pub(super) fn is_usable(page: &Page) -> bool {
         && Field::Encoding.get(page) <= 3
 }
 
-/// Converts page 1 of a standalone file for a replicated database: sets WAL mode, `size` (in pages) and `schema_version`. Open
-/// connections reload the schema if `schema_version` differs from theirs.
+/// Converts page 1 of a standalone SQLite file into page 1 of a replicated database. Sets WAL mode, `size` (in pages) and
+/// `schema_version`. Open connections reload the schema if `schema_version` differs from theirs.
 pub(crate) fn for_replication(page: &mut Page, size: u32, schema_version: u32) {
     page[JOURNAL_MODE].fill(2);
     Field::Size.set(page, size);
@@ -77,8 +77,8 @@ pub(crate) fn is_unused(page: &Page) -> bool {
         && (Field::UserVersion.get(page), Field::ApplicationId.get(page)) == (0, 0)
 }
 
-/// Overwrites the header fields in `bytes` so that they show rollback-journal mode and the given values. `bytes` is the part of
-/// page 1 that starts at `offset`. Fields outside that part are skipped.
+/// Overwrites the database header fields in `bytes`: sets rollback-journal mode, the change counter, the size in pages and the
+/// schema version. `bytes` is the part of page 1 that starts at `offset`. Fields outside that part are skipped.
 pub(crate) fn show_as_file(bytes: &mut [u8], offset: usize, counter: u32, size: u32, schema_version: u32) {
     let [counter, size, schema_version] = [counter, size, schema_version].map(u32::to_be_bytes);
     for (start, values) in [
@@ -96,9 +96,11 @@ pub(crate) fn show_as_file(bytes: &mut [u8], offset: usize, counter: u32, size: 
     }
 }
 
-/// Returns the version of page 1 to replicate. `written` is the page as the application's SQLite wrote it, and `stored` is the
-/// page before the commit. Returns None if page 1 need not be replicated, because the two differ only in the journal mode and in
-/// the fields that SQLite updates at every commit.
+/// Converts page 1 into the form in which it is replicated. `written` is the page as the application's SQLite wrote it, and
+/// `stored` is the page before the commit.
+///
+/// Returns None if the two differ only in the journal mode and in the fields that SQLite updates at every commit. Page 1 then
+/// need not be replicated.
 pub(crate) fn to_commit(written: &Page, stored: &Page) -> Option<Page> {
     let mut page = *written;
     for range in [JOURNAL_MODE, 24..28, Field::ValidFor as usize..HEADER_SIZE] {

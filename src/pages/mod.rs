@@ -16,7 +16,7 @@ pub(crate) use header::{
 };
 pub(crate) use shared::{Seen, SharedState};
 
-/// The page size in bytes. The engine supports no other size.
+/// The page size in bytes. dqlite's C code, as used here, supports no other size.
 pub(crate) const PAGE_SIZE: usize = 4096;
 
 /// The page at 1 GiB. SQLite reserves its bytes for file locks and never stores data in it.
@@ -38,8 +38,9 @@ pub(crate) struct Position {
 }
 
 impl Position {
-    /// Encodes this log position as `[lineage, index, term]`, to send to a node of the cluster with the id `cluster`. A position
-    /// from another cluster gets term 0, so that it cannot match an unrelated log entry with the same index and term.
+    /// Encodes this log position as `[self.lineage, index, term]` for a request. `cluster` is the cluster id of the receiving
+    /// node. A position from another cluster gets term 0, so that it cannot match an unrelated log entry with the same index and
+    /// term.
     pub(crate) fn words_for(&self, cluster: u64) -> [u64; 3] {
         let term = if cluster == self.cluster { self.term } else { 0 };
         [self.lineage, self.index, term]

@@ -4,11 +4,13 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
-/// Readers stop using `SharedState` this many milliseconds before the leader's lease ends, and send requests instead. These
-/// requests keep the lease from expiring, because the leader renews its lease only when a request arrives in the last 50 ms.
+/// Readers stop using `SharedState` this many milliseconds before the leader's lease ends, and send requests instead. The lease
+/// is the period in which no other leader can be elected. The leader renews it only when a request arrives in the lease's last 50
+/// ms, so the readers' requests keep it from expiring.
 const RENEWAL_MS: u64 = 40;
-/// The maximum time in ms for which readers may rely on the log index that a leader has published in `SharedState`. The limit is
-/// needed because the leader's lease never ends if the leader is the only voter.
+/// The maximum time in ms for which readers may rely on the log index that a leader has published in `SharedState`. They may rely
+/// on it only while no other leader can be elected. If the leader is the only voter, that period never ends, so this limit is
+/// needed.
 const LONGEST_MS: u64 = 1000;
 /// The value of `SharedState::index` while the node's state may be changing.
 const CHANGING: u64 = 0;
@@ -16,8 +18,8 @@ const UNKNOWN: u64 = u64::MAX;
 /// The mask for the thread id in `SharedState::owner` (FUTEX_TID_MASK in linux/futex.h).
 const THREAD_ID: u32 = 0x3fff_ffff;
 
-/// A node's applied log index, and the time until which readers may rely on that index, in shared memory. Only the node writes
-/// this state, while holding the event loop's lock. Times are milliseconds since boot.
+/// The state that a node publishes in shared memory: its applied log index, and the time until which readers may rely on that
+/// index. Only the node writes this state, while holding the event loop's lock. Times are milliseconds since boot.
 #[derive(Default)]
 #[repr(C)]
 pub(crate) struct SharedState {
@@ -47,8 +49,8 @@ impl SharedState {
         self.index.store(CHANGING, SeqCst);
     }
 
-    /// Publishes the applied log index. Call it when the node becomes idle. `lease_ms` is the remaining time of the leader's
-    /// lease at `now`, or 0 if the node is not the leader or has not applied all committed entries.
+    /// Publishes the applied log index. Call it when the node becomes idle. `lease_ms` is the time, counted from `now`, during
+    /// which no other leader can be elected. Pass 0 if the node is not the leader or has not applied all committed entries.
     pub(crate) fn publish(&self, applied: u64, lease_ms: u64, now: u64) {
         let valid_ms = lease_ms.saturating_sub(RENEWAL_MS).min(LONGEST_MS);
         self.valid_until.store(now + valid_ms, SeqCst);

@@ -1,5 +1,5 @@
-//! Runs calls asynchronously for callers that must not block. A pool thread makes each call, and a file descriptor signals the
-//! result.
+//! Runs database calls asynchronously for callers that must not block. Each call runs on a thread pool, and a file descriptor
+//! signals when its result is ready.
 //!
 //! | file | holds |
 //! | --- | --- |
@@ -221,8 +221,8 @@ impl Queue {
 }
 
 impl State {
-    /// Cancels the thread pool's requests that match the predicate `meant`. Running requests are interrupted; waiting requests
-    /// are removed and returned. Requests that close a session or a result set are never cancelled.
+    /// Cancels requests that were submitted to the thread pool, if `meant` returns true for them. Running requests are
+    /// interrupted. Waiting requests are removed and returned. Requests that close a session or a result set are never cancelled.
     fn end(&self, meant: impl Fn(&Pending) -> bool) -> Vec<Request> {
         let meant = |pending: &&Pending| meant(pending) && !pending.closes;
         // All of them before the first is taken out: its place would be free, and what stood behind it would run without it.
@@ -236,8 +236,8 @@ impl State {
             .remove(|request| self.pending.get(&request.id).is_some_and(|it| meant(&it)))
     }
 
-    /// Removes the change subscriptions whose request matches the predicate `meant`, and returns them. The caller must end them
-    /// after releasing the queue's lock.
+    /// Removes the requests that wait for a database change, if `meant` returns true for them. Returns their subscriptions. The
+    /// caller must end the subscriptions after releasing the queue's lock.
     fn unsubscribe(&mut self, meant: impl Fn(&Pending) -> bool) -> Vec<Subscription> {
         let waits = |it: &Pending| matches!(it.by, Completer::Change(_)) && meant(it);
         let taken = self.pending.extract_if(|_, pending| waits(pending));

@@ -188,7 +188,7 @@ impl<T: Task> Inner<T> {
         self.urgent.len() + self.ready.len() > free && may_have
     }
 
-    /// Returns the counter of running urgent tasks if `urgent` is true, and that of ordinary tasks otherwise.
+    /// Returns the counter of running tasks for one priority: urgent if `urgent` is true, and ordinary otherwise.
     fn running(&mut self, urgent: bool) -> &mut usize {
         if urgent {
             &mut self.urgent_running

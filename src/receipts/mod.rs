@@ -1,8 +1,9 @@
 //! Decides, without I/O, whether a write whose response was lost has been committed (docs/internals/adr/0017).
 //!
-//! The leader appends a receipt (the write's result) to the log entry of each transaction. Every member remembers the last
-//! receipt of each writer (client connection). The simulator compiles this module alone, so it depends on no other module of the
-//! library.
+//! A *receipt* is the result of a write, and a *writer* is a client connection. The leader appends a receipt to the log entry of
+//! each transaction. Every member remembers the last receipt of each writer.
+//!
+//! This module depends on no other module of the library, because tests/simulation compiles it separately.
 
 mod format;
 mod table;

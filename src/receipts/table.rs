@@ -1,4 +1,4 @@
-//! Remembers the last receipt (write result) of each writer (client connection), and decides whether a request was committed.
+//! Remembers the result (*receipt*) of each client connection's last write, and decides whether a write request was committed.
 
 use std::collections::HashMap;
 
@@ -75,7 +75,8 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// Stores the receipts (write results) in `command`, the payload of the just applied Raft log entry `index`.
+    /// Stores the receipts (write results) from a Raft log entry that has just been applied. `index` is the entry's log index,
+    /// and `command` is its payload.
     pub(crate) fn note(&mut self, index: u64, command: &[u8]) {
         let mut is_complete = true;
         let read = read_command(command, |receipt| is_complete &= self.keep(index, receipt).is_some());
@@ -123,8 +124,10 @@ impl Table {
         self.skip_to(mean);
     }
 
-    /// Decides whether the write in `question` was committed. The callback `command` returns the payload of the applied log entry
-    /// at an index: None if the entry is no longer in memory, and an empty slice if the entry is not a command.
+    /// Decides whether a write was committed. `question` identifies the write.
+    ///
+    /// The callback `command` takes the index of an applied log entry and returns the entry's payload. It returns None if the
+    /// entry is no longer in memory, and an empty slice if the entry is not a command.
     pub(crate) fn outcome<'a>(
         &'a self,
         question: &Question,

@@ -15,7 +15,8 @@ pub(crate) fn json(data: &[u8]) {
     assert!(rest == Some(&[]), "not JSON: {:?}", String::from_utf8_lossy(&out));
 }
 
-/// Skips one JSON value without whitespace, and returns the rest. Returns None if the value is invalid.
+/// Skips one JSON value and returns the remaining input. Returns None if the value is invalid or has whitespace between its
+/// tokens.
 fn value(at: &[u8]) -> Option<&[u8]> {
     match at.first()? {
         b'[' => list(&at[1..], b']', value),

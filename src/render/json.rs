@@ -238,8 +238,8 @@ fn unicode_escape(out: &mut Text, [a, b]: [u8; 2], byte: u8) {
     out.put(&[b'\\', b'u', a, b, high, low]);
 }
 
-/// A lookup table from each byte to the character after the backslash in its JSON escape, or 0 if the byte needs no escape. `u`
-/// selects the `\u00XX` form.
+/// The JSON escapes, indexed by byte. Each element is the character that follows the backslash, or 0 if the byte needs no escape.
+/// The character `u` selects the `\u00XX` form.
 const ESCAPE: [u8; 256] = {
     let mut table = [0; 256];
     let mut i = 0;

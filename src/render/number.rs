@@ -67,9 +67,9 @@ pub(super) fn real(out: &mut Text, x: f64) {
     }
 }
 
-/// Returns `x * 1000` as an integer if `x` is below 10^12 and has at most three decimals. This is a fast path for formatting
-/// floats. The digits parse back to exactly `x`. They are also its shortest form, because a double distinguishes all numbers of
-/// up to 15 digits.
+/// A fast path for formatting floats. Returns `x * 1000` as an integer if `x` is below 10^12 and has at most three decimals. That
+/// integer's digits, with the decimal point restored, parse back to exactly `x`. They also give the shortest form of `x`, because
+/// a double distinguishes all numbers of up to 15 digits.
 #[inline(always)]
 fn short(x: f64) -> Option<u64> {
     let thousandths = (x * 1000.0 + 0.5) as i64;

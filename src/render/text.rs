@@ -14,7 +14,7 @@ pub(super) struct Text {
 /// the CPU cache when they are overwritten.
 const STEP: usize = 16 << 10;
 
-/// The smallest capacity, so that a short text needs only one allocation.
+/// The minimum capacity of the buffer, in bytes. It is large enough that a short text needs only one allocation.
 const FIRST: usize = 64;
 
 /// Once the text is longer than this many bytes, the buffer grows to at least `LARGE` bytes in one step. That is faster, because

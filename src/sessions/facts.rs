@@ -7,8 +7,8 @@ use crate::wire::{Process, SessionInfo, State};
 /// The maximum length, in bytes, of the SQL text that is shown or logged for a statement.
 pub(crate) const LONGEST_STATEMENT: usize = 1000;
 
-/// The type codes of requests that the SQLite extension sends (docs/reference/protocol.md, section 5). The engine runs a
-/// placeholder SQL statement for each such request, so a session's description does not show that statement's text.
+/// The type codes of requests that the SQLite extension sends (docs/reference/protocol.md, section 5). dqlite runs a dummy SQL
+/// statement for each such request, so the text of that statement is left out of a session's description.
 const COMMIT_PAGES: u8 = 207;
 const VERSION: u8 = 210;
 const FETCH: u8 = 211;
@@ -30,7 +30,7 @@ pub(crate) struct Times {
     pub(super) transaction: u64,
     /// The time at which the session took the write lock. Meaningful only while the session holds the lock.
     pub(super) lock: u64,
-    /// The time since which the session's write lock has blocked other sessions. Reset to 0 when a warning about it is logged.
+    /// The time at which the session's write lock began to block other sessions. Reset to 0 when a warning about it is logged.
     pub(super) blocking: u64,
     /// The earliest time for the next warning that the session's write lock blocks other sessions.
     pub(super) quiet_until: u64,

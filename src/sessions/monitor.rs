@@ -70,7 +70,7 @@ pub(crate) struct Monitor {
     /// The prefix of each log line: "node ID at ADDRESS".
     node: String,
     limits: Limits,
-    /// The duration from which a statement is logged as slow, in nanoseconds. `u64::MAX` disables this logging.
+    /// The threshold for logging a statement as slow, in nanoseconds. `u64::MAX` disables this logging.
     slow: u64,
     /// The base of this node's session ids, to which a session's serial number is added. The base is random, so that ids are
     /// unlikely to collide between members or across restarts.
@@ -115,8 +115,8 @@ impl Monitor {
         (limit / 4).clamp(TICKS.0, TICKS.1)
     }
 
-    /// Converts a session id to the session's serial number on this node. The id of a session on another node almost always
-    /// yields a number that no session here has.
+    /// Converts a session id to the session's serial number on this node. If the id comes from another node, the result almost
+    /// certainly matches no session on this node.
     pub(crate) fn serial_of(&self, id: u64) -> u64 {
         id.saturating_sub(self.first_id)
     }

@@ -1,9 +1,9 @@
 //! Refuses unsafe statements while SQLite compiles them.
 //!
-//! PRAGMA optimize may write (it runs ANALYZE), although SQLite reports it as read-only. It is treated as a write, because the
-//! engine would otherwise run it during another connection's transaction and deadlock on the write lock. The table
-//! `pragma_optimize` and FTS3's function `optimize` write from inside a SELECT, and are refused. Users can optimize an FTS3 table
-//! with its INSERT command instead.
+//! PRAGMA optimize may write (it runs ANALYZE), although SQLite reports it as read-only. It is treated as a write, because dqlite
+//! would otherwise run it during another connection's transaction and deadlock on the write lock. The table `pragma_optimize` and
+//! FTS3's function `optimize` write from inside a SELECT, and are refused. Users can optimize an FTS3 table with its INSERT
+//! command instead.
 //!
 //! PRAGMAs that change SQLite for the whole process are refused, because one client could starve all nodes by setting a heap
 //! limit. PRAGMAs that change journaling or locking are refused, because the page store relies on those settings. ATTACH may open
@@ -35,12 +35,12 @@ pub(crate) enum Verdict {
     /// The action is allowed in a client's statement, but refused in a nested statement that SQLite compiles internally. For
     /// example, the table `pragma_optimize` runs a nested PRAGMA.
     RefusedWithinStatement,
-    /// The action is refused on the extra connections that a client opens for reads, because its result differs between
-    /// connections, as that of `last_insert_rowid()` does. A client sends such statements to its main connection, but cannot
-    /// recognize them when the action is inside a view.
+    /// The action's result depends on the connection, as with `last_insert_rowid()`. It is therefore refused on the extra
+    /// connections that a client opens for reads. A client normally sends such statements to its main connection, but it cannot
+    /// detect the action inside a view.
     RefusedOnSpare,
-    /// `PRAGMA dqlitepy_spare`, with which a client declares that this is not its main connection, but an additional one for
-    /// reads. Connection-specific functions such as `last_insert_rowid()` are then refused (see `RefusedOnSpare`).
+    /// The action is `PRAGMA dqlitepy_spare`. A client sends it to mark a connection as an extra one for reads, rather than its
+    /// main connection. Connection-specific functions such as `last_insert_rowid()` are then refused (see `RefusedOnSpare`).
     MarksSpare,
     /// `PRAGMA dqlitepy_busy_timeout = N`, which a client sends in place of `PRAGMA busy_timeout`.
     SetsBusyLimit,

@@ -32,8 +32,8 @@ pub(crate) struct Bounds {
     /// Whether a DDL statement, PRAGMA or similar has been compiled but has not run yet. Running it may change how other
     /// statements compile.
     change_is_pending: bool,
-    /// Whether the cache of which statements finish quickly is unreliable, because a DDL statement, PRAGMA or similar is about to
-    /// run or has run in the open transaction.
+    /// Whether the cached analyses of statements are unreliable. That is the case if a DDL statement, PRAGMA or similar is about
+    /// to run, or has run in the open transaction.
     is_unsettled: bool,
     /// True if the last statement may have created a temporary object or attached a database, so that `has_own_objects` must be
     /// refreshed.
@@ -57,8 +57,8 @@ impl Default for Bounds {
 }
 
 impl Bounds {
-    /// Records that `sql` was compiled. If `sql` may change how other statements compile, clears the cache of which statements
-    /// finish quickly. Clearing cannot wait until `sql` runs, because many PRAGMAs take effect when they are compiled.
+    /// Records that `sql` was compiled. If `sql` may change how other statements compile, discards the cached analyses of all
+    /// statements. That cannot wait until `sql` runs, because many PRAGMAs take effect when they are compiled.
     pub(crate) fn compiled(&mut self, sql: &[u8]) {
         if text::may_change_programs(sql) {
             self.forget();
@@ -66,8 +66,8 @@ impl Bounds {
         }
     }
 
-    /// Updates this cache of which statements finish quickly. Call it before `sql` runs. Clears the cache if `sql` may change how
-    /// other statements compile.
+    /// Records that `sql` is about to run. If `sql` may change how other statements compile, discards the cached analyses of all
+    /// statements.
     pub(crate) fn enter(&mut self, conn: &impl Connection, sql: &[u8]) {
         let changes_programs = text::may_change_programs(sql);
         // SQLite is asked after such a statement has run, because a table may be called "templates".

@@ -31,9 +31,10 @@ impl<S> Cache<S> {
         self.kept[key(sql)? as usize % PLACES].take_if(|kept| has_text(kept))
     }
 
-    /// Returns the cache slot in which to store the statement `sql`, which has finished running. Returns None if `sql` is not
-    /// cacheable. Only repeated statements are cached, so it also returns None unless the previous call for that slot had the
-    /// same SQL hash.
+    /// Returns the cache slot for the statement `sql`, which has finished running. Returns None if `sql` is not cacheable.
+    ///
+    /// Only repeated statements are cached. So the result is also None unless the previous statement that mapped to this slot had
+    /// the same hash as `sql`.
     pub(crate) fn place_for(&mut self, sql: &[u8]) -> Option<&mut Option<S>> {
         let key = key(sql)?;
         let at = key as usize % PLACES;

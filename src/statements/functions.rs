@@ -44,8 +44,8 @@ pub(crate) fn until_nul(text: &[u8]) -> &[u8] {
     memchr(0, text).map_or(text, |end| &text[..end])
 }
 
-/// The set of characters that SQL's `trim` removes, sorted for binary search: by byte length, then content, then position in the
-/// function's argument.
+/// The set of characters that SQL's `trim` removes. The set is sorted for binary search: first by byte length, then by content,
+/// then by position in `trim`'s argument.
 ///
 /// With invalid UTF-8, several characters of the set may match at one position. The one listed first in the argument wins.
 pub(crate) struct TrimSet<'a>(&'a [&'a [u8]]);
@@ -59,7 +59,7 @@ impl<'a> TrimSet<'a> {
         Self(room)
     }
 
-    /// Looks up the `candidates` among the characters that SQL's `trim` removes. Returns the byte length of the matching
+    /// Checks whether any of the `candidates` is in this set of characters to trim. Returns the byte length of the matching
     /// character, or None if none matches. If several match, the one listed first in `trim`'s argument wins.
     fn first_of<'t>(&self, candidates: impl Iterator<Item = &'t [u8]>) -> Option<usize> {
         let find = |wanted: &[u8]| {

@@ -84,9 +84,9 @@ fn split_at_values(sql: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// Splits a literal, punctuation mark or whitespace byte off the start of `values`. Returns (the bytes to hash, the remaining
-/// text), or None if `values` starts with anything else. For a number, string or blob, the bytes to hash are a placeholder for
-/// its type.
+/// Takes one token from the start of `values`: a literal, a punctuation mark or a whitespace byte. Returns the bytes to hash and
+/// the remaining text. Returns None if `values` starts with anything else. A number, string or blob is hashed as a placeholder
+/// for its type.
 fn split_value(values: &[u8]) -> Option<(&[u8], &[u8])> {
     Some(match values {
         [b'-', b'-', ..] => return None,

@@ -8,7 +8,7 @@
 //! | `text` | what the first words of a statement say |
 //! | `hash` | which texts count as the same statement |
 //! | `program` | how much work a compiled statement can do |
-//! | `bounds` | whether a statement of a connection ends soon whatever the database contains |
+//! | `bounds` | whether a statement is certain to finish quickly on a given connection, whatever the database contains |
 //! | `cache` | which compiled statements are kept |
 //! | `authorizer` | which statements are refused while they are compiled |
 //! | `functions` | the results of `trim`, `instr`, `replace` and `unhex` |

@@ -162,7 +162,8 @@ struct Walk {
     cursor: Option<i32>,
     /// The root page number of the table or index on which the SQLite cursor in the field `cursor` was opened.
     root: i32,
-    /// The address at which the loop over sqlite_sequence begins.
+    /// The address of the first instruction in the loop that scans `sqlite_sequence`. An INSERT with AUTOINCREMENT has such a
+    /// loop.
     loop_start: Option<i32>,
     controls_transaction: bool,
     schema: Option<i32>,

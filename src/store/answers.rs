@@ -53,14 +53,14 @@ impl Answer {
     }
 }
 
-/// A state of a database that a backup is reading.
+/// A read-only view of a database for one backup. Later writes do not change the view.
 #[derive(Clone)]
 pub(crate) struct Pin {
     tree: Tree,
     version: Version,
     /// The log index of the previous backup; only pages changed after it are sent. None for a full backup.
     since: Option<u64>,
-    /// The backup's progress: (page number at which the next response starts, count of pages left to send).
+    /// The backup's progress: the page number at which the next response starts, and the number of pages left to send.
     progress: Arc<Mutex<(u32, usize)>>,
 }
 
@@ -148,9 +148,13 @@ impl Store {
         })
     }
 
-    /// Returns the response to STORE. It holds the store's statistics, `room`, whether large transactions are allowed, the last
-    /// change's log index, the total checksum, and each database's checksum. `room` holds two sizes in bytes: how much the
-    /// databases may still grow, and the memory left under the cgroup limit.
+    /// Returns the response to a STORE request. The response holds:
+    ///
+    /// * the store's statistics
+    /// * the two sizes in `room`, in bytes: how much the databases may still grow, and the memory left under the cgroup limit
+    /// * whether large transactions are allowed
+    /// * the log index of the last change
+    /// * the combined checksum of all databases, and the checksum of each one
     pub(crate) fn report(&self, room: [u64; 2]) -> Answer {
         let (figures, takes_large) = (self.figures(), self.check_large_transactions().is_ok());
         let catalog = self.catalog.lock();
@@ -200,9 +204,12 @@ impl Store {
         catalog.history.get(name).map(|record| (record.lineage, record.oldest))
     }
 
-    /// Answers a VERSION request, which asks for the pages changed after the log index `since` (0 if the client knows no earlier
-    /// index). Writes the current log position `now` and the list of those pages into `room`, which has `LARGEST_VERSION` bytes.
-    /// Returns the response's size, or None if the store does not track this database's changes. Never waits for the disk.
+    /// Answers a VERSION request, which asks which pages have changed after the log index `since`. `since` is 0 if the client
+    /// knows no earlier index. Never waits for the disk.
+    ///
+    /// Writes the response into the buffer `room`, which has `LARGEST_VERSION` bytes. The response holds the current log position
+    /// `now` and lists the changed pages. Returns the response's size, or None if the store does not track this database's
+    /// changes.
     pub(crate) fn describe(&self, name: &[u8], since: u64, now: Position, room: &mut [u8]) -> Option<usize> {
         let catalog = self.catalog.lock();
         let record: &Record = catalog.history.get(name)?;

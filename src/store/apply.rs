@@ -54,8 +54,8 @@ struct Change {
     /// The page count and schema version in the database header, or None if the log entry does not write page 1.
     header: Option<(u32, u32)>,
     deletes: bool,
-    /// The indexes of the placeholders in `pages`. To save an allocation, `reuse_frames` later gives each placeholder the memory
-    /// buffer (frame) of the page's old version.
+    /// The indexes of the items in `pages` that have no content yet. `reuse_frames` fills these items later. To save an
+    /// allocation, it reuses the memory buffer (frame) of each page's old version.
     reusing: Vec<u32>,
 }
 
@@ -71,9 +71,11 @@ impl Change {
         })
     }
 
-    /// Fills the placeholders in `pages` with the new content from `command`, reusing the memory buffers (frames) of the pages'
-    /// old versions in `tree`. This removes the buffers from `tree`, so the caller must then apply the change to `tree`, which
-    /// cannot fail in memory mode. An error from this function indicates a bug.
+    /// Copies page content from `command` into the items of `pages` that are still empty. Each page reuses the memory buffer
+    /// (frame) of its old version in `tree`. An error from this function indicates a bug.
+    ///
+    /// The buffers are removed from `tree`, so the caller must apply this change to `tree` afterwards. Applying it cannot fail
+    /// when the databases are kept in memory.
     fn reuse_frames(&mut self, tree: &mut Tree, command: &Command<'_>, index: u64) -> Result<()> {
         for &at in &self.reusing {
             let filled = command.page(at as usize).and_then(|(number, page)| {
@@ -218,8 +220,9 @@ impl Store {
         }
     }
 
-    /// Builds a `Change` with copies of the pages in the log entry `command`. A page is not copied if `replaced`, the database's
-    /// old page tree, has an unshared buffer for that page. The page is then listed in `Change::reusing`, to reuse that buffer.
+    /// Builds a `Change` with copies of the pages in the log entry `command`. `replaced` is the database's old page tree. If that
+    /// tree has an unshared buffer for a page, the page is not copied yet. It is listed in `Change::reusing` instead, so that the
+    /// buffer can be reused.
     fn copied_change(&self, command: &Command<'_>, index: u64, replaced: Option<&Tree>) -> Result<Change> {
         let mut change = Change::new(command.pages().len())?;
         let mut reused = Bitmap::default();
@@ -310,7 +313,8 @@ impl Store {
         }
     }
 
-    /// Returns a job that reads from disk the tree nodes needed to apply the entry `bytes`. Use it after `Fault::WouldBlock`.
+    /// Returns a job that loads page tree nodes from disk, so that the log entry `bytes` can be applied. Use it after applying
+    /// the entry has failed with `Fault::WouldBlock`.
     pub(crate) fn load_for(&self, bytes: &[u8]) -> Option<Answer> {
         let command = Command::decode(bytes).ok()??;
         let database = Arc::clone(self.catalog.lock().databases.get(command.database)?);
@@ -330,7 +334,8 @@ impl Store {
     }
 }
 
-/// Collects the pages of this node's pending transactions that `entry` commits.
+/// Builds the `Change` for a log entry that this node proposed itself. Takes the pages from the first `entry.own` transactions in
+/// the queue of uncommitted transactions.
 fn own_change(inner: &Inner, entry: &Committed<'_>) -> Result<Change> {
     let transactions = || inner.pending.range(..entry.own);
     let mut change = Change::new(transactions().map(|pending| pending.count()).sum())?;

@@ -33,7 +33,7 @@ impl Access {
     }
 }
 
-/// The page file of a node in file mode.
+/// The file that holds the database pages, if the node stores its databases on disk.
 pub(super) struct PageFile {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) slots: Slots,
@@ -78,11 +78,12 @@ impl PageFile {
     }
 }
 
-/// The storage for all pages and tree nodes of a store: a memory pool, and in file mode the page file.
+/// The storage for all database pages and page tree nodes. It consists of a memory pool and, if the databases are stored on disk,
+/// a file.
 #[derive(Default)]
 pub(super) struct Blocks {
     pub(super) pool: Arc<Pool>,
-    /// The page file. None in memory mode.
+    /// The file that holds the database pages. None if the databases are kept in memory.
     pub(super) file: Option<PageFile>,
     pub(super) damage: Damage,
     /// The approximate number of pages in `pool` that belong to transactions which have not been applied yet.

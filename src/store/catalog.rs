@@ -1,4 +1,4 @@
-//! Lists a node's databases, and keeps their running checksum.
+//! Keeps the list of a node's databases, and updates their combined checksum at each change.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use super::node;
 use super::tree::Tree;
 use crate::pages::PAGE_SIZE;
 
-/// The number of recent checksums over all databases (one per change) that are kept for comparison with other members.
+/// The number of recent checksums that are kept for comparison with other members. Each change produces one checksum, which
+/// covers all databases.
 const CHECKSUMS_KEPT: usize = 16 << 10;
 
 #[derive(Default)]
@@ -22,12 +23,13 @@ pub(super) struct Catalog {
     /// Log entries up to this index are not applied, because their changes are already in the databases, which were loaded from a
     /// snapshot or copied from another member.
     pub(super) contains: u64,
-    /// The index of the last log entry that changed a database, or that added or discarded parts of a large transaction.
+    /// The index of the last log entry that changed a database. An entry also counts if it stored or discarded parts of an
+    /// unfinished transaction that spans several entries.
     pub(super) last_write: u64,
-    /// Whether applying log entries is paused, because the databases are about to be replaced.
+    /// Whether the node has paused applying log entries, because the databases are about to be replaced.
     pub(super) is_held: bool,
     pub(super) history: History,
-    /// The number of pages of all databases that exist.
+    /// The total page count of all existing databases.
     pub(super) pages: u64,
     /// The number of pages written since the last snapshot began.
     pub(super) unsaved: usize,
@@ -143,7 +145,7 @@ impl Catalog {
         (self.contains, self.last_write) = (index, index);
     }
 
-    /// Removes a deleted or never written database from the catalog, unless it is in use.
+    /// Removes a database from the catalog if it was deleted or has never been written. Does nothing if the database is in use.
     pub(super) fn drop_if_unused(&mut self, name: &[u8]) {
         let is_unused = |database: &Arc<Database>| {
             let inner = database.inner.lock();

@@ -52,8 +52,12 @@ impl Checkpoint {
         Ok((Self::new(written, claim), std::mem::take(&mut writer.nodes)))
     }
 
-    /// Encodes this checkpoint as the content of a snapshot file: the format number; each database's name, page count and page
-    /// tree root; the ranges of blocks that the checkpoint uses in the page file; and a checksum.
+    /// Encodes this checkpoint as the content of a snapshot file. The content is, in this order:
+    ///
+    /// * the format number
+    /// * for each database, its name, its page count and the root of its page tree
+    /// * the ranges of blocks that the checkpoint uses in the page file
+    /// * a checksum
     pub(super) fn record(&self) -> Vec<u8> {
         let mut out = Words::default();
         out.words([FORMAT, self.image.len() as u64]);
@@ -117,8 +121,8 @@ fn decode(record: &[u8]) -> Option<(Image, Bitmap)> {
     Some((image, slots))
 }
 
-/// A page or inner node in the page tree of a database. `compare` uses such cursors to walk the previous and the new checkpoint
-/// (on-disk copy of the databases) together.
+/// A position in the page tree of a database: either a page or an inner node. `compare` uses cursors to walk the trees of the
+/// previous and the new checkpoint side by side. A checkpoint is an on-disk copy of the databases.
 #[derive(Clone)]
 struct Cursor {
     entry: Entry,

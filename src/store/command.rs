@@ -8,11 +8,11 @@ use crate::limits::tunable;
 use crate::pages::{FRAMES, LAST_PART, PAGE_SIZE, PART, Page};
 
 const FORMAT: u8 = 1;
-/// The command types OPEN, UNDO and CHECKPOINT. Only old engines wrote them, and they change nothing.
+/// The command types OPEN, UNDO and CHECKPOINT. Only old versions of dqlite wrote them, and they change nothing.
 const UNUSED: [u8; 3] = [1, 3, 4];
 
-/// The number of pages (2 MiB) in each log entry of a large transaction. The entries are this small so that a write to another
-/// database, which waits for at most one of them, is not delayed for long.
+/// The number of pages (2 MiB) in each log entry of a large transaction. A write to another database waits for at most one such
+/// entry. The entries are small to keep that wait short.
 const PART_PAGES: usize = 512;
 
 pub(super) struct Command<'a> {

@@ -1,4 +1,5 @@
-//! Gives one SQLite connection its view of a database and a private WAL, and turns its commits into pending transactions.
+//! Gives one SQLite connection its view of a database and a private WAL. Turns each SQLite commit into a transaction for Raft to
+//! replicate.
 
 use std::sync::Arc;
 
@@ -17,9 +18,10 @@ pub(crate) struct Connection {
     /// The id and page count of the database version that SQLite's page cache holds. That is the version that the connection
     /// reads (`view`), or the one that its last commit produced.
     cached: (u64, u32),
-    /// A copy of page 1 in the database state that `cached` identifies, if SQLite has read or committed that page. The copy
-    /// ensures that SQLite's reread of page 1 during a rollback cannot fail. After such a failure, SQLite would keep the other
-    /// rolled-back pages in its cache and might commit them later.
+    /// A copy of page 1, from the database version in `cached`. None if SQLite has neither read nor committed that page.
+    ///
+    /// SQLite rereads page 1 during a rollback, and the copy ensures that this read cannot fail. If it failed, SQLite would keep
+    /// the other rolled-back pages in its cache and might commit them later.
     first_page: Option<Page>,
     /// Whether the connection also sees transactions that Raft has not committed yet. This lets it start a write without waiting
     /// for those transactions.
@@ -35,8 +37,8 @@ pub(crate) struct Connection {
     /// Database pages that a client has sent directly, for example to restore a backup. They are committed as they are, without
     /// SQLite writing them.
     staged: Written,
-    /// The database's new page count, and whether the pages that a client has sent (`staged`) come from a restore. None until all
-    /// of those pages have arrived.
+    /// None until the client has sent all pages of its commit (see `staged`). Then it holds the database's new page count, and a
+    /// flag that is true if the pages restore a backup.
     seal: Option<(u32, bool)>,
     /// The transaction that SQLite has committed and `submit` has not taken yet, or the error from building that transaction. The
     /// connection keeps the database's write lock until `submit` is called.
@@ -143,9 +145,10 @@ impl Connection {
         }
     }
 
-    /// Copies the saved page 1 (`first_page`), if any, to `into` if `number` is 1 and this connection holds the write lock.
-    /// Returns true if it did. Such a read happens only during a rollback, because SQLite keeps page 1 in memory throughout a
-    /// transaction.
+    /// Serves a read of page 1 from the copy in `first_page`. If `number` is 1, the copy exists and this connection holds the
+    /// write lock, fills `into` and returns true. Otherwise returns false.
+    ///
+    /// Such a read happens only during a rollback, because SQLite keeps page 1 in memory throughout a transaction.
     fn serves_rollback(&self, number: u32, into: &mut Page) -> bool {
         let kept = self.first_page.as_ref().filter(|_| number == 1 && self.has_write_lock);
         kept.map(|page| *into = *page).is_some()
@@ -212,8 +215,8 @@ impl Connection {
         self.staged.items.len()
     }
 
-    /// Marks the pages that a client has sent (see `stage`) as complete, so that `unlock` commits them instead of dropping them.
-    /// `size` is the database's new page count, and `replaces` is true if the pages restore a backup.
+    /// Records that the client has sent all pages of its commit (see `stage`). `unlock` then commits those pages instead of
+    /// dropping them. `size` is the database's new page count, and `replaces` is true if the pages restore a backup.
     pub(crate) fn seal(&mut self, size: u32, replaces: bool) {
         self.seal = Some((size, replaces));
     }
@@ -223,9 +226,12 @@ impl Connection {
         self.seal = None;
     }
 
-    /// Ends SQLite's write transaction. `frames` is the number of committed WAL frames, and `size` the resulting page count. If
-    /// SQLite has committed no new frames, this function commits something else instead: the database's deletion if `deletes` is
-    /// true, and otherwise the pages that a client has sent (see `stage`), if `seal` has marked them as complete.
+    /// Ends SQLite's write transaction. `frames` is the number of committed WAL frames, and `size` is the resulting page count.
+    /// The first case that applies decides what is committed:
+    ///
+    /// 1. If SQLite has committed new frames, those frames are committed.
+    /// 2. If `deletes` is true, the deletion of the database is committed.
+    /// 3. If a client has sent pages (see `stage`) and `seal` has been called, those pages are committed.
     pub(crate) fn unlock(&mut self, frames: usize, size: u32, deletes: bool) {
         self.has_write_lock = false;
         self.wal.items.truncate(frames);

@@ -1,4 +1,4 @@
-//! Collects the damaged pages that readers find, and the copies that other members have supplied for them.
+//! Tracks the damaged pages that readers find. Also holds intact copies of those pages, which other members have supplied.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -12,8 +12,8 @@ use crate::memory::Frame;
 /// How long a reader waits for a repair before it fails.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The maximum number of damaged pages that are tracked, and also of intact copies that are kept. A damaged page beyond this
-/// limit is not tracked until a later read finds it again.
+/// The maximum number of damaged pages that are tracked. The same limit applies to the intact copies that replace them. A damaged
+/// page beyond this limit is not tracked until a later read finds it again.
 const MOST: usize = 1024;
 
 /// Identifies the content of a page by its number and its hash.
@@ -75,7 +75,7 @@ impl Damage {
         }
     }
 
-    /// Returns the pages that wait for a repair, each with whether an attempt has already failed.
+    /// Returns the pages that still need a repair. The flag of a page is true if an attempt to repair it has already failed.
     pub(super) fn unrepaired(&self) -> Vec<(PageId, bool)> {
         let lists = self.lists.lock();
         let (new, lost) = (lists.wanted.iter(), lists.lost.iter());

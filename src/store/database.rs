@@ -13,8 +13,9 @@ use super::tree::Tree;
 use super::written::Transaction;
 use crate::pages::Page;
 
-/// The page limit for pending transactions (submitted to Raft but not applied yet). Once they hold this many pages in total, a
-/// new transaction may not build on their changes, because each of its page reads would have to search all those pages.
+/// The limit on the total number of pages in transactions that were submitted to Raft but are not applied yet. Once it is
+/// reached, a new transaction may not build on their changes. Otherwise each of its page reads would have to search all those
+/// pages.
 const MOST_PENDING: usize = 1000;
 
 #[derive(Clone)]
@@ -45,21 +46,24 @@ pub(super) struct Inner {
     /// The random id of the database's history. An incremental backup can build only on a backup with the same id.
     /// 0 means that the next backup gets a new id, and so must be a full one.
     pub(super) lineage: u64,
-    /// The log index range of each transaction that has spanned several log entries since `lineage` was set. Incremental
-    /// backups need the ranges, because such a transaction marks a page as changed at the entry that carries it, but becomes
-    /// visible only at its last entry. A backup taken in between lacks those pages, and the next one would otherwise skip them.
+    /// The log index range of each transaction that spans several log entries. The list covers the time since the field `lineage`
+    /// was last set.
+    ///
+    /// Incremental backups need these ranges. Each page of such a transaction is marked as changed at the index of the entry that
+    /// carries the page. But the pages become visible only at the last entry. A backup taken in between therefore lacks them, and
+    /// without the ranges the next backup would skip them too.
     large_changes: Vec<Range<u64>>,
 }
 
-/// A copy of the database that accumulates a large transaction, which arrives in several log entries (*parts*), until the last
-/// part commits it.
+/// A working copy of the database for a large transaction. Such a transaction arrives in several log entries (*parts*). Each part
+/// is applied to this copy, and the last part commits the transaction.
 #[derive(Clone)]
 pub(super) struct Staged {
     pub(super) tree: Tree,
     /// The number of pages written so far by the large transaction, which is split into several log entries. Only entries that
     /// this process has applied are counted.
     pub(super) written: usize,
-    /// The index of the first of the log entries into which the large transaction is split, or 1 if that is unknown.
+    /// The index of the large transaction's first log entry, or 1 if that index is unknown.
     pub(super) began: u64,
 }
 
@@ -136,9 +140,11 @@ impl Inner {
         !self.is_broken && !self.has_writer && (1..MOST_PENDING).contains(&pages)
     }
 
-    /// Takes the write lock for a connection that reads the database state `id`. Fails if that state is not the newest.
-    /// `is_behind` is true if the connection sees the transactions that Raft has not committed yet. If `is_behind` is false, the
-    /// lock is refused while any such transaction exists.
+    /// Takes the write lock for a connection. `id` identifies the database version that the connection reads. Fails if that
+    /// version is not the newest.
+    ///
+    /// Some transactions may still be waiting for Raft to commit them. In that case the lock is refused unless `is_behind` is
+    /// true, which means that the connection sees their changes.
     pub(super) fn lock(&mut self, id: u64, is_behind: bool) -> std::result::Result<(), Busy> {
         if self.has_writer || self.is_broken || (!is_behind && !self.pending.is_empty()) {
             return Err(Busy::Locked);
@@ -169,7 +175,8 @@ impl Inner {
     }
 
     /// Records the log index range of a committed transaction that spans several log entries, for use by incremental backups. If
-    /// too many ranges are stored, resets `lineage` instead, so that the next backup must be a full one.
+    /// too many ranges are stored, resets the id of the database's history (`lineage`) instead. The next backup must then be a
+    /// full one.
     pub(super) fn note_large_change(&mut self, indexes: Range<u64>) {
         const MOST: usize = 64;
         if self.lineage == 0 || self.large_changes.len() == MOST {
@@ -179,9 +186,11 @@ impl Inner {
         }
     }
 
-    /// Returns the log index after which changed pages must be sent to update a backup taken at `index`. The result is `index`,
-    /// unless a transaction that spans several log entries was in progress at `index`. The backup lacks all of that transaction's
-    /// pages, so the result is then the index before the transaction's first entry.
+    /// Returns the starting point of an incremental backup: it must include the pages that changed after the returned log index.
+    /// `index` is the log index of the previous backup, and is normally also the result.
+    ///
+    /// The exception is a transaction that spans several log entries and was in progress at `index`. The previous backup has none
+    /// of its pages, so the result is then the index before the transaction's first entry.
     pub(super) fn stamp_at(&self, index: u64) -> u64 {
         let unfinished = self.large_changes.iter().find(|indexes| indexes.contains(&index));
         unfinished.map_or(index, |indexes| indexes.start - 1)

@@ -1,4 +1,5 @@
-//! Defines the store's access to files. src/engine/store/files.rs implements it, and tests put a faulty disk in its place.
+//! Defines the trait through which the database storage accesses files. src/engine/store/files.rs implements the trait, and tests
+//! substitute a faulty disk.
 
 use std::io;
 use std::sync::Arc;

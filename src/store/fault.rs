@@ -1,8 +1,8 @@
-//! Defines the page store's errors (`Fault`), and what an operation of the store may block on (`Wait`).
+//! Defines the errors of the database storage (`Fault`), and the blocking modes of its operations (`Wait`).
 
 use std::{fmt, io};
 
-/// How long an operation may wait.
+/// Whether a storage operation may block, and for what.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wait {
     /// The operation fails with `Fault::WouldBlock` instead of waiting. The event loop uses this mode, and repeats such an

@@ -18,7 +18,7 @@ const MALFORMED: Fault = Fault::Malformed("the other member's answer");
 
 /// A connection to another member.
 pub(crate) trait Peer {
-    /// Sends a request to the member, where `Store::answer` handles it, and returns the response.
+    /// Sends a request to the other cluster member and returns its response. On that member, `Store::answer` handles the request.
     fn ask(&mut self, question: &[u8]) -> Result<&[u8]>;
 }
 
@@ -28,7 +28,7 @@ fn ask(peer: &mut dyn Peer, words: impl IntoIterator<Item = u64>) -> Result<Read
     peer.ask(&question.0).map(Reader)
 }
 
-/// Another member's reply that gives its storage mode (memory or file) and the checksum of its databases.
+/// The state that another member reports: its storage mode (memory or file) and the checksum of its databases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     pub(crate) is_in_files: bool,
@@ -59,15 +59,16 @@ pub(crate) fn page_of(peer: &mut dyn Peer, (number, hash): PageId) -> Result<Opt
 /// The table of contents of an offer: a state of all databases that another member holds for this node to fetch.
 pub(crate) struct Listing {
     id: u64,
-    /// The log index of the database state that the other member holds for this node to fetch.
+    /// The log index as of which the other member offers its databases for copying.
     pub(crate) index: u64,
     /// The name, the page count and the checksum of each database.
     trees: Vec<(Name, u32, u64)>,
 }
 
 impl Listing {
-    /// Asks `peer` for the name, size and checksum of each database in an offer (a fixed state of all databases that the peer
-    /// keeps for this node to fetch). `offer` is the offer's id. With None, the peer creates an offer of its current state.
+    /// Asks `peer` for the name, size and checksum of each database in an *offer*. An offer is a frozen version of all databases,
+    /// which the peer keeps so that this node can copy it. `offer` is the offer's id. If it is None, the peer creates an offer
+    /// from its current state.
     pub(crate) fn of(peer: &mut dyn Peer, offer: Option<u64>) -> Result<Self> {
         let from = &mut ask(peer, [question::TREES].into_iter().chain(offer))?;
         let [id, index, count] = from.words().ok_or(MALFORMED)?;
@@ -80,7 +81,7 @@ impl Listing {
         self.trees.iter().map(|(_, size, _)| u64::from(*size)).sum::<u64>() * PAGE_SIZE as u64
     }
 
-    /// Tells `peer` that it may release the version of its databases that it has kept for this node to copy (its *offer*).
+    /// Tells `peer` that this node no longer needs the listed version of the databases, so that `peer` can release it.
     pub(crate) fn close(&self, peer: &mut dyn Peer) {
         // The offer also expires by itself.
         let _ = ask(peer, [question::DONE, self.id]);
@@ -91,8 +92,8 @@ struct Transfer<'a> {
     store: &'a Store,
     peer: &'a mut dyn Peer,
     builder: Builder<'a>,
-    /// Identifies the database that is being copied: the id of the fixed state of all databases that the other member holds for
-    /// this transfer (`Offer`), and the database's position in that state's list.
+    /// Identifies the database that is being copied. The other member keeps a frozen version of all databases for this transfer
+    /// (an `Offer`). The first number is the offer's id, and the second is the database's position in the offer.
     source: [u64; 2],
     name: Name,
     index: u64,
@@ -189,10 +190,11 @@ impl Store {
         self.catalog.lock().image()
     }
 
-    /// Makes the databases in `image` equal to another member's, which `listing` describes, by fetching the pages that differ
-    /// from `peer`. Blocks until that is done.
+    /// Updates the databases in `image` to match those of the member `peer`. `listing` describes that member's databases. Fetches
+    /// only the pages that differ, and blocks until it is done.
     ///
-    /// After an error `image` keeps the fetched pages, so a retry resumes from there, even with another listing or member.
+    /// After an error, `image` keeps the fetched pages. A retry therefore resumes from there, even with another listing or
+    /// member.
     pub(crate) fn copy_offer(
         &self,
         image: &mut Image,

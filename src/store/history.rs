@@ -10,8 +10,8 @@ use crate::limits::tunable;
 use crate::net::fork;
 use crate::pages::PAGE_SIZE;
 
-/// The maximum number of pages (64 MiB), over all databases, kept in memory so that clients can still read earlier versions of a
-/// database. A memory limit may lower this maximum.
+/// The maximum number of pages (64 MiB) that are kept in memory so that clients can still read earlier versions of a database.
+/// All databases share this maximum. A memory limit may lower it.
 const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
 
 /// The maximum number of changed pages that are listed for a client. If more have changed, the client drops its whole cache.
@@ -23,7 +23,7 @@ pub(super) struct Step {
     pub(super) before: Tree,
     /// The numbers of the pages that the log entry overwrote or removed by truncation, or None if they are too many to list.
     pub(super) numbers: Option<Vec<u32>>,
-    /// The memory, in pages, that is needed to keep `before`, the database as it was before this change.
+    /// The memory, in pages, that it costs to keep the database's previous version (the field `before`).
     pub(super) cost: usize,
 }
 
@@ -47,7 +47,8 @@ impl Record {
         self.steps.back().map_or(self.oldest, |step| step.index)
     }
 
-    /// Returns the sorted numbers of the pages that were overwritten or cut off after `since`, or None if they are too many.
+    /// Returns the numbers of the pages that were overwritten or truncated after the log index `since`, in ascending order.
+    /// Returns None if there are too many.
     pub(super) fn changed(&self, since: u64) -> Option<Vec<u32>> {
         let mut numbers = Vec::new();
         for step in self.steps_after(since) {
@@ -74,7 +75,7 @@ pub(super) struct History {
     /// The database name of each recorded change (`Step`), oldest first. Changes are evicted in this order, so that the old
     /// changes of an idle database go before the recent changes of a busy one.
     order: VecDeque<Name>,
-    /// The memory, in pages, that the earlier versions of all databases keep alive.
+    /// The total memory, in pages, that is used to keep earlier versions of the databases.
     pub(super) kept: usize,
 }
 

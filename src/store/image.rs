@@ -20,8 +20,8 @@ pub(crate) type Name = Arc<[u8]>;
 /// The page trees of all databases, by name. An unfinished large transaction has its own tree, whose name ends with `STAGED`.
 pub(crate) type Image = BTreeMap<Name, Tree>;
 
-/// The suffix of the name under which a snapshot stores an unfinished transaction that spans several log entries. The suffix is
-/// appended to the database's name. No client can open a database with such a name.
+/// A snapshot may include an unfinished transaction that spans several log entries. It stores that transaction under the
+/// database's name plus this suffix. No client can open a database with such a name.
 pub(super) const STAGED: &[u8] = b"\x01/staged";
 
 /// The format number at the start of a snapshot that contains the pages themselves.

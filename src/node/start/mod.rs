@@ -1,4 +1,4 @@
-//! Decides, before the engine runs, whether and how a node may start.
+//! Decides whether and how a node may start. This happens before dqlite's C code runs.
 
 pub(super) mod address_change;
 pub(super) mod founding;
@@ -14,11 +14,11 @@ mod recovery;
 pub(crate) enum Plan {
     /// Continue with the data on disk.
     Restart,
-    /// Found a cluster, with this node as its only member.
+    /// Create a new cluster, with this node as its only member.
     Bootstrap,
     /// Continue with the data on disk, as the only member.
     Recover,
-    /// Wait to be added to a cluster; never found one.
+    /// Wait to be added to an existing cluster. Never create a new cluster.
     Join,
     /// Discard the node's log, which holds no data, then wait to be added to a cluster. Used if the previous run crashed while
     /// discarding the log.

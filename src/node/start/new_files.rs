@@ -1,4 +1,4 @@
-//! Binds the node's port and tracks the files created during startup, so that a failed start can remove them.
+//! Tracks the files that a node creates during startup, so that they can be removed if startup fails. Also binds the node's port.
 
 use std::fs;
 use std::net::IpAddr;
@@ -43,9 +43,10 @@ impl NewFiles {
     }
 }
 
-/// Binds the node's port. Returns the socket, the bound address and the advertised address. If the configured port is 0, reuses
-/// the port recorded in info.yaml (`known`), provided that the recorded host is the configured one. Otherwise port 0 selects a
-/// free port.
+/// Binds the node's port. Returns the socket, the bound address and the advertised address.
+///
+/// `known` is the content of info.yaml. If the configured port is 0 and `known` has the configured host, the port in `known` is
+/// reused. In all other cases, port 0 selects a free port.
 pub(crate) fn listen(config: &Config, known: Option<&Entry>) -> Result<(ListenSocket, Address, String)> {
     let mut address = config.address.clone();
     if let (0, Some(known)) = (address.port(), known) {
@@ -66,8 +67,9 @@ pub(crate) fn listen(config: &Config, known: Option<&Entry>) -> Result<(ListenSo
     Ok((listener, bind.with_port(bound.port()), address.to_string()))
 }
 
-/// Converts an error from binding a host name to the retryable `Kind::NoLeader`, if the node has a configured address list. In a
-/// new container, the name may not resolve yet, or may still resolve to the previous container.
+/// Makes a failure to bind to a host name retryable, by converting `error` to `Kind::NoLeader`. This applies only if the node is
+/// configured with a list of cluster addresses. A retry can help in a new container, where the name may not resolve yet, or may
+/// still resolve to the previous container.
 fn await_name(config: &Config, bind: &Address, error: Error) -> Error {
     let is_name = bind.host().parse::<IpAddr>().is_err();
     let may_wait = config.goal == Goal::Serve && !config.cluster.is_empty();

@@ -15,7 +15,7 @@ use crate::net::{Address, Stream};
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Entry};
 
-/// How long an engine may take to answer on its Unix socket before it counts as stalled.
+/// How long a running dqlite node may take to answer on its Unix socket. After that time it counts as stalled.
 const ANSWER: Duration = Duration::from_secs(2);
 
 /// Fails if another node is running on the data directory. `known` is the content of info.yaml. Changes nothing.
@@ -41,8 +41,9 @@ fn has_open_log(dir: &Path) -> Result<bool> {
     }))
 }
 
-/// Returns true if this process has another file descriptor open for the log segment. Such a descriptor does not show that the
-/// directory is in use, because a failed node of this process never closes its log.
+/// Returns true if this process has the log segment open through a file descriptor other than `segment`. Such a descriptor does
+/// not prove that the data directory is in use. It may be left over from a node that failed in this process, because a failed
+/// node never closes its log.
 fn is_open_here(segment: &File) -> bool {
     let file_of = |found: Metadata| (found.dev(), found.ino());
     let (Ok(wanted), Ok(own)) = (segment.metadata().map(file_of), fs::read_dir("/proc/self/fd")) else {

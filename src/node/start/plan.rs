@@ -1,4 +1,4 @@
-//! Decides whether a start founds a cluster, joins one or continues with its data.
+//! Decides whether a starting node creates a new cluster, joins an existing one, or continues with the data on its disk.
 
 use crate::client::Role;
 use crate::error::{Error, Result};
@@ -18,8 +18,9 @@ impl Plan {
         matches!(self, Self::Join | Self::Reset)
     }
 
-    /// Decides how the node starts, based on its data directory. With an empty directory it also asks the other nodes. It has no
-    /// side effects, unless the node's address differs from the one in info.yaml (`known`).
+    /// Decides how the node starts, based on its data directory. If the directory is empty, also asks the other nodes whether a
+    /// cluster exists. `known` is the content of info.yaml. This function has no side effects, unless the node's address differs
+    /// from the one in `known`.
     pub(crate) fn make(config: &Config, me: &Entry, known: Option<&Entry>) -> Result<Self> {
         let address = me.address.as_str();
         if config.goal == Goal::Recover {
@@ -72,7 +73,7 @@ impl Plan {
     }
 }
 
-/// Fails if the configuration pins a cluster id and the directory holds data that is not marked with that id.
+/// Fails if the configuration requires a specific cluster id, but the existing data in the data directory has another id or none.
 pub(crate) fn check_pinned(config: &Config, plan: Plan) -> Result<()> {
     let (Some(pinned), Plan::Restart | Plan::Recover) = (config.options.cluster_id, plan) else {
         return Ok(());

@@ -9,8 +9,8 @@ use crate::node::config::Config;
 
 const RESOLVE: Duration = Duration::from_secs(2);
 
-/// Fails if the node listens only on loopback while its cluster list names another host. If the node has run before
-/// (`has_started`), this only logs a warning.
+/// Fails if the node listens only on loopback, but its configured list of cluster addresses includes another host. If the node
+/// has run before (`has_started`), this only logs a warning.
 pub(crate) fn check(config: &Config, has_started: bool) -> Result<()> {
     let deadline = Instant::now() + RESOLVE;
     // A name that has no address is somebody else's fault, and told elsewhere.

@@ -8,7 +8,7 @@ use crate::net::Address;
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Join};
 
-/// Another node's reply about its leader, its member list and whether it may vote.
+/// The state that another node reports: its leader, its member list, and whether that node may vote.
 struct Answer {
     /// The address of the leader that the replying node knows, or empty if it knows none.
     leader: String,

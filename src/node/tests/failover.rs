@@ -196,8 +196,8 @@ fn what_is_in_flight_is_told_the_truth() {
     });
 }
 
-/// A client that knows only a spare's address finds the leader and all members, although a spare receives no log entries and so
-/// does not learn of membership changes from its log.
+/// A client finds the leader and all members even if it knows only the address of a spare. A spare is a non-voting member that
+/// receives no log entries, so it cannot learn of membership changes from its log.
 #[test]
 fn who_knows_only_a_spare_finds_the_leader_and_hears_of_all_members() {
     let no_standbys = |config: &mut Config| config.options.targets.standbys = 0;

@@ -107,7 +107,8 @@ fn snapshot(term: u64, index: u64, members: &[(u64, &str)]) -> Vec<u8> {
     bytes
 }
 
-/// A snapshot that arrives while the node writes its own is installed afterwards. Upstream dqlite silently drops it.
+/// If a node receives a snapshot while it is writing a snapshot of its own, it installs the received one afterwards. Upstream
+/// dqlite silently drops the received snapshot.
 #[test]
 fn a_snapshot_that_comes_amid_an_own_one_is_installed_behind_that() {
     let dir = Dir::new("amid");

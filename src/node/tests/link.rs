@@ -1,4 +1,4 @@
-//! Tests that no message on a raft connection stops a node or loses a row.
+//! Tests that a node keeps running and keeps all its rows, whatever messages it receives on a raft connection.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -14,8 +14,8 @@ use crate::wire::link::tests::{self as link, *};
 /// The flag in a vote request that tells the receiver to consider the request even if the receiver already has a leader.
 const DISRUPT: u64 = 1;
 
-/// Returns (description, bytes) of forged raft messages from node `peer`, each to be sent on a new connection. `term`, `last`
-/// (the last log index) and `leads` describe the receiver.
+/// Returns forged raft messages from node `peer`, as pairs of description and bytes. Send each message on a new connection. The
+/// receiver is in `term`, its last log index is `last`, and `leads` is true if it is the leader.
 fn forged(peer: u64, term: u64, last: u64, leads: bool) -> Vec<(&'static str, Vec<u8>)> {
     let next = term + 1;
     let mut all = link::torn(term, last);

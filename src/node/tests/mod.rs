@@ -1,4 +1,4 @@
-//! Tests node behaviour that cannot be observed through the C ABI, using real engines.
+//! Tests node behaviour that cannot be observed through the C ABI. The nodes run dqlite's real C code.
 
 mod failover;
 mod install;
@@ -75,7 +75,7 @@ fn members_in_log(node: &Node) -> Vec<Member> {
 pub(super) const ENDLESS: &str =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
 
-/// Connects directly to the engine, bypassing the listener, and opens the test database.
+/// Connects directly to dqlite's C code, bypassing the node's listener, and opens the test database.
 pub(super) fn connect(node: &Node) -> Conn {
     let mut conn = instance(node).dial().unwrap();
     let open = Request::Open {
@@ -103,8 +103,8 @@ fn occupy(node: &Node) -> Conn {
     conn
 }
 
-/// Makes the node fail by sending a DESCRIBE request whose format trips an engine assertion. Bypasses the listener, which would
-/// refuse the request.
+/// Makes the node fail: sends a DESCRIBE request with an invalid format, which trips an assertion in dqlite's C code. Bypasses
+/// the node's listener, which would refuse the request.
 fn strike(node: &Node) {
     let _ = connect(node).call(&Request::Describe { format: 9 }, soon());
 }
@@ -123,7 +123,7 @@ fn a_start_clears_away_the_drafts_that_a_crash_left() {
     );
 }
 
-/// A spare that has lost its member list must not found a second cluster.
+/// A spare (a non-voting member without data) must not create a new cluster when it has lost its member list.
 #[test]
 fn a_spare_that_has_lost_its_list_founds_no_cluster() {
     let (dir, address) = (Dir::new("listless"), free_address());

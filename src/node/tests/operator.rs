@@ -16,7 +16,7 @@ fn client_of(node: &Node) -> Client {
     Client::new(parse_csv(&instance(node).me().address).unwrap())
 }
 
-/// Starts a two-node cluster. The second node has no cluster list and joins through `add`.
+/// Starts a two-node cluster. The second node is not configured with any cluster addresses. A client adds it with `add`.
 fn pair(name: &str) -> ([Dir; 2], [Node; 2]) {
     let dirs = [1, 2].map(|id| Dir::new(&format!("{name}-{id}")));
     let first = started(&dirs[0]);
@@ -102,7 +102,8 @@ fn a_member_that_has_not_heard_of_it_can_be_recovered() {
     second.start().unwrap();
 }
 
-/// A former spare that becomes the leader must report the current members.
+/// A node must report the current members when it becomes the leader, even if it used to be a spare. A spare is a non-voting
+/// member that receives no log entries.
 #[test]
 fn a_spare_that_leads_knows_the_members() {
     let no_standbys = |config: &mut Config| config.options.targets.standbys = 0;

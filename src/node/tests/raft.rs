@@ -1,4 +1,4 @@
-//! Tests a real node with messages that only other engines and unusual clients send.
+//! Tests a real node with messages that come only from other builds of dqlite or from unusual clients.
 
 use std::io::Read;
 use std::net::{TcpListener, TcpStream};
@@ -19,7 +19,7 @@ pub(super) const APPEND_ENTRIES_RESULT: u64 = 2;
 const REQUEST_VOTE: u64 = 3;
 pub(super) const INSTALL_SNAPSHOT: u64 = 5;
 
-/// Opens a raft connection directly to the engine, without the listener's check of the sender.
+/// Opens a raft connection directly to dqlite's C code. This bypasses the node's listener, which would check the sender.
 pub(crate) fn link(node: &Node, id: u64, address: &str) -> Stream {
     let stream = instance(node).dial_stream().unwrap();
     let mut bytes = 1_u64.to_le_bytes().to_vec();
@@ -72,7 +72,7 @@ fn two_voters(name: &str, prepare: impl Fn(&mut Config)) -> ([Dir; 2], [Node; 2]
 }
 
 /// A deposed leader must not append entries in the new term. While a leader steps down, it briefly has the new term but is still
-/// in the leader state. If its pending write fails at that moment, the engine must not start the next queued write.
+/// in the leader state. If its pending write fails at that moment, dqlite must not start the next queued write.
 #[test]
 fn a_leader_that_steps_down_appends_nothing_under_the_next_term() {
     let (_dirs, [leader, follower], addresses) =
@@ -302,8 +302,8 @@ fn a_busy_database_is_called_busy() {
     }
 }
 
-/// If a candidate that cannot win the election forces the leader to step down by raising the term, that leader is re-elected at
-/// once instead of after an election timeout.
+/// A candidate that cannot win an election can still force the leader to step down, by raising the term. The former leader is
+/// then re-elected at once, without waiting for an election timeout.
 #[test]
 fn a_leader_that_hears_of_a_later_term_leads_in_one_after_that() {
     let cluster = Cluster::with("later", |config| config.options.network_latency_ms = Some(1000));
@@ -330,9 +330,13 @@ fn a_leader_that_hears_of_a_later_term_leads_in_one_after_that() {
     session.exec("CREATE TABLE t(a)").unwrap();
 }
 
-/// Triggers an engine assertion on a disk thread, by making a node truncate a log in which two segments have the same number.
-/// Returns (failed node, both nodes' directories, path to which the failed node's directory was moved, its last log index).
-/// Returns None if the node did not fail in this way.
+/// Makes an assertion in dqlite's C code fail on a disk I/O thread. To do so, it makes a node truncate a log in which two
+/// segments have the same number. Returns None if the node did not fail in this way. Otherwise returns:
+///
+/// * the failed node
+/// * the directories of both nodes of the cluster
+/// * the path to which the failed node's directory was moved
+/// * the failed node's last log index
 fn lost_by_its_disk(name: &str) -> Option<(Node, [Dir; 2], String, u64)> {
     let (dirs, [first, second], addresses) = two_voters(name, |_| ());
     let mut conn = connect(&first);
@@ -384,8 +388,8 @@ fn lost_by_its_disk(name: &str) -> Option<(Node, [Dir; 2], String, u64)> {
     Some((first, dirs, away, last))
 }
 
-/// An assertion on one of libuv's shared disk threads fails only the affected node. Two segments with the same number trigger the
-/// assertion.
+/// If an assertion fails on one of libuv's shared disk I/O threads, only the affected node fails. The test triggers the assertion
+/// with two log segments that have the same number.
 #[test]
 fn an_assertion_on_a_thread_of_the_disk_loses_one_node_and_nothing_else() {
     let attempt = |number: u32| lost_by_its_disk(&format!("disk-{number}"));
@@ -409,8 +413,8 @@ fn an_assertion_on_a_thread_of_the_disk_loses_one_node_and_nothing_else() {
     assert!(status_of(&first).last_index >= last);
 }
 
-/// `Instance::explain` keeps the kind of errors that report a statement's outcome, even after the node has failed. Callers need
-/// the kind: for example, an SQL error shows that the earlier statements of a multi-statement text were applied.
+/// If an error reports a statement's outcome, `Instance::explain` does not change its `Kind`, even after the node has failed.
+/// Callers need the `Kind`. For example, `Kind::Sql` shows that the earlier statements of a multi-statement text were applied.
 #[test]
 fn the_loss_of_a_node_leaves_answers_as_they_were() {
     let dir = Dir::new("answers");

@@ -1,4 +1,4 @@
-//! Tests nodes with TLS over TCP; local sessions and Unix sockets are not encrypted.
+//! Tests nodes that use TLS. The tests connect over TCP, because local sessions and Unix sockets are not encrypted.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
