@@ -16,8 +16,8 @@ use crate::net::secure::{Raw, Secure, shake_hands};
 use crate::net::{Address, sys};
 use crate::tls::{Session, Tls};
 
-/// The idle time before the first TCP keepalive probe, and the interval between probes. The connection fails after
-/// `UNACKNOWLEDGED`, or after `PROBES` unanswered probes on a kernel that ignores `TCP_USER_TIMEOUT`.
+/// The idle time before the first TCP keepalive probe, and the interval between probes. The connection fails if the peer stays
+/// silent for the time `UNACKNOWLEDGED`. On a kernel that ignores `TCP_USER_TIMEOUT`, it fails after `PROBES` unanswered probes.
 const KEEPALIVE: Duration = Duration::from_secs(3);
 const PROBES: u32 = 3;
 
@@ -45,8 +45,10 @@ pub(crate) trait Shortcut: Send + Sync {
     ///
     /// `sent` is the total number of bytes written to `socket` so far. The node declines unless it has read them all.
     fn ask(&self, socket: BorrowedFd<'_>, sent: u64, request: &[u8], answer: &mut [u8]) -> Option<usize>;
-    /// Returns the node's last applied Raft log index, or None if the index cannot be read without sending a request. If
-    /// `needs_lease` is true, also returns None unless the node holds a valid leader lease.
+    /// Returns the node's last applied Raft log index, or None if the index cannot be read without sending a request.
+    ///
+    /// If `needs_lease` is true, also returns None unless the node holds a leader lease. A lease is a short period in which the
+    /// leader knows that no other leader can be elected.
     fn settled(&self, needs_lease: bool) -> Option<u64>;
 }
 

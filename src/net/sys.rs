@@ -239,7 +239,8 @@ impl Epoll {
     }
 }
 
-/// Converts a timeout for epoll. It rounds up, so that a wait never ends just before its deadline and spins.
+/// Converts a timeout to milliseconds for epoll. Rounds up, because a wait that ended just before its deadline would make the
+/// caller spin.
 fn milliseconds(timeout: Option<Duration>) -> libc::c_int {
     timeout.map_or(-1, |timeout| {
         let whole = timeout.as_nanos().div_ceil(1_000_000);
@@ -446,7 +447,8 @@ pub(crate) fn unlock_bytes(file: &File, bytes: Range<i64>) {
     control_lock(file, libc::F_OFD_SETLK, libc::F_UNLCK, bytes);
 }
 
-/// Returns the start offset of a lock that another open file description holds within `bytes`, or None if no lock is found.
+/// Looks for a lock on the range `bytes` of `file`. Only locks of other open file descriptions count. Returns the lock's start
+/// offset, or None if no lock is found.
 pub(crate) fn locked_byte(file: &File, bytes: Range<i64>) -> Option<i64> {
     let found = control_lock(file, libc::F_OFD_GETLK, libc::F_WRLCK, bytes)?;
     (libc::c_int::from(found.l_type) != libc::F_UNLCK).then_some(found.l_start)

@@ -19,7 +19,8 @@ pub(crate) struct Config {
     pub(crate) id: u64,
     pub(crate) address: Address,
     pub(crate) dir: PathBuf,
-    /// The cluster list: the addresses of the cluster to found or join. Empty for a standalone node.
+    /// The cluster list: the addresses of the nodes with which this node forms a cluster, new or existing. Empty for a standalone
+    /// node.
     pub(crate) cluster: Vec<Address>,
     /// The address to listen on, if it differs from the node's advertised address.
     pub(crate) bind: Option<Address>,
@@ -29,8 +30,8 @@ pub(crate) struct Config {
     /// Whether connections without TLS are accepted too, or None if that was not set.
     pub(crate) accepts_plain: Option<bool>,
     pub(crate) goal: Goal,
-    /// The switch that keeps clients in other processes from opening databases while this process restores them from a backup.
-    /// The listener shares the switch, so that it can be turned off while the node runs.
+    /// While this switch is on, clients in other processes cannot open databases. It is on while this process restores the
+    /// databases from a backup. The switch is shared with the listener, so that it can be turned off while the node runs.
     pub(crate) hold: Arc<Hold>,
 }
 
@@ -41,7 +42,7 @@ pub(crate) struct Options {
     pub(crate) snapshot_compression: bool,
     pub(crate) network_latency_ms: Option<u32>,
     pub(crate) call_timeout: Timeout,
-    /// The wanted numbers of voters and stand-bys.
+    /// How many voters and stand-bys the cluster should have. A stand-by has a copy of the data but does not vote.
     pub(crate) targets: Targets,
     pub(crate) failure_domain: u64,
     pub(crate) weight: u64,
@@ -59,7 +60,7 @@ pub(crate) struct Options {
     pub(crate) caller_threads: bool,
     pub(crate) sessions: sessions::Limits,
     pub(crate) bootstrap: Bootstrap,
-    /// The pinned cluster id. If set, the node refuses to belong to any other cluster.
+    /// The id of the cluster that the node must belong to. If set, the node refuses to belong to any other cluster.
     pub(crate) cluster_id: Option<ClusterId>,
 }
 
@@ -87,10 +88,10 @@ impl Default for Options {
     }
 }
 
-/// The purpose of a node start.
+/// Why a node is being started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Goal {
-    /// Start normally: found a cluster, join one, or resume as the same member.
+    /// Start normally: create a cluster, join one, or resume as the same member.
     Serve,
     /// Become the only member of the cluster.
     Recover,
@@ -99,7 +100,8 @@ pub(crate) enum Goal {
 }
 
 impl Goal {
-    /// Returns the advice to append to the error for starting a node that is already running. Empty for `Serve`.
+    /// Returns advice for a caller who tries to start a node that is already running. The advice is appended to the error
+    /// message. It is empty for `Serve`.
     pub(crate) fn advice(self) -> &'static str {
         match self {
             Self::Serve => "",
@@ -109,15 +111,16 @@ impl Goal {
     }
 }
 
-/// Whether a node whose directory is empty may found a cluster.
+/// Whether a node with an empty data directory may create a new cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Bootstrap {
-    /// The node may found a new cluster if it has no other node configured, or is the first in the configured address list.
+    /// The node may create a new cluster if it is the first in the configured address list, or if no other node is configured.
     #[default]
     Auto,
     Never,
-    /// The node may found a new cluster regardless of its position in the configured address list.
+    /// The node may create a new cluster regardless of its position in the configured address list.
     Force,
-    /// Like `Auto`, but all other nodes in the configured address list must first confirm that they have no data.
+    /// Like `Auto`, but the node creates a cluster only after all other nodes in the configured address list have confirmed that
+    /// they have no data.
     Unanimous,
 }

@@ -200,7 +200,7 @@ fn read_to_end(stream: &mut TcpStream) {
     }
 }
 
-/// Fuzzes query and exec with arbitrary SQL.
+/// Fuzzes `Node::query` and `Node::exec` with arbitrary SQL.
 pub(crate) fn statement(data: &[u8]) {
     // `ffi` takes no text with a NUL.
     let Ok(sql) = std::str::from_utf8(data) else { return };
@@ -291,7 +291,7 @@ impl Input<'_> {
 
     /// Generates the payload of a log entry, a raft configuration or a snapshot, sometimes with one byte changed.
     fn content(&mut self) -> Vec<u8> {
-        /// An encoded raft configuration with node 1 as a voter and node `ABSENT` as a spare.
+        /// An encoded raft configuration. Node 1 is a voter, and node `ABSENT` is a spare (a non-voter without data).
         const MEMBERS: &[u8] =
             b"\x01\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0a\0\x01\x02\0\0\0\0\0\0\x00127.0.0.1:1\0\x02\0\0\0\0\0";
         const PAGES: &[u8] = b"\x01\x02\0\0\0\0\0\0other.db\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\0\0\0\x01\0\0\0\0\x10\0\0\x02\0\0\0\0\0\0\0";

@@ -1,4 +1,4 @@
-//! Tests binding addresses.
+//! Tests how a node binds its listening sockets.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,5 @@
-//! Serializes node starts per data directory. A start waits for any other start or stop in the same directory.
+//! Lets only one node at a time start in a data directory. A node waits while another one is starting or stopping in that
+//! directory.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,7 @@ use crate::net::fork::PerProcess;
 static BUSY: PerProcess<Mutex<Vec<PathBuf>>> = PerProcess::new();
 static ENDED: PerProcess<Condvar> = PerProcess::new();
 
-/// An in-process lock on a directory. Other starts in that directory wait until the guard is dropped.
+/// An in-process lock on a data directory. No other node of this process can start in that directory until the guard is dropped.
 pub(crate) struct DirectoryGuard(PathBuf);
 
 impl DirectoryGuard {

@@ -1,7 +1,7 @@
 //! Keeps the identity of a node's cluster in memory and in the file `cluster-id`.
 //!
-//! The identity is not in raft's log, which has to stay readable for go-dqlite. The founder creates it, and the other members
-//! copy it from their leader.
+//! The identity is not in raft's log, which has to stay readable for go-dqlite. The cluster's first node creates the identity,
+//! and the other members copy it from their leader.
 
 use std::path::{Path, PathBuf};
 
@@ -26,7 +26,7 @@ struct Stored {
 
 pub(crate) struct ClusterIdentity {
     dir: PathBuf,
-    /// The cached identity. The lock is never held during a disk write, because the engine's event loop takes it too.
+    /// The cached identity. The lock is never held during a disk write, because dqlite's event loop takes the lock too.
     stored: Mutex<Option<Stored>>,
 }
 
@@ -88,14 +88,14 @@ pub(crate) const REPLACED_ADVICE: &str = "to join the recovered cluster, start t
 /// Records in the file `REPLACED` that the cluster `id` is obsolete, because a recovery has created a new cluster from it.
 /// `reason` is the explanation to store.
 ///
-/// The record outlasts a restart, during which the new cluster may be unreachable. Without it, the old members could
-/// resume the obsolete cluster and accept writes that the new cluster never receives.
+/// The record is kept on disk because the new cluster may be unreachable when this node restarts. Without the record, the old
+/// members could resume the obsolete cluster and accept writes that the new cluster never receives.
 pub(crate) fn note_replacement(dir: &Path, id: ClusterId, reason: &str) -> Result<()> {
     files::replace(dir, REPLACED, &format!("{id}\n{reason}\n"))
 }
 
-/// Returns the stored reason if this directory's cluster has been replaced by a recovered cluster, or None otherwise. The reason
-/// is in the marker file `REPLACED`. A marker for a different cluster id is stale and is ignored.
+/// Checks whether a recovery has replaced this directory's cluster with a new one. If so, returns the explanation from the file
+/// `REPLACED`. That file is ignored as stale if it names a different cluster id.
 pub(crate) fn replacement(dir: &Path) -> Option<String> {
     let text = files::read_checked(dir, REPLACED).ok()??;
     let (id, reason) = text.split_once('\n')?;

@@ -38,7 +38,8 @@ pub(super) fn remove(dir: &Path, name: &str) -> io::Result<()> {
     }
 }
 
-/// Writes a checksummed copy of the file. Errors are ignored, because they only leave the original unverified.
+/// Writes a checksummed copy of the file `name`. Errors are ignored, because the original is still usable without a copy. It just
+/// cannot be verified.
 pub(super) fn write(dir: &Path, name: &str) {
     let original = || fs::read(dir.join(name)).ok();
     let (Some(token), Some(content)) = (manifest::token(dir), original()) else {

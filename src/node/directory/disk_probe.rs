@@ -17,7 +17,7 @@ struct State {
     ended: Condvar,
 }
 
-/// A guard that allows the next disk access to begin when it is dropped, even after a panic.
+/// Dropping this guard allows the next disk access to begin, even after a panic.
 struct ProbeGuard(DiskProbe);
 
 impl Drop for ProbeGuard {

@@ -1,6 +1,7 @@
-//! Handles the marker file of a member "in doubt": a member that may have lost acknowledged log entries and must not vote yet.
+//! Handles the file that marks a member as "in doubt". Such a member may have lost acknowledged log entries and must not vote
+//! yet.
 //!
-//! The engine also writes and removes the marker, so `engine::doubt_files` defines its format.
+//! dqlite's C code (the engine) also writes and removes this file, so `engine::doubt_files` defines its format.
 
 use std::path::Path;
 
@@ -13,8 +14,8 @@ pub(crate) const ADVICE: &str = "Start this node and the members that it waits f
 
 /// If this node may have lost log entries, returns the members in cluster.yaml plus this node. Otherwise returns None.
 ///
-/// Such a node must consult the other members before it votes again. The engine cannot rely on the log to name them, because the
-/// lost entries may include membership changes. The node does not resume voting if the returned list is empty.
+/// Such a node must consult the other members before it votes again. Its log is not a reliable source for the member list,
+/// because the lost entries may include membership changes. The node does not resume voting if the returned list is empty.
 pub(crate) fn stored_members(dir: &Path, me: &Entry) -> Option<Vec<Entry>> {
     read(dir)?;
     let mut members: Vec<Entry> = Vec::new();
@@ -34,15 +35,18 @@ pub(crate) fn stored_members(dir: &Path, me: &Entry) -> Option<Vec<Entry>> {
     Some(members)
 }
 
-/// Returns true if this member may have lost log entries and cluster.yaml lists the given node. The node must then be treated as
-/// a member, because the entry that added it may be among the lost ones.
+/// Returns true if this node may have lost log entries and its cluster.yaml lists a peer with `id` and `address`. That peer must
+/// then be treated as a member, because the entry that added the peer may be among the lost ones.
 pub(crate) fn is_stored_member(dir: &Path, id: u64, address: &str) -> bool {
     let is_it = |member: &Entry| member.id == id && member.address == address;
     read(dir).is_some() && files::load_cluster(dir).iter().any(is_it)
 }
 
-/// Returns a message that explains why this member has suspended voting and which members it waits for. Returns None if voting is
-/// not suspended, or no other voter or stand-by is known. `in_log` is the member list from the Raft log.
+/// Returns a message that explains why this member has suspended voting and which members it waits for. `in_log` is the member
+/// list from the Raft log.
+///
+/// Returns None if voting is not suspended. Also returns None if no other known member has a copy of the data, that is, if there
+/// is no other voter or stand-by.
 pub(crate) fn describe(dir: &Path, own_id: u64, in_log: &[Entry]) -> Option<String> {
     let mark = read(dir)?;
     let stored = files::load_cluster(dir);

@@ -27,8 +27,8 @@ const LOCK: &str = "dqlite-lock";
 /// because its member list is needed to decide whether a changed info.yaml is damaged or was replaced on purpose.
 const COPIED: [&str; 5] = [CLUSTER, INFO, CLUSTER_ID, JOIN, REPLACED];
 
-/// The content of the file `join` for `Join::Reset`. `NEW` below is the content for `Join::New`. go-dqlite always leaves the file
-/// empty.
+/// The file `join` contains `RESET` in the state `Join::Reset`, and `NEW` in the state `Join::New`. go-dqlite always leaves the
+/// file empty.
 const RESET: &str = "reset\n";
 const NEW: &str = "new\n";
 
@@ -84,9 +84,9 @@ pub(crate) enum Join {
     /// The node started with an empty data directory and waits to be added to a cluster. If the cluster already lists the node,
     /// the node must have lost its data.
     New,
-    /// The node waits for the leader to add it, and never founds a cluster.
+    /// The node waits for the leader to add it, and never creates a cluster of its own.
     Pending,
-    /// The node waits to be added, and must delete its Raft files first.
+    /// The node must delete its Raft files, and then wait to be added to a cluster.
     Reset,
 }
 
@@ -150,14 +150,16 @@ pub(crate) fn remove_raft_state(dir: &Path) -> Result<()> {
         .map_err(|error| Error::internal(format!("writing to {}: {error}", dir.display())))
 }
 
-/// Returns true if the directory has a Raft log, snapshot or metadata file. The node then must not found a new cluster, whose
-/// history would conflict with the old one.
+/// Returns true if the directory has a Raft log, snapshot or metadata file. The node must then not create a new cluster, because
+/// the new history would conflict with the old one.
 pub(crate) fn has_raft_state(dir: &Path) -> Result<bool> {
     Ok(list(dir)?.iter().any(|name| is_raft_file(name)))
 }
 
-/// Returns true if the directory has a raft log segment or a snapshot. Raft's metadata files do not count, because they can exist
-/// without a log: on a spare, which receives no entries, and on a node that crashed while founding a cluster.
+/// Returns true if the directory has a raft log segment or a snapshot.
+///
+/// Raft's metadata files do not count, because they can exist without a log. That happens on a member that receives no log
+/// entries (a spare), and on a node that crashed while creating a cluster.
 pub(crate) fn has_raft_log(dir: &Path) -> Result<bool> {
     Ok(list(dir)?.iter().any(|name| is_raft_file(name) && !is_metadata(name)))
 }
@@ -295,7 +297,7 @@ pub(crate) fn check_unlocked(dir: &Path) -> Result<()> {
     }
 }
 
-/// The engine's lock on a directory, held while the directory is repaired.
+/// The lock that dqlite takes on a data directory. This library holds it while repairing the directory.
 pub(crate) struct DirectoryLock(File);
 
 impl DirectoryLock {
@@ -413,8 +415,8 @@ pub(crate) fn restorable(dir: &Path) -> Vec<(&'static str, String)> {
         .collect()
 }
 
-/// Rewrites the checksummed copy (such as `info.yaml.copy`) of each file in `COPIED` if that copy is missing or invalid. Call it
-/// after the engine has started, because the engine creates the seed of the checksums (`manifest::token`).
+/// Each file in `COPIED` has a checksummed copy, such as `info.yaml.copy`. This function rewrites the copies that are missing or
+/// invalid. Call it after dqlite has started, because the checksums need a seed that dqlite creates (`manifest::token`).
 pub(crate) fn renew_copies(dir: &Path) {
     for name in COPIED {
         if read_checked(dir, name).is_ok_and(|text| text != copies::read(dir, name)) {

@@ -1,5 +1,8 @@
-//! Chooses a node's TLS certificate. In order of precedence: the one set on the node, `cluster.crt` and `cluster.key` in its data
-//! directory (as in MicroK8s), the process-wide one.
+//! Chooses a node's TLS certificate from these sources, in order of precedence:
+//!
+//! 1. The certificate set on the node.
+//! 2. The files `cluster.crt` and `cluster.key` in the node's data directory, as in MicroK8s.
+//! 3. The process-wide certificate.
 
 use std::env;
 use std::fmt::Display;
@@ -24,8 +27,11 @@ pub(super) const CERTIFICATE: &str = "cluster.crt";
 pub(crate) const KEY: &str = "cluster.key";
 /// The file with the certificates that are trusted for clients. Used only if the node's own certificate is in its data directory.
 const CLIENTS: &str = "clients.crt";
-/// The optional sets of trusted certificates for peers that are not members. Each is (rights granted, environment variable that
-/// names the set, file in the data directory that is used without the variable).
+/// The optional sets of trusted certificates for peers that are not members. Each tuple holds:
+///
+/// - the rights that the set grants,
+/// - the environment variable that names the set,
+/// - the file in the data directory that is used if the variable is not set.
 const POOLS: [(Rights, &str, &str); 2] = [
     (Rights::Administrator, "DQLITEPY_TLS_ADMIN_CA", "admins.crt"),
     (Rights::Reader, "DQLITEPY_TLS_READER_CA", "readers.crt"),
@@ -52,8 +58,8 @@ impl Mark {
         dir.join(self.name).exists()
     }
 
-    /// Writes this marker file, and then removes the marker file `other`. This order ensures that at least one of the two files
-    /// exists after a crash.
+    /// Creates the file that `self` describes, and then removes the file of `other`. This order ensures that at least one of the
+    /// two files exists after a crash.
     fn replace(&self, other: &Self, dir: &Path) -> io::Result<()> {
         if !self.is_in(dir) {
             fs::write(dir.join(self.name), self.text)?;
@@ -167,8 +173,9 @@ pub(super) fn of_directory(dir: &Path) -> Result<Option<Arc<Tls>>> {
     own.for_node(pools).map(Some)
 }
 
-/// Returns true, and logs a warning, if the directory has Raft files but does not record whether TLS is required (with a file
-/// `TLS_ONLY` or `TLS_OPTIONAL`). The node may have run without TLS before, so it must still accept plain connections.
+/// Returns true if it is unknown whether this node has required TLS so far. That is the case if the directory has Raft files, but
+/// neither the file `TLS_ONLY` nor the file `TLS_OPTIONAL`. The node may then have run without TLS before, so it must still
+/// accept plain connections. A warning is logged.
 ///
 /// If the directory has no Raft files and neither of those two files, this writes `TLS_ONLY` and returns false.
 fn is_undecided(dir: &Path) -> Result<bool> {

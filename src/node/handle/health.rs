@@ -9,7 +9,7 @@ use crate::metrics::Metrics;
 use crate::node::handle::{Node, Phase};
 use crate::node::instance::Instance;
 
-/// The timeout for a health check to reach the engine or the leader.
+/// How long a health check waits for an answer from dqlite's event loop or from the leader.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The timeout for the node to apply what the leader has committed.
@@ -60,8 +60,8 @@ impl Node {
         }
     }
 
-    /// Runs a health check. Returns the leader's address, which is empty for `Probe::Live`, or the reason for the
-    /// failure.
+    /// Runs a health check. On success, returns the leader's address, or an empty string for `Probe::Live`. On failure, the error
+    /// gives the reason.
     pub(crate) fn probe(&self, probe: Probe) -> Result<String> {
         if let Phase::Starting(launch, _) = &*self.phase() {
             let starting = || Error::new(Kind::NoLeader, "the node is still starting");

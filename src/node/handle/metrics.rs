@@ -336,7 +336,8 @@ fn disk(space: Option<sys::DiskSpace>, labels: &Labels, into: &mut Families) {
 /// (kind, total bytes, file count) for log segments, snapshots and other files.
 type Sizes = [(&'static str, u64, u64); 3];
 
-/// Returns the total size and the number of the log segments, snapshots and other files in `dir`, or None if `dir` is unreadable.
+/// Divides the files in `dir` into log segments, snapshots and other files. Returns the total size and the file count of each
+/// group, or None if `dir` is unreadable.
 fn sizes(dir: &Path) -> Option<Sizes> {
     let mut sizes = [("segments", 0, 0), ("snapshots", 0, 0), ("other", 0, 0)];
     for name in files::list(dir).ok()? {

@@ -137,12 +137,12 @@ impl Node {
         self.config.lock().hold.end();
     }
 
-    /// Sets the timeout of later starts. 0 selects the process-wide value.
+    /// Sets the timeout for starting the node. It applies to future calls. 0 selects the process-wide value.
     pub(crate) fn set_start_timeout(&self, ms: u32) {
         self.start_timeout.set(ms);
     }
 
-    /// Sets the timeout of stop and destroy. 0 selects the process-wide value.
+    /// Sets the timeout of `stop` and `destroy`. 0 selects the process-wide value.
     pub(crate) fn set_stop_timeout(&self, ms: u32) {
         self.stop_timeout.set(ms);
     }
@@ -201,7 +201,7 @@ impl Node {
 
     /// Begins starting the node and returns the `Launch` to wait on. Reuses a `Launch` that is already in progress.
     ///
-    /// Returns None if there is nothing to launch, because an earlier `start` call left the node running but did not succeed, or
+    /// Returns None if the node is already running but its startup is incomplete. Either no `start` call has succeeded yet, or
     /// the node is still joining a cluster. The caller then only has to wait until the node has joined.
     fn launch(&self, goal: Goal, deadline: Instant) -> Result<Option<Arc<Launch>>> {
         let _changing = self.change(deadline)?;
@@ -244,8 +244,8 @@ impl Node {
         })
     }
 
-    /// Locks and returns the handle's lifecycle state. If the state is `Starting` and the start has finished, first changes it to
-    /// `Running`, or back to the previous state if the start has failed.
+    /// Locks and returns the handle's lifecycle state. If the state is `Starting` but the startup has ended, updates the state
+    /// first. It becomes `Running` after a success, and reverts to the previous state after a failure.
     fn phase(&self) -> MutexGuard<'_, Phase> {
         let mut phase = self.phase.lock();
         if let Phase::Starting(launch, before) = &*phase
@@ -339,7 +339,7 @@ impl Node {
         }
     }
 
-    /// If the node is starting, sets the handle's state to `then` and returns the running start operation, so that the caller can
+    /// If the node is starting, sets the handle's state to `then` and returns the `Launch` in progress, so that the caller can
     /// cancel it. Otherwise does nothing and returns None.
     fn unstarted(&self, then: Phase) -> Option<Arc<Launch>> {
         let mut phase = self.phase();
@@ -351,7 +351,7 @@ impl Node {
         Some(launch)
     }
 
-    /// Opens a database and selects it for exec and query.
+    /// Opens a database. Later calls of `exec` and `query` use that database.
     pub(crate) fn open_db(&self, name: &str) -> Result<()> {
         db::check_name(name)?;
         self.call(|running| {
@@ -408,7 +408,7 @@ impl Node {
         files::check_unlocked(&self.config.lock().dir).is_err()
     }
 
-    /// Runs `call` on the running node, and makes stop and destroy wait for it.
+    /// Runs `call` on the running node. `stop` and `destroy` wait until `call` has returned.
     fn call<T>(&self, call: impl FnOnce(&Running) -> Result<T>) -> Result<T> {
         let running = self.running()?;
         let _inside = running.calls.read();

@@ -1,5 +1,5 @@
-//! Checks that a node's advertised address really leads to that node, when it listens on a different address. Otherwise the other
-//! members could mistake another process for this node.
+//! Checks that a node's advertised address really leads to that node. The check applies if the node listens on a different
+//! address than it advertises. Without the check, the other members could mistake another process for this node.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -30,8 +30,8 @@ impl AddressCheck {
         }
     }
 
-    /// Returns true if `id`, the node id that an incoming connection announces, shows that this node has opened the connection to
-    /// test its own address. If so, records that the connection has arrived.
+    /// Returns true if an incoming connection is the one that this node opened to test its own address. If so, records that the
+    /// connection has arrived. `id` is the node id that the connection announces.
     pub(crate) fn sees(&self, id: u64) -> bool {
         let own = id == self.word;
         self.seen.fetch_or(own, Ordering::AcqRel);
@@ -72,8 +72,8 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
     )))
 }
 
-/// Opens a Raft connection to `address`, to test whether that address leads back to this node. The connection announces the node
-/// id `word` and the sender address `name`. Waits up to `LOOK` for the other side to close the connection.
+/// Opens a Raft connection to `address`, to test whether that address leads back to this node. Sends `word` as the node id and
+/// `name` as the sender's address. Waits up to `LOOK` for the other side to close the connection.
 fn look(word: u64, name: &str, address: &Address, tls: Option<&Tls>) {
     let deadline = Instant::now() + LOOK;
     let mut bytes = VERSION.to_le_bytes().to_vec();

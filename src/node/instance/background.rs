@@ -30,8 +30,8 @@ pub(crate) struct Background {
     changed: Condvar,
     /// Interrupts the thread's requests when the node stops.
     calls: WakeSlot,
-    /// Whether the node must reclaim the voter role that it handed over before its last stop. The mutex is also held while the
-    /// role is being reclaimed or handed over.
+    /// True if the node gave up its voter role before it last stopped, and must now reclaim that role. The mutex is also held
+    /// while the role is being reclaimed or given up.
     returns: Mutex<bool>,
 }
 

@@ -1,4 +1,4 @@
-//! Answers the engine's callbacks, and keeps the state that they report.
+//! Handles the callbacks from dqlite's C code (the engine), and stores the state that they report.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +28,8 @@ use crate::node::start::Plan;
 use crate::tls::Tls;
 use crate::wire::{Profile, link};
 
-/// The timeout for the engine to dial a peer. The engine's thread pool has one thread per peer.
+/// The timeout for opening a raft connection to a peer. Each attempt blocks a thread of dqlite's thread pool, which has one
+/// thread per peer.
 const DIAL_PEER: Duration = Duration::from_secs(5);
 
 /// The interval between checks that the data directory still exists.
@@ -54,10 +55,11 @@ pub(crate) struct EngineCallbacks {
     wakes: Mutex<Vec<Weak<WakeSlot>>>,
     /// The last known addresses of the other members.
     others: Mutex<Vec<Address>>,
-    /// The member addresses of a second cluster that was founded by mistake from the same address list, if one was seen.
+    /// Nodes that share a configured address list can form two separate clusters by mistake. If this node has detected that, this
+    /// field holds the member addresses of the other cluster.
     other_clusters: Mutex<Vec<String>>,
-    /// The number of times that the node has left its cluster to join another. Background work compares it before and after, to
-    /// discard results that concern the old cluster.
+    /// The number of times that the node has left its cluster to join another. A background task reads this count when it begins
+    /// and when it ends. If the count has changed, the task discards its results, because they concern the old cluster.
     moves: Mutex<u64>,
     identity: ClusterIdentity,
     /// The addresses in our member list at which a node of a different cluster has answered.
@@ -78,12 +80,12 @@ pub(crate) struct EngineCallbacks {
     outage: Mutex<Outage>,
     tls: Option<Arc<Tls>>,
     unreached: Arc<Unreached>,
-    /// Tracks how up to date the node's replica of the databases is, for local reads.
+    /// Tracks whether this node's copy of the databases is recent enough to answer reads locally.
     reads: Arc<ReadIndex>,
     background: Arc<Background>,
 }
 
-/// Rate-limits the log lines about refused raft messages, of which a member can send any number.
+/// Limits how often refused raft messages are logged. A member can send any number of such messages.
 #[derive(Default)]
 struct Refused {
     told: Option<Instant>,
@@ -173,8 +175,9 @@ impl EngineCallbacks {
         *self.other_clusters.lock() = members;
     }
 
-    /// Returns true if the node at `address` was seen in a second cluster founded from the same address list, and is not a member
-    /// of ours.
+    /// Nodes that share a configured address list can form two separate clusters by mistake. Returns true if this has happened
+    /// and the node at `address` was seen in the other cluster. Returns false if that node is also a member of this node's
+    /// cluster.
     pub(crate) fn is_other_cluster(&self, address: &str) -> bool {
         self.other_clusters.lock().iter().any(|other| other == address)
             && !self.others.lock().iter().any(|other| other.to_string() == address)
@@ -188,8 +191,9 @@ impl EngineCallbacks {
         *self.plan.lock() == Plan::Bootstrap
     }
 
-    /// Creates the cluster identity if this start founds or recovers a cluster. In a recovery, call it only after the recovery
-    /// has succeeded, because the members of the old cluster stop serving as soon as they see the new identity.
+    /// Creates the cluster identity if the node is being started to create or recover a cluster. In a recovery, call it only
+    /// after the recovery has succeeded, because the members of the old cluster stop serving as soon as they see the new
+    /// identity.
     pub(crate) fn name_cluster(&self, goal: Goal) -> Result<()> {
         let plan = *self.plan.lock();
         match plan {
@@ -263,8 +267,8 @@ impl EngineCallbacks {
         })
     }
 
-    /// Calls `store` and returns true, unless the node has switched to another cluster meanwhile. `moves` is the cluster switch
-    /// count (`moves()`) that the caller read earlier.
+    /// Calls `store` and returns true, unless the node has switched to another cluster. `moves` is a value that `moves()`
+    /// returned earlier. Only a switch since that call counts.
     pub(crate) fn unless_moved(&self, moves: u64, store: impl FnOnce() -> Result<()>) -> Result<bool> {
         let now = self.moves.lock();
         if *now != moves {

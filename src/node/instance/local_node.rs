@@ -1,4 +1,4 @@
-//! Connects the sessions of this process to the engine without the listener.
+//! Connects the sessions of this process directly to dqlite's C code (the engine), bypassing the node's network listener.
 
 use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Weak};

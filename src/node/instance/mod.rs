@@ -1,4 +1,4 @@
-//! Holds a running node: its engine, its listener and its background thread.
+//! Holds the parts of a running node: dqlite's C code (the engine), the network listener and the background thread.
 
 pub(super) mod address_check;
 pub(super) mod background;
@@ -39,7 +39,7 @@ use crate::node::start::Plan;
 use crate::sessions::Monitor;
 use crate::tls::Tls;
 
-/// How long the engine may take to report its members or its raft state. It answers from memory.
+/// How long dqlite may take to report its members or its raft state. It answers from memory.
 const ASK_ENGINE: Duration = Duration::from_millis(500);
 
 /// A callback that handles a JOIN request. Its arguments are this node, the node id to which the request is addressed, and the
@@ -53,7 +53,7 @@ pub(crate) struct Instance {
     /// The listener's address, with the port that was actually bound.
     bound: Address,
     callbacks: Arc<EngineCallbacks>,
-    /// The engine and its listener, or None once the node is stopped.
+    /// The dqlite engine and its network listener, or None once the node is stopped.
     core: Mutex<Option<Arc<Core>>>,
     /// Held while `core` is being stopped or replaced.
     changing: Mutex<()>,
@@ -68,7 +68,8 @@ pub(crate) struct Instance {
     users: Mutex<usize>,
 }
 
-/// A node's engine and listener. Both are replaced when a node without data discards its log to join another cluster.
+/// A node's dqlite engine and network listener. Both are replaced when the node discards its log to join another cluster. Only a
+/// node without data can do that.
 pub(crate) struct Core {
     engine: Arc<Engine>,
     listener: Listener,
@@ -263,7 +264,7 @@ impl Instance {
         &self.background
     }
 
-    /// Registers another handle. Returns false if the last handle was already released, so that the node is stopping.
+    /// Registers another handle. Returns false if the node is stopping because its last handle was already released.
     pub(crate) fn enter(&self) -> bool {
         let mut users = self.users.lock();
         *users += usize::from(*users > 0);
@@ -339,13 +340,13 @@ impl Instance {
         self.core().ok()?.engine.monitor()
     }
 
-    /// Returns the node's page store, or None if it has no engine.
+    /// Returns the storage that holds the node's database pages, or None if dqlite is not running.
     pub(crate) fn storage(&self) -> Option<Arc<Storage>> {
         self.core().ok()?.engine.storage()
     }
 
-    /// Fails if the engine's event loop does not answer within `timeout`. Succeeds if there is no engine, as while the node
-    /// switches clusters.
+    /// Fails if dqlite's event loop does not answer within `timeout`. Succeeds if dqlite is not running, for example while the
+    /// node switches clusters.
     pub(crate) fn check_engine(&self, timeout: Duration) -> Result<()> {
         self.core()
             .map_or(Ok(()), |core| core.engine.inspect(timeout).map(drop))
@@ -357,7 +358,7 @@ impl Instance {
         tell(&self.core()?.engine, members)
     }
 
-    /// Opens an in-process connection to the engine.
+    /// Opens an in-process connection to this node's dqlite engine.
     pub(crate) fn dial(&self) -> Result<Conn> {
         Ok(Conn::new(self.dial_stream()?))
     }
@@ -532,7 +533,8 @@ fn upgrade(engine: &Weak<Engine>) -> Result<Arc<Engine>> {
         .ok_or_else(|| Error::new(Kind::Stopped, "the engine is stopped"))
 }
 
-/// Converts the listener's limits to those that the engine enforces on clients in other processes.
+/// Converts the network listener's `limits` to the form that the dqlite engine needs. The engine enforces them on clients in
+/// other processes.
 fn strangers(limits: &listener::Limits) -> engine::visit::Limits {
     engine::visit::Limits {
         arriving: limits.arriving,

@@ -12,8 +12,8 @@ pub(crate) struct Newcomers(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The id and address of the last unknown node that tried to connect, which awaits confirmation as a member. Only one is
-    /// kept, because anybody can try.
+    /// The id and address of the last unknown node that tried to connect. The cluster has yet to confirm its membership. Only one
+    /// such node is kept, because anybody can try to connect.
     waiting: Option<(u64, String)>,
     confirmed: Vec<(u64, String)>,
 }
@@ -41,8 +41,8 @@ impl Newcomers {
         self.0.lock().confirmed.push((id, address));
     }
 
-    /// Forgets the nodes that the cluster confirmed as members while this node's log did not list them yet. Call it once the log
-    /// lists all members.
+    /// Clears the list of confirmed members. That list is needed only for members that are missing from this node's log, so call
+    /// this once the log lists all members.
     pub(crate) fn forget(&self) {
         self.0.lock().confirmed.clear();
     }

@@ -12,11 +12,11 @@ use crate::net::Address;
 use crate::node::directory::files::Entry;
 use crate::tls::Tls;
 
-/// How long the leader may be missing before the first log line. Elections usually take less.
+/// How long the leader may be missing before the node first logs its absence. Elections usually take less time.
 const FIRST: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_secs(30);
 
-/// How long a member may take to answer.
+/// The timeout for checking whether another voter is reachable.
 const ASK: Duration = Duration::from_millis(500);
 
 /// Tracks how long this node has known no leader.
@@ -26,7 +26,7 @@ pub(super) struct Outage {
     told: Option<Instant>,
 }
 
-/// A log message about an outage that is due to be written.
+/// A message to log now: the leader is missing, or there is a leader again.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum News {
     NoLeader(Duration),
@@ -34,8 +34,8 @@ pub(super) enum News {
 }
 
 impl Outage {
-    /// Notes whether the node knows a leader, according to `status`. Returns the log message about a missing or regained leader
-    /// that is due, if any. Called about once a second.
+    /// Records whether the node knows a leader, according to `status`. Returns a message if it is time to log that the leader is
+    /// missing, or that there is a leader again. Called about once a second.
     pub(crate) fn see(&mut self, status: &Status, now: Instant) -> Option<News> {
         let since = *self.since.get_or_insert(now);
         let lasted = now.saturating_duration_since(since);

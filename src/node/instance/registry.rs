@@ -53,8 +53,8 @@ impl Instance {
         running.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Attaches to the node that runs in this process on `config.dir`. Returns None if there is none. A failed node is stopped
-    /// instead, so that it can be started again.
+    /// Attaches to the node that runs in this process on `config.dir`. Returns None if there is no such node. If the node has
+    /// failed, stops it and returns None, so that the caller can start it again.
     pub(crate) fn attach_to_running(config: &Config) -> Result<Option<Arc<Self>>> {
         let here = fs::canonicalize(&config.dir).ok();
         // Who is being stopped, or gives its history up to join another cluster, is done soon.
@@ -73,8 +73,8 @@ impl Instance {
         }
     }
 
-    /// Returns this running node for use by another handle, which the caller has already registered with `enter`. If the node
-    /// does not match `config`, unregisters that handle and fails.
+    /// Returns this running node for use by another handle. The caller must have registered that handle with `enter`. If the node
+    /// does not match `config`, unregisters the handle and fails.
     fn attach(self: Arc<Self>, config: &Config) -> Result<Arc<Self>> {
         let refusal = self.refusal(config);
         if let Some(error) = refusal {

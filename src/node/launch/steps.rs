@@ -1,4 +1,4 @@
-//! Runs a node's startup steps in order: check the directory, choose a `Plan`, start the engine, start the background thread.
+//! Runs a node's startup steps in order: check the directory, choose a `Plan`, start dqlite, start the background thread.
 
 use std::sync::Arc;
 
@@ -58,8 +58,8 @@ fn start(config: &Config) -> Result<Arc<Instance>> {
     Ok(instance)
 }
 
-/// Decides how the node starts (`Plan`), and starts the engine. The outer error means that a precondition failed. The inner error
-/// comes from the engine, and may be caused by damaged files.
+/// Decides how the node starts (`Plan`), and starts dqlite. Returns `Err(_)` if a precondition fails. Returns `Ok(Err(_))` if
+/// dqlite itself fails to start, which may be caused by damaged files.
 fn open(config: &Config, known: Option<Entry>) -> Result<Result<Arc<Instance>>> {
     // Before the port is bound, so that members which start together do not wait for each other's answers.
     let foreign = member_checks::before_start(config, known.as_ref())?;

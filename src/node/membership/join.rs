@@ -68,8 +68,10 @@ fn is(member: &Member, node: &Instance) -> bool {
     member.id == node.me().id && member.address == node.me().address
 }
 
-/// Handles a JOIN request, with which the leader of another cluster asks this node to join it. The join runs in the background.
-/// Fails if the node has data, has a pinned cluster id, or has an id other than `id`. Runs on the listener's thread.
+/// Handles a JOIN request, with which the leader of another cluster asks this node to join that cluster. Runs on the listener's
+/// thread, but the join itself runs in the background.
+///
+/// Fails if the node has data, if its configuration requires a particular cluster id, or if its node id is not `id`.
 pub(crate) fn follow(node: &Arc<Instance>, id: u64, leader: &str) -> Result<()> {
     let me = node.me();
     if id != me.id {
@@ -107,9 +109,10 @@ fn leave_for(node: &Instance, leader: &Address) -> Result<()> {
     node.rejoin(&members.iter().map(entry).collect::<Vec<_>>())
 }
 
-/// Decides whether to admit the most recent unknown peer that tried to open a Raft connection. The peer is admitted if the leader
-/// lists it as a member. If this node has no data and no other members, it instead joins the peer's cluster, provided that the
-/// peer lists this node as a member.
+/// Handles the most recent unknown peer that tried to open a Raft connection. There are two cases:
+///
+/// - This node has no data and no other members. It joins the peer's cluster if the peer lists this node as a member.
+/// - Otherwise, this node admits the peer if the leader lists the peer as a member.
 pub(crate) fn confirm_newcomer(node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
     let newcomers = node.callbacks().newcomers();
     let Some((id, address)) = newcomers.take_waiting() else {

@@ -29,7 +29,8 @@ const PAUSE_AT_REST: Duration = Duration::from_secs(10);
 const JOIN_PAUSE: Duration = Duration::from_millis(100);
 /// How often the leader checks the roles while the members stay the same.
 const ADJUST_EVERY: Duration = Duration::from_secs(5);
-/// The interval at which a member that receives no log entries, such as a spare, asks the leader for the member list.
+/// How often a member asks the leader for the member list. This applies only to members that receive no log entries, such as
+/// spares (non-voters without data).
 const ASK_EVERY: Duration = Duration::from_secs(5);
 /// The timeout for asking the leader for the member list.
 const ASK: Duration = Duration::from_secs(1);
@@ -83,27 +84,28 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
 #[derive(Default)]
 struct Maintenance {
     members: Vec<Member>,
-    /// The node's cluster switch count (`EngineCallbacks::moves`) when the current check began. If the node switches clusters
-    /// during the check, the result is discarded.
+    /// The value of `EngineCallbacks::moves` when the current check began. That counter grows whenever the node switches
+    /// clusters. If it grows during the check, the result of the check is discarded.
     moves: u64,
     /// The membership version (`Status::configuration`) at which `members` was read.
     configuration: Option<u64>,
     adjusted: Option<Instant>,
     /// The even number of voters for which a warning was last logged, or 0. It keeps the warning from being repeated.
     told_of_voters: usize,
-    /// The connector for fetching the member list from the leader. Used while this node is a spare, which receives no log
-    /// entries.
+    /// The connector for fetching the member list from the leader. Used while this node is a spare (a non-voter that receives no
+    /// log entries).
     leader: Option<Connector>,
     asked: Option<Instant>,
     lost_role: bool,
-    /// When this node became the spare of a two-member cluster, or last asked to be promoted to stand-by. Used to delay the next
-    /// request.
+    /// In a two-member cluster, a member without a copy of the data (a spare) waits for a while and then asks the leader for a
+    /// copy. This is the time at which the current wait began. The wait starts over after each request.
     spare_since: Option<Instant>,
-    /// Whether the engine is known to report the member list from its Raft log to clients. While that log may have lost entries,
-    /// the engine is told to report the list from cluster.yaml instead.
+    /// True once dqlite has been told to give clients the member list from its Raft log. While that log may have lost entries,
+    /// dqlite is told to give them the list from cluster.yaml instead.
     trusts_log: bool,
-    /// Set when this node sees that a voter was removed, to delay updating cluster.yaml until the removal is committed. Holds the
-    /// member list's version and the node's last log index at that moment. The file is updated once that index has been applied.
+    /// After a voter is removed, cluster.yaml must not be updated until the removal is committed. This field is set when the node
+    /// sees such a removal. It holds the version of the member list and the node's last log index at that moment. The file is
+    /// updated once the node has applied that index.
     dropped_at: Option<(u64, u64)>,
     split_detector: SplitDetector,
     checks: MemberChecks,
@@ -129,9 +131,10 @@ impl Maintenance {
         self.split_detector.look(node, status, &self.members, slot)
     }
 
-    /// Returns true if the cluster is stable, so that the background thread can sleep until the engine reports a change. Among
-    /// other things, the cluster must have a leader and need no role changes. Every configured address must also be a member,
-    /// because a node at any other address may belong to a second cluster.
+    /// Returns true if the cluster is stable. The background thread can then sleep until dqlite reports a change.
+    ///
+    /// Among other things, the cluster must have a leader and need no role changes. Every configured address must also belong to
+    /// a member, because a configured node that is not a member may have formed a separate cluster.
     fn is_at_rest(&self, node: &Instance, status: &Status) -> bool {
         let is_member = |address: &Address| self.members.iter().any(|it| it.address == address.to_string());
         status.leader != 0
@@ -147,8 +150,8 @@ impl Maintenance {
         client::may_change(node.config().options.targets, roles)
     }
 
-    /// Returns true if this node was demoted to spare while it was down. It has to ask the leader, because a spare receives no
-    /// log entries and so never sees its own demotion.
+    /// Returns true if this node was demoted to a spare while it was down. A spare is a non-voter that receives no log entries.
+    /// The node therefore never sees its own demotion, and has to ask the leader.
     fn has_lost_role(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> bool {
         let due = self.asked.is_none_or(|before| before.elapsed() >= ASK_EVERY);
         if status.leader != 0 {
@@ -165,8 +168,8 @@ impl Maintenance {
         self.lost_role
     }
 
-    /// Returns the current members. On a spare, which receives no log entries, this fetches the list from the leader and also
-    /// makes the node report that list to its clients.
+    /// Returns the current members. If this node receives no log entries (it is a spare), it fetches the list from the leader. It
+    /// then also reports that list to its clients.
     fn look(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> Result<Vec<Member>> {
         let is_spare = status.role.is_none_or(|role| role == u64::from(Role::Spare));
         if !is_spare && !self.has_lost_role(node, status, slot) {
@@ -193,7 +196,8 @@ impl Maintenance {
         Ok(self.members.clone())
     }
 
-    /// Asks the leader to make this node a stand-by if it has been the spare of a two-member cluster for `ADJUST_EVERY`.
+    /// Asks the leader to promote this node from spare (a non-voter without data) to stand-by (a non-voter with a copy of the
+    /// data). Does so only after the node has been a spare in a two-member cluster for the time `ADJUST_EVERY`.
     fn ask_for_copy(&mut self, node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
         let me = node.me().id;
         let is_spare = self.members.iter().any(|it| it.id == me && it.role == Role::Spare);
@@ -273,8 +277,11 @@ fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, sl
     known.ask_for_copy(node, slot)
 }
 
-/// Returns true if cluster.yaml must not be updated yet, because `members` drops a voter and that change may be uncommitted. The
-/// file must keep that voter, because a node that loses log entries reads the file to find the voters that can supply them.
+/// Returns true if cluster.yaml must not be updated yet. That is the case if a voter in the file is no longer a voter in
+/// `members`, and this change may be uncommitted.
+///
+/// The file must keep that voter for now. If this node loses log entries, it reads the file to find the voters that can supply
+/// them.
 fn drops_voter_early(node: &Instance, status: &Status, known: &mut Maintenance, members: &[Member]) -> bool {
     let stays = |id: u64| members.iter().any(|it| it.id == id && it.role == Role::Voter);
     let is_dropped = |it: &Entry| it.role == u64::from(Role::Voter) && it.id != 0 && !stays(it.id);

@@ -1,8 +1,12 @@
 //! Periodically asks the other members which cluster they belong to (a *survey*), and acts on their answers
 //! (docs/internals/adr/0016).
 //!
-//! The node stops if a recovery has replaced its cluster, and refuses Raft connections from nodes of another cluster. It also
-//! learns or creates the cluster's identity, and logs leader changes, unreachable members and its own removal.
+//! As part of these checks, this node:
+//!
+//! - stops if a recovery has replaced its cluster,
+//! - refuses Raft connections from nodes of another cluster,
+//! - learns or creates the cluster's identity,
+//! - writes a log message if the leader has changed, a member is unreachable, or this node was removed.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -24,9 +28,10 @@ const ANSWER: Duration = Duration::from_secs(1);
 /// The timeout for asking the other members for their state during startup.
 const ANSWER_AT_START: Duration = Duration::from_millis(500);
 
-/// The normal minimum interval between two surveys of the other members.
+/// The normal minimum interval between two polls of the other members' state.
 const USUAL: Duration = Duration::from_secs(5);
-/// The minimum interval for polling the other members' state while there is no leader or a member has just stopped answering.
+/// The minimum interval between two polls of the other members' state in urgent cases. It applies while there is no leader, and
+/// when a member has just stopped answering.
 const URGENT: Duration = Duration::from_millis(900);
 /// The minimum interval between two polls of the other members' state. This interval applies while one of the member addresses
 /// leads to a node of another cluster.
@@ -168,8 +173,8 @@ impl MemberChecks {
     }
 }
 
-/// Adds to `survey` the reports of leaders that other members named but that have not been queried yet. These are nodes that
-/// joined after this node last saw the member list.
+/// Each report in `survey` says which leader its sender follows. This function queries those leaders that have not been queried
+/// yet, and adds their reports to `survey`. Such leaders joined after this node last saw the member list.
 fn ask_named_leaders(connector: &Connector, me: &Entry, survey: &mut Survey) -> Result<()> {
     let was_asked = |address: &String| {
         *address == me.address
@@ -225,8 +230,8 @@ fn own_leader(id: ClusterId, reports: &[Report]) -> Option<&Report> {
     reports.iter().find(|it| it.leads() && it.node.cluster_id() == Some(id))
 }
 
-/// Finds the nodes in `reports` whose cluster has replaced the cluster `id` through a recovery, which assigns a new cluster id.
-/// Yields each such node's report with the new id.
+/// A recovery replaces a cluster with a new one that has a new id. This function finds the nodes in `reports` that belong to such
+/// a replacement of the cluster `id`. For each of them, it yields the report and the new cluster id.
 fn successors(id: ClusterId, reports: &[Report]) -> impl Iterator<Item = (&Report, ClusterId)> {
     reports.iter().filter_map(move |report| {
         let identity = report.node.identity.as_ref()?;

@@ -1,4 +1,4 @@
-//! Detects a split cluster: two clusters founded from the same list of addresses.
+//! Detects a split cluster: nodes that share one configured address list have formed two separate clusters.
 //!
 //! The first node of the list (the *founder*) starts a new cluster if it has no data and no other node answers. If the founder
 //! had merely lost its data while the other nodes were down, two clusters exist once they return. The newer cluster must then
@@ -7,10 +7,14 @@
 //! While the founder is its cluster's only member, `find` reports a split if another cluster has several members or lists the
 //! founder. An unrelated single node does not count, because it may have been started by mistake or be about to be added.
 //!
-//! Once this node's cluster has several members, `SplitDetector` concludes that this cluster is the newer one if two conditions
-//! hold. First, a node in the address list follows a leader that is not in this cluster's member list. Second, that leader lists
-//! a node that now belongs to this cluster. Members of the older cluster do not see the first condition while the founder leads
-//! the newer one, because their member list still contains the founder's address. The detection also works with go-dqlite nodes.
+//! Once this node's cluster has several members, `SplitDetector` takes over. It concludes that this cluster is the newer one if
+//! both of these conditions hold:
+//!
+//! 1. A node in the address list follows a leader that is not in this cluster's member list.
+//! 2. That leader's member list contains a node that now belongs to this cluster.
+//!
+//! Members of the older cluster still have the founder's address in their member list. So the first condition does not hold for
+//! them while the founder leads the newer cluster. The detection also works with go-dqlite nodes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,21 +33,21 @@ const LOOK: Duration = Duration::from_millis(300);
 /// leader can coexist with its successor for one election timeout.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// How long a node keeps running after it has found that an older cluster was founded from the same address list. The delay lets
-/// the other members detect that too, which they cannot do without a leader.
+/// How long a node keeps running after it has detected that its cluster duplicates an older cluster. The delay lets the other
+/// members detect that too. They cannot do so without a leader.
 const FOR_THE_OTHERS: Duration = Duration::from_secs(2);
 
-/// The engine's default election timeout. The option network_latency_ms replaces it.
+/// dqlite's default election timeout. If the option `network_latency_ms` is set, the timeout is derived from that option instead.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_IN_LATENCIES: u64 = 15;
 
-/// A second cluster that was founded from the same address list, as seen by a node that is still the only member of its own
-/// cluster.
+/// A separate cluster that contains a node from this node's configured address list. `find` reports it while this node is the
+/// only member of its own cluster.
 pub(crate) struct OtherCluster {
-    /// The error to report if this node stops serving because the other cluster exists.
+    /// The error to report if this node stops serving because it has detected a separate cluster.
     pub(crate) verdict: Error,
-    /// Whether this node has certainly founded its cluster by mistake, so that it must stop. False if the other cluster is a
-    /// single node that does not list this node as a member, because the mistake may then be the other node's.
+    /// True if this node has certainly created its own cluster by mistake, and must stop. False if the detected cluster is a
+    /// single node that does not list this node as a member. The mistake may then be that node's.
     pub(crate) is_certain: bool,
 }
 
@@ -72,10 +76,12 @@ pub(crate) fn find(node: &Instance, status: &Status) -> Option<OtherCluster> {
     None
 }
 
-/// Detects a second cluster founded from the same address list, by periodically looking for another leader.
+/// Detects that the nodes in the configured address list have formed two separate clusters. It periodically looks for a leader
+/// outside this node's cluster.
 #[derive(Default)]
 pub(crate) struct SplitDetector {
-    /// The round-robin counter that selects which of the configured non-member addresses to ask next.
+    /// A round-robin counter that selects the next address to ask. It cycles through the configured addresses that are not
+    /// members.
     turn: usize,
     seen: Option<Seen>,
 }
@@ -84,7 +90,7 @@ pub(crate) struct SplitDetector {
 struct Seen {
     leader: String,
     its_members: Vec<Member>,
-    /// The address of a node that belongs to this node's cluster, although the other cluster also lists it as a member.
+    /// The address of a node that belongs to this node's cluster, although `leader` also lists it as a member.
     lost: String,
     /// The id of the leader of this node's cluster.
     ours: u64,
@@ -128,8 +134,9 @@ impl SplitDetector {
         None
     }
 
-    /// Logs a warning if this node belongs to a recovered cluster while members of the old cluster are still running. That can
-    /// happen because some builds of libdqlitepy 0.2 do not notice a recovery. The recovered cluster keeps running regardless.
+    /// A recovery replaces a cluster with a new one. This function logs a warning if this node belongs to the new cluster and
+    /// members of the old one are still running. That can happen because some builds of libdqlitepy 0.2 do not notice a recovery.
+    /// The new cluster keeps running regardless.
     fn warn_of_old_members(&mut self, node: &Arc<Instance>, status: &Status, own: &[Member], slot: &Arc<WakeSlot>) {
         let ours = own.iter().find(|member| member.id == status.leader);
         let (false, Some(ours), Some(asked)) = (self.seen.is_some(), ours, self.next_stranger(node, own)) else {
@@ -148,11 +155,11 @@ impl SplitDetector {
         }
     }
 
-    /// Searches for the leader of a second cluster that was founded from the same address list. Asks the configured addresses
-    /// that are not members of this node's cluster, one after another, until the timeout `LOOK` has passed.
+    /// Searches for the leader of a separate cluster among the configured nodes. Asks the configured nodes that are not members
+    /// of this node's cluster, one after another, until the timeout `LOOK` has passed.
     ///
-    /// One call asks several addresses because there may be no later chance: this node searches only while its own cluster has a
-    /// leader, and that leader stops soon after it has found the second cluster itself.
+    /// One call asks several nodes because there may be no later chance. This node searches only while its own cluster has a
+    /// leader, and that leader stops soon after it has detected the separate cluster itself.
     fn ask_strangers(&mut self, comparison: &Comparison<'_>) -> Option<Seen> {
         let (until, mut asked) = (soon(), Vec::new());
         while Instant::now() < until {
@@ -166,7 +173,8 @@ impl SplitDetector {
         None
     }
 
-    /// Returns the next address, in round-robin order, that is in the configured cluster list but not among the members `own`.
+    /// Returns the next configured address that does not belong to a member, in round-robin order. `own` lists the members of
+    /// this node's cluster.
     fn next_stranger(&mut self, node: &Instance, own: &[Member]) -> Option<String> {
         let listed = node.config().cluster.iter().map(ToString::to_string);
         let strangers: Vec<String> = listed.filter(|listed| !lists(own, listed)).collect();
@@ -184,8 +192,8 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// Asks the node at address `asked` for its leader, to detect that the configured nodes have formed two separate clusters.
-    /// Returns details of that leader if it is outside our cluster but lists one of our cluster's nodes as its own member.
+    /// Asks the node at address `asked` which leader it follows. Returns details of that leader if it leads a separate cluster.
+    /// That is the case if the leader is not a member of our cluster, but its member list contains one of our nodes.
     fn through(&self, asked: &str) -> Result<Option<Seen>> {
         let (_, leader) = who_leads(&mut self.dial(asked)?, soon())?;
         if leader.is_empty() || lists(self.own, &leader) {

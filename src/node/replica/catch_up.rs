@@ -1,4 +1,5 @@
-//! Catches up with a leader that has discarded the log entries this node needs, by fetching the pages that differ.
+//! Catches up with the leader when the leader no longer has the log entries that this node needs. The node fetches the database
+//! pages that differ between its own copy and the leader's.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,8 @@ use crate::engine::{Owner, Progress, Stage};
 use crate::store::{Fault, Image, Listing, Peer, Result};
 
 const REPORT_EVERY: Duration = Duration::from_secs(5);
-/// How long the pages already fetched from the leader are kept after a failed attempt to catch up, for reuse by the next attempt.
+/// If an attempt to catch up with the leader fails, the node keeps the fetched pages for this long. The next attempt can reuse
+/// them.
 const KEPT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -57,8 +59,8 @@ impl CatchUp {
     }
 }
 
-/// Fetches pages from `peer` until the local copy of the databases, `image`, equals the peer's databases that `listing`
-/// describes. Fails if the memory limit is exceeded or `is_wanted` returns false.
+/// Fetches pages from `peer` until `image` equals the peer's databases. `image` is the local copy of the databases, and `listing`
+/// describes the peer's copy. Fails if the memory limit is exceeded or `is_wanted` returns false.
 pub(super) fn fetch(
     peers: &Peers<'_>,
     storage: &Storage,

@@ -13,14 +13,15 @@ const EVERY: Duration = Duration::from_secs(5);
 /// The interval for asking the other members whether they store their databases in memory or in a file. It applies while this
 /// node uses a file and does not know that all other members do too.
 const WHILE_SWITCHING: Duration = Duration::from_secs(1);
-/// The delay before asking a member for its checksum a second time, if that member has not yet applied the last database change
-/// that this node has applied.
+/// The delay before asking a lagging member for its checksum again. A member lags if it has not yet applied this node's latest
+/// database change.
 const LAG: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(super) struct Comparison {
     last: Option<Instant>,
-    /// The latest (log index, checksum of all databases at that index) that the other members have confirmed.
+    /// The latest state that the other members have confirmed: a log index, and the combined checksum of the databases at that
+    /// index.
     confirmed: (u64, u64),
     allows_large_transactions: bool,
 }

@@ -18,13 +18,15 @@ use crate::node::instance::background::Background;
 use crate::store::Store;
 use peers::Peers;
 
-/// The maximum time that the background thread sleeps. It must wake regularly to free the database versions that this node has
-/// kept for other members to fetch, once those versions have expired.
+/// The maximum time that the background thread sleeps. This node keeps versions of its databases for a limited time, so that
+/// other members can fetch them. The thread must wake regularly to free the expired versions.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// The polling interval while the node has no engine because it is joining another cluster.
+/// While the node switches to another cluster, dqlite is not running. The background thread checks at this interval whether
+/// dqlite is running again.
 const WITHOUT_ENGINE: Duration = Duration::from_millis(100);
 
-/// The main loop of the background thread that checks, repairs and catches up this node's databases. Returns when the node stops.
+/// The main loop of the background thread that checks and repairs this node's databases, and catches up with the leader. Returns
+/// when the node stops.
 pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
     while !background.is_ending() {
         let Some(node) = instance.upgrade() else { return };

@@ -1,4 +1,4 @@
-//! Connects the page store to the other members.
+//! Lets this node request database pages and checksums from the other members.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::wire::{Request, Response};
 
 /// The timeout for connecting, and for an answer that a member can give from memory.
 pub(super) const QUICK: Duration = Duration::from_secs(2);
-/// The timeout for a request for pages, for which the other member may have to read a megabyte from a busy disk.
+/// The timeout for fetching pages from another member. That member may have to read a megabyte from a busy disk.
 pub(super) const PATIENT: Duration = Duration::from_secs(30);
 
 /// The FAILURE code with which go-dqlite and dqlitepy 0.2 reject a REPLICA request.
@@ -38,7 +38,7 @@ impl<'a> Peers<'a> {
         members
     }
 
-    /// Returns the other members that store the databases, which excludes spares.
+    /// Returns the other members that store the databases. Members with the role `Spare` store none.
     pub(super) fn holders(&self) -> Vec<Member> {
         let mut members = self.others();
         members.retain(|member| member.role != Role::Spare);
@@ -70,7 +70,8 @@ impl<'a> Peers<'a> {
 pub(super) struct Link {
     conn: Conn,
     patience: Duration,
-    /// Whether the member has rejected a request for pages or checksums (REPLICA) as unknown, as older library versions do.
+    /// True if the member has answered that it does not know the REPLICA request, which asks for pages or checksums. Older
+    /// library versions give that answer.
     pub(super) is_old: bool,
 }
 

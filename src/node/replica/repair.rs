@@ -15,7 +15,8 @@ const ATTEMPTS: (u32, Duration) = (50, Duration::from_millis(100));
 
 #[derive(Default)]
 pub(super) struct Repair {
-    /// When this node last retried the repair of damaged pages for which no other member had supplied a copy.
+    /// If no other member supplies a copy of a damaged page, this node retries the repair periodically. This is the time of the
+    /// last retry.
     last: Option<Instant>,
 }
 

@@ -4,11 +4,13 @@ use std::time::{Duration, Instant};
 
 use crate::store::{ScrubPosition, Store};
 
-/// The default time between two scans of all pages for damage, for databases stored in memory and in files respectively.
+/// The default time between two scans of all pages for damage. `IN_MEMORY` applies to databases that are stored in memory, and
+/// `IN_FILES` to those stored in files.
 const IN_MEMORY: Duration = Duration::from_secs(60 * 60);
 const IN_FILES: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The number of pages (4 MiB) verified in one step. With `BETWEEN_STEPS` this limits a pass to 40 MiB per second.
+/// The number of pages (4 MiB) verified in one step. Together with the pause `BETWEEN_STEPS`, this limits a scan to 40 MiB per
+/// second.
 const PAGES_PER_STEP: usize = 1024;
 const BETWEEN_STEPS: Duration = Duration::from_millis(100);
 
@@ -31,7 +33,8 @@ impl Scrub {
         }
     }
 
-    /// Verifies the next batch of pages if that is due. Returns the time of the next step, or None if scrubbing is off.
+    /// Verifies the next batch of pages if it is time to do so. Returns the time of the next batch, or None if the periodic scans
+    /// for damage are off.
     pub(super) fn run(&mut self, store: &Store) -> Option<Instant> {
         if self.next? <= Instant::now() {
             self.position = store.scrub(self.position.take(), PAGES_PER_STEP);

@@ -32,8 +32,8 @@ pub(crate) fn former(config: &Config, me: &Entry, known: Option<&Entry>) -> Opti
     }
 }
 
-/// Decides how to start a node whose address has changed. Returns None if a normal start suffices, because the node has no log
-/// and no membership to update. With `Goal::ChangeAddress`, this function may also ask the leader to remove the old address.
+/// Decides how to start a node whose address has changed. Returns None if the node has no log and no membership to update; a
+/// normal start then suffices. With `Goal::ChangeAddress`, this function may also ask the leader to remove the old address.
 pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option<Plan>> {
     let dir = &config.dir;
     files::check_unlocked(dir)?;
@@ -69,8 +69,8 @@ pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option
     )))
 }
 
-/// Returns true if any other node in the configured address list has this node in its member list. Fails if one of them belongs
-/// to a cluster of several members that lacks this node, because starting would create a second cluster.
+/// Asks the other nodes in the configured address list for their member lists. Returns true if a list contains this node. Fails
+/// if a list has several members but not this node, because starting this node would then create a separate cluster.
 fn is_listed_elsewhere(config: &Config, me: &Entry) -> Result<bool> {
     let others = config.cluster.iter().filter(|listed| listed.to_string() != me.address);
     for other in others {
@@ -92,7 +92,7 @@ fn is_listed_elsewhere(config: &Config, me: &Entry) -> Result<bool> {
     Ok(false)
 }
 
-/// Has the leader remove this member's old address, and prepares the directory so that the node rejoins at its new address.
+/// Asks the leader to remove this member's old address. Also prepares the directory so that the node rejoins at its new address.
 fn replace_in_cluster(config: &Config, me: &Entry) -> Result<Plan> {
     let (dir, doing) = (
         &config.dir,
@@ -162,7 +162,7 @@ fn others(config: &Config, me: &Entry) -> Result<Vec<Address>> {
     Ok(others)
 }
 
-/// Fails if the node is still running at its former address, or may be.
+/// Fails if the node is still running at its former address. Also fails if that cannot be ruled out.
 fn check_gone(config: &Config, former: &Entry) -> Result<()> {
     let Ok(address) = Address::parse_peer(&former.address, "address") else {
         return Ok(());

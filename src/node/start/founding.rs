@@ -1,4 +1,4 @@
-//! Decides whether a node with an empty directory founds a cluster or joins one.
+//! Decides whether a node with an empty data directory creates a new cluster or joins an existing one.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
 //! Repairs a damaged data directory so that its node can start, or refuses the start and names the damage.
 //!
-//! The engine checks the log and the snapshot while it loads them. If they are damaged, it fails without changing any file. This
+//! dqlite checks the log and the snapshot while it loads them. If they are damaged, it fails without changing any file. This
 //! module inspects them only after such a failure, so a normal start reads them only once.
 //!
 //! A repair renames files and deletes none. It drops log entries only if another voter can supply them. Before dropping any, it
@@ -40,8 +40,8 @@ pub(crate) fn restore_own_files(dir: &Path) -> Result<Option<String>> {
     Ok(Some(aside.warn(&names.join("; "), outcome)))
 }
 
-/// Repairs the damage that the engine would not notice: a wrong term or vote, and a log that is missing altogether. Returns
-/// warnings.
+/// Repairs the damage that dqlite would not notice at startup: a wrong term or vote, and a log that is missing altogether.
+/// Returns warnings about the repairs.
 pub(crate) fn before_start(config: &Config) -> Result<Vec<String>> {
     // An interrupted reset leaves some of raft's files, and this start removes the rest.
     let resets = matches!(files::load_join(&config.dir), Ok(Some(Join::Reset)));

@@ -11,8 +11,8 @@ use crate::store::{CHECKPOINT_FORMAT, check_checkpoint};
 const FORMAT: u64 = 1;
 const PAGE: u64 = 4096;
 
-/// Returns true if the snapshot file is intact. `expected` holds the checksum from its .meta file, if one is stored there.
-/// Without a checksum or compression, only the file's structure can be verified.
+/// Returns true if the snapshot file is intact. `expected` holds the checksum from its .meta file, if one is stored there. If the
+/// snapshot is uncompressed and has no checksum, only its structure can be verified.
 pub(super) fn is_whole(path: &Path, expected: Option<Content>) -> io::Result<bool> {
     let checked = verify(path, expected);
     match checked {
@@ -31,8 +31,8 @@ fn verify(path: &Path, expected: Option<Content>) -> io::Result<()> {
     require(expected.is_none_or(|expected| expected == from.get_ref().content()))
 }
 
-/// Verifies a snapshot written in file storage mode, and checks that it matches the page file in `dir`. Damage to individual
-/// pages is left for the running node to detect.
+/// Verifies a snapshot written in file storage mode. In that mode, a separate file in `dir` holds the database pages, and the
+/// snapshot must match that file. Damage to individual pages is left for the running node to detect.
 fn checkpoint(dir: &Path, from: &mut impl Read) -> io::Result<()> {
     match PageFile::for_reading(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => require(false),

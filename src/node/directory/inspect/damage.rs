@@ -39,7 +39,8 @@ pub(super) fn data(snapshots: &[Snapshot], segments: &[&Segment], manifest: &Man
     problems
 }
 
-/// Describes a truncated log as a `Problem`: the log ends at index `reach`, but the manifest records later entries.
+/// Describes a truncated log as a `Problem`. The log ends at index `reach`, but the file `manifest` records that it had later
+/// entries.
 fn of_end(reach: u64, segments: &[&Segment], manifest: &Manifest) -> Problem {
     let lost = format!("entries {} to {} are missing", reach + 1, manifest.end());
     let exists = |name: &str| segments.iter().any(|segment| segment.name == name);

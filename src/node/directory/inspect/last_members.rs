@@ -20,8 +20,8 @@ pub(super) struct LastMembers {
 }
 
 impl LastMembers {
-    /// Records the intact start of a segment: `count` entries from index `first`. `members` is the last member list in these
-    /// entries, if any.
+    /// Records the undamaged entries at the beginning of a segment. There are `count` of them, starting at log index `first`.
+    /// `members` is the last member list in these entries, if any.
     pub(super) fn take_entries(&mut self, first: u64, count: u64, members: Option<&Vec<Entry>>) {
         if self.end.is_some_and(|end| first.saturating_sub(1) > end) {
             self.members = None;
@@ -30,7 +30,7 @@ impl LastMembers {
         self.end = Some(first.saturating_add(count).saturating_sub(1));
     }
 
-    /// Scans the damaged remainder of the segment last passed to `take_entries` for surviving entries.
+    /// Looks for surviving entries in `rest`, the damaged remainder of a segment. Call `take_entries` for that segment first.
     pub(super) fn take_rest(&mut self, rest: &[u8]) {
         for remnant in segment_entries::remnants(rest) {
             let Remnant::Entry { kind, data } = remnant else {

@@ -42,15 +42,15 @@ pub(crate) struct Segment {
     /// The length in bytes of the readable prefix, which ends with the last readable entry.
     pub(crate) readable: usize,
     pub(crate) damage: Option<String>,
-    /// The log index at which this open segment should begin, if it begins at a different one. None if the segment correctly
-    /// continues the preceding files, or is closed.
+    /// Set if this open segment does not continue the preceding files correctly. Holds the log index at which the segment should
+    /// have begun. Always None for a closed segment.
     pub(super) expected_index: Option<u64>,
     /// Whether this segment is a duplicate: a closed segment with the same first index holds all its entries.
     pub(super) is_copy: bool,
     /// Whether the segment's last write is unreadable and may have been acknowledged.
     pub(super) has_unclear_tail: bool,
     pub(super) begins_with_members: bool,
-    /// Whether the engine deletes the segment at startup without reading it. It does so for empty preallocated segments and for
+    /// Whether dqlite deletes the segment at startup without reading it. dqlite deletes empty preallocated segments and the
     /// leftovers of an interrupted truncation.
     pub(super) is_unused: bool,
 }

@@ -36,11 +36,11 @@ const ATTEMPTS: usize = 5;
 pub(crate) struct Directory {
     /// Whether a process holds the directory's lock.
     pub(crate) running: bool,
-    /// Whether the directory uses file storage mode, or is still being converted from it to memory mode.
+    /// Whether the directory uses file storage mode. Also true during a conversion from file mode to memory mode.
     pub(crate) is_in_file_mode: bool,
     /// The node's id, address and role in info.yaml.
     pub(crate) node: Option<Entry>,
-    /// The members in the log, or in cluster.yaml if there is no log.
+    /// The newest member list: from the log, else from the snapshot, else from cluster.yaml.
     pub(crate) members: Vec<Entry>,
     /// The current raft term in the node's metadata files.
     pub(crate) term: u64,

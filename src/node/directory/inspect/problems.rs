@@ -101,8 +101,8 @@ pub(super) fn find(dir: &Path, directory: &mut Directory, findings: Findings<'_>
     directory.damage = (!described.is_empty()).then_some(damage);
 }
 
-/// Returns true if the cluster has a voter other than this node, and so another copy of the committed entries. `noted` is the
-/// member list from cluster.yaml, and `in_log` is the one from the log.
+/// Returns true if the cluster has a voter other than this node. Such a voter has another copy of the committed entries. `noted`
+/// is the member list from cluster.yaml, and `in_log` is the one from the log.
 ///
 /// A damaged log may still name members that have left, so a voter in `in_log` counts only if `noted` lists it too. That check is
 /// skipped if `noted` is empty or the node is still joining.
@@ -151,7 +151,7 @@ fn info_damage(dir: &Path, directory: &Directory, members: &[Entry], error: Opti
 }
 
 /// Returns a problem if the node has neither a log nor a member list. Such a node cannot start, because it cannot tell whether it
-/// may found a cluster (`Plan::make`).
+/// may create a new cluster (`Plan::make`).
 fn lost_log(dir: &Path, directory: &Directory, noted: &[Entry]) -> Option<Problem> {
     let is_lost = noted.is_empty()
         && directory.node.is_some()

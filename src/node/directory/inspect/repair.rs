@@ -16,8 +16,8 @@ pub(super) struct Repair<'a> {
     /// The node that the directory belongs to, if known.
     me: Option<&'a Entry>,
     members: &'a [Entry],
-    /// The prefix, `corrupt-<time>-`, that the commands add to the names of damaged files. A node uses the same format when it
-    /// repairs its directory at startup.
+    /// The repair commands add this prefix to the names of damaged files. Its format is `corrupt-<time>-`. A node uses the same
+    /// format when it repairs its directory at startup.
     prefix: String,
     steps: Vec<String>,
 }
@@ -39,7 +39,8 @@ impl<'a> Repair<'a> {
         self.steps.iter().map(in_dir).collect()
     }
 
-    /// Adds a command that renames files by prepending `prefix`. `names` are file names or glob patterns that need no quoting.
+    /// Adds a command that prepends `self.prefix` to the names of files. `names` are file names or glob patterns that need no
+    /// quoting.
     fn set_aside(&mut self, names: &[impl AsRef<str>]) {
         if !names.is_empty() {
             let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();

@@ -5,10 +5,10 @@ use super::log::Segment;
 use super::snapshots::{Snapshot, State};
 use crate::engine::manifest::Manifest;
 
-/// A repair plan: the file changes that let the engine load the snapshots and the log again.
+/// A repair plan: the file changes that let dqlite load the snapshots and the log again.
 #[derive(Debug, Default)]
 pub(crate) struct Salvage {
-    /// The files to rename so that the engine ignores them. Some may not exist.
+    /// The files to rename so that dqlite ignores them. Some may not exist.
     pub(crate) aside: Vec<String>,
     pub(crate) prefixes: Vec<Prefix>,
     /// The index of the last entry that is kept.
@@ -76,10 +76,10 @@ pub(super) fn plan(snapshots: &[Snapshot], segments: &[Segment], manifest: &Mani
 
 impl Salvage {
     /// Plans which log segments to keep: those that continue the log from index `self.reach` without a gap. Advances `self.reach`
-    /// past them, and marks the unusable segments for renaming.
+    /// past them. Adds the unusable segments to `self.aside`, the list of files to rename.
     ///
     /// If an open segment does not store its first index, that index is inferred from the preceding segments. Pass false for
-    /// `is_numbered` if one of those may be missing, so that the inferred indexes are not trusted.
+    /// `is_numbered` if a preceding segment may be missing. The inferred indexes are then not trusted.
     fn keep_log(&mut self, segments: &[&Segment], mut is_numbered: bool) {
         let covered = self.reach;
         for segment in segments {

@@ -41,7 +41,7 @@ impl Snapshot {
         format!("{}.meta", self.name)
     }
 
-    /// Returns true if both the data file and the .meta file exist. Otherwise the engine ignores the snapshot.
+    /// Returns true if both the data file and the .meta file exist. Otherwise dqlite ignores the snapshot.
     pub(super) fn is_listed(&self) -> bool {
         !matches!(self.state, State::NoContent | State::NoMeta)
     }

@@ -55,9 +55,11 @@ pub(super) fn read(dir: &Path, has_log: bool, manifest: &Manifest) -> Votes {
     Votes { newest, problems }
 }
 
-/// Returns true if `vote`, the term and vote read from the file `name`, is consistent with the manifest's record of that file and
-/// of the other metadata file. A `vote` that is newer than a recorded one must have a higher term, or have the same term and not
-/// change a vote that was already cast.
+/// Returns true if `vote` is consistent with the manifest, which records the term and vote of both metadata files. `vote` is the
+/// term and vote read from the metadata file `name`.
+///
+/// If `vote` is newer than a recorded vote, its term must not be lower. If the term is the same, `vote` must not change a vote
+/// that was already cast.
 fn agrees(manifest: &Manifest, name: &str, vote: Vote) -> bool {
     let follows = |earlier: Vote| {
         vote.term > earlier.term || (vote.term == earlier.term && [0, vote.voted_for].contains(&earlier.voted_for))
