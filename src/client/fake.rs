@@ -38,8 +38,8 @@ pub(super) struct World {
     pub(super) busy: u32,
     /// Nodes for which role changes and leadership transfers never succeed.
     pub(super) stubborn: Vec<u64>,
-    /// The ids of nodes whose ASSIGN request is refused because the node has received the role just before. This simulates a
-    /// race.
+    /// The ids of nodes for which an ASSIGN request loses a simulated race. The node gets the role, but the request is refused,
+    /// as if another client had assigned that role first.
     pub(super) quick: Vec<u64>,
     pub(super) domains: HashMap<u64, u64>,
     pub(super) weights: HashMap<u64, u64>,
@@ -65,7 +65,7 @@ pub(super) enum Fault {
     Ignorant,
     /// Belongs to no cluster: it reports no leader and no members.
     Blank,
-    /// Reports the member list of another cluster, as if it had been wiped and had founded a new one.
+    /// Reports the member list of another cluster, as if the node had lost its data and created a new cluster.
     Elsewhere,
     /// Answers with bytes that are no valid response.
     Babbles,
@@ -95,7 +95,8 @@ pub(super) fn parsed(addresses: &[String]) -> Vec<Address> {
 }
 
 impl Fake {
-    /// Creates nodes 1, 2, ... with one letter of `roles` each: V (voter), S (stand-by) or P (spare). Node 1 is the leader.
+    /// Creates nodes 1, 2, ... with one letter of `roles` each: V (voter), S (stand-by, a non-voting replica) or P (spare, a
+    /// member without data). Node 1 is the leader.
     pub(super) fn new(roles: &str) -> Self {
         let listeners: Vec<TcpListener> = roles
             .chars()
@@ -282,7 +283,7 @@ impl World {
         Some(refused.map_or_else(empty, |why| failure(1, why)))
     }
 
-    /// Applies a membership change, or returns the engine's message for refusing it.
+    /// Applies a membership change. If the change is refused, returns the error message that dqlite would send.
     fn apply(&mut self, request: &Request<'_>) -> Option<&'static str> {
         match *request {
             Request::Add { id, address } => {

@@ -110,7 +110,7 @@ impl Replica {
         call(due);
     }
 
-    /// Fails all waiters of a database with `error`, because changes to it cannot be detected.
+    /// Passes `error` to all callers that wait for the database `name` to change. Used when its changes cannot be detected.
     pub(super) fn fail(&self, name: &str, error: &Error) {
         let mut state = self.state.lock();
         let waiters = state.databases.get_mut(name).map(|it| std::mem::take(&mut it.waiters));
@@ -120,7 +120,7 @@ impl Replica {
         }
     }
 
-    /// Returns the names of the databases that have waiters.
+    /// Returns the name of each database for which a caller is awaiting a change.
     pub(super) fn awaited(&self) -> Vec<String> {
         let state = self.state.lock();
         let awaited = state.databases.iter().filter(|(_, it)| !it.waiters.is_empty());
@@ -230,8 +230,8 @@ impl State {
 }
 
 impl Database {
-    /// Removes the waiters that know only a version older than `version`, the database's new version. Returns their callbacks,
-    /// each paired with `version`.
+    /// Removes the waiters that must be notified now that the database has reached `version`. These are the waiters whose `since`
+    /// is below `version`. Returns their callbacks, each paired with `version`.
     fn due(&mut self, version: u64) -> Vec<(Changed, u64)> {
         let due = self.waiters.extract_if(.., |waiter| waiter.since < version);
         due.map(|waiter| (waiter.changed, version)).collect()

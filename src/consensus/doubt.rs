@@ -27,19 +27,21 @@ pub(crate) struct Question {
     /// The leader's id if the leader must also be asked where its log ends, or else 0. Set only if the leader was elected after
     /// this member's data loss.
     ///
-    /// Asking is needed because older go-dqlite leaders write no entry when elected, so this member cannot tell from an entry of
-    /// the leader's term that it has caught up. The query is a pre-vote request with Raft's leadership-transfer flag, because a
-    /// leader rejects ordinary pre-votes. The leader grants it if its own log is not newer than `bound`.
+    /// Normally this member knows that it has caught up once it stores an entry of such a leader's term. But older go-dqlite
+    /// leaders write no entry when elected, so they must be asked.
+    ///
+    /// A leader rejects ordinary pre-vote requests, so this request carries Raft's leadership-transfer flag. The leader grants it
+    /// if its own log is not newer than `bound`.
     pub(crate) leader: u64,
 }
 
-/// The minimum gap between the current term and the fake term of a pre-vote request that only asks where a peer's log ends
-/// (`Question`). The receiver recognises such a request by this gap, and by the term's low bits, which equal `SUFFIX`.
+/// The minimum gap between the current term and the fake term of a `Question`. A `Question` is a pre-vote request that only asks
+/// where a peer's log ends. The receiver recognises it by two signs: this gap, and `SUFFIX` in the low bits of the term.
 const DISTANCE: u64 = 1 << 20;
 const SUFFIX_BITS: u32 = 10;
 const SUFFIX: u64 = 0x2d7;
-/// The number of random bits in the fake term of a pre-vote request that only asks where a peer's log ends (`Question`). Few bits
-/// are used, because members refuse a term that is more than 2^32 above their own.
+/// The number of random bits in the fake term of a `Question`. A `Question` is a pre-vote request that only asks where a peer's
+/// log ends. Few bits are used, because members refuse a term that is more than 2^32 above their own.
 const RANDOM_BITS: u32 = 20;
 
 /// Returns true if a pre-vote request for `term` is really a `Question`: a member that may have lost log entries uses such a
@@ -49,16 +51,18 @@ pub(crate) fn is_question(term: u64, current_term: u64) -> bool {
 }
 
 /// The minimum number of terms that a member skips after losing its stored term and vote (see `leap`). The member must skip every
-/// term in which it may have voted, so the value exceeds any realistic number of elections in a row that store no entry.
+/// term in which it may have voted. The value therefore exceeds any realistic number of consecutive elections without a new log
+/// entry.
 ///
 /// The value must not be much larger, for two reasons:
 /// * A new member refuses terms above 2^32.
-/// * After a skip of more than `DISTANCE` terms, peers could mistake this member's real pre-vote requests for the fake ones with
-///   which a member asks where their logs end (`Question`).
+/// * Peers treat a pre-vote request as a query for their log end (`Question`) only if its term is more than `DISTANCE` ahead.
+///   After a skip of that size, they could mistake this member's real pre-vote requests for such queries.
 const SHORTEST_LEAP: u64 = 1 << 16;
 const LEAP_SPREAD: u64 = 1 << 19;
-/// A member that has lost its stored term restarts at a much higher one (see `leap`). Ordinary elections can put a peer at most
-/// this many terms ahead of that new term. If a peer is further ahead, the member must raise its term again (see `term_beyond`).
+/// The most terms by which ordinary elections can put a peer ahead of a member that has just skipped terms. A member skips terms
+/// after losing its stored term (see `leap`). If a peer is further ahead than this, the member must raise its term again (see
+/// `term_beyond`).
 const AFTER_LEAP: u64 = 256;
 /// The safety margin that `term_beyond` adds to a peer's term. It is needed because the peer may be a deposed leader or a
 /// candidate that has missed the latest elections, so that its term is lower than the cluster's.
@@ -91,8 +95,8 @@ pub(crate) enum Role {
 struct Peer {
     /// The term and index of the peer's last log entry, as most recently reported by the peer.
     end: LogEnd,
-    /// An upper bound for the position of the peer's last log entry, taken from its reply when this member last asked where its
-    /// log ends. None until the peer replies.
+    /// An upper bound for the position of the peer's last log entry. It comes from the peer's reply to this member's latest
+    /// `Question`. None until the peer replies.
     answer: Option<LogEnd>,
 }
 
@@ -107,9 +111,11 @@ pub(crate) struct Doubt {
     knows_peers: bool,
     question: Question,
     was_refused: bool,
-    /// True once every peer has replied that it is not the leader. Until then, an old leader could still commit an entry by
-    /// counting an acknowledgement that this member sent before its data loss. The peers are therefore asked a second time, and
-    /// only the log ends in their second replies are used.
+    /// True once every peer has replied that it is not the leader.
+    ///
+    /// This member asks the peers twice where their logs end, and uses only the second replies. The first replies show that no
+    /// old leader is left. Such a leader could still commit an entry by counting an acknowledgement that this member sent before
+    /// its data loss.
     leaders_have_ended: bool,
     /// The newest log end (last term and index) that any peer has reported, or None while a report is missing. A log that is at
     /// least this new contains every committed entry that this member has lost.
@@ -130,9 +136,12 @@ impl Doubt {
         }
     }
 
-    /// Chooses the peers that must report where their logs end before this member, which may have lost log entries, votes again.
-    /// These are the other voters, or the non-voting replicas (stand-bys) if there is no other voter. `members` must combine the
-    /// member lists from the log and from cluster.yaml, because the log may have lost membership changes.
+    /// Chooses the peers that must report where their logs end. This member may have lost log entries, so it needs their reports
+    /// before it votes again. The peers are the other voters. If there is no other voter, they are the non-voting replicas
+    /// (stand-bys).
+    ///
+    /// `members` must combine the member lists from the log and from cluster.yaml, because the log may have lost membership
+    /// changes.
     pub(crate) fn set_members(&mut self, own_id: u64, members: impl Iterator<Item = (u64, Role)> + Clone) {
         let others = |role| (members.clone()).filter_map(move |(id, of)| (of == role && id != own_id).then_some(id));
         let has_voters = others(Role::Voter).next().is_some();
@@ -178,8 +187,8 @@ impl Doubt {
         record(&self.peers, id).is_some_and(|peer| peer.answer.is_none())
     }
 
-    /// Records the term and last log entry from a peer's vote request, as a hint for the next query of where the peers' logs end.
-    /// The vote request does not count as an answer to such a query, because it may be stale.
+    /// Records the term and last log entry from a peer's vote request. They serve as a hint when this member next asks the peers
+    /// where their logs end. The vote request does not count as the peer's answer, because it may be stale.
     pub(crate) fn hear_candidate(&mut self, from: u64, term: u64, end: LogEnd) {
         self.highest_term = self.highest_term.max(term);
         if let Some(peer) = record_mut(&mut self.peers, from) {
@@ -203,8 +212,8 @@ impl Doubt {
         self.take_answer(from, self.question.bound)
     }
 
-    /// Processes a non-leader's report of where its log ends, sent in reply to the query `number`. Only libdqlitepy 0.3 and later
-    /// send such a report. Returns true if the next query should be sent immediately.
+    /// Processes a reply in which a non-leader reports where its log ends. `number` identifies the query that it answers. Only
+    /// libdqlitepy 0.3 and later send such a report. Returns true if the next query should be sent immediately.
     pub(crate) fn take_report(&mut self, from: u64, number: u64, end: LogEnd) -> bool {
         if number != self.question.number {
             return false;
@@ -213,8 +222,10 @@ impl Doubt {
         self.take_answer(from, end)
     }
 
-    /// Records the log end that a leader reports in reply to the query `number`. This member has recovered once its own log
-    /// reaches that end, because the leader's log holds every entry that is committed or that this leader can still commit.
+    /// Records a reply in which a leader reports where its log ends. `number` identifies the query that it answers.
+    ///
+    /// This member has recovered its lost entries once its own log reaches `end`. That is because the leader's log holds every
+    /// committed entry, and every entry that this leader can still commit.
     pub(crate) fn take_leader_report(&mut self, term: u64, number: u64, end: LogEnd) {
         if number == self.question.number && term >= self.last_term {
             // The first report counts, because a busy leader's log grows as fast as this member's.
@@ -265,8 +276,8 @@ impl Doubt {
         self.end_by_peers.is_some()
     }
 
-    /// Returns true if this member, which may have lost log entries, needs peer `id` to regain them while there is no leader. The
-    /// member first waits for every peer to report where its log ends, and then for entries from the peers with the newest log.
+    /// Returns true if this member needs peer `id` in order to recover lost log entries while there is no leader. The member
+    /// first waits for every peer to report where its log ends. It then waits for entries from the peers with the newest log.
     pub(crate) fn waits_for(&self, id: u64) -> bool {
         match self.end_by_peers {
             None => self.lacks_answer(id),

@@ -10,21 +10,23 @@
 
 use super::cluster::{Cluster, record, record_mut};
 
-/// The duration of the leader's read lease, counted from when it sends a round of lease requests.
+/// The duration of a read lease, during which the leader answers reads without asking the voters. It is counted from the moment
+/// when the leader requests the lease from the voters.
 pub(super) const LEASE_MS: u64 = 100;
 
-/// The base of the fake log indexes that mark an AppendEntries message as the leader's request for a read lease. The low 48 bits
-/// of such an index hold the term and a counter of the rounds of requests. The base cannot be higher, because some builds of
-/// libdqlitepy 0.2 refuse indexes above 10^15.
+/// The lowest fake log index. The leader puts a fake index into an AppendEntries message to request a read lease from a voter.
+/// The low 48 bits of the index hold the term and the number of the request round. This constant cannot be higher, because some
+/// builds of libdqlitepy 0.2 refuse indexes above 10^15.
 const FIRST_REQUEST: u64 = 1 << 49;
 const ROUND_BITS: u32 = 34;
 const ROUND_MASK: u64 = (1 << ROUND_BITS) - 1;
 const TERM_MASK: u64 = (1 << 14) - 1;
 
-/// The maximum number of rounds of lease requests that may be in flight at once. Further reads wait and share the next round.
+/// The maximum number of unconfirmed rounds. In each round, the leader asks the voters to confirm that it still leads. At the
+/// limit, further reads wait and share the next round.
 const MOST_OPEN_ROUNDS: u64 = 4;
-/// The number of recent rounds of lease requests whose start time is stored. A reply to an older round still confirms the
-/// leadership, but does not extend the lease.
+/// The number of recent rounds whose start time is stored. In each round, the leader asks the voters to confirm that it still
+/// leads. A reply to an older round still confirms that, but does not extend the read lease.
 const REMEMBERED_ROUNDS: usize = 8;
 /// The maximum number of unanswered lease requests (checks that this node still leads) per voter. The limit bounds the backlog
 /// for a voter that does not read its messages.
@@ -34,9 +36,8 @@ pub(crate) fn is_lease_request(previous_index: u64) -> bool {
     previous_index >> 48 == FIRST_REQUEST >> 48
 }
 
-/// Encodes `term` and `round` as the fake log index of a lease request (an empty AppendEntries message with which a leader checks
-/// that it still leads). The reply echoes this index. The term is included so that a late reply cannot be matched with a request
-/// of a later term.
+/// Encodes `term` and `round` as a fake log index. The leader sends it in an empty AppendEntries message to check that it still
+/// leads, and the reply echoes it. The term is included so that a late reply cannot be matched with a request of a later term.
 fn request_index(term: u64, round: u64) -> u64 {
     FIRST_REQUEST | ((term & TERM_MASK) << ROUND_BITS) | (round & ROUND_MASK)
 }
@@ -51,7 +52,8 @@ struct Voter {
 #[derive(Default)]
 pub(crate) struct Lease {
     term: u64,
-    /// The number of the latest round of lease requests in this term, or 0 if there was none.
+    /// The number of the latest round in this term, or 0 if there was none. In each round, the leader asks the voters to confirm
+    /// that it still leads.
     round: u64,
     began_at: [u64; REMEMBERED_ROUNDS],
     voters: Vec<(u64, Voter)>,
@@ -89,8 +91,8 @@ impl Lease {
         cluster.reached_by_majority(|id| record(&self.voters, id).map_or(0, |voter| voter.answered_round))
     }
 
-    /// Returns the number of the next round of lease requests. Without a lease, a read that arrives now must wait until a
-    /// majority has confirmed that round.
+    /// Returns the number of the next round in which the leader asks the voters to confirm that it still leads. If the leader has
+    /// no read lease, a read that arrives now must wait until a majority has confirmed that round.
     pub(crate) fn next_round(&self) -> u64 {
         self.round + 1
     }
@@ -108,8 +110,9 @@ impl Lease {
         time_left < LEASE_MS / 2 && !is_recent && cluster.leads()
     }
 
-    /// Returns true if the leader should ask the voters to confirm its leadership, in a round of requests numbered `round`. That
-    /// is so if this round has not begun, and fewer than `MOST_OPEN_ROUNDS` rounds are unconfirmed.
+    /// Returns true if the leader should begin a new round of asking the voters to confirm its leadership. `round` is the number
+    /// of the round that the caller needs. The result is true if that round has not begun and fewer than `MOST_OPEN_ROUNDS`
+    /// rounds are unconfirmed.
     pub(crate) fn needs_round(&self, cluster: &Cluster, round: u64) -> bool {
         round > self.round && self.round.saturating_sub(self.confirmed_round(cluster)) < MOST_OPEN_ROUNDS
     }
@@ -119,8 +122,8 @@ impl Lease {
         self.began_at[slot(self.round)] = now;
     }
 
-    /// Returns the fake log index that identifies the next lease request (a check that this node still leads) to member `id`, and
-    /// counts that request as unanswered. Returns None if the member already has too many unanswered requests.
+    /// Prepares a request that asks member `id` to confirm this node's leadership, and counts it as unanswered. Returns the fake
+    /// log index that identifies the request. Returns None if the member already has too many unanswered requests.
     pub(crate) fn request_for(&mut self, id: u64) -> Option<u64> {
         if let Some(voter) = record_mut(&mut self.voters, id) {
             if voter.unanswered >= MOST_UNANSWERED {
@@ -131,8 +134,8 @@ impl Lease {
         Some(request_index(self.term, self.round))
     }
 
-    /// Allows new lease requests to voter `id` by resetting its count of unanswered ones. Call it when the voter responds again
-    /// or has reconnected.
+    /// Resets the count of unanswered requests to voter `id`, so that the leader can again ask it to confirm the leadership. Call
+    /// it when the voter responds again or has reconnected.
     pub(crate) fn resume_requests(&mut self, id: u64) {
         if let Some(voter) = record_mut(&mut self.voters, id) {
             voter.unanswered = 0;

@@ -15,11 +15,11 @@ const LONGEST_EARLIER_LEASE_MS: u64 = 1500;
 #[derive(Default)]
 pub(crate) struct Promise {
     until: u64,
-    /// The time until which this node must not vote, for compatibility with early builds of version 0.2 of this library. Their
-    /// leaders assume a read lease without requesting it.
+    /// The time until which this node must not vote because the leader may run an early build of libdqlitepy 0.2. Such a leader
+    /// assumes that it has a read lease without requesting one.
     earlier_until: u64,
-    /// The last term in which a leader asked this node for a read lease. In that term the node need not extend `earlier_until`,
-    /// which protects only old leaders that assume a lease without asking.
+    /// The last term in which a leader asked this node for a read lease. In that term the node need not extend its voting pause
+    /// `earlier_until`. That pause is only for leaders that run an old build and assume a lease without asking.
     requested_in: u64,
 }
 
@@ -53,11 +53,13 @@ impl Promise {
     }
 }
 
-/// Returns how long, in ms, a member must not vote after acknowledging a leader's message. A leader that runs an early build of
-/// libdqlitepy 0.2 treats each acknowledgement as a read lease. The result exceeds that lease, which prevents stale reads.
+/// Returns how long, in ms, a member must not vote after acknowledging a leader's message.
 ///
-/// `patience` is the heartbeat timeout that the leader has requested, or 0 for none. A leader that has requested one assumes a
-/// lease of at most 7/10 of `patience`.
+/// A leader that runs an early build of libdqlitepy 0.2 takes each acknowledgement as a read lease: it assumes that no other
+/// leader is elected for a while. The returned time is longer than that lease, to prevent stale reads.
+///
+/// `patience` is the heartbeat timeout that the leader has requested, or 0 for none. If it is set, the leader's lease lasts at
+/// most 7/10 of `patience`.
 fn earlier_promise(election_timeout: u64, patience: u64) -> u64 {
     match patience {
         0 => (election_timeout / 2).min(LONGEST_EARLIER_LEASE_MS) * 6 / 5,

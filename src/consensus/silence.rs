@@ -8,8 +8,8 @@ use super::heartbeat::{Beat, LEAST_TIMEOUT_MS, patience, patience_at_rest};
 /// The valid range of the heartbeat timeout that a leader may request from its followers (`Beat::patience`).
 const PATIENCE_MS: RangeInclusive<u64> = patience(LEAST_TIMEOUT_MS)..=60_000;
 
-/// The number of election timeouts without a Raft message from the leader after which a follower ignores that leader's
-/// extra heartbeats, which this library sends outside the Raft protocol.
+/// The longest time without a Raft message from the leader, in election timeouts. After that time, a follower ignores the extra
+/// heartbeats that the leader sends outside the Raft protocol.
 const MOST_MISSED_TIMEOUTS: u64 = 10;
 
 #[derive(Default)]
@@ -25,8 +25,9 @@ pub(crate) struct Silence {
     /// How long the leader had been silent when the heartbeat thread last checked. This is measured by that thread rather than
     /// computed from `heard_at`, so that a pause of this process is not mistaken for a silent leader.
     noticed: u64,
-    /// The id of the last leader that has sent this node a leader lease request. Such a leader also sends this library's own
-    /// heartbeats, so this node can use a short failure timeout even before the first one arrives (see `patience_before_beats`).
+    /// The id of the last leader that has asked this node to confirm its leadership (a lease request). Such a leader also sends
+    /// this library's own heartbeats. This node can therefore use a short failure timeout even before the first heartbeat arrives
+    /// (see `patience_before_beats`).
     beating_leader: u64,
     refuses_beats: bool,
     /// The deadline of a leadership transfer to this node.
@@ -102,9 +103,9 @@ impl Silence {
         cluster.follows() && self.patience != 0
     }
 
-    /// Returns how long the leader may be silent before it counts as failed, while its first heartbeat has not arrived yet.
-    /// Returns None if this node is not waiting for a first heartbeat. Only Raft's own messages arrive in that phase, so the
-    /// result is longer than the interval between them.
+    /// Returns the timeout for a silent leader that applies until the leader's first heartbeat arrives. Until then only Raft's
+    /// own messages arrive, so the timeout is longer than the interval between them. Returns None if this node is not waiting for
+    /// a first heartbeat.
     fn patience_before_beats(&self, cluster: &Cluster) -> Option<u64> {
         let standing = cluster.standing;
         let expects = cluster.follows() && self.patience == 0 && standing.leader == self.beating_leader;

@@ -3,8 +3,8 @@
 //! Each time a member starts, it creates a unique *token*, which it and the other members store. If a peer remembers a token that
 //! the member's directory lacks, the directory is a copy from before that startup.
 
-/// The capacity of two stored lists of tokens (unique ids of a member's startups): this member's recent tokens, and the last
-/// token of each peer.
+/// The maximum number of stored tokens of this member, and also the maximum number of peers whose last token is stored. A token
+/// is the unique id of one startup of a member.
 const KEPT: usize = 32;
 /// The number of random low bits in a token, the unique id of one startup of a member. The higher bits count that member's
 /// startups. The value 0 stands for no token.
@@ -13,11 +13,12 @@ const LAST_NUMBER: u64 = (1 << 24) - 1;
 
 const WORDS: usize = 3 * KEPT + 2;
 /// The size in bytes of the file `starts`. It holds 64-bit words: flags, this member's tokens, each peer's id and token, and a
-/// checksum.
+/// checksum. A token is the unique id of one startup of a member.
 pub(crate) const STORED_SIZE: usize = 8 * WORDS;
 
-/// The message in which two members exchange startup tokens (a unique id for each start of a member). A member that does not
-/// recognize its own token was restored from an old copy of its data directory. C's `struct glue_greeting` has the same layout.
+/// The message in which two members exchange tokens. A token is the unique id of one startup of a member. If a peer remembers a
+/// token of this member that this member does not know, then this member's data directory was restored from an old copy. C's
+/// `struct glue_greeting` has the same layout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub(crate) struct Greeting {
@@ -25,11 +26,11 @@ pub(crate) struct Greeting {
     pub(crate) mine: u64,
     /// The token (a unique number) that the receiver created at its latest startup, as far as the sender knows.
     pub(crate) yours: u64,
-    /// The sender's startup token (a unique number per startup) as the receiver last reported it in `yours`. Sending it back
-    /// confirms that the sender has checked this token against its data directory.
+    /// The value of `yours` in the last greeting from the receiver. It is a token: the unique id of one of the sender's startups.
+    /// By echoing it, the sender confirms that it has checked this token against its data directory.
     ///
-    /// The receiver replaces its stored token for the sender with `mine` only after this confirmation, because replacing it
-    /// earlier could hide that the sender's directory was restored from an old copy.
+    /// The receiver keeps that token until it gets this confirmation, and only then replaces it with `mine`. Replacing it earlier
+    /// could hide that the sender's directory was restored from an old copy.
     pub(crate) checked: u64,
 }
 
@@ -37,23 +38,23 @@ pub(crate) struct Greeting {
 struct Peer {
     id: u64,
     token: u64,
-    /// This member's startup token (a unique number per startup) as the peer last reported it in `Greeting::yours`. The token has
-    /// been checked against this member's data directory. This field is kept only in memory.
+    /// The value of `Greeting::yours` in the peer's last greeting. It is a token: the unique id of one of this member's startups.
+    /// This member has checked it against its data directory. This field is kept only in memory.
     checked: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct Starts {
     /// True if the data directory had no log when the file `starts` was created, for example after a wipe. A peer may then
-    /// remember a startup of this member from before the wipe. So if a peer's first message names an unknown startup, that is not
-    /// taken as a sign that the directory was restored from an old copy.
+    /// remember a startup of this member from before the wipe, and name it in its first message. This member has no record of
+    /// that startup, but does not conclude that its directory was restored from an old copy.
     began_empty: bool,
     /// The unique ids (tokens) of this member's recent startups, newest first.
     own: [u64; KEPT],
     /// The unique id (token) of each other member's last known startup. The member that was heard from most recently is first.
     peers: [Peer; KEPT],
     current: u64,
-    /// Whether `current`, the unique id (token) of this startup, is on disk. It is not sent to any peer before that.
+    /// True once `current` is on disk. `current` is the unique id of this startup, and is not sent to any peer until then.
     current_is_stored: bool,
     has_changed: bool,
 }
@@ -104,8 +105,8 @@ impl Starts {
         !self.knows(greeting.yours) && (self.peer(from).is_some() || !self.began_empty)
     }
 
-    /// Stores the startup tokens (numbers that identify each start of a member) in `greeting`, a message from peer `from`.
-    /// Returns true if the caller must send a `Greeting` back.
+    /// Processes a `greeting` from peer `from`, and records the tokens that it contains. A token is the unique id of one startup
+    /// of a member. Returns true if the caller must send a `Greeting` back.
     pub(crate) fn take(&mut self, from: u64, greeting: Greeting) -> bool {
         if !self.knows(greeting.yours) {
             self.add_own(greeting.yours);
@@ -124,8 +125,8 @@ impl Starts {
         self.greeting_for(from) != before
     }
 
-    /// Returns the new content of the file `starts`, which records a unique number for each recent startup of this member and for
-    /// the last startup of each peer. Returns None if nothing has changed. Call `note_stored` after writing the file.
+    /// Returns the new content of the file `starts`, or None if nothing has changed. The file holds the unique ids of this
+    /// member's recent startups and of each peer's last startup. Call `note_stored` after writing the file.
     pub(crate) fn to_store(&self) -> Option<[u8; STORED_SIZE]> {
         if !self.has_changed {
             return None;

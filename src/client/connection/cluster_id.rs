@@ -91,8 +91,8 @@ impl Identity {
     }
 
     /// Returns true if this cluster was recovered from the cluster `other`, and `address` was a member of `other` at that time.
-    /// The address matters because `other` may still be running, if this cluster was recovered on other hosts from a copy of its
-    /// data.
+    /// The address matters because a recovery can use a copy of the data on different hosts. In that case `other` may still be
+    /// running.
     pub(crate) fn replaces(&self, other: ClusterId, address: &str) -> bool {
         self.replaced.iter().any(|(id, place)| *id == other && place == address)
     }

@@ -359,8 +359,8 @@ impl Conn {
         true
     }
 
-    /// Discards a buffered failure response after an interrupt. The next read then fails with `Cause::Woken`, as it would on a
-    /// socket, instead of returning SQLite's error for an interrupted statement.
+    /// Discards the response in the receive buffer if it is a FAILURE. Call it after an interrupt. The next read then fails with
+    /// `Cause::Woken`, as it would on a socket. Otherwise it would return SQLite's error for an interrupted statement.
     fn discard_failure(&mut self) {
         let header = self.buffer[self.filled.clone()].first_chunk().map(Header::parse);
         if header.is_some_and(Header::is_failure) {

@@ -50,7 +50,7 @@ pub(crate) fn members_of(address: &Address, tls: Option<&Tls>, limit: Duration) 
         .unwrap_or_default()
 }
 
-/// Decodes a string field of a response. The engine sends only ASCII, so invalid UTF-8 means that the peer is another kind of
+/// Decodes a string field of a response. A dqlite node sends only ASCII, so invalid UTF-8 means that the peer is another kind of
 /// server.
 pub(crate) fn text(bytes: &[u8]) -> Result<String> {
     String::from_utf8(bytes.to_vec()).map_err(|_| Error::internal("the node sent a text that is not UTF-8"))

@@ -5,8 +5,8 @@ use std::time::Instant;
 use super::{Broken, Conn, garbled};
 use crate::wire::{Profile, Request};
 
-/// A callback that reads from shared memory the log index up to which the leader has acknowledged writes. It returns None if the
-/// caller must send the leader a request to learn that index.
+/// A callback that reads a log index from shared memory. The leader has acknowledged writes up to that index. The callback
+/// returns None if the caller must ask the leader for the index instead.
 type CurrentIndex = Box<dyn Fn() -> Option<u64> + Send + Sync>;
 
 /// Whether a connection can read its node's log index from shared memory, which saves a request.
@@ -19,17 +19,18 @@ pub(super) enum Watch {
 }
 
 impl Conn {
-    /// Returns true if the caller should ask for the location of the node's shared memory with `locate_shared_state`. A
-    /// connection asks only once, and only after it has received a `Response::Version` for an earlier read, because the extra
-    /// request is wasted in a program that reads only once.
+    /// Returns true if the caller should call `locate_shared_state` to find the node's shared memory. A connection does that only
+    /// once, and only after an earlier read has received a `Response::Version`. A program that reads only once thus avoids a
+    /// useless request.
     pub(crate) fn may_locate_shared_state(&self) -> bool {
         self.version != 0 && matches!(self.watch, Watch::NotAsked)
     }
 
     /// Asks the node for the location of its shared memory. Returns None unless the node is another process on this host.
     ///
-    /// The first three values are the arguments for `Segment::open`: the segment's id, its token and the uid of its creator. The
-    /// fourth is the node's time in ms since boot, with which the caller checks that both processes use the same clock.
+    /// The first three values are the arguments for `Segment::open`: the segment's id, a random number that identifies the
+    /// segment, and the uid of its creator. The fourth is the node's time in ms since boot. The caller uses it to check that both
+    /// processes have the same clock.
     pub(crate) fn locate_shared_state(&mut self, deadline: Instant) -> Result<Option<[u64; 4]>, Broken> {
         self.watch = Watch::Unavailable;
         if self.stream.has_shortcut() || !self.stream.is_within_host() {

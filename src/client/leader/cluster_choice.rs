@@ -24,8 +24,8 @@ const PIN: &str = "cluster_id=";
 /// The timeout for asking the nodes in the client's address list which cluster they belong to.
 const VOTE: Duration = Duration::from_secs(1);
 
-/// The lifetime of a cached report of which cluster a node belongs to. The cached report is used if the node later fails to
-/// answer in time.
+/// How long the client remembers which cluster a node has reported as its own. The client uses the remembered report if that node
+/// later fails to answer in time.
 const REMEMBER: Duration = Duration::from_secs(10);
 
 /// Splits a client's comma-separated address list into the addresses and the id of its `cluster_id=` entry, if any.
@@ -51,9 +51,9 @@ pub(super) struct ClusterChoice {
     pinned: Option<ClusterId>,
     /// The cluster of the last leader that was accepted.
     known: Mutex<Option<ClusterId>>,
-    /// The cluster that each node reported belonging to, with the time of the report. Reports are saved whenever they cause a
-    /// leader to be rejected. A saved report stands in for a node that does not answer the next time, because otherwise one slow
-    /// node could make the client accept the leader of the wrong cluster.
+    /// Saved reports in which nodes name their cluster, each with its time. Reports are saved whenever they cause the client to
+    /// reject a leader. If a node does not answer when the client asks again, its saved report is used instead. Otherwise one
+    /// slow node could make the client accept the leader of the wrong cluster.
     refusals: Mutex<Vec<(Instant, Report)>>,
 }
 
@@ -67,8 +67,8 @@ impl ClusterChoice {
         }
     }
 
-    /// Fails if the client has pinned a cluster id and `node` belongs to another cluster. The error is `Kind::Misuse`, so the
-    /// leader search does not retry.
+    /// Fails if the client was given a cluster id and `node` reports a different one. The error is `Kind::Misuse`, so the leader
+    /// search does not retry.
     pub(super) fn check_node(&self, node: &Introduction) -> Result<()> {
         match (self.pinned, node.cluster_id()) {
             (Some(pinned), Some(id)) if id != pinned => Err(Error::misuse(format!(
@@ -133,9 +133,12 @@ impl ClusterChoice {
     }
 }
 
-/// Fails if the nodes that report the cluster `id` are outnumbered by stalled nodes, which accept connections but do not answer.
-/// The client picks the cluster that most listed nodes belong to, and the stalled nodes might all belong to another cluster.
-/// Stalled nodes in `its_members`, the member list of `id`, are not counted.
+/// Fails if too many nodes are stalled to tell whether `id` is the right cluster. A stalled node accepts connections but does not
+/// answer.
+///
+/// The client picks the cluster that has the most nodes in its address list, and the stalled nodes might all belong to another
+/// cluster. They must therefore not outnumber the nodes that report `id`. A stalled node is not counted if it is in
+/// `its_members`, the member list of the cluster `id`.
 fn check_not_outnumbered(id: ClusterId, its_members: &[Member], surveyed: &Survey) -> Result<()> {
     let votes = votes(&surveyed.reports, id).max(1);
     let is_member = |address: &String| its_members.iter().any(|member| member.address == *address);

@@ -40,14 +40,16 @@ pub(crate) struct Connector {
 /// The timeouts for a node's response to a LEADER request.
 #[derive(Clone, Copy)]
 struct Patience {
-    /// The timeout for one node's response while the connector asks the likeliest nodes for the leader, one at a time.
+    /// The timeout for one node's response in the first phase of finding the leader. In that phase the connector asks a few nodes
+    /// one at a time.
     alone: Duration,
-    /// The timeout for one node's response while the connector asks many nodes for the leader in parallel.
+    /// The timeout for one node's response in the second phase of finding the leader. In that phase the connector asks many nodes
+    /// in parallel.
     in_search: Duration,
 }
 
-/// The maximum number of nodes that are asked one by one before the parallel search begins: the local node, the last leader, and
-/// the leader that each of them names.
+/// The maximum number of nodes that the connector asks one at a time who the leader is. It covers the local node, the last known
+/// leader, and the leader that each of them names. If that finds no leader, the connector asks many nodes in parallel.
 const QUICK_QUESTIONS: usize = 4;
 
 impl Connector {
@@ -248,7 +250,8 @@ impl Connector {
         Ok(None)
     }
 
-    /// Returns the addresses to search: the last leader, the local node and its peers, then the configured list.
+    /// Returns the addresses of the nodes to ask who the leader is. The last known leader comes first, then the local node and
+    /// its peers, then the configured addresses.
     fn candidates(&self) -> Vec<String> {
         let mut all: Vec<String> = self.remembered.lock().iter().cloned().collect();
         if let Some(local) = &self.dialer.local {

@@ -18,7 +18,7 @@ pub(crate) trait Local: Send + Sync {
     /// Returns the node's address in the cluster.
     fn address(&self) -> &str;
     fn dial(&self) -> Result<Stream>;
-    /// Returns the addresses to ask for the leader: the other members and the configured addresses.
+    /// Returns the addresses of nodes that may know the leader: the other members and the configured addresses.
     fn peers(&self) -> Vec<Address>;
     /// Returns the other members' addresses.
     fn members(&self) -> Vec<Address>;

@@ -64,9 +64,8 @@ impl Inquirer {
     /// Fails if the leader at `address` belongs to a different cluster than the local node, so that no write goes to the wrong
     /// cluster.
     ///
-    /// The leader's member list must contain the local node and at least one other member of the local node's cluster. The second
-    /// condition is needed because the local node may have lost its data and founded a new cluster, while the leader of its old
-    /// cluster still lists it.
+    /// The leader's member list must contain the local node. It must also contain another member of the local node's cluster. The
+    /// reason is that the local node may have lost its data and created a new cluster, while its old leader still lists it.
     fn check_ours(&self, mut leader: Conn, address: &str, node: &Introduction, deadline: Instant) -> Result<Conn> {
         if let Some(local) = self.dialer.local.as_ref().filter(|local| local.address() != address) {
             let its_members = members(&mut leader, deadline)?;

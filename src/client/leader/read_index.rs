@@ -25,9 +25,9 @@ const NOT_LEADER: u64 = 10250;
 /// The error code of a FAILURE response from a node that does not support the request. [protocol 8]
 const UNKNOWN_REQUEST: u64 = 1005;
 
-/// The retry interval for asking for the commit index while the cluster has no leader.
+/// The pause between two requests for the commit index while the cluster has no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
-/// The retry interval for asking for the commit index while this node's replica cannot serve reads.
+/// The pause between two requests for the leader's commit index while this node's replica cannot serve reads.
 const RECOVERY_PAUSE: Duration = Duration::from_millis(200);
 /// The interval for sending INDEX requests while callers wait for database changes. Each request subscribes this node to the
 /// current leader's commit notifications, so the notifications resume after a leader change.
@@ -97,12 +97,12 @@ pub(crate) struct ReadIndex {
     leads: AtomicBool,
     /// When a read last tried to use this node's replica.
     wanted_at: LatestBootTime,
-    /// The smallest maximum staleness, in ns, that any read has requested since the last background poll of the leader's commit
-    /// index. `u64::MAX` if there was no such read.
+    /// The strictest staleness limit, in ns, among the reads since the background thread last asked the leader for its commit
+    /// index. `u64::MAX` if none of those reads had a limit.
     wanted_age: AtomicU64,
     /// The last time at which a caller was waiting for a database change.
     listened_at: LatestBootTime,
-    /// Whether the background thread is running.
+    /// True while a background thread is polling the leader's commit index.
     refreshes: AtomicBool,
     questions: Mutex<Questions>,
     /// Notified when a request for the leader's commit index has succeeded or failed.
@@ -115,12 +115,12 @@ struct Questions {
     /// Whether a request for the leader's commit index is in progress.
     asking: bool,
     conn: Option<Conn>,
-    /// (Time at which the request was sent, leader's commit index) of the last successful INDEX request.
+    /// The result of the last successful INDEX request: the time at which it was sent, and the leader's commit index.
     answer: Option<(BootTime, u64)>,
-    /// When the background thread last sent a request.
+    /// When the background thread last asked the leader for its commit index.
     refreshed_at: BootTime,
-    /// The reason why this node's replica cannot serve reads, or None if it can. While it is set, the background thread keeps
-    /// retrying.
+    /// The reason why this node's replica cannot serve reads, or None if it can. While it is set, a background thread keeps
+    /// asking the leader for its commit index and waiting for the replica to reach it.
     unusable: Option<Error>,
     closed: bool,
 }
@@ -159,8 +159,8 @@ impl ReadIndex {
         self.leads.load(Ordering::Relaxed)
     }
 
-    /// Forgets the leader's commit index and how fresh the replica is. Called each time the node's Raft engine starts, because
-    /// the node may have discarded its log.
+    /// Forgets the leader's commit index and how fresh the replica is. Called each time the node starts Raft, because the node
+    /// may have discarded its log.
     pub(crate) fn begin(&self) {
         let mut questions = self.questions.lock();
         (questions.answer, questions.conn) = (None, None);

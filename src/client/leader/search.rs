@@ -1,8 +1,9 @@
 //! Searches several nodes for the leader until the deadline. The nodes are asked in parallel and repeatedly, so a hung node
 //! delays no other. The leaders and members named in their answers are asked too.
 //!
-//! A member list may be outdated, and another cluster may now exist at one of its addresses. A node that was found only in a
-//! member list is therefore accepted only if it lists a known member of the target cluster (`Search::cluster`).
+//! A member list may be outdated, and another cluster may now exist at one of its addresses. So a node gets an extra check if its
+//! address came only from a member list. Its own member list must be empty or contain a known member of the target cluster
+//! (`Search::cluster`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -34,8 +35,8 @@ pub(super) struct Search<'a> {
     candidates: Vec<Candidate>,
     /// The addresses of the cluster's voters, from the most recent member list received.
     voters: Vec<String>,
-    /// The known members of the cluster whose leader is wanted. They come from the member lists that two kinds of nodes report:
-    /// those at the addresses that the caller gave, and those verified to be in the same cluster.
+    /// The known members of the target cluster, collected from the nodes' member lists. A node's list is used only if the caller
+    /// gave that node's address, or if the node was verified to be in the same cluster.
     cluster: Vec<Member>,
     asked: usize,
     replies: Receiver<News>,
@@ -78,7 +79,8 @@ struct Reply {
     said: std::result::Result<Conn, Denial>,
 }
 
-/// The reason why a node was not accepted as the leader during a search, and the leader and members that this node reported.
+/// The result of asking a node that was not accepted as the leader. Holds the reason, and what the node said about its leader and
+/// members.
 struct Denial {
     why: Error,
     /// Whether the failure is permanent, such as a TLS mismatch.
@@ -182,7 +184,9 @@ impl<'a> Search<'a> {
     }
 
     /// Returns how long the leader search should wait for answers: until the next request is due, or else until the deadline.
-    /// Returns None if the deadline has passed, or if no request is in flight and none is due before the deadline.
+    ///
+    /// Returns None if the deadline has passed. Also returns None if there is nothing to wait for: no request is in flight, and
+    /// none is due before the deadline.
     fn wait(&self) -> Option<Duration> {
         let now = Instant::now();
         let next = self.candidates.iter().filter_map(|candidate| candidate.due).min();
@@ -216,7 +220,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Adds all members of a node's list to the candidates, because any of them may have become the leader since.
+    /// Adds `members`, a node's member list, to the nodes that the search asks. Even non-voters are added, because the list may
+    /// be outdated and any of them may be the leader by now.
     fn learn(&mut self, mut members: Vec<Member>) {
         members.sort_by_key(|member| member.role != Role::Voter);
         let addresses = |list: &[Member]| list.iter().map(|member| member.address.clone()).collect();
@@ -247,8 +252,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Schedules an immediate request to `address`, because another node has reported it as the leader. `hearsay` is true if the
-    /// client knows the reporting node's address only from other nodes' member lists.
+    /// Schedules an immediate request to `address`, because another node has named it as the leader. `hearsay` describes that
+    /// other node: it is true if the client found that node only through member lists.
     fn ask_soon(&mut self, address: String, hearsay: bool) {
         match self
             .candidates
@@ -309,8 +314,8 @@ impl Drop for Search<'_> {
 
 /// A waker that unblocks a leader search when its caller is interrupted.
 struct SearchWaker {
-    /// A weak reference that stays alive until the leader search and all its requests have ended. `is_alive` uses it to tell
-    /// whether this waker is still needed.
+    /// Tells `is_alive` whether this waker is still needed. The reference can be upgraded until the leader search and all its
+    /// requests have ended.
     search: Weak<AtomicBool>,
     news: Sender<News>,
 }
@@ -339,7 +344,8 @@ impl Denial {
 }
 
 /// Asks the node at `address` who the leader is. Returns the connection if that node is the leader, or else a `Denial` with what
-/// the node reported. If `listed_with` is given, a leader is accepted only if it belongs to the same cluster as those members.
+/// the node reported. `listed_with` is an optional list of known members. If it is given, the leader must belong to their
+/// cluster.
 fn question(
     inquirer: &Inquirer,
     address: &str,
@@ -396,9 +402,9 @@ fn question(
     })
 }
 
-/// Returns true if the node at `address` may belong to the cluster whose members are `cluster`. The node's own member list `list`
-/// must be empty, or have a member in common with `cluster`. That common member must not be the node itself, because a node that
-/// has lost its data and founded a new cluster appears in both lists.
+/// Returns true if the node at `address` may belong to the cluster whose members are `cluster`. `list` is the node's own member
+/// list. It must be empty, or have a member in common with `cluster`. The node itself does not count as a common member, because
+/// it appears in both lists even if it has lost its data and created a new cluster.
 fn belongs(address: &str, list: &[Member], cluster: &[Member]) -> bool {
     let others = |member: &&Member| member.address != address;
     list.is_empty()
@@ -412,7 +418,8 @@ fn is_same(one: &Member, other: &Member) -> bool {
     one.id == other.id && one.address == other.address
 }
 
-/// Returns a randomised pause, so that clients that lost their leader together do not retry together.
+/// Returns how long to wait before asking a node again who the leader is. The pause is randomised, so that clients do not all
+/// retry at once after their leader fails.
 fn pause(elapsed: Duration) -> Duration {
     let longest = (elapsed / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
     let share = u32::try_from(fork::random() % 512).unwrap_or(0);

@@ -21,7 +21,7 @@ const BUSY: u64 = 5;
 /// The error code that a leader returns when it is stopping or its disk is full. The membership change may still take effect.
 const IO_ERROR: u64 = 10;
 
-/// How long to wait for another membership change, or an election, to end before asking again.
+/// The pause before a membership change is retried. It gives another change, or an election, time to end.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The result of one attempt to change the membership.
@@ -145,9 +145,11 @@ pub(crate) fn name(role: Role) -> &'static str {
     }
 }
 
-/// Sends a membership change to the leader, and retries until it succeeds, is refused or times out. Before each retry, two
-/// callbacks get the current members: `done` returns true if the change has already been made, and `still` fails if it is no
-/// longer allowed. `doing` describes the change in error messages.
+/// Sends a membership change to the leader, and retries until it succeeds, is refused or times out. The text `doing` describes
+/// the change in error messages.
+///
+/// Before each retry, two callbacks get the current members. The callback `done` returns true if the change has already been
+/// made. The callback `still` fails if the change is no longer allowed.
 fn change(
     connector: &Connector,
     request: &Request<'_>,

@@ -79,7 +79,8 @@ impl Client {
         done
     }
 
-    /// Returns a copy of the client whose calls fail when the interrupt handle `slot` is interrupted or closed.
+    /// Returns a copy of the client that uses `slot` as its interrupt handle. The copy's calls fail when `slot` is interrupted or
+    /// closed.
     pub(crate) fn for_call(&self, slot: &Arc<WakeSlot>) -> Self {
         Self {
             connector: self.connector.for_call(slot),
@@ -107,9 +108,11 @@ impl Client {
         self.members(self.deadline())
     }
 
-    /// Adds the node at `address` and returns its role. A reachable node is promoted to voter. An unreachable one stays a spare,
-    /// because an offline voter would make a majority harder to reach. Adding the same id and address again succeeds. After an
-    /// error the node has not been added, unless the error says that the outcome is unknown.
+    /// Adds the node at `address` and returns its role. A node joins as a spare, which has no vote and no data. It is promoted to
+    /// voter only if it is reachable, because an offline voter would make a majority harder to reach.
+    ///
+    /// Adding the same id and address again succeeds. After an error the node has not been added, unless the error says that the
+    /// outcome is unknown.
     pub(crate) fn add(&self, id: u64, address: &Address) -> Result<Role> {
         if id == 0 {
             return Err(Error::invalid("cannot add node 0: id 0 is no node id"));
@@ -133,8 +136,11 @@ impl Client {
         }
     }
 
-    /// Joins the local node to the cluster: adds it as a spare unless it is already a member, then promotes it if the cluster has
-    /// fewer voters or stand-bys than `targets`. A failed promotion is not an error, because the leader assigns a role later.
+    /// Joins the local node to the cluster. Unless the node is already a member, it is added as a spare, which has no vote and no
+    /// data. It is then promoted if the cluster has fewer voters or stand-bys (non-voting replicas) than `targets`. In a cluster
+    /// of two, it becomes a voter if `targets.voters` is above 1.
+    ///
+    /// A failed promotion is not an error, because the leader assigns a role later.
     pub(crate) fn enter(&self, id: u64, address: &Address, targets: Targets) -> Result<()> {
         let deadline = self.deadline();
         let address = address.to_string();

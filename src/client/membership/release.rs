@@ -8,7 +8,7 @@ use crate::client::leader::connector::Connector;
 use crate::error::Result;
 use crate::wire::{Request, Response};
 
-/// How long a member may take to answer.
+/// The timeout for connecting to a member and getting its response to a STATUS request.
 const ANSWER: Duration = Duration::from_secs(1);
 
 /// The prefix of the error message with which the first builds of 0.2.0 reject a STATUS request. Upstream dqlite also rejects it,

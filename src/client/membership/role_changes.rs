@@ -13,7 +13,8 @@ use crate::client::membership::roles::{self, Change, Peer, Targets};
 use crate::error::{Error, Kind, Result};
 use crate::wire::Role;
 
-/// Promotes the newly added node `me` if the cluster has fewer online voters or stand-bys than `targets`. [protocol 9.1]
+/// Promotes the newly added node `me` if the cluster has too few online voters or stand-bys (non-voting replicas). `targets`
+/// gives the wanted numbers. [protocol 9.1]
 pub(crate) fn take_role(connector: &Connector, me: u64, targets: Targets, deadline: Instant) -> Result<()> {
     let (mut leader, _) = connector.leader(deadline)?;
     let present = members(&mut leader, deadline)?;
@@ -33,8 +34,9 @@ pub(crate) fn take_role(connector: &Connector, me: u64, targets: Targets, deadli
     }
 }
 
-/// Asks the leader to promote node `me` from spare to stand-by in a two-member cluster, so that the data has two replicas.
-/// Leaders that run go-dqlite or version 0.2 of this library do not do that by themselves.
+/// Asks the leader to make node `me` a stand-by (a non-voting replica), so that the data has two copies. Does nothing unless the
+/// cluster has two members and `me` is a spare (a member without data). Leaders that run go-dqlite or version 0.2 of this library
+/// do not make this change by themselves.
 pub(crate) fn stand_by(connector: &Connector, me: u64, deadline: Instant) -> Result<()> {
     let (mut conn, leader) = connector.leader(deadline)?;
     let present = members(&mut conn, deadline)?;
@@ -102,7 +104,7 @@ pub(crate) fn adjust_once(
 }
 
 /// Hands the role and leadership of node `me` over to other members, if possible, before the node leaves. Succeeds without a
-/// change if the node is the only member or a spare. [protocol 9.4]
+/// change if the node is the only member, or if it has no vote and no data (a spare). [protocol 9.4]
 pub(crate) fn handover(connector: &Connector, me: u64, deadline: Instant) -> Result<()> {
     let (mut conn, leader) = connector.leader(deadline)?;
     let present = members(&mut conn, deadline)?;
@@ -198,7 +200,7 @@ fn give_role(connector: &Connector, peers: &mut [Peer], me: u64, deadline: Insta
     Ok(true)
 }
 
-/// Tries the change on each candidate in turn, and returns the id of the first for which it succeeds.
+/// Tries to give `change.role` to each node in `change.candidates` in turn. Returns the id of the first node that gets the role.
 fn first_that_accepts(connector: &Connector, change: &Change, deadline: Instant) -> Result<u64> {
     let mut failures = Vec::new();
     for id in &change.candidates {

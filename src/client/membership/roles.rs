@@ -1,11 +1,13 @@
-//! Chooses voters and stand-bys with go-dqlite's algorithm [protocol 9], without I/O.
+//! Chooses the members' roles with go-dqlite's algorithm [protocol 9], without I/O. There are three roles. A *voter* votes and
+//! has a copy of the data. A *stand-by* has a copy but does not vote. A *spare* has neither a vote nor a copy.
 //!
 //! In a cluster with go-dqlite nodes, every leader must make the same decisions, or each would undo its predecessor's changes.
 //! This module therefore differs only where go-dqlite would harm the cluster or supports fewer configurations:
 //!
 //! * The target number of voters may be even or below three. See `too_small` for clusters of two.
 //! * A spare in a cluster of two becomes a stand-by, so that the data has two copies.
-//! * A majority of the voters always stays online. If demoting an online voter would break that, offline voters go first.
+//! * A majority of the voters always stays online. If demoting an online voter would break that, offline voters are demoted
+//!   first.
 //! * Offline members are never promoted. The leader is never demoted, and always counts as online.
 //! * The leader is included when counting the voters in a failure domain. Otherwise a voter that was promoted to cover a new
 //!   domain could be demoted next, in an endless loop.
@@ -15,7 +17,7 @@ use std::collections::BTreeSet;
 
 use crate::wire::Role;
 
-/// The target numbers of voters and stand-bys. All nodes of a cluster must use the same values.
+/// The target numbers of voters and of stand-bys (non-voting replicas). All nodes of a cluster must use the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Targets {
     pub(crate) voters: usize,
@@ -52,7 +54,8 @@ pub(crate) struct Change {
 
 type Domains = BTreeSet<u64>;
 
-/// Returns the role that node `me` should request after joining as a spare, or None if it should keep its role. [protocol 9.1]
+/// Returns the role that node `me` should request after joining, or None if it should keep its role. A node joins as a spare,
+/// which has no vote and no data. [protocol 9.1]
 pub(crate) fn assume(targets: Targets, peers: &[Peer], me: u64) -> Option<Role> {
     let role = find(peers, me)?.role;
     if role != Role::Spare || too_small(targets, peers) {
@@ -66,9 +69,9 @@ pub(crate) fn assume(targets: Targets, peers: &[Peer], me: u64) -> Option<Role> 
     }
 }
 
-/// Returns the promotion of a third member to voter if the joining node `me` is about to become the second voter (see
-/// [`assume`]). The third is needed because a cluster with two voters cannot survive the failure of either. `peers` lists the
-/// members before `me` is promoted. [protocol 9.1]
+/// Plans the promotion of a third voter if the joining node `me` is about to become the second voter (see [`assume`]). Two voters
+/// are not enough, because the cluster would not survive the failure of either. `peers` lists the members before `me` is
+/// promoted. [protocol 9.1]
 pub(crate) fn assume_with(targets: Targets, peers: &[Peer], me: u64) -> Option<Change> {
     let alone = online(peers, Role::Voter).count() == 1;
     if !alone || targets.voters < 3 || assume(targets, peers, me) != Some(Role::Voter) {
@@ -79,8 +82,8 @@ pub(crate) fn assume_with(targets: Targets, peers: &[Peer], me: u64) -> Option<C
     promote(Role::Voter, others, &domains(voters))
 }
 
-/// Returns one role change that brings the cluster nearer to the wanted numbers of voters and stand-bys (`targets`), or None if
-/// there is no such change. Only the leader calls this function. [protocol 9.2]
+/// Returns one role change that brings the cluster nearer to `targets`, the wanted numbers of voters and stand-bys (non-voting
+/// replicas). Returns None if there is no such change. Only the leader calls this function. [protocol 9.2]
 pub(crate) fn adjust(targets: Targets, peers: &[Peer], leader: u64) -> Option<Change> {
     // A leader without a vote is about to lose its office; the next one will see to it.
     find(peers, leader).filter(|peer| votes(peer))?;
@@ -111,8 +114,8 @@ pub(crate) fn adjust(targets: Targets, peers: &[Peer], leader: u64) -> Option<Ch
     }
 }
 
-/// In a two-member cluster, returns the role change that turns the spare (a member without data) into a stand-by (a non-voting
-/// replica), so that the data has two copies. A go-dqlite leader neither makes nor undoes this change.
+/// Plans the role change that gives a two-member cluster a second copy of the data. The member without data (a spare) becomes a
+/// non-voting replica (a stand-by). A go-dqlite leader neither makes nor undoes this change.
 pub(crate) fn second_copy(targets: Targets, peers: &[Peer]) -> Option<Change> {
     let is_wanted = peers.len() == 2 && targets.standbys > 0;
     change(Role::StandBy, ids(online(peers, Role::Spare).filter(|_| is_wanted)))
@@ -124,8 +127,8 @@ pub(crate) fn may_change(targets: Targets, mut roles: impl ExactSizeIterator<Ite
     !(3..=targets.voters).contains(&roles.len()) || roles.any(|role| role != Role::Voter)
 }
 
-/// Returns the promotion of another member into the role of node `me`, which is leaving. Returns None if `me` is a spare or no
-/// member qualifies. [protocol 9.4]
+/// Plans a promotion so that another member takes over the role of node `me`, which is leaving. Returns None if no member
+/// qualifies, or if `me` has no vote and no data (a spare). [protocol 9.4]
 pub(crate) fn successors(peers: &[Peer], me: u64) -> Option<Change> {
     let role = find(peers, me)?.role;
     let candidates = match role {
@@ -138,7 +141,7 @@ pub(crate) fn successors(peers: &[Peer], me: u64) -> Option<Change> {
 }
 
 /// Returns true if the voter `me` must be demoted before it stops, so that the cluster keeps a quorum. That is the case if the
-/// other online voters form a majority only when `me` no longer counts as a voter, as in a cluster of two voters.
+/// other online voters are not a majority now, but would be one after the demotion. A cluster of two voters is an example.
 pub(crate) fn should_resign(peers: &[Peer], me: u64) -> bool {
     let votes_now = with_role(peers, Role::Voter).count();
     let others = online(peers, Role::Voter).filter(|peer| peer.id != me).count();
@@ -158,9 +161,11 @@ pub(crate) fn next_leaders(peers: &[Peer], me: u64) -> Vec<u64> {
     ids(voters)
 }
 
-/// Returns true if the cluster should keep a single voter, because it has fewer than three members and fewer than
-/// `targets.voters`. A second voter would not help, because two voters cannot survive the failure of either. A user who wants
-/// both members to store each write before it commits can set `targets.voters` to 2.
+/// Returns true if the cluster is so small that it should keep a single voter. That is the case if the number of members is below
+/// both 3 and `targets.voters`.
+///
+/// A second voter would not help, because two voters cannot survive the failure of either. A user can set `targets.voters` to 2
+/// to make both members store each write before it commits.
 fn too_small(targets: Targets, peers: &[Peer]) -> bool {
     peers.len() < 3 && peers.len() < targets.voters
 }
@@ -195,8 +200,8 @@ fn thin_out(voters: &[&Peer], leader: u64) -> Option<Change> {
     demote(candidates)
 }
 
-/// Returns a promotion to `role`, or None without candidates. It prefers candidates whose failure domain is not in `taken`, then
-/// those with a lower weight.
+/// Plans the promotion of one of `candidates` to `role`. Returns None if `candidates` is empty. Prefers candidates whose failure
+/// domain is not in `taken`, then those with a lower weight.
 fn promote(role: Role, mut candidates: Vec<&Peer>, taken: &Domains) -> Option<Change> {
     candidates.sort_by_key(|peer| (taken.contains(&peer.failure_domain), peer.weight));
     change(role, ids(candidates))
@@ -210,7 +215,7 @@ fn change(role: Role, candidates: Vec<u64>) -> Option<Change> {
     (!candidates.is_empty()).then_some(Change { role, candidates })
 }
 
-/// Returns the online members that can become voters. Stand-bys come first, because they have the data already.
+/// Returns the online members that can become voters. Those that already have a copy of the data (stand-bys) come first.
 fn reserves(peers: &[Peer]) -> Vec<&Peer> {
     online(peers, Role::StandBy).chain(online(peers, Role::Spare)).collect()
 }

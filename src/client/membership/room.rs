@@ -9,9 +9,11 @@ use crate::limits;
 use crate::pages::Room;
 use crate::wire::{Request, Response, Role};
 
-/// Returns how much more data the cluster can store. `Room::growth` is the smallest value that any voter or stand-by reports. The
-/// other fields come from the leader. A member counts as having unlimited room if it does not answer, or if it cannot report its
-/// room because it runs go-dqlite or libdqlitepy 0.2.
+/// Returns how much more data the cluster can store. `Room::growth` is the smallest value among the members that have a copy of
+/// the data. The other fields come from the leader.
+///
+/// A member counts as having unlimited room if it does not answer. So does a member that runs go-dqlite or libdqlitepy 0.2,
+/// because it cannot report its room.
 pub(crate) fn room(connector: &Connector, deadline: Instant) -> Result<Room> {
     let (mut conn, leader) = connector.leader(deadline)?;
     let mut least = Room::UNLIMITED;

@@ -132,8 +132,9 @@ fn ask_in_background(dialer: Dialer, address: String, deadline: Instant) -> mpsc
     answer
 }
 
-/// Returns the connected node's sessions. Fails without sending the SESSIONS request if the node's LEADER response lacks a
-/// `Profile` (the node's description of itself), because such a node may run an old dqlite that would never answer SESSIONS.
+/// Returns the connected node's sessions. First checks that the node describes itself with a `Profile` in its LEADER response. If
+/// it does not, this fails without sending the SESSIONS request. Such a node may run an old dqlite that would never answer that
+/// request.
 fn sessions_if_supported(conn: &mut Conn, deadline: Instant) -> Result<Vec<SessionInfo>> {
     match introduce(conn, deadline)?.profile {
         Some(_) => ask_sessions(conn, 0, deadline),

@@ -93,8 +93,8 @@ fn refuse_what_is_there(task: &mut Task<'_>, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// The progress of loading a SQLite file into a database: the numbers of rows inserted, of tables created, and of other schema
-/// objects created (`rest`).
+/// The progress of loading a SQLite file into a database. It counts the inserted rows, the created tables, and the other created
+/// schema objects (`rest`).
 #[derive(Clone, Default)]
 struct Position {
     rows: u64,

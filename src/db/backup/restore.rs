@@ -45,7 +45,7 @@ pub(crate) struct Restore<'a> {
     pub(crate) source: &'a Path,
     /// Whether a database with tables may be replaced.
     pub(crate) replace: bool,
-    /// Whether the existing tables may be deleted first if the file is too large for one commit.
+    /// Whether the restore may begin by deleting the existing tables. It does so only if the file is too large for one commit.
     pub(crate) may_empty_first: bool,
     /// The path for a backup of the existing database. The backup is written only if the database has tables.
     pub(crate) safety_copy: Option<&'a Path>,
@@ -109,9 +109,10 @@ impl Restore<'_> {
         }
     }
 
-    /// Checks that the database may be replaced by a file of `size` pages. Backs up a database with tables to the path
-    /// `safety_copy`, if that is set. Returns true if the restore may use several commits. `pages` is the number of pages that
-    /// the restore would write if it used a single commit. The caller must hold the write lock.
+    /// Checks that the database may be replaced by a file of `size` pages. If the database has tables and `safety_copy` is set,
+    /// writes a backup to that path. Returns true if the restore may use several commits.
+    ///
+    /// `pages` is the number of pages that the restore would write in a single commit. The caller must hold the write lock.
     fn prepare(&self, task: &mut Task<'_>, target: Target, size: u32, pages: u32) -> Result<bool> {
         let growth = bytes(size.saturating_sub(target.size));
         let room = match task.own.has_current_leader() && pages > PART {
@@ -296,8 +297,10 @@ impl Target {
     }
 }
 
-/// Frees the pages that a failed restore has committed, by deleting the database, which has no tables at that point. `part`
-/// describes the database after the restore's last commit. Fails if another session has changed the schema since that commit.
+/// Frees the pages that a failed restore has committed. It does so by deleting the database, which has no tables at that point.
+///
+/// `part` describes the database after the restore's last commit. Fails if another session has changed the schema since that
+/// commit.
 fn discard_parts(session: &Session, part: Part) -> Result<()> {
     // A session of its own, because the restore's session may have been interrupted.
     let mut session = session.uninterrupted_sibling();
@@ -331,9 +334,10 @@ fn bytes(pages: u32) -> u64 {
     u64::from(pages) * PAGE_SIZE as u64
 }
 
-/// Sends the pages for one commit of a restore to the leader: page 1 and the file's pages `next..=part.filled`. Returns the
-/// uncommitted transaction. Except in the last commit, page 1 describes an empty database, so that other sessions never see a
-/// partly restored one.
+/// Sends the pages for one commit of a restore to the leader: page 1, and the pages `next..=part.filled` of the backup file.
+/// Returns the uncommitted transaction.
+///
+/// In every commit but the last, page 1 describes an empty database. Other sessions therefore never see a partly restored one.
 fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, part: Part) -> Result<Staging> {
     let empty = (part.filled < source.pages).then(|| EmptyDatabase::new(part.filled));
     let mut first_page = [0; PAGE_SIZE];
@@ -368,10 +372,11 @@ fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, pa
     Ok(staging)
 }
 
-/// Returns true if the leader supports restoring a backup by sending its pages.
+/// Returns true if the leader accepts a backup in the form of pages.
 ///
-/// Fails instead if SQLite's integrity check could not run on the backup and a reachable member runs go-dqlite or an early build
-/// of libdqlitepy 0.2. Such a member could never restart, because it would reject every Raft snapshot with the restored database.
+/// If it does, but SQLite's integrity check could not run on the backup, the members are checked too. The call then fails if a
+/// reachable member runs go-dqlite or an early build of libdqlitepy 0.2. Such a member could never restart, because it would
+/// reject every Raft snapshot that contains the restored database.
 fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     task.catch_up()?;
     let (true, Checked::PagesOnly(reason)) = (task.own.has_current_leader(), checked) else {

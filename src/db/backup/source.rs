@@ -85,7 +85,8 @@ impl Source {
     }
 }
 
-/// Creates a temporary file for a copy: beside the original, or else in the system's temporary folder.
+/// Creates a temporary file that can take a copy of the file at `path`. It is placed beside that file if possible, or else in the
+/// system's temporary folder.
 fn scratch_for(path: &Path) -> Result<Scratch> {
     let made = Scratch::beside(path).or_else(|_| Scratch::beside(&std::env::temp_dir().join("copy")));
     made.map(|(scratch, _)| scratch)

@@ -22,7 +22,7 @@ fn failed(connector: &Connector, millis: u64) -> Error {
     connector.leader(deadline).err().unwrap()
 }
 
-/// Returns a connector whose parallel search has practically no timeout for a hung node.
+/// Returns a connector that waits almost forever for a hung node when it asks the nodes in parallel who the leader is.
 fn patient(addresses: &[String]) -> Connector {
     let mut connector = connector(addresses);
     connector.patience.in_search = NEVER;
@@ -48,7 +48,8 @@ fn a_spare_names_the_members_and_one_of_them_leads() {
 }
 
 /// Makes node 1 a removed member with the outdated member list `roles`. The other nodes have the current list `now`. Both lists
-/// have one letter per node: V (voter), S (stand-by), P (spare) or `-` (not a member).
+/// have one letter per node: V (voter), S (stand-by, a non-voting replica), P (spare, a member without data) or `-` (not a
+/// member).
 fn removed(fake: &Fake, roles: &str, now: &str) {
     let mut world = fake.world();
     let all = world.members.clone();
@@ -360,7 +361,7 @@ fn the_node_of_this_process_is_asked_before_all_others() {
     assert_eq!(were_asked, [true, true, false, false]);
 }
 
-/// A leader is rejected if it is a wiped member that has founded a new cluster.
+/// A member has lost its data and now leads a new cluster. The connector does not accept it as the leader.
 #[test]
 fn a_leader_of_another_cluster_is_none() {
     let fake = Fake::new("VVV");
@@ -381,8 +382,8 @@ fn a_leader_of_another_cluster_is_none() {
     });
 }
 
-/// A local node that lost its data and founded a new cluster rejects the leader of its old cluster, even though that leader still
-/// lists the node as a member.
+/// The local node has lost its data and created a new cluster. The connector rejects the leader of the old cluster, even though
+/// that leader still lists the node as a member.
 #[test]
 fn a_leader_of_the_cluster_before_is_none() {
     let fake = Fake::new("VVV");

@@ -1,9 +1,9 @@
-//! Detects database changes by polling the leader. Used by processes that do not receive the Raft log: spare members, removed
-//! members, and clients without a node.
+//! Detects database changes by polling the leader. Used by processes that do not receive the Raft log: members without a copy of
+//! the data (spares), removed members, and clients without a node.
 //!
-//! Each poll reads `PRAGMA data_version` on the leader, which changes whenever another connection commits. Callers need a Raft
-//! log index at or after the change (the database's *version*). The poll therefore asks the leader for its last applied index
-//! whenever `data_version` has changed.
+//! Each poll reads `PRAGMA data_version` on the leader. That value changes whenever another connection commits. Callers need a
+//! Raft log index at or after the change (the database's *version*). The poll therefore asks the leader for its last applied
+//! index whenever `data_version` has changed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub(super) enum Feed {
 #[derive(Default)]
 pub(super) struct Polls {
     feed: Mutex<Feed>,
-    /// Whether the background thread is running.
+    /// True while a background thread is polling the leader for database changes.
     running: Mutex<bool>,
     /// The polling connection of each database, by name. Connections are kept open, because `PRAGMA data_version` values are
     /// comparable only within one connection.
@@ -76,8 +76,8 @@ impl ReadIndex {
         *self.polls.feed.lock()
     }
 
-    /// Chooses how to detect database changes: from the Raft log if the leader's member list shows that this node receives the
-    /// log, or else by polling the leader. Used only if the leader does not support the INDEX request for its commit index.
+    /// Chooses how to detect database changes. This node uses the Raft log if the leader's member list shows that it receives the
+    /// log. Otherwise it polls the leader. Called only if the leader cannot report its commit index (no INDEX request).
     pub(super) fn find_feed(&self, leader: &mut Conn, deadline: Instant) {
         if let Ok(members) = members(leader, deadline) {
             let receives = members.iter().any(|it| it.id == self.member && it.role != Role::Spare);
@@ -150,7 +150,7 @@ impl ReadIndex {
         }
     }
 
-    /// Polls the leader once, and notifies the waiters if the database may have changed.
+    /// Asks the leader once whether the database `name` has changed. If it may have, notifies the callers that wait for a change.
     fn poll(&self, name: &str, deadline: Instant) -> Result<()> {
         let silent = || Error::new(Kind::NoLeader, "the leader did not answer in time");
         let mut databases = self.polls.databases.try_lock_until(deadline).ok_or_else(silent)?;

@@ -1,4 +1,4 @@
-//! Uses example clusters to test which members are chosen as voters, stand-bys and spares.
+//! Uses example clusters to test which role each member gets: voter, stand-by (non-voting replica) or spare (no vote, no data).
 
 use super::*;
 use Role::{Spare, StandBy, Voter};
@@ -9,8 +9,8 @@ pub(crate) fn targets(voters: usize, standbys: usize) -> Targets {
     Targets { voters, standbys }
 }
 
-/// Parses members 1, 2, ... from words such as `V`, `s@2` and `P+5`. V, S and P are voter, stand-by and spare; lower
-/// case means offline; `@` gives the failure domain and `+` the weight.
+/// Parses members 1, 2, ... from words such as `V`, `s@2` and `P+5`. The letter is the role: V (voter), S (stand-by, a non-voting
+/// replica) or P (spare, a member without data). Lower case means offline. `@` gives the failure domain, and `+` the weight.
 fn members(text: &str) -> Vec<Peer> {
     let peer = |(index, word): (usize, &str)| {
         let number = |mark: char| {
