@@ -97,21 +97,18 @@ static void a_follower_answers_reads(void)
 	end_cluster();
 }
 
-/* Another session writes one value after the other; a read that waits for the next heartbeat takes up to half a second. */
+/* Heartbeats come every 30 s here. A read that needed one to learn what is committed would fail with DQLITEPY_STALE. */
 static void a_read_does_not_wait_for_a_heartbeat(void)
 {
+	network_latency = 20000;
 	start();
 	dqlitepy_handle writer = session_on(leader), reader = session_on(follower);
 	exec(writer, "CREATE TABLE t(a); INSERT INTO t VALUES(0)");
 	CHECK_OK(dqlitepy_session_set_read_mode(reader, LOCAL_LINEARIZABLE, 0));
-	double slow = 0;
 	for (int i = 1; i <= 100; i++) {
 		exec(writer, "UPDATE t SET a = a + 1");
-		double began = now();
 		CHECK_INT(number(reader, "SELECT a FROM t"), i);
-		slow += now() - began > 0.1;
 	}
-	CHECK(slow < 20 || !check_runs_benchmarks());
 	end_cluster();
 }
 

@@ -49,6 +49,8 @@ pub(super) struct World {
     pub(super) committed: Option<u64>,
     /// The number of INDEX requests that were answered with a commit index.
     pub(super) questions: u32,
+    /// How long, in ms, the last of those INDEX requests asked to be notified of commits.
+    pub(super) listen_ms: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -254,8 +256,9 @@ impl World {
                 failure(1005, "unknown request 20: unrecognized request type")
             }
             Request::Index { .. } if me != self.leader => failure(10250, "not leader"),
-            Request::Index { .. } if self.committed.is_some() => {
+            Request::Index { listen_ms, .. } if self.committed.is_some() => {
                 self.questions += 1;
+                self.listen_ms = listen_ms;
                 message(202, |out| number(self.committed.unwrap_or(0), out))
             }
             // As a node of go-dqlite.

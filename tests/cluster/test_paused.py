@@ -18,8 +18,6 @@ from . import heartbeats
 BACK = 30.0
 READERS = 10
 QUERY = wire.message(wire.QUERY_SQL, wire.word(0) + wire.text("SELECT a FROM t"))
-# How much is committed, asked by a member that has applied more than that. [protocol 5]
-INDEX = 202
 
 
 class Reader(wire.Wire):
@@ -45,14 +43,15 @@ def pause_reset_and_read(three, leader, followers, what):
     came before the end of its links it handles before."""
     old, new = f"{what} old", f"{what} new"
     readers = [Reader(three.net, three.observer_host, leader.number) for _ in range(READERS)]
-    question = wire.message(INDEX, wire.word(followers[0].id) + wire.word(2**62) + wire.word(0))
+    # How much is committed, asked by a member that has applied more than that. [protocol 5]
+    question = wire.message(wire.INDEX, wire.word(followers[0].id) + wire.word(2**62) + wire.word(0))
     leader.exec(f"UPDATE t SET a = '{old}'")
     # From then on the loop answers such a query as soon as it is there.
     for reader in readers:
         for _ in range(20):
             reader.query("SELECT a FROM t")
     member = Reader(three.net, three.observer_host, leader.number)
-    before = member.call(INDEX, question[8:], INDEX)
+    before = member.call(wire.INDEX, question[8:], wire.INDEX)
     leader.worker.pause()
     member.send(question[:8])
     for reader in readers:

@@ -127,3 +127,18 @@ def stored(address, name):
     with wire.Wire(address) as connection:
         kind, _, body = connection.request(wire.DUMP, wire.text(name))
     return body if kind == wire.FILES else None
+
+
+def test_a_subscribed_follower_learns_of_commits_without_a_heartbeat(steady):
+    """The test subscribes in the follower's name, because a follower that listens itself also asks every second."""
+    leader = steady.settle()
+    follower = steady.followers()[0]
+    with wire.Wire(leader.address) as connection:
+        connection.open()
+        for table in "abc":
+            applied, listen_ms = 2**62, 60_000
+            connection.call(wire.INDEX, wire.word(follower.id) + wire.word(applied) + wire.word(listen_ms), wire.INDEX)
+            connection.execute(f"CREATE TABLE {table} (a)")
+            committed = steady.status(leader)["applied_index"]
+            # Even with the allowance for a busy machine, this wait is shorter than the 30 s between heartbeats.
+            support.wait_until(lambda: steady.status(follower)["applied_index"] >= committed, 4, "the follower applies the write")

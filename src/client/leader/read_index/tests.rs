@@ -109,3 +109,14 @@ fn the_background_asks_in_time() {
     );
     index.close();
 }
+
+#[test]
+fn a_member_subscribes_to_commits_when_a_caller_waits_for_changes() {
+    let fake = Fake::new("VV");
+    let index = member(&fake, 9, Some(9));
+    index.ask_and_apply(BootTime::now(), soon()).unwrap();
+    assert_eq!(fake.world().listen_ms, 0);
+    index.listen();
+    wait_until("a subscription", || fake.world().listen_ms == LISTEN_MS);
+    index.close();
+}
