@@ -83,9 +83,10 @@ pub const DQLITEPY_RESTORE_EMPTY_FIRST: c_uint = 2;
 /// Replaces the session's database with the complete content of a SQLite file.
 ///
 /// The file is checked first and never written. It may have virtual tables, statistics, and collations or modules that this library
-/// lacks. If the file has a WAL or its page size is not 4096, a temporary copy is made beside it. The WAL is merged and the page
-/// size is converted in that copy. Other sessions see the old database or the new one, even if the leader fails. After such a
-/// failure the restore continues with the next leader.
+/// lacks. If the file has a non-empty WAL or its page size is not 4096, a temporary copy is made. The copy is placed beside the
+/// file if possible, and otherwise in the system's temporary directory. The WAL is merged and the page size is converted in that
+/// copy. Other sessions see the old database or the new one, even if the leader fails. After such a failure the restore continues
+/// with the next leader.
 ///
 /// A file of any size can be restored into a database without tables. A database with tables is replaced in one commit, which may
 /// exceed neither the leader's memory limit nor 480 MiB. These two limits do not apply if every member stores its databases on

@@ -28,8 +28,8 @@ fn session<T>(handle: dqlitepy_handle, call: impl FnOnce(&Arc<SharedSession>) ->
 /// Running calls then end as described for dqlitepy_node_stop, and later calls return DQLITEPY_SHUTDOWN.
 ///
 /// @param node a running node
-/// @param db_name NUL-terminated UTF-8 name of 1 to 200 bytes, without '/', ':' and '?', that does not end with -wal or
-///   -journal
+/// @param db_name NUL-terminated UTF-8 name of 1 to 200 bytes. It must not contain '/', ':', '?' or a control character, and must
+///   not end with -wal or -journal
 /// @param session_out receives the session, which the caller closes with dqlitepy_session_close; 0 on failure
 /// @note Blocks until the leader has answered, for the node's timeout at most. The session uses the same timeout.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the node does not run), DQLITEPY_NOLEADER,
@@ -227,7 +227,7 @@ pub unsafe extern "C" fn dqlitepy_session_prepare(
 
 /// Begins a transaction.
 ///
-/// With DQLITEPY_IMMEDIATE or DQLITEPY_EXCLUSIVE, the call waits for another session's transaction to end (see
+/// With DQLITEPY_IMMEDIATE or DQLITEPY_EXCLUSIVE, the call waits for another session's write transaction to end (see
 /// dqlitepy_session_set_busy_timeout). In a deferred transaction, a write fails if another session has written since the
 /// transaction's first read. The code is DQLITEPY_SQL + 5 (extended code 517). Begin the transaction again in that case.
 ///
