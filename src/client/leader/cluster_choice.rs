@@ -136,8 +136,8 @@ impl ClusterChoice {
 /// Fails if too many nodes are stalled to tell whether `id` is the right cluster. A stalled node accepts connections but does not
 /// answer.
 ///
-/// The client picks the cluster that has the most nodes in its address list, and the stalled nodes might all belong to another
-/// cluster. They must therefore not outnumber the nodes that report `id`. A stalled node is not counted if it is in
+/// The client picks the cluster that most nodes in the client's address list belong to. The stalled nodes might all belong to
+/// another cluster. They must therefore not outnumber the nodes that report `id`. A stalled node is not counted if it is in
 /// `its_members`, the member list of the cluster `id`.
 fn check_not_outnumbered(id: ClusterId, its_members: &[Member], surveyed: &Survey) -> Result<()> {
     let votes = votes(&surveyed.reports, id).max(1);

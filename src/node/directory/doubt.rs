@@ -15,7 +15,9 @@ pub(crate) const ADVICE: &str = "Start this node and the members that it waits f
 /// If this node may have lost log entries, returns the members in cluster.yaml plus this node. Otherwise returns None.
 ///
 /// Such a node must consult the other members before it votes again. Its log is not a reliable source for the member list,
-/// because the lost entries may include membership changes. The node does not resume voting if the returned list is empty.
+/// because the lost entries may include membership changes.
+///
+/// The returned list is never empty. This node is added as a spare unless cluster.yaml already has its id or address.
 pub(crate) fn stored_members(dir: &Path, me: &Entry) -> Option<Vec<Entry>> {
     read(dir)?;
     let mut members: Vec<Entry> = Vec::new();

@@ -416,7 +416,7 @@ pub(crate) fn restorable(dir: &Path) -> Vec<(&'static str, String)> {
 }
 
 /// Each file in `COPIED` has a checksummed copy, such as `info.yaml.copy`. This function rewrites the copies that are missing or
-/// invalid. Call it after dqlite has started, because the checksums need a seed that dqlite creates (`manifest::token`).
+/// invalid. Call it after dqlite has started, because the seed of the checksums is created during that start (`manifest::token`).
 pub(crate) fn renew_copies(dir: &Path) {
     for name in COPIED {
         if read_checked(dir, name).is_ok_and(|text| text != copies::read(dir, name)) {

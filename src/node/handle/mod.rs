@@ -201,8 +201,8 @@ impl Node {
 
     /// Begins starting the node and returns the `Launch` to wait on. Reuses a `Launch` that is already in progress.
     ///
-    /// Returns None if the node is already running but its startup is incomplete. Either no `start` call has succeeded yet, or
-    /// the node is still joining a cluster. The caller then only has to wait until the node has joined.
+    /// Returns None if the node is already running but its startup is incomplete. Either an earlier `start` call left it running
+    /// without succeeding, or it is still joining a cluster. The caller then only has to wait until the node has joined.
     fn launch(&self, goal: Goal, deadline: Instant) -> Result<Option<Arc<Launch>>> {
         let _changing = self.change(deadline)?;
         let mut phase = self.phase();

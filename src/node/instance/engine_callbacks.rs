@@ -28,8 +28,8 @@ use crate::node::start::Plan;
 use crate::tls::Tls;
 use crate::wire::{Profile, link};
 
-/// The timeout for opening a raft connection to a peer. Each attempt blocks a thread of dqlite's thread pool, which has one
-/// thread per peer.
+/// The timeout for opening a raft or heartbeat connection to a peer. Each attempt blocks one thread of the node's thread pool,
+/// which also runs SQL statements. The pool adds a thread when none is idle, up to a limit (vendor/glue/node/thread_pool.c).
 const DIAL_PEER: Duration = Duration::from_secs(5);
 
 /// The interval between checks that the data directory still exists.
