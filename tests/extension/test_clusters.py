@@ -3,8 +3,10 @@
 import os
 import sqlite3
 import struct
+import threading
 import time
-from contextlib import ExitStack, closing, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import libdqlitepy
@@ -56,30 +58,68 @@ def test_every_member_reads_what_another_has_just_written(hosts):
         assert [member.sql("SELECT max(a) FROM t") for member in members] == [[(value,)]] * 3
 
 
+@contextmanager
+def sessions_that_keep_writing(hosts):
+    """Keeps the write lock busy, so that the database changes whenever another writer waits for the lock."""
+    is_done = threading.Event()
+
+    def write():
+        with closing(libdqlitepy.connect(addresses=list(hosts), database="app", autocommit=True)) as session:
+            for _ in range(100_000):
+                # An election may end the transaction.
+                with suppress(libdqlitepy.OperationalError):
+                    if session.in_transaction:
+                        session.execute("ROLLBACK")
+                    session.execute("BEGIN IMMEDIATE")
+                    session.execute("UPDATE turns SET n = n + 1")
+                    is_done.wait(0.005)
+                    session.execute("COMMIT")
+                if is_done.is_set():
+                    return
+
+    host = next(iter(hosts.values()))
+    host.sql("CREATE TABLE turns AS SELECT 0 AS n")
+    with ThreadPoolExecutor(3) as pool:
+        writers = [pool.submit(write) for _ in range(3)]
+        try:
+            support.wait_until(lambda: host.sql("SELECT n > 10 FROM turns") == [(1,)])
+            yield
+        finally:
+            is_done.set()
+    for writer in writers:
+        writer.result()
+
+
 @pytest.mark.parametrize("begin", ["BEGIN IMMEDIATE", "BEGIN"])
 def test_writers_on_followers_do_not_starve(hosts, begin):
+    """A snapshot from before the lock is always outdated here. So the retry of a transaction must take the lock first."""
     for host in hosts.values():
         host.sql("SELECT * FROM t")
     first_term = term_of(hosts)
-    for address, host in hosts.items():
-        host.send(f"""
-served = "SELECT count(*) FROM (SELECT 1 FROM t GROUP BY a HAVING count(*) >= 30)"
+    with sessions_that_keep_writing(hosts):
+        for address, host in hosts.items():
+            host.send(f"""
 lost = 0
-while one(db, served) < 3 and one(db, "SELECT count(*) FROM t") < 3000:
-    try:
-        db.execute({begin!r})
-        db.execute("INSERT INTO t VALUES (?, {address!r})", [one(db, "SELECT count(*) FROM t")])
-        db.commit()
-    except sqlite3.OperationalError as error:
-        if ({begin!r}, error.sqlite_errorname) != ("BEGIN", "SQLITE_BUSY_SNAPSHOT"):
+for _ in range(10):
+    has_lock = False
+    for attempt in range(20):
+        try:
+            db.execute({begin!r})
+            db.execute("INSERT INTO t VALUES (?, {address!r})", [one(db, "SELECT count(*) FROM t")])
+            db.commit()
+            break
+        except sqlite3.OperationalError as error:
+            is_outdated = ({begin!r}, error.sqlite_errorname) == ("BEGIN", "SQLITE_BUSY_SNAPSHOT")
+            cause = one(db, "PRAGMA dqlitepy_error")
+            assert is_outdated or "the write lock was lost with the leader" in str(cause), (error, cause)
             # A busy machine can cause elections, after which another writer may be first at the new leader.
-            lost, cause = lost + 1, one(db, "PRAGMA dqlitepy_error")
-            assert "the write lock was lost with the leader" in str(cause), (error, cause)
-        db.rollback()
+            lost += has_lock or not is_outdated
+            has_lock = is_outdated
+            db.rollback()
 result = lost
 """)
-    assert max(host.receive() for host in hosts.values()) <= term_of(hosts) - first_term
-    assert [count >= 30 for (count,) in host.sql("SELECT count(*) FROM t GROUP BY a")] == [True] * 3
+        assert max(host.receive() for host in hosts.values()) <= term_of(hosts) - first_term
+    assert host.sql("SELECT count(*) FROM t GROUP BY a") == [(10,)] * 3
 
 
 def test_a_follower_keeps_its_cursor_and_its_transaction_when_the_leader_dies(hosts):
