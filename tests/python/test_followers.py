@@ -129,16 +129,35 @@ def stored(address, name):
     return body if kind == wire.FILES else None
 
 
+def subscribe(connection, follower):
+    """Subscribes to commits in the follower's name. A follower that listens itself would also ask the leader every second."""
+    applied, listen_ms = 2**62, 60_000
+    connection.call(wire.INDEX, wire.word(follower.id) + wire.word(applied) + wire.word(listen_ms), wire.INDEX)
+
+
+def applies_before_a_heartbeat(steady, follower, leader):
+    committed = steady.status(leader)["applied_index"]
+    # Even with the allowance for a busy machine, this wait is shorter than the 30 s between heartbeats.
+    support.wait_until(lambda: steady.status(follower)["applied_index"] >= committed, 4, "the follower applies the write")
+
+
 def test_a_subscribed_follower_learns_of_commits_without_a_heartbeat(steady):
-    """The test subscribes in the follower's name, because a follower that listens itself also asks every second."""
-    leader = steady.settle()
-    follower = steady.followers()[0]
-    with wire.Wire(leader.address) as connection:
-        connection.open()
+    leader, follower = steady.settle(), steady.followers()[0]
+    with wire.Wire(leader.address).open() as connection:
         for table in "abc":
-            applied, listen_ms = 2**62, 60_000
-            connection.call(wire.INDEX, wire.word(follower.id) + wire.word(applied) + wire.word(listen_ms), wire.INDEX)
+            subscribe(connection, follower)
             connection.execute(f"CREATE TABLE {table} (a)")
-            committed = steady.status(leader)["applied_index"]
-            # Even with the allowance for a busy machine, this wait is shorter than the 30 s between heartbeats.
-            support.wait_until(lambda: steady.status(follower)["applied_index"] >= committed, 4, "the follower applies the write")
+            applies_before_a_heartbeat(steady, follower, leader)
+
+
+def test_a_follower_remembers_a_commit_of_which_it_hears_before_the_entry_is_stored(steady):
+    """After its pause, the follower reads the entry and the news of its commit together."""
+    leader, follower = steady.settle(), steady.followers()[0]
+    with wire.Wire(leader.address).open() as connection:
+        for table in "abc":
+            subscribe(connection, follower)
+            follower.worker.pause()
+            # Even on a tmpfs, an entry of this size is written in the background.
+            connection.execute(f"CREATE TABLE {table} AS SELECT randomblob(300000) AS a")
+            follower.worker.resume()
+            applies_before_a_heartbeat(steady, follower, leader)
