@@ -53,7 +53,7 @@ pub(super) enum Intent {
     Unknown,
     /// The statement is a VACUUM. Plain VACUUM writes to the database, but VACUUM INTO only reads it.
     Vacuum,
-    /// SQLite takes the write lock to change the journal mode, but no replicated page changes.
+    /// SQLite takes the write lock to change the journal mode, but does not change any replicated page.
     JournalMode,
 }
 

@@ -78,8 +78,8 @@ pub(super) fn check_memory() -> Result<()> {
     ))
 }
 
-/// Returns a closure for `guard` that calls `body` with the output parameters `outputs`. The expression passed as `outputs`
-/// clears those parameters, and it is evaluated before `guard` runs. The C caller therefore finds defined values in them even if
+/// Returns a closure for `guard` that calls `body` with the output parameters `outputs`. Callers clear those parameters when
+/// they construct `outputs`, which happens before `guard` runs. The C caller therefore finds defined values in them even if
 /// `guard` rejects the call.
 pub(super) fn with<O, T>(outputs: Result<O>, body: impl FnOnce(O) -> Result<T>) -> impl FnOnce() -> Result<T> {
     move || body(outputs?)

@@ -52,8 +52,8 @@ pub const DQLITEPY_INTERRUPTED: c_int = 104;
 pub const DQLITEPY_FULL: c_int = 105;
 /// The connection was lost, and the session cannot restore some of the connection's state. This applies to temporary tables,
 /// attached databases, and PRAGMAs that are not plain settings. It also applies to the value of changes() if the statement needs
-/// that value (docs/reference/errors.md). Nothing was changed. Only one call returns this code, and later calls run without the
-/// lost state. Recreate that state before you continue. Since 0.2.0.
+/// that value (docs/reference/errors.md). The failed call had no effect. Only one call returns this code, and later calls run
+/// without the lost state. Recreate that state before you continue. Since 0.2.0.
 pub const DQLITEPY_SETTINGS_LOST: c_int = 106;
 /// The node's local replica is too stale for the requested read mode, and DQLITEPY_READ_LOCAL_ONLY forbids asking the leader.
 /// Nothing was changed, and a retry is safe. Since 0.2.0.

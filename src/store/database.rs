@@ -186,8 +186,8 @@ impl Inner {
         }
     }
 
-    /// Returns the starting point of an incremental backup: it must include the pages that changed after the returned log index.
-    /// `index` is the log index of the previous backup, and is normally also the result.
+    /// Returns the log index from which an incremental backup starts. The backup must include all pages that changed later.
+    /// Normally this function returns `index`, the log index of the previous backup.
     ///
     /// The exception is a transaction that spans several log entries and was in progress at `index`. The previous backup has none
     /// of its pages, so the result is then the index before the transaction's first entry.

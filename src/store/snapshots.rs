@@ -294,7 +294,7 @@ fn format_of(from: &mut dyn Read) -> Result<u64> {
     read.map(|()| u64::from_le_bytes(word))
 }
 
-/// Returns the whole content of a snapshot file whose pages are stored separately, in the page file. The caller has already read
+/// Returns all bytes of a snapshot file that holds no pages itself and only refers to the page file. The caller has already read
 /// the format number from `from`, so this function puts that number back at the start of the result.
 fn record(from: &mut dyn Read) -> Result<Vec<u8>> {
     let mut record = checkpoint::FORMAT.to_le_bytes().to_vec();

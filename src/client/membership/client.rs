@@ -137,8 +137,8 @@ impl Client {
     }
 
     /// Joins the local node to the cluster. Unless the node is already a member, it is added as a spare, which has no vote and no
-    /// data. It is then promoted if the cluster has fewer voters or stand-bys (non-voting replicas) than `targets`. In a cluster
-    /// of two, it becomes a voter if `targets.voters` is above 1.
+    /// data. It is then promoted if the cluster has fewer voters or stand-bys (non-voting replicas) than `targets`. Such a
+    /// promotion would leave a cluster's second member a spare, so that member is made a voter unless `targets.voters` is 1.
     ///
     /// A failed promotion is not an error, because the leader assigns a role later.
     pub(crate) fn enter(&self, id: u64, address: &Address, targets: Targets) -> Result<()> {

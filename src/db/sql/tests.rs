@@ -1,4 +1,4 @@
-//! Tests the classification of SQL by examples.
+//! Tests how SQL text is split into statements, and which `Kind` each statement gets.
 
 use super::{Kind, Name, Statement, statements};
 

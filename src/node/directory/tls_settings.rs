@@ -25,7 +25,8 @@ const TELL_AGAIN: Duration = Duration::from_secs(10);
 
 pub(super) const CERTIFICATE: &str = "cluster.crt";
 pub(crate) const KEY: &str = "cluster.key";
-/// The file with the certificates that are trusted for clients. Used only if the node's own certificate is in its data directory.
+/// The file with the certificates against which the node verifies its clients. Used only if the node's own certificate is in its
+/// data directory.
 const CLIENTS: &str = "clients.crt";
 /// The optional sets of trusted certificates for peers that are not members. Each tuple holds:
 ///

@@ -22,7 +22,7 @@ use crate::node::start::occupied;
 use crate::node::start::reachability;
 use crate::node::start::{Plan, plan};
 
-/// Starts a node, or attaches to the one that runs in this process on its directory.
+/// Starts a node. If this process already runs a node on the directory of `config`, attaches to that node instead.
 pub(crate) fn start_or_attach(config: &Config) -> Result<Arc<Instance>> {
     Instance::attach_to_running(config)?.map_or_else(|| start(config), Ok)
 }
